@@ -1,18 +1,10 @@
 //! `cargo xtask tidy`, also a test: what neither the compiler nor clippy can hold.
 //!
-//! Each rule is a function from a file to findings, with its reason beside it. The ratchet for long
-//! files names what is over the bound and why; an entry that is no longer needed is a finding too, so
-//! the list only shrinks.
+//! Each rule is a function from a file to findings, with its reason beside it.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
 use crate::process::{Failure, root};
-
-/// Files that may be longer than [`LINES_MAX`], each with its reason.
-const LONG_FILES: &[(&str, &str)] = &[(
-    "core/src/controller/tests.rs",
-    "mostly tables: every row of every error of the admin requests",
-)];
 
 /// Where std may be named in core: the codecs that a feature switches on, for which no crate does
 /// without it.
@@ -185,18 +177,13 @@ fn scenario_has_a_header(file: &File, findings: &mut Vec<Finding>) {
 
 fn file_fits_in_the_head(file: &File, findings: &mut Vec<Finding>) {
     let lines = file.text.lines().count();
-    let listed = LONG_FILES.iter().any(|(path, _)| *path == file.path);
-    let what = match (file.path.ends_with(".rs") && lines > LINES_MAX, listed) {
-        (true, false) => {
-            format!("{lines} lines: split it (at most {LINES_MAX}), or give a reason in tidy.rs")
-        }
-        (false, true) => "no longer long: take it off the list in tidy.rs".to_owned(),
-        _ => return,
-    };
+    if !file.path.ends_with(".rs") || lines <= LINES_MAX {
+        return;
+    }
     findings.push(Finding {
         path: file.path.clone(),
         line: lines,
-        what,
+        what: format!("{lines} lines: split it (at most {LINES_MAX})"),
     });
 }
 

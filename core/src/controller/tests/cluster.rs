@@ -17,6 +17,7 @@ use ottla_wire::{
     },
     metadata::ConfigRecord,
 };
+use proptest::prelude::*;
 
 use super::*;
 use crate::metadata::{PartitionImage, SupportedVersions};
