@@ -13,6 +13,17 @@ pub struct Lane {
     pub kind: LaneKind,
 }
 
+/// What stands between the names of a partition and of a node in that of a lane, where several nodes have the partition.
+const ON: &str = " on ";
+
+impl Lane {
+    /// Whether it shows one of several replicas of this partition.
+    pub(super) fn is_replica_of(&self, partition: &str) -> bool {
+        let names = self.name.split_once(ON);
+        names.is_some_and(|(own, _)| own == partition)
+    }
+}
+
 /// What a lane shows. The order is that of the picture.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LaneKind {
@@ -90,7 +101,7 @@ impl Lanes {
                 let alone = replicas.get(partition).is_none_or(|count| *count < 2);
                 let name = match alone {
                     true => partition.clone(),
-                    false => format!("{partition} on {}", recording.name(*node)),
+                    false => format!("{partition}{ON}{}", recording.name(*node)),
                 };
                 let kind = match partition.starts_with("__") {
                     true => LaneKind::Internal,
@@ -166,5 +177,6 @@ mod tests {
         let (sorted, _) = lanes.sorted(&Recording::default(), |_| true);
         assert!(sorted.iter().all(|lane| lane.name == "t-0 on ?"));
         assert_eq!(sorted.len(), 2);
+        assert!(sorted[0].is_replica_of("t-0") && !sorted[0].is_replica_of("t"));
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{
     Mark, Picture, Verdict,
+    lanes::Lane,
     life::{RecordKey, Step},
 };
 use crate::event::{RecordId, Recording};
@@ -82,17 +83,18 @@ impl Picture {
         Ok(lines)
     }
 
-    /// Only what concerns one lane.
+    /// Only what concerns one lane; all replicas of a partition if no node is named with it.
     pub fn lane(&self, recording: &Recording, name: &str) -> Result<Vec<String>, String> {
-        let Some(lane) = self.lanes.iter().position(|lane| lane.name == name) else {
+        let is_wanted = |lane: &Lane| lane.name == name || lane.is_replica_of(name);
+        if !self.lanes.iter().any(is_wanted) {
             let names: Vec<&str> = self.lanes.iter().map(|lane| &*lane.name).collect();
             let names = names.join(", ");
             return Err(format!(
                 "there is no lane \"{name}\"; expected one of {names}"
             ));
-        };
+        }
         let marks = self.marks.iter();
-        let marks = marks.filter(|mark| mark.lanes.contains(&lane));
+        let marks = marks.filter(|mark| mark.lanes.iter().any(|at| is_wanted(&self.lanes[*at])));
         Ok(marks.map(|mark| line(recording, mark)).collect())
     }
 }
