@@ -186,6 +186,9 @@ impl Server {
                 member,
             })
             .collect();
+        for place in places.iter().filter(|_| cluster.syncs_alone) {
+            place.node.disk().sync_files_alone();
+        }
         let controllers = places.iter().filter(|place| place.member.is_controller);
         let voters: Vec<String> = controllers.map(Place::controller).collect();
         let sights = (places.len() > 1).then(Sights::default);
@@ -372,6 +375,13 @@ impl Server {
             !lost.is_empty()
         };
         self.with(|state| state.running.as_ref().is_some_and(lacks))
+    }
+
+    /// The offset of the last record of the metadata log that it goes by, if it runs.
+    #[must_use]
+    pub fn applied_offset(&self) -> Option<i64> {
+        let applied = |running: &RunningBroker<SimIo>| running.broker().metadata.applied_offset();
+        self.with(|state| state.running.as_ref().map(applied))
     }
 
     /// Why it could not start, if so.

@@ -71,6 +71,12 @@ impl DiskDevice {
         }
     }
 
+    /// Has each file synced by itself from now on, however many wait. A sync of the whole file system also covers what nobody
+    /// asked for, and so hides a sync that the broker has forgotten.
+    pub fn sync_files_alone(&self) {
+        self.lock().syncs_alone = true;
+    }
+
     /// The disk as `process` sees it.
     #[must_use]
     pub fn mount(&self, process: Process) -> SimDisk {

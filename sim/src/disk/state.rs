@@ -32,6 +32,8 @@ pub(super) struct DiskState {
     pub(super) misdirection: Option<Misdirection>,
     /// It has failed, had no room or lost what was durable, or could have.
     pub(super) is_suspect: bool,
+    /// It cannot be synced as a whole.
+    pub(super) syncs_alone: bool,
 }
 
 pub(super) enum Inode {
@@ -117,6 +119,7 @@ impl DiskState {
             capacity,
             misdirection: None,
             is_suspect: false,
+            syncs_alone: false,
         }
     }
 

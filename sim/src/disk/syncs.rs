@@ -28,7 +28,7 @@ impl FileSystem for Mounted {
     type File = Synced;
 
     fn may_be_whole(&self) -> bool {
-        true
+        !self.device.lock().syncs_alone
     }
 
     async fn sync_whole(&self) -> Result<()> {

@@ -77,6 +77,24 @@ fn a_killed_process_leaves_its_unsynced_writes_and_loses_its_lock() {
 }
 
 #[test]
+fn a_file_that_nobody_syncs_is_covered_by_the_syncs_of_many_others_unless_each_is_synced_alone() {
+    for syncs_alone in [false, true] {
+        run(|mut bench| async move {
+            if syncs_alone {
+                bench.device.sync_files_alone();
+            }
+            let (disk, _process) = bench.start();
+            put(&disk, "/forgotten", b"unsynced").await;
+            let root = Path::new("/");
+            let syncs = (0..8).map(|_| disk.sync_dir(root));
+            futures_util::future::try_join_all(syncs).await.unwrap();
+            let unsynced = bench.device.lock().unsynced_files();
+            assert_eq!(unsynced.len(), usize::from(syncs_alone));
+        });
+    }
+}
+
+#[test]
 fn a_dead_process_touches_the_disk_no_more() {
     run(|mut bench| async move {
         let (disk, process) = bench.start();

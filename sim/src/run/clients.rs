@@ -126,9 +126,10 @@ impl Stage {
     pub(super) fn start_client(&self, client: &Client) {
         let io = client.node.start();
         let number = client.next_life();
-        let stop = match client.role.reads_to_the_end() {
-            true => self.stop_consumers(),
-            false => self.stop(),
+        let stop = match client.role {
+            Role::Administers => self.stops().admins.subscribe(),
+            role if role.reads_to_the_end() => self.stops().readers.subscribe(),
+            _ => self.stops().writers.subscribe(),
         };
         let label = format!("workload {} {number}", client.node.name());
         let briefing = Briefing {
@@ -192,7 +193,7 @@ impl Stage {
                     has_namesakes: workload.instances < workload.members,
                 };
                 let signals = Signals {
-                    settle: self.stop(),
+                    settle: self.stops().writers.subscribe(),
                     stop,
                 };
                 let progress = self.progress().clone();
@@ -238,7 +239,7 @@ impl Stage {
                 let place = Place {
                     io,
                     bootstrap,
-                    settling: self.stop(),
+                    settling: self.stops().writers.subscribe(),
                     over: stop,
                 };
                 let run = client.application.as_ref().map(|main| main(place));

@@ -1,5 +1,5 @@
 //! What a broker must do at once while nothing fails: tell a waiting reader, sync what was written, and go by a setting that was
-//! altered.
+//! altered. And, where a story says so, keep up with the metadata whatever fails.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,6 +10,7 @@ use ottla_wire::records::BatchBuilder;
 use super::stage::Stage;
 use crate::{
     event::{TopicPartition, What},
+    server::Server,
     workload::{
         consumer,
         producer::{self, Burst},
@@ -64,6 +65,25 @@ impl Stage {
         let partitions = self.partitions();
         let mut random = self.world().random(what);
         partitions[random.index(partitions.len())].clone()
+    }
+
+    /// No node is further behind another in the metadata than `lag_max`: looked at again and again until `end`.
+    pub(super) async fn watch_metadata(self, lag_max: Duration, end: u64) {
+        let (clock, servers) = (self.world().clock(), self.servers());
+        while clock.now() + (lag_max.as_nanos() as u64) < end {
+            let newest = servers.iter().filter_map(Server::applied_offset).max();
+            clock.sleep(lag_max).await;
+            for server in servers {
+                if let (Some(applied), Some(newest)) = (server.applied_offset(), newest)
+                    && applied < newest
+                {
+                    let name = server.node().name();
+                    return self.broken(format!(
+                        "{name} has the metadata up to {applied}; another node had it up to {newest} {lag_max:?} ago"
+                    ));
+                }
+            }
+        }
     }
 
     /// One who waits at a log's end is told of a record as soon as it is there.

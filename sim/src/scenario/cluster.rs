@@ -30,6 +30,9 @@ pub struct Cluster {
     pub release: Option<String>,
     /// The size of its disk.
     pub disk_bytes: u64,
+    /// Whether each file is synced by itself, however many wait: no sync of the whole file system covers one that was forgotten.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub syncs_alone: bool,
     /// Its settings, by Kafka's names.
     pub config: BTreeMap<String, String>,
 }
@@ -57,6 +60,7 @@ impl Default for Cluster {
             dynamic_quorum: false,
             release: None,
             disk_bytes: 4 << 30,
+            syncs_alone: false,
             config: BTreeMap::new(),
         }
     }

@@ -40,6 +40,7 @@ impl Scenario {
         let config = drawn_topic_config(&mut random);
         let cluster = Cluster {
             config: drawn_broker_config(&mut random),
+            syncs_alone: SimRandom::new(seed, "syncs").chance(1, 2),
             ..Cluster::default()
         };
         let partitions = i32::try_from(random.within(1..=4)).unwrap_or(1);
@@ -100,6 +101,7 @@ impl Scenario {
         let mut scenario = Self::drawn(seed);
         scenario.cluster = Cluster {
             config: scenario.cluster.config,
+            syncs_alone: scenario.cluster.syncs_alone,
             ..drawn_members(&mut random)
         };
         // Runs end before Kafka's half a minute: replicas that lag would never leave the set in sync.

@@ -89,6 +89,9 @@ pub struct Expect {
     /// No partition has records waiting for longer than this without acknowledging one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outage_max: Option<Span>,
+    /// While the workload lasts, what one node has applied of the metadata all others that run have applied this much later.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metadata_lag_max: Option<Span>,
     /// Of a hundred bytes that members of groups get, at least so many come from brokers in their rack.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nearby_min: Option<u64>,
@@ -104,6 +107,7 @@ impl Default for Expect {
             within: Span(Duration::from_secs(180)),
             acknowledged_min: 1,
             outage_max: None,
+            metadata_lag_max: None,
             nearby_min: None,
             damaged: false,
         }

@@ -88,8 +88,10 @@ fn seeds() -> u64 {
     SEEDS
 }
 
+/// Any change of the broker's timing gives each seed another history: a story that fails in every second one must still be found to fail.
+/// What is not needed is not run.
 fn scenario_seeds() -> u64 {
-    1
+    20
 }
 
 impl Mutant {

@@ -29,7 +29,7 @@ A file holds, in TOML: `says` (the bug, in one sentence), `file` (from the root 
 (a piece of its text that is there once) and `replace`, `invariant` (the name of what should catch it,
 or a list of which one should), and if wanted `scenario` (a file that should fail, run before the
 fuzzing), `stories` (other scenarios that must fail with it: each of `scenarios/` is named by some
-mutant), `scenario_seeds` (with seed 1 and on up to this one; 1), `seeds` (the budget, 200) and `cluster` (whether they draw clusters
+mutant), `scenario_seeds` (with seed 1 and on up to this one; 20), `seeds` (the budget, 200) and `cluster` (whether they draw clusters
 of several nodes); or `example` (an application of `sim/examples/` that should fail, in place of all that). Where no run that the
 simulator has time for would show it, `test` names the `package` and `path` of a unit test that should fail, in place of
 `invariant`. Text of several lines stands between `'''`.
@@ -37,7 +37,10 @@ simulator has time for would show it, `test` names the `package` and `path` of a
 All of them are in one simulator, each in a second body of its function, and one is alive at a time; what cannot
 be there is built by itself. A seed is one of `cargo sim fuzz`, or that of the scenario which is named; the seconds
 are without the build. What stands in brackets is not among the invariants that the mutant's file names, but
-failed.
+failed. One that a story which it names lets pass is not counted as caught. With `--no-shrink` the last column stays
+as it was.
+
+What catches a mutant by luck stops doing so when the broker's timing changes. Run all of them before a release.
 
 ";
 
@@ -48,6 +51,9 @@ pub(super) struct Table {
 }
 
 type Row = [String; COLUMNS.len() - 1];
+
+/// How the second cell of a row begins whose mutant passed all runs, or the runs of a story that it names.
+const SURVIVED: &str = "SURVIVED";
 
 impl Table {
     /// Reads the rows of a page.
@@ -80,7 +86,7 @@ impl Table {
             Verdict::NotApplied(_) => ["NOT APPLIED".to_owned(), none(), none(), none(), none()],
             Verdict::NotBuilt(_) => ["NOT BUILT".to_owned(), none(), none(), none(), none()],
             Verdict::Survived { seeds, seconds } => [
-                "SURVIVED".to_owned(),
+                SURVIVED.to_owned(),
                 none(),
                 seeds.to_string(),
                 seconds.to_string(),
@@ -95,10 +101,13 @@ impl Table {
             ],
             Verdict::Caught(catch) => {
                 let names = catch.invariants.join(", ");
+                let shrunk_before = || self.rows.get(&mutant.name).map(|row| row[5].clone());
+                let faults = catch.faults.map(|faults| faults.to_string());
                 [
-                    match catch.expected {
-                        true => names,
-                        false => format!("({names})"),
+                    match (&catch.unbroken[..], catch.expected) {
+                        ([], true) => names,
+                        ([], false) => format!("({names})"),
+                        (stories, _) => format!("{SURVIVED} {}", stories.join(", ")),
                     },
                     match &catch.scenario {
                         Some(scenario) => format!("{} of {scenario}", catch.seed),
@@ -106,7 +115,7 @@ impl Table {
                     },
                     catch.seeds.to_string(),
                     catch.seconds.to_string(),
-                    catch.faults.map_or_else(none, |faults| faults.to_string()),
+                    faults.or_else(shrunk_before).unwrap_or_else(none),
                 ]
             }
         };
@@ -149,7 +158,7 @@ impl Table {
 
     fn summary(&self) -> String {
         let number = |text: &String| text.parse::<u64>().ok();
-        let is_caught = |row: &&Row| number(&row[3]).is_some() && row[1] != "SURVIVED";
+        let is_caught = |row: &&Row| number(&row[3]).is_some() && !row[1].starts_with(SURVIVED);
         let caught: Vec<&Row> = self.rows.values().filter(is_caught).collect();
         let soon = |row: &&&Row| number(&row[3]).is_some_and(|seeds| seeds <= SEEDS);
         // The examples' own simulations have no story that could be shrunk.
@@ -175,10 +184,8 @@ mod tests {
         Mutant::parse(name, text).expect("it is right")
     }
 
-    #[test]
-    fn a_page_is_read_back_and_its_other_rows_stay() {
-        let mut table = Table::default();
-        let caught = Verdict::Caught(Catch {
+    fn catch() -> Catch {
+        Catch {
             invariants: vec!["lost_write".into(), "vanished_read".into()],
             expected: true,
             scenario: None,
@@ -187,7 +194,34 @@ mod tests {
             seconds: 3,
             unbroken: Vec::new(),
             faults: Some(1),
-        });
+        }
+    }
+
+    #[test]
+    fn a_mutant_that_one_of_its_stories_lets_pass_is_not_counted_as_caught() {
+        let mut table = Table::default();
+        let mut catch = catch();
+        catch.unbroken.push("scenarios/a.toml".into());
+        table.set(&mutant("one"), &Verdict::Caught(catch));
+        let page = table.page();
+        assert!(page.contains("0 of 1 mutants are caught"), "{page}");
+        assert!(page.contains("| SURVIVED scenarios/a.toml |"), "{page}");
+    }
+
+    #[test]
+    fn a_run_without_shrinking_keeps_how_small_the_story_became_before() {
+        let mut table = Table::default();
+        table.set(&mutant("one"), &Verdict::Caught(catch()));
+        let mut again = catch();
+        (again.seed, again.faults) = (13, None);
+        table.set(&mutant("one"), &Verdict::Caught(again));
+        assert!(table.page().ends_with("| 13 | 12 | 3 | 1 |\n"));
+    }
+
+    #[test]
+    fn a_page_is_read_back_and_its_other_rows_stay() {
+        let mut table = Table::default();
+        let caught = Verdict::Caught(catch());
         table.set(&mutant("one"), &caught);
         let survived = Verdict::Survived {
             seeds: 200,

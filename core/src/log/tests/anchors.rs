@@ -216,6 +216,22 @@ fn a_corrupt_snapshot_within_the_segment_costs_a_whole_read_and_nothing_else() {
 }
 
 #[test]
+fn a_snapshot_above_what_a_loss_of_power_left_of_the_log_is_gone_before_the_log_grows_past_it() {
+    let mut fixture = large(60);
+    let (durable, size) = (fixture.log.log_end(), fixture.log.size());
+    append(&mut fixture, 20);
+    let above = fixture.log.newest_snapshot(i64::MAX).unwrap();
+    assert!(above > durable);
+    // The snapshot was synced, and the records below it were not.
+    let name = active_name(&fixture);
+    fixture.disk.bytes_mut(&name).truncate(size as usize);
+    reopen(&mut fixture, durable, false);
+    assert_eq!(fixture.log.log_end(), durable);
+    let name = FileName::ProducerSnapshot(above).to_string();
+    assert!(fixture.disk.list().iter().all(|file| file.name != name));
+}
+
+#[test]
 fn after_a_clean_stop_nothing_of_sealed_segments_logs_is_read() {
     let mut fixture = filled(11);
     fixture.log.close(&mut fixture.pending);
