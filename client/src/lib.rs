@@ -21,6 +21,7 @@ mod random;
 #[cfg(test)]
 mod scripted;
 mod sync;
+pub mod text;
 mod types;
 
 pub use backoff::Backoff;
