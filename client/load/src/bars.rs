@@ -6,20 +6,14 @@ use std::{
 };
 
 use indicatif::{HumanBytes, HumanCount, MultiProgress, ProgressBar, ProgressStyle};
-use ottla_client::load::Progress;
+use ottla_client::{load::Progress, text::escape};
 use ottla_io::Clock as _;
 use ottla_io::real::RealIo;
 
+use crate::terminal::print;
+
 /// How often they change.
 const TURN: Duration = Duration::from_millis(200);
-
-/// Prints what a program gives out.
-pub(crate) fn print(text: &str) {
-    #[expect(clippy::print_stdout, reason = "it was asked for")]
-    {
-        println!("{text}");
-    }
-}
 
 /// A bar for each topic, on a terminal.
 pub(crate) struct Bars {
@@ -51,7 +45,7 @@ impl Bars {
         let bar = |topic: &String| {
             let bar = all.add(ProgressBar::new(0));
             bar.set_style(style.clone());
-            bar.set_prefix(topic.clone());
+            bar.set_prefix(escape(topic).into_owned());
             (topic.clone(), bar)
         };
         Self {
@@ -110,7 +104,7 @@ impl Bars {
             );
             if sums.set_aside > 0 {
                 line += &format!(
-                    "; {} did not fit and are below _dead",
+                    "; {} more did not fit and are below _dead",
                     HumanCount(sums.set_aside)
                 );
             }

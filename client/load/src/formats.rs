@@ -175,7 +175,7 @@ pub(crate) fn offsets(
     mut add: impl FnMut(i32, i64),
 ) -> Result<(), String> {
     match name.rsplit('.').next() {
-        Some("jsonl") => {
+        Some("jsonl" | "dead") => {
             offsets_of_lines(&contents, add).ok_or_else(|| "has a line that is of no load".into())
         }
         Some("avro") => avro::offsets(&contents, add),

@@ -134,13 +134,13 @@ impl Hdfs {
         end(&mut writer).await
     }
 
-    async fn put(&self, path: &str, contents: Bytes) -> Result<bool, HdfsError> {
+    async fn put(&self, path: &str, contents: Bytes, overwrite: bool) -> Result<bool, HdfsError> {
         // A file is seen while it is written: it gets its name when it is whole. Whoever renames first has it.
         let part = format!("{path}.{:016x}.tmp", RandomState::new().hash_one(path));
         self.write_whole(&part, contents).await?;
-        match self.client.rename(&part, path, false).await {
+        match self.client.rename(&part, path, overwrite).await {
             Ok(()) => Ok(true),
-            Err(error) if is_taken(&error) => {
+            Err(error) if !overwrite && is_taken(&error) => {
                 let _ = self.client.delete(&part, false).await;
                 Ok(false)
             }
@@ -322,8 +322,14 @@ impl Store for Hdfs {
 
     async fn put_new(&self, name: &str, contents: Bytes) -> Result<bool, StoreError> {
         let path = self.path(name);
-        let put = self.put(&path, contents).await;
+        let put = self.put(&path, contents, false).await;
         put.map_err(failed("write", &path))
+    }
+
+    async fn replace(&self, name: &str, contents: Bytes) -> Result<(), StoreError> {
+        let path = self.path(name);
+        let put = self.put(&path, contents, true).await;
+        put.map(drop).map_err(failed("replace", &path))
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<bool, StoreError> {

@@ -18,6 +18,7 @@ mod objects;
 mod parquet;
 mod parts;
 mod stores;
+mod terminal;
 mod verify;
 
 use std::{
@@ -29,13 +30,13 @@ use std::{
     time::Duration,
 };
 
-use clap::{CommandFactory as _, Parser as _, ValueEnum as _};
+use clap::{CommandFactory as _, ValueEnum as _};
 use clap_complete::Shell;
 use futures_util::future::{join, join_all};
 use ottla_client::{
     IsolationLevel,
     consumer::ConsumerConfig,
-    load::{LoadConfig, LoadOptions, Progress, Stop, Table, load_topic, plan_topic},
+    load::{LoadConfig, LoadError, LoadOptions, Progress, Stop, Table, load_topic, plan_topic},
 };
 use ottla_io::{
     Clock as _, Disk as _, Io as _,
@@ -78,6 +79,10 @@ const COLUMNS: [&str; 8] = [
     "headers",
 ];
 
+/// Follows the error about an invalid record.
+const INVALID_RECORD_HINT: &str = ". The partition is loaded up to this record; \
+    --on-unfit set-aside writes such records to _dead and continues";
+
 /// As in the broker.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -85,12 +90,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
-    tracing_subscriber::fmt()
-        .with_max_level(tracing::Level::WARN)
-        .with_writer(std::io::stderr)
-        .with_target(false)
-        .init();
+    let cli = terminal::parse_arguments::<Cli>();
+    terminal::init_log();
     objects::prepare_tls();
     let ended = real::run(|io| async move {
         match (cli.command, cli.place) {
@@ -108,10 +109,11 @@ fn main() -> ExitCode {
     match ended.map_err(Into::into).and_then(|outcome| outcome) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            #[expect(clippy::print_stderr, reason = "this is for whoever called")]
-            {
-                eprintln!("ottla-load: {error}");
-            }
+            let hint = match error.downcast_ref() {
+                Some(LoadError::Unfit { .. }) => INVALID_RECORD_HINT,
+                _ => "",
+            };
+            terminal::print_error(&format!("{error}{hint}"));
             ExitCode::FAILURE
         }
     }
@@ -310,7 +312,7 @@ async fn load(io: &RealIo, store: AnyStore, place: &PlaceArgs, args: &LoadArgs) 
 async fn settle(table: &Table<RealIo, AnyStore, AvroManifests>, patience: Duration) -> Outcome {
     let added = table.settle(patience).await?;
     let added = indicatif::HumanCount(added);
-    bars::print(&format!(
+    terminal::print(&format!(
         "{}: {added} records more in its table",
         table.topic()
     ));
@@ -344,10 +346,10 @@ async fn plan(
     options: &LoadOptions,
     place: &PlaceArgs,
 ) -> Outcome {
-    let mut lines = format!(
-        "{:<40} {:>16} {:>16} {:>16}\n",
+    let mut lines = vec![format!(
+        "{:<40} {:>16} {:>16} {:>16}",
         "partition", "loaded up to", "ends at", "left"
-    );
+    )];
     for topic in &place.topic {
         let format = format(io, store, topic, args).await?;
         for plan in plan_topic(io, topic, store, &format, options).await? {
@@ -356,22 +358,24 @@ async fn plan(
                 None => "nothing".into(),
             };
             let name = format!("{topic}-{}", plan.partition);
-            lines += &format!(
-                "{name:<40} {loaded:>16} {:>16} {:>16}\n",
+            lines.push(format!(
+                "{name:<40} {loaded:>16} {:>16} {:>16}",
                 plan.end,
                 plan.left()
-            );
+            ));
             if plan.next() < plan.log_start {
-                lines += &format!(
-                    "  offsets {} to {} were deleted before they were loaded (--on-gap)\n",
+                lines.push(format!(
+                    "  offsets {} to {} were deleted before they were loaded (--on-gap)",
                     plan.next(),
                     plan.log_start
-                );
+                ));
             }
         }
     }
-    lines += &format!("They would go to {}.", place.to);
-    bars::print(&lines);
+    lines.push(format!("They would go to {}.", place.to));
+    for line in &lines {
+        terminal::print(line);
+    }
     Ok(())
 }
 

@@ -21,7 +21,7 @@ const METRICS: [Metric; 6] = [
     Metric {
         name: "ottla_load_records_total",
         kind: "counter",
-        help: "Records in files that count as loaded.",
+        help: "Records in committed data files, without dead letters.",
         of: |partition| partition.records.load(Relaxed).into(),
     },
     Metric {

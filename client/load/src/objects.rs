@@ -247,6 +247,12 @@ impl Store for Objects {
         }
     }
 
+    async fn replace(&self, name: &str, contents: Bytes) -> Result<(), StoreError> {
+        let path = self.path(name)?;
+        let put = self.store.put(&path, contents.into()).await;
+        put.map(drop).map_err(failed("replace", &path))
+    }
+
     /// Some that speak S3's protocol pass over the condition.
     fn must_be_tried(&self) -> bool {
         true

@@ -81,6 +81,14 @@ impl Store for AnyStore {
         }
     }
 
+    async fn replace(&self, name: &str, contents: Bytes) -> Result<(), StoreError> {
+        match self {
+            Self::Hdfs(store) => store.replace(name, contents).await,
+            Self::Objects(store) => store.replace(name, contents).await,
+            Self::Folder(store) => store.replace(name, contents).await,
+        }
+    }
+
     fn must_be_tried(&self) -> bool {
         match self {
             Self::Hdfs(store) => store.must_be_tried(),

@@ -11,11 +11,12 @@ use ottla_client::{
     consumer::{AutoOffsetReset, Consumer, ConsumerConfig, ConsumerError},
     load::{Decision, Store as _, decided, lost},
 };
+use ottla_core::load::{DEAD_LETTER_DIR, migrated_dead_letter_name};
 use ottla_io::real::RealIo;
 
 use crate::{
-    Outcome, args::PlaceArgs, bars::print, formats::offsets, parquet, parts::Parts,
-    stores::AnyStore,
+    Outcome, args::PlaceArgs, formats::offsets, parquet, parts::Parts, stores::AnyStore,
+    terminal::print,
 };
 
 /// How long to wait for records that the log should have.
@@ -35,6 +36,20 @@ impl Found {
         }
     }
 
+    fn count(&self) -> u64 {
+        let lengths = self.0.iter().map(|range| range.end.abs_diff(range.start));
+        lengths.sum()
+    }
+
+    /// Returns a membership test for ascending offsets. The ranges must be sorted.
+    fn scan(&self) -> impl FnMut(i64) -> bool {
+        let mut ranges = self.0.iter().peekable();
+        move |offset| {
+            while ranges.next_if(|range| range.end <= offset).is_some() {}
+            ranges.peek().is_some_and(|range| range.contains(&offset))
+        }
+    }
+
     /// Sorts them, and gives the stretches that are there more than once.
     fn settle(&mut self) -> Vec<Range<i64>> {
         self.0.sort_by_key(|range| range.start);
@@ -50,6 +65,55 @@ impl Found {
     }
 }
 
+/// The offsets that a partition's files hold.
+#[derive(Debug, Default)]
+struct Stored {
+    /// In data files and dead-letter files.
+    all: Found,
+    /// In dead-letter files.
+    dead: Found,
+}
+
+impl Stored {
+    fn add(&mut self, name: &str, offset: i64) {
+        self.all.add(offset);
+        if name.starts_with(DEAD_LETTER_DIR) {
+            self.dead.add(offset);
+        }
+    }
+}
+
+/// The result of verifying a topic.
+#[derive(Debug, Default)]
+struct Tally {
+    /// Records read from the log.
+    records: u64,
+    /// How many of those are in dead-letter files.
+    dead: u64,
+    /// Whether there are dead letters, including those that the log has since deleted.
+    has_dead_letters: bool,
+    /// Whether a load skipped offsets.
+    has_gaps: bool,
+    /// Offset ranges that are missing or duplicated.
+    wrong: usize,
+}
+
+impl Tally {
+    fn verdict(&self) -> String {
+        let (loaded, dead) = (self.records - self.dead, self.dead);
+        let verdict = match (self.wrong, self.has_dead_letters) {
+            (0, false) => "each is there once".into(),
+            (0, true) => format!("{loaded} loaded once, {dead} not loaded but in _dead"),
+            (_, false) => return "not each is there once".into(),
+            (_, true) => return format!("not each is there once; {dead} in _dead"),
+        };
+        match self.has_gaps {
+            true => verdict + ", but for what was left out",
+            false => verdict,
+        }
+    }
+}
+
 /// The partition that a load has named a file for.
 fn partition_of(name: &str) -> Option<i32> {
     let (partition, rest) = name.rsplit('/').next()?.split_once('-')?;
@@ -59,13 +123,13 @@ fn partition_of(name: &str) -> Option<i32> {
 }
 
 /// Gives the partition and offset of each record of a file, if it is still there. Of Parquet no more is read than these, where the file has
-/// as many `bytes` as a load has written.
+/// as many `bytes` as a load has written. Returns whether the file exists.
 async fn read(
     store: &AnyStore,
     name: &str,
     bytes: Option<u64>,
     add: impl FnMut(i32, i64),
-) -> Result<(), Failure> {
+) -> Result<bool, Failure> {
     let bytes = bytes.filter(|_| name.ends_with(".parquet"));
     if let Some(bytes) = bytes
         && let Ok(Some((footer, mut parts))) = Parts::footer(store, name, bytes).await
@@ -75,12 +139,49 @@ async fn read(
             let read = parquet::offsets(parts, add);
             read.map_err(|error| format!("{name}: {error}"))?;
         }
-        return Ok(());
+        return Ok(true);
     }
-    if let Some(contents) = store.read(name).await? {
-        offsets(name, contents, add).map_err(|why| format!("{name} {why}"))?;
+    let Some(contents) = store.read(name).await? else {
+        return Ok(false);
+    };
+    offsets(name, contents, add).map_err(|why| format!("{name} {why}"))?;
+    Ok(true)
+}
+
+/// The name that a migration may give a file.
+fn migrated(name: &str) -> Option<String> {
+    migrated_dead_letter_name(name, "jsonl")
+}
+
+/// Like [`read`] for a name from [`list`], which a running migration may have changed since.
+async fn read_listed(
+    store: &AnyStore,
+    (topic, name): (&str, &str),
+    bytes: Option<u64>,
+    mut add: impl FnMut(i32, i64),
+) -> Result<(), Failure> {
+    let exists = read(store, &format!("{topic}/{name}"), bytes, &mut add).await?;
+    if !exists && let Some(name) = migrated(name) {
+        read(store, &format!("{topic}/{name}"), bytes, add).await?;
     }
     Ok(())
+}
+
+/// The data files and dead-letter files of a topic, by the partition in their names.
+async fn list(
+    store: &AnyStore,
+    topic: &str,
+) -> Result<BTreeMap<Option<i32>, Vec<String>>, Failure> {
+    let hidden = |part: &str| part.starts_with(['_', '.']) && part != "_dead";
+    let mut listed = store.list(topic).await?;
+    listed.retain(|name| !name.split('/').any(hidden));
+    // A bucket renames by copying, so an interrupted migration can leave a file under both names.
+    let copies: BTreeSet<String> = listed.iter().filter_map(|name| migrated(name)).collect();
+    let mut names = BTreeMap::<_, Vec<_>>::new();
+    for name in listed.into_iter().filter(|name| !copies.contains(name)) {
+        names.entry(partition_of(&name)).or_default().push(name);
+    }
+    Ok(names)
 }
 
 /// How many bytes files had when they were loaded, by their names below the topic's folder.
@@ -139,37 +240,31 @@ async fn verify_topic(
     if loaded.is_empty() {
         return Err(format!("nothing of {topic} was loaded into {}", place.to).into());
     }
-    let mut names = BTreeMap::<Option<i32>, Vec<String>>::new();
-    for name in store.list(topic).await? {
-        let hidden = |part: &str| part.starts_with(['_', '.']) && part != "_dead";
-        if !name.split('/').any(hidden) {
-            names.entry(partition_of(&name)).or_default().push(name);
-        }
-    }
+    let mut names = list(store, topic).await?;
     let files: usize = names.values().map(Vec::len).sum();
     // What somebody has joined may have records of any partition.
-    let mut joined = BTreeMap::<i32, Found>::new();
+    let mut joined = BTreeMap::<i32, Stored>::new();
     for name in names.remove(&None).unwrap_or_default() {
-        let add = |partition, offset| joined.entry(partition).or_default().add(offset);
-        read(store, &format!("{topic}/{name}"), None, add).await?;
+        let add = |partition, offset| joined.entry(partition).or_default().add(&name, offset);
+        read_listed(store, (topic, &name), None, add).await?;
     }
     let begun = loaded.iter().filter(|(_, chain)| !chain.is_empty());
     let mut partitions: BTreeSet<i32> = begun.map(|(partition, _)| *partition).collect();
     partitions.extend(names.keys().flatten().chain(joined.keys()));
-    let (mut wrong, mut records, mut is_whole) = (0, 0, true);
+    let mut tally = Tally::default();
     // One after the other: where records of one range are in many files, each may be a stretch of its own.
     for partition in partitions {
         let decisions = loaded.get(&partition).map_or(&[][..], Vec::as_slice);
         let sizes = sizes(decisions);
-        let mut found = joined.remove(&partition).unwrap_or_default();
+        let mut stored = joined.remove(&partition).unwrap_or_default();
         for name in names.remove(&Some(partition)).unwrap_or_default() {
             let mut is_mixed = false;
             let add = |of: i32, offset: i64| {
                 is_mixed |= of != partition;
-                found.add(offset);
+                stored.add(&name, offset);
             };
             let bytes = sizes.get(&*name).copied();
-            read(store, &format!("{topic}/{name}"), bytes, add).await?;
+            read_listed(store, (topic, &name), bytes, add).await?;
             if is_mixed {
                 return Err(format!("{topic}/{name} has records of other partitions").into());
             }
@@ -177,58 +272,80 @@ async fn verify_topic(
         let lost = lost.get(&partition).map_or(&[][..], Vec::as_slice);
         let partition = TopicPartition::new(topic, partition);
         for line in left_out(decisions, lost) {
-            is_whole = false;
+            tally.has_gaps = true;
             print(&format!("{partition}: {line}"));
         }
-        for twice in found.settle() {
-            wrong += 1;
-            print(&format!(
-                "{partition}: offsets {} to {} are there twice",
-                twice.start,
-                twice.end - 1
-            ));
-        }
-        let ends = decisions.iter().map(|decision| decision.end);
-        let there = found.0.iter().flat_map(|range| [range.start, range.end]);
-        let all = ends.chain(there).map(|at| (at, at));
-        let bounds = all.reduce(|all, at| (all.0.min(at.0), all.1.max(at.1)));
-        let Some((first, end)) = bounds else {
-            continue;
-        };
-        let missing = missing(io, place, &partition, first..end, &found.0, decisions);
-        let (missing, read) = missing.await?;
-        records += read;
-        wrong += missing.len();
-        for gap in missing {
-            print(&format!(
-                "{partition}: offsets {} to {} are missing",
-                gap.start,
-                gap.end - 1
-            ));
-        }
+        verify_partition(io, place, &partition, stored, decisions, &mut tally).await?;
     }
-    let verdict = match (wrong, is_whole) {
-        (0, true) => "each is there once",
-        (0, false) => "each is there once, but for what was left out",
-        _ => "not each is there once",
-    };
+    let (records, verdict) = (tally.records, tally.verdict());
     print(&format!(
         "{topic}: {records} records of the log compared with {files} files: {verdict}"
     ));
-    Ok(wrong)
+    Ok(tally.wrong)
 }
 
-/// Reads a stretch of the log, and gives the records of it that were not found.
-/// Offsets without records, of markers and of what was compacted away, are not missed.
-async fn missing(
+/// Compares a partition's stored offsets with its log, and prints the differences.
+async fn verify_partition(
+    io: &RealIo,
+    place: &PlaceArgs,
+    partition: &TopicPartition,
+    mut stored: Stored,
+    decisions: &[Decision],
+    tally: &mut Tally,
+) -> Result<(), Failure> {
+    let mut report = |ranges: Vec<Range<i64>>, problem: &str| {
+        tally.wrong += ranges.len();
+        for Range { start, end } in ranges {
+            let last = end - 1;
+            print(&format!(
+                "{partition}: offsets {start} to {last} are {problem}"
+            ));
+        }
+    };
+    report(stored.all.settle(), "there twice");
+    stored.dead.settle();
+    let ends = decisions.iter().map(|decision| decision.end);
+    let there = stored
+        .all
+        .0
+        .iter()
+        .flat_map(|range| [range.start, range.end]);
+    let all = ends.chain(there).map(|at| (at, at));
+    let bounds = all.reduce(|all, at| (all.0.min(at.0), all.1.max(at.1)));
+    let Some((first, end)) = bounds else {
+        return Ok(());
+    };
+    let (mut in_any_file, mut in_dead) = (stored.all.scan(), stored.dead.scan());
+    let mut missing = Found::default();
+    let compare = |offset| {
+        tally.records += 1;
+        tally.dead += u64::from(in_dead(offset));
+        if !in_any_file(offset) {
+            missing.add(offset);
+        }
+    };
+    read_log(io, place, partition, first..end, decisions, compare).await?;
+    report(missing.0, "missing");
+    if let Some(first) = stored.dead.0.first() {
+        tally.has_dead_letters = true;
+        let (count, first) = (stored.dead.count(), first.start);
+        print(&format!(
+            "{partition}: {count} in _dead, the first at offset {first}"
+        ));
+    }
+    Ok(())
+}
+
+/// Calls `visit` with the offset of each record in a range of the log, in ascending order.
+/// Transaction markers, aborted records and compacted offsets are not records.
+async fn read_log(
     io: &RealIo,
     place: &PlaceArgs,
     partition: &TopicPartition,
     Range { start: first, end }: Range<i64>,
-    ranges: &[Range<i64>],
     decisions: &[Decision],
-) -> Result<(Vec<Range<i64>>, u64), Failure> {
-    let (mut missing, mut read) = (Vec::<Range<i64>>::new(), 0);
+    mut visit: impl FnMut(i64),
+) -> Result<(), Failure> {
     let config = ConsumerConfig {
         auto_commit: false,
         auto_offset_reset: AutoOffsetReset::Earliest,
@@ -242,7 +359,6 @@ async fn missing(
     let start = start.transpose()?.map_or(0, |start| start.offset);
     consumer.assign([partition.clone()]);
     consumer.seek(partition, first.max(start))?;
-    let mut ranges = ranges.iter().peekable();
     while consumer
         .position(partition)?
         .is_some_and(|position| position < end)
@@ -275,24 +391,13 @@ async fn missing(
             consumer.seek(partition, next)?;
             continue;
         }
-        for offset in records
-            .iter()
-            .map(|record| record.offset)
+        let offsets = records.iter().map(|record| record.offset);
+        offsets
             .take_while(|offset| *offset < end)
-        {
-            read += 1;
-            while ranges.next_if(|range| range.end <= offset).is_some() {}
-            if ranges.peek().is_some_and(|range| range.contains(&offset)) {
-                continue;
-            }
-            match missing.last_mut().filter(|last| last.end == offset) {
-                Some(last) => last.end += 1,
-                None => missing.push(offset..offset + 1),
-            }
-        }
+            .for_each(&mut visit);
     }
     consumer.close().await?;
-    Ok((missing, read))
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,17 +1,17 @@
 //! The files of one range while they are written.
 
-use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use ottla_core::{
-    load::{Layout, Loaded, temporary_name},
+    load::{DEAD_LETTER_DIR, Layout, Loaded, dead_letter_extension, temporary_name},
     time::Timestamp,
 };
 use ottla_io::Io;
 
 use super::{
-    Format, LinesRows, LoadError, OnUnfit, PartitionProgress, Rows, Store, StoreFile, Unfit,
+    Format, LinesRows, LoadError, OnUnfit, Rows, Store, StoreFile, Unfit,
     store::{StoreError, in_time, together},
 };
 use crate::{Header, TopicPartition, consumer::ConsumerRecord};
@@ -46,6 +46,8 @@ pub(super) struct Files<S: Store, F: Format> {
     /// By what their records' times share, and the folder within.
     open: BTreeMap<(i64, String), File<S, F::Rows>>,
     dead: Option<File<S, LinesRows>>,
+    /// An empty encoder that rejected a record, kept so that a run of invalid records needs one.
+    spare: Option<F::Rows>,
     begun: usize,
     pub(super) records: u64,
     /// The offset behind the last record, and the epoch of the leader that wrote that.
@@ -148,6 +150,7 @@ impl<S: Store, F: Format> Files<S, F> {
             format,
             open: BTreeMap::new(),
             dead: None,
+            spare: None,
             begun: 0,
             records: 0,
             end: None,
@@ -212,48 +215,26 @@ impl<S: Store, F: Format> Files<S, F> {
         format!("{folder}{partition:05}-{start:020}.{extension}")
     }
 
-    /// Writes records to the files that they belong to. Gives how many of them: those that are left need files of their own.
-    pub(super) async fn write(
-        &mut self,
-        records: &[ConsumerRecord],
-        progress: &PartitionProgress,
-    ) -> Result<usize, LoadError> {
+    /// Writes records to their files and returns how many it wrote. The range must end before the
+    /// others: the next one needs a new file, or is invalid.
+    ///
+    /// With [`OnUnfit::Stop`], an invalid record fails only the range that starts with it. So the
+    /// loader commits every record before it first.
+    pub(super) async fn write(&mut self, records: &[ConsumerRecord]) -> Result<usize, LoadError> {
         let mut written = 0;
         for record in records {
-            let time = Timestamp(record.timestamp);
-            let folder = match self.format.folder(record) {
-                Ok(folder) => folder,
-                Err(why) => {
-                    self.set_aside(record, why, progress).await?;
-                    self.records += 1;
-                    written += 1;
-                    continue;
+            match (self.push(record), self.place.unfit) {
+                (Ok(true), _) => {}
+                (Ok(false), _) => break,
+                (Err(why), OnUnfit::SetAside) => self.dead_letter(record, &why),
+                (Err(_), OnUnfit::Stop) if self.records > 0 => break,
+                (Err(why), OnUnfit::Stop) => {
+                    return Err(LoadError::Unfit {
+                        partition: record.topic_partition(),
+                        offset: record.offset,
+                        why,
+                    });
                 }
-            };
-            let slot = (self.place.layout.slot(time), folder);
-            if !self.open.contains_key(&slot) {
-                if self.records > 0 && self.begun >= self.place.most {
-                    break;
-                }
-                let folder = self.place.layout.folder(time) + &slot.1;
-                let path = self.path(&folder, self.format.extension());
-                let rows = self.format.begin();
-                let file = self.begin(path, rows);
-                self.open.insert(slot.clone(), file);
-            }
-            let own = (self.open.len() > 1).then(|| detached(record));
-            let Some(file) = self.open.get_mut(&slot) else {
-                continue;
-            };
-            if !file.rows.goes_on() {
-                if file.records > 0 {
-                    break;
-                }
-                file.rows = self.format.begin();
-            }
-            match file.rows.push(own.as_ref().unwrap_or(record)) {
-                Ok(()) => file.records += 1,
-                Err(why) => self.set_aside(record, why, progress).await?,
             }
             self.records += 1;
             written += 1;
@@ -292,31 +273,47 @@ impl<S: Store, F: Format> Files<S, F> {
         Ok(())
     }
 
-    async fn set_aside(
-        &mut self,
-        record: &ConsumerRecord,
-        why: Unfit,
-        progress: &PartitionProgress,
-    ) -> Result<(), LoadError> {
-        if self.place.unfit == OnUnfit::Stop {
-            return Err(LoadError::Unfit {
-                partition: record.topic_partition(),
-                offset: record.offset,
-                why,
-            });
-        }
-        let mut file = match self.dead.take() {
-            Some(file) => file,
-            None => {
-                let path = self.path("_dead/", "jsonl");
-                self.begin(path, LinesRows::default())
+    /// Adds a record to its data file. Returns false if the range must end before the record.
+    ///
+    /// A file is created with its first valid record, so no data file is empty.
+    fn push(&mut self, record: &ConsumerRecord) -> Result<bool, Unfit> {
+        let time = Timestamp(record.timestamp);
+        let slot = (self.place.layout.slot(time), self.format.folder(record)?);
+        let has_several = self.open.len() > 1;
+        if let Some(file) = self.open.get_mut(&slot) {
+            if !file.rows.goes_on() {
+                return Ok(false);
             }
-        };
+            let own = has_several.then(|| detached(record));
+            file.rows.push(own.as_ref().unwrap_or(record))?;
+            file.records += 1;
+            return Ok(true);
+        }
+        if self.records > 0 && self.begun >= self.place.most {
+            return Ok(false);
+        }
+        let spare = self.spare.take().filter(Rows::goes_on);
+        let mut rows = spare.unwrap_or_else(|| self.format.begin());
+        if let Err(why) = rows.push(&detached(record)) {
+            self.spare = Some(rows);
+            return Err(why);
+        }
+        let folder = self.place.layout.folder(time) + &slot.1;
+        let path = self.path(&folder, self.format.extension());
+        let mut file = self.begin(path, rows);
+        file.records = 1;
+        self.open.insert(slot, file);
+        Ok(true)
+    }
+
+    fn dead_letter(&mut self, record: &ConsumerRecord, why: &Unfit) {
+        let mut file = self.dead.take().unwrap_or_else(|| {
+            let extension = dead_letter_extension(self.format.extension());
+            self.begin(self.path(DEAD_LETTER_DIR, extension), LinesRows::default())
+        });
         file.rows.push_line(record, Some(&why.0));
         file.records += 1;
-        progress.set_aside.fetch_add(1, Ordering::Relaxed);
         self.dead = Some(file);
-        Ok(())
     }
 
     /// Makes them whole and durable, each within `timeout`. Gives them in the order of their temporary names.
@@ -383,8 +380,7 @@ mod tests {
         let store = Memory::default();
         let mut files = files(&store);
         let records = records(744, 10);
-        let progress = PartitionProgress::default();
-        let written = files.write(&records, &progress).now_or_never();
+        let written = files.write(&records).now_or_never();
         assert_eq!(written.unwrap().unwrap(), 744);
         assert_eq!(store.kept().files.len(), 0);
         let closed = real::run(|io| async move { files.close(&io, Duration::from_secs(60)).await });
@@ -399,12 +395,11 @@ mod tests {
     fn a_range_is_full_with_a_hundred_files_that_are_open_in_the_store_and_opens_no_more() {
         let store = Memory::default();
         let mut files = files(&store);
-        let progress = PartitionProgress::default();
         let records = records(109, 1 << 20);
         let (few, more) = records.split_at(50);
         for (records, open) in [(few, 50), (more, OPENED_MAX)] {
             assert!(!files.is_full());
-            let written = files.write(records, &progress).now_or_never();
+            let written = files.write(records).now_or_never();
             assert_eq!(written.unwrap().unwrap(), records.len());
             assert_eq!(store.kept().open, open);
         }
@@ -415,9 +410,8 @@ mod tests {
     fn what_many_open_files_hold_together_has_a_bound() {
         let store = Memory::default();
         let mut files = files(&store);
-        let progress = PartitionProgress::default();
         let records = records(700, 100_000);
-        let written = files.write(&records, &progress).now_or_never();
+        let written = files.write(&records).now_or_never();
         assert_eq!(written.unwrap().unwrap(), 700);
         let held = files.open.values().map(|file| file.rows.held());
         assert!(held.sum::<u64>() <= HELD_BYTES);

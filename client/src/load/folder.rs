@@ -82,7 +82,8 @@ impl<I: Io> Folder<I> {
         }
     }
 
-    async fn put(&self, path: &Path, contents: Bytes) -> std::io::Result<bool> {
+    /// Writes a small file atomically. Returns false if it exists and `overwrite` is not set.
+    async fn put(&self, path: &Path, contents: Bytes, overwrite: bool) -> std::io::Result<bool> {
         self.make_parent(path).await?;
         // Renaming replaces what is there: one at a time, whoever it is.
         let locked = self.root.join(".ottla-load.lock");
@@ -96,7 +97,7 @@ impl<I: Io> Folder<I> {
         // Whoever asks may give up before the disk is done: until then nobody else may put anything there.
         let put = self.io.spawn("put-file", async move {
             let _held = held;
-            if folder.len(&path).await?.is_some() {
+            if !overwrite && folder.len(&path).await?.is_some() {
                 return Ok(false);
             }
             folder.io.disk().replace(&path, contents).await?;
@@ -188,8 +189,14 @@ impl<I: Io> Store for Folder<I> {
 
     async fn put_new(&self, name: &str, contents: Bytes) -> Result<bool, StoreError> {
         let path = self.root.join(name);
-        let put = self.put(&path, contents).await;
+        let put = self.put(&path, contents, false).await;
         put.map_err(failed("write", &path))
+    }
+
+    async fn replace(&self, name: &str, contents: Bytes) -> Result<(), StoreError> {
+        let path = self.root.join(name);
+        let put = self.put(&path, contents, true).await;
+        put.map(drop).map_err(failed("replace", &path))
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<bool, StoreError> {

@@ -7,10 +7,12 @@
 
 #[cfg(test)]
 pub(crate) mod broker;
+mod columns;
 mod error;
 mod files;
 mod folder;
 mod format;
+mod migration;
 mod partition;
 mod plan;
 mod progress;
@@ -29,6 +31,7 @@ mod trial;
 mod turns;
 mod unread;
 
+pub use columns::ColumnHistory;
 pub use error::LoadError;
 pub use folder::{Folder, FolderFile};
 pub use format::{Format, Lines, LinesRows, Rows, Unfit};
@@ -80,7 +83,7 @@ pub struct LoadOptions {
 /// What becomes of a record that cannot be written in the format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnUnfit {
-    /// The load stops.
+    /// The load commits the records before it, then stops the partition with its offset.
     #[default]
     Stop,
     /// It goes to a file below `_dead`, as a line of JSON with the reason.

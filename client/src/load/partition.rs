@@ -8,7 +8,10 @@ use std::{
 
 use futures_util::FutureExt as _;
 use ottla_core::{
-    load::{Decision, Input, Load, Step, Stopped, decision_name, lost_name, temporary_name},
+    load::{
+        Decision, Input, Load, Step, Stopped, decision_name, lost_name, migrated_dead_letter_name,
+        temporary_name,
+    },
     time::Instant,
 };
 use ottla_io::Io;
@@ -413,7 +416,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         let Some(mut files) = self.files.take() else {
             return Ok(Input::Failed);
         };
-        let written = files.write(&records, &self.progress);
+        let written = files.write(&records);
         let written = self.in_time(written).await?;
         self.progress
             .taken
@@ -565,8 +568,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         let mut naming = Vec::new();
         for (number, file) in decision.files.iter().enumerate() {
             let from = temporary_name(partition, decision.start, decision.attempt, number);
-            let (from, to) = (self.name(&from), self.name(&file.path));
-            naming.push(self.give_name(from, to).boxed());
+            naming.push(self.publish(from, &file.path).boxed());
         }
         together(naming).await?;
         if self.sweeps {
@@ -577,15 +579,29 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         Ok(())
     }
 
-    async fn give_name(&self, from: String, to: String) -> Result<(), StoreError> {
-        let times = if self.store.copies() { LONG_TIMES } else { 1 };
-        let timeout = self.options.store_timeout * times;
-        let renamed = self.store.rename(&from, &to);
-        if !in_time(&self.io, timeout, renamed).await? {
-            // Whoever loads must not mind what is done with files afterwards.
-            tracing::warn!(file = to, "it was loaded, and has been removed since");
+    /// Moves a temporary file to `path`, the name in its decision, or to that name's replacement
+    /// if the decision is of format version 1.
+    async fn publish(&self, temporary: String, path: &str) -> Result<(), StoreError> {
+        let migrated = migrated_dead_letter_name(path, self.format.extension());
+        let to = migrated.as_deref().unwrap_or(path);
+        let mut exists = self.rename(&temporary, to).await?;
+        if migrated.is_some() {
+            exists |= self.rename(path, to).await?;
+        }
+        if !exists {
+            // Users may compact or delete files after they are loaded.
+            let file = self.name(to);
+            tracing::warn!(file, "it was loaded, and has been removed since");
         }
         Ok(())
+    }
+
+    /// Renames a file below the topic's directory. Returns whether the target exists.
+    async fn rename(&self, from: &str, to: &str) -> Result<bool, StoreError> {
+        let times = if self.store.copies() { LONG_TIMES } else { 1 };
+        let timeout = self.options.store_timeout * times;
+        let (from, to) = (self.name(from), self.name(to));
+        in_time(&self.io, timeout, self.store.rename(&from, &to)).await
     }
 
     /// Removes what loaders have left behind that died: files of ranges up to `start` that were not decided on, and parts of

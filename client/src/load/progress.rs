@@ -29,13 +29,13 @@ pub struct PartitionProgress {
     pub taken: AtomicU64,
     /// The log's end, or where the load ends.
     pub end: AtomicI64,
-    /// Records in files that were decided on.
+    /// Records in committed data files. Dead letters are not among them.
     pub records: AtomicU64,
     /// Bytes of those files.
     pub bytes: AtomicU64,
     /// How many files those are.
     pub files: AtomicU64,
-    /// Records that were set aside.
+    /// Records in committed dead-letter files.
     pub set_aside: AtomicU64,
 }
 
@@ -57,6 +57,10 @@ impl Default for PartitionProgress {
 impl PartitionProgress {
     pub(super) fn count(&self, decision: &Decision) {
         for file in &decision.files {
+            if file.is_dead_letter() {
+                self.set_aside.fetch_add(file.records, Ordering::Relaxed);
+                continue;
+            }
             self.records.fetch_add(file.records, Ordering::Relaxed);
             self.bytes.fetch_add(file.bytes, Ordering::Relaxed);
             self.files.fetch_add(1, Ordering::Relaxed);

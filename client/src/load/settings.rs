@@ -1,8 +1,9 @@
 //! What all loads of one topic into one folder must agree on.
 //!
 //! The first one writes it down in `_ottla/load`; who comes later with other settings, or with a topic that was made
-//! anew under the same name, is refused.
+//! anew under the same name, is refused. The first line is the format version of the topic's directory.
 
+use bytes::Bytes;
 use ottla_wire::{Str, Uuid};
 
 use super::{Format, Layout, LoadError, LoadOptions, Store, StoreError};
@@ -13,6 +14,12 @@ const NAME: &str = "_ottla/load";
 
 /// Where it stands how many partitions there were at first.
 const FIRST: &str = "_ottla/partitions";
+
+/// The first line of the settings. A loader rejects a version that it does not know.
+const VERSION: &str = "ottla-load 2\n";
+
+/// The first line in a directory that needs a [migration](super::migration).
+const VERSION_1: &str = "ottla-load 1\n";
 
 /// A setting is not what it was.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,6 +62,30 @@ pub(super) async fn agree<S: Store, F: Format>(
         // Nothing is loaded before it is known how.
         None => Err(StoreError::passing(format!("read {name}"), "it was written just now").into()),
     }
+}
+
+/// If the topic's directory has format version 1, returns its settings with the current version.
+pub(super) async fn pending_upgrade<S: Store>(
+    store: &S,
+    topic: &str,
+) -> Result<Option<Bytes>, StoreError> {
+    let stored = store.read(&format!("{topic}/{NAME}")).await?;
+    Ok(stored.and_then(|stored| upgraded(&stored)))
+}
+
+/// Stores what [`pending_upgrade`] returned. Every loader writes the same bytes, so a repeated or
+/// delayed write changes nothing.
+pub(super) async fn upgrade<S: Store>(
+    store: &S,
+    topic: &str,
+    settings: Bytes,
+) -> Result<(), StoreError> {
+    store.replace(&format!("{topic}/{NAME}"), settings).await
+}
+
+fn upgraded(stored: &[u8]) -> Option<Bytes> {
+    let rest = stored.strip_prefix(VERSION_1.as_bytes())?;
+    Some([VERSION.as_bytes(), rest].concat().into())
 }
 
 /// How many partitions the topic had when it was loaded first. Those that it got later have no records from before.
@@ -105,8 +136,9 @@ fn differs<F: Format>(
     format: &F,
     options: &LoadOptions,
 ) -> Result<(), LoadError> {
+    let upgraded = upgraded(before);
     let (before, now) = (
-        String::from_utf8_lossy(before),
+        String::from_utf8_lossy(upgraded.as_deref().unwrap_or(before)),
         text(topic.id, format, options),
     );
     let mut lines = before.lines().zip(now.lines());
@@ -128,7 +160,7 @@ fn text<F: Format>(id: Uuid, format: &F, options: &LoadOptions) -> String {
         Layout::Hour { offset_minutes } => format!("hour, UTC{offset_minutes:+} min"),
     };
     format!(
-        "ottla-load 1\ntopic {id}\nformat {}\nfolders {layout}\n",
+        "{VERSION}topic {id}\nformat {}\nfolders {layout}\n",
         format.name()
     )
 }

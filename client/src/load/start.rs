@@ -8,13 +8,16 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use ottla_core::time::Instant;
 use ottla_io::Io;
 use ottla_wire::{Str, Uuid};
 
 use super::{
-    Format, LoadError, LoadOptions, Stop, Store, settings, share::Share, store::in_time, topic,
-    trial,
+    Format, LoadError, LoadOptions, Stop, Store, migration, settings,
+    share::Share,
+    store::{InTime, in_time},
+    topic, trial,
 };
 use crate::OffsetSpec;
 
@@ -107,6 +110,14 @@ impl<'a, I: Io> Start<'a, I> {
         in_time(io, timeout, trial::hold(store, topic)).await?;
         let agreed = settings::agree(store, &described, format, options);
         in_time(io, timeout, agreed).await?;
+        let timed = InTime {
+            io: io.clone(),
+            store: store.clone(),
+            timeout,
+        };
+        migration::migrate(&timed, topic, format.extension())
+            .boxed()
+            .await?;
         let first = settings::first_partitions(store, &described);
         let first = in_time(io, timeout, first).await?;
         let targets = match options.follow {

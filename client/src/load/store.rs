@@ -40,6 +40,22 @@ pub trait Store: Clone + Send + Sync + 'static {
         contents: Bytes,
     ) -> impl Future<Output = Result<bool, StoreError>> + Send;
 
+    /// Replaces a small file durably. The loader calls this only to raise a topic's format version.
+    ///
+    /// An implementation should be atomic: a reader finds the old or the new contents. The default
+    /// is not. It removes the file first, so a loader that starts in between, or after a crash
+    /// there, is not checked against the settings of earlier loads.
+    fn replace(
+        &self,
+        name: &str,
+        contents: Bytes,
+    ) -> impl Future<Output = Result<(), StoreError>> + Send {
+        async move {
+            self.remove(name).await?;
+            self.put_new(name, contents).await.map(drop)
+        }
+    }
+
     /// Whether [`Store::put_new`] rests on a condition that not every place of this kind keeps: a load tries it before it begins.
     fn must_be_tried(&self) -> bool {
         false
@@ -135,6 +151,10 @@ impl<I: Io, S: Store> Store for InTime<I, S> {
         self.step(self.store.put_new(name, contents)).await
     }
 
+    async fn replace(&self, name: &str, contents: Bytes) -> Result<(), StoreError> {
+        self.step(self.store.replace(name, contents)).await
+    }
+
     fn must_be_tried(&self) -> bool {
         self.store.must_be_tried()
     }
@@ -144,7 +164,8 @@ impl<I: Io, S: Store> Store for InTime<I, S> {
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<bool, StoreError> {
-        self.step(self.store.rename(from, to)).await
+        let times = if self.copies() { LONG_TIMES } else { 1 };
+        in_time(&self.io, self.timeout * times, self.store.rename(from, to)).await
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {

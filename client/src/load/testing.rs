@@ -27,6 +27,8 @@ pub(super) struct Kept {
     pub(super) most_open: usize,
     /// What the first requests for a small file are answered with, by its name.
     pub(super) failing: BTreeMap<String, Vec<StoreError>>,
+    /// The error for the first `put_new` of a file, by its name.
+    pub(super) failing_puts: BTreeMap<String, StoreError>,
     /// Whether a file takes the place of one that is there.
     pub(super) replaces: bool,
     /// Requests so far.
@@ -96,6 +98,9 @@ impl Store for Memory {
 
     async fn put_new(&self, name: &str, contents: Bytes) -> Result<bool, StoreError> {
         self.fail(name)?;
+        if let Some(error) = self.kept().failing_puts.remove(name) {
+            return Err(error);
+        }
         self.answer(|kept| {
             let is_new = kept.replaces || !kept.files.contains_key(name);
             if is_new {
@@ -106,15 +111,20 @@ impl Store for Memory {
         })
     }
 
+    async fn replace(&self, name: &str, contents: Bytes) -> Result<(), StoreError> {
+        self.answer(|kept| drop(kept.files.insert(name.to_owned(), contents.to_vec())))
+    }
+
     fn must_be_tried(&self) -> bool {
         true
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<bool, StoreError> {
-        let mut kept = self.kept();
-        let file = kept.files.remove(from);
-        kept.files.extend(file.map(|file| (to.to_owned(), file)));
-        Ok(kept.files.contains_key(to))
+        self.answer(|kept| {
+            let file = kept.files.remove(from);
+            kept.files.extend(file.map(|file| (to.to_owned(), file)));
+            kept.files.contains_key(to)
+        })
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {

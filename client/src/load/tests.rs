@@ -3,6 +3,8 @@
 mod damage;
 mod ends;
 mod groups;
+mod invalid;
+mod migration;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -33,6 +33,14 @@ pub struct Loaded {
     pub bytes: u64,
 }
 
+impl Loaded {
+    /// Whether the file holds dead letters instead of data.
+    #[must_use]
+    pub fn is_dead_letter(&self) -> bool {
+        self.path.starts_with(super::DEAD_LETTER_DIR)
+    }
+}
+
 /// A range of offsets, and the files that have its records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {

@@ -7,8 +7,11 @@
 //! | `_ottla/decided/00003/origin` | where the load of the partition began |
 //! | `_ottla/loading/00003/00000000000000001200-ATTEMPT-0` | a file without a decision |
 //! | `_ottla/lost/00003/00000000000000001200` | which offsets before this one the log has lost since they were loaded |
+//! | `_ottla/value-columns/00002.columns` | the third version of the value's columns |
+//! | `_dead/00003-00000000000000001200.jsonl` | that range's dead letters; `.dead` if data files are `.jsonl` |
 //!
 //! Hive, Spark and Trino read folders named `KEY=VALUE` as columns, and leave out names that begin with `_`.
+//! DuckDB and shell globs do not skip such names, so only data files have the data's extension.
 
 use alloc::{format, string::String};
 
@@ -20,6 +23,9 @@ const NO_VALUE: &str = "__HIVE_DEFAULT_PARTITION__";
 
 /// Characters of a value's name in a folder's: file systems take 255 bytes, of which the field's name needs some.
 const FIELD_VALUE_MAX: usize = 200;
+
+/// The directory of dead letters, below the topic's directory.
+pub const DEAD_LETTER_DIR: &str = "_dead/";
 
 /// Into which folders records go.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -153,9 +159,40 @@ pub fn lost_name(partition: i32, loaded: i64) -> String {
     format!("_ottla/lost/{partition:05}/{loaded:020}")
 }
 
+/// The extension of dead-letter files, which are JSON lines. It differs from `data_extension`, so
+/// that a glob for the data files never matches them.
+#[must_use]
+pub fn dead_letter_extension(data_extension: &str) -> &'static str {
+    match data_extension.rsplit('.').next() {
+        Some("jsonl") => "dead",
+        _ => "jsonl",
+    }
+}
+
+/// The current name of a dead-letter file, if format version 1 named it `path` and the two differ.
+#[must_use]
+pub fn migrated_dead_letter_name(path: &str, data_extension: &str) -> Option<String> {
+    let stem = path.strip_suffix(".jsonl")?;
+    let current = format!("{stem}.{}", dead_letter_extension(data_extension));
+    (path.starts_with(DEAD_LETTER_DIR) && current != path).then_some(current)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_dead_letters_that_look_like_data_are_renamed() {
+        let renamed = migrated_dead_letter_name("_dead/00003-7.jsonl", "jsonl");
+        assert_eq!(renamed.as_deref(), Some("_dead/00003-7.dead"));
+        for (path, data_extension) in [
+            ("_dead/00003-7.jsonl", "zstd.parquet"),
+            ("_dead/00003-7.dead", "jsonl"),
+            ("00003-7.jsonl", "jsonl"),
+        ] {
+            assert_eq!(migrated_dead_letter_name(path, data_extension), None);
+        }
+    }
 
     #[test]
     fn folders_are_named_for_the_local_date_and_hour_of_a_record() {

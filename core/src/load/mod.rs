@@ -35,7 +35,10 @@ use alloc::vec::Vec;
 use core::cmp::Ordering;
 
 pub use decision::{Decision, Loaded, ParseError};
-pub use layout::{Layout, decision_name, field_folder, lost_name, temporary_name};
+pub use layout::{
+    DEAD_LETTER_DIR, Layout, dead_letter_extension, decision_name, field_folder, lost_name,
+    migrated_dead_letter_name, temporary_name,
+};
 
 use crate::time::{Duration, Instant};
 

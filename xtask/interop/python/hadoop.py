@@ -454,7 +454,8 @@ def avro_of_a_schema_registry_becomes_columns_that_grow():
         write(name, 10)
         expect("no schema's number stands before it", load(name, *words, to=to, status=1))
         load(name, *words, "--on-unfit", "set-aside", to=to)
-        expect("each is there once", verified(name, to=to))
+        # One of the ten has no value, which is valid.
+        expect("4001 loaded once, 9 not loaded but in _dead", verified(name, to=to))
 
 
 def json_has_the_columns_of_its_schema_from_a_registry_or_a_file():

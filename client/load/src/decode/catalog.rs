@@ -1,13 +1,13 @@
 //! The columns of a topic's keys or values, agreed on by all who load it.
 //!
-//! `TOPIC/_ottla/value-columns/00000.parquet` has the first ones, and each file behind it those that came later as well: Parquet
+//! `TOPIC/_ottla/value-columns/00000.columns` has the first ones, and each file behind it those that came later as well: Parquet
 //! files without rows. Whoever puts the next one in place has decided, as with ranges. So a column has one type in
 //! all files, whichever loader saw it first, and whenever.
 
 use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
-use ottla_client::load::{Store as _, StoreError};
+use ottla_client::load::{ColumnHistory, StoreError};
 use parquet::{
     errors::Result,
     file::{
@@ -24,13 +24,12 @@ use crate::stores::AnyStore;
 /// Where they stand.
 #[derive(Clone)]
 pub(crate) struct Catalog {
-    store: AnyStore,
-    folder: String,
+    history: ColumnHistory<AnyStore>,
 }
 
 impl fmt::Debug for Catalog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Catalog").field(&self.folder).finish()
+        f.debug_tuple("Catalog").field(&self.name(0)).finish()
     }
 }
 
@@ -38,19 +37,18 @@ impl Catalog {
     /// Of a topic's keys or values: `what` says which.
     pub(crate) fn new(store: AnyStore, topic: &str, what: &str) -> Self {
         Self {
-            store,
-            folder: format!("{topic}/_ottla/{what}-columns"),
+            history: ColumnHistory::new(store, topic, what),
         }
     }
 
     fn name(&self, number: usize) -> String {
-        format!("{}/{number:05}.parquet", self.folder)
+        self.history.name(number)
     }
 
     /// What was agreed on under this number, if anything was.
     pub(super) async fn read(&self, number: usize) -> Result<Option<Node>, StoreError> {
         let name = self.name(number);
-        let Some(file) = self.store.read(&name).await? else {
+        let Some(file) = self.history.read(number).await? else {
             return Ok(None);
         };
         let columns = parse(file);
@@ -63,7 +61,7 @@ impl Catalog {
         let name = self.name(number);
         let file = format(columns);
         let file = file.map_err(|why| StoreError::lasting(format!("write {name}"), why))?;
-        self.store.put_new(&name, file.into()).await
+        self.history.propose(number, file.into()).await
     }
 }
 

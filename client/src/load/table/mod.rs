@@ -264,7 +264,7 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
             next = self.decision(partition, decision.end).await?;
             let mut files = Vec::new();
             for loaded in decision.files {
-                if loaded.path.starts_with("_dead/") {
+                if loaded.is_dead_letter() {
                     continue;
                 }
                 let name = format!("{}/{}", self.topic, loaded.path);
