@@ -10,7 +10,7 @@ use ottla_core::time::Instant;
 
 use crate::{
     loader::FILES,
-    marks,
+    marks, migration,
     setting::AHEAD_MS,
     store::Kept,
     table,
@@ -71,6 +71,9 @@ pub(crate) fn judge(world: &World) -> Result<(), String> {
         return Err(format!("{name} is there, and nobody has decided on it"));
     }
     judge.compare()?;
+    if world.setting.format_1 {
+        migration::check(&kept, book.has_late_columns)?;
+    }
     match world.setting.table {
         true => table::judge(&kept),
         false => Ok(()),

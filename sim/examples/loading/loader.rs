@@ -20,7 +20,7 @@ use ottla_io::Clock;
 use ottla_sim::app::{Place, SimIo};
 
 use crate::{
-    marks,
+    marks, migration,
     setting::Setting,
     store::Remote,
     table::LAKE,
@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// How long the store may take for a step.
-const STORE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a load that ends goes on trying what fails.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// How often new files get into the table while a load goes on.
@@ -68,7 +68,9 @@ async fn load_into(at: &Place, world: &World, store: &impl Store) -> bool {
         TOPIC,
         LAKE,
     );
+    migration::prepare(at, world, store).await;
     while !at.is_over() {
+        migration::before_load(at, world, store).await;
         let begun = at.io.now().monotonic;
         let follow = world.setting.follow && !at.is_settling();
         match load_once(at, world, store, &table, follow).await {

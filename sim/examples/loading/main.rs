@@ -10,6 +10,8 @@ mod loader;
 #[cfg(madsim)]
 mod marks;
 #[cfg(madsim)]
+mod migration;
+#[cfg(madsim)]
 mod operator;
 #[cfg(madsim)]
 mod setting;

@@ -35,5 +35,7 @@ marks! {
     STATE_TWICE: "a loader is refused its own state of a table, which the store was asked for twice" within 1_000,
     STATE_LATE: "a table's next state arrives after its loader has given it up, and counts" within 1_000,
     STATES_LAG: "a list of a table's states lacks one" within 60,
+    MIGRATED: "a directory of format version 1 is migrated" within 60,
+    LATE_COLUMNS: "a version 1 loader adds columns after the migration, and they are kept" within 200,
     NAME_AWAITED: "a file is to get into a table before it has its name" within 60,
 }

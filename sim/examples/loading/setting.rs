@@ -25,6 +25,8 @@ pub(crate) struct Setting {
     pub(crate) places: usize,
     /// Whether the loaders keep a table over the files.
     pub(crate) table: bool,
+    /// Whether the topic's directory starts at format version 1.
+    pub(crate) format_1: bool,
     /// Whether records may be deleted that nobody has loaded. Loads pass over them then, and stop there else.
     pub(crate) skip_gaps: bool,
     pub(crate) file_bytes: u64,
@@ -94,6 +96,7 @@ impl Setting {
             follow: random.chance(1, 3),
             places: SimRandom::new(seed, "places").pick(&[1, 2]),
             table: false,
+            format_1: SimRandom::new(seed, "format").chance(1, 3),
             skip_gaps: random.chance(1, 3),
             file_bytes: random.pick(&[300, 3_000, 100_000]),
             poll_records: random.pick(&[7, 500]),
@@ -125,6 +128,14 @@ impl Setting {
             duration: Duration::from_secs(100),
             pause: Duration::from_millis(200),
             ..self
+        }
+    }
+
+    /// The layout as format version 1 wrote it in `_ottla/load`.
+    pub(crate) fn layout_name(&self) -> String {
+        match self.layout {
+            Layout::Flat => "flat".to_owned(),
+            _ => format!("hour, UTC+{} min", AHEAD_MS / 60_000),
         }
     }
 

@@ -49,6 +49,10 @@ pub(crate) struct Book {
     pub(crate) deleted: BTreeSet<(i32, i64)>,
     /// When the last record was written.
     pub(crate) written: Option<Instant>,
+    /// Whether the directory of format version 1 has been created.
+    pub(crate) has_format_1: bool,
+    /// Whether a loader of that version has added columns since.
+    pub(crate) has_late_columns: bool,
     /// The loaders that have come to their end.
     pub(crate) ended: BTreeSet<&'static str>,
 }

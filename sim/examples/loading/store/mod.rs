@@ -28,13 +28,17 @@ use crate::{judge::is_seen, marks, world::TOPIC};
 const FOR_EVER: Duration = Duration::from_secs(30);
 
 impl Shelf {
+    /// Stores a file at once and without faults, unless it exists.
+    pub(crate) fn insert(&self, name: String, contents: Bytes, now: Instant) {
+        self.at(now).apply(&Change::PutNew(name, contents), 0, now);
+    }
+
     /// Takes over what another store has.
     pub(crate) async fn copy(&self, from: &impl Store) -> Result<(), StoreError> {
         for name in from.list(TOPIC).await? {
             let name = format!("{TOPIC}/{name}");
             if let Some(contents) = from.read(&name).await? {
-                let mut kept = self.at(Instant::default());
-                kept.apply(&Change::PutNew(name, contents), 0, Instant::default());
+                self.insert(name, contents, Instant::default());
             }
         }
         Ok(())
@@ -161,6 +165,11 @@ impl Store for Remote {
 
     async fn put_new(&self, name: &str, contents: Bytes) -> Result<bool, StoreError> {
         self.change(Change::PutNew(name.to_owned(), contents)).await
+    }
+
+    async fn replace(&self, name: &str, contents: Bytes) -> Result<(), StoreError> {
+        let change = Change::Replace(name.to_owned(), contents);
+        self.change(change).await.map(drop)
     }
 
     fn must_be_tried(&self) -> bool {

@@ -13,13 +13,14 @@ use ottla_core::time::Instant;
 use ottla_sim::random::SimRandom;
 
 use super::fate::{Fate, Outage};
-use crate::{marks, world::TOPIC};
+use crate::{marks, migration::is_format_1, world::TOPIC};
 
 /// What somebody asks the store to change.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     Create(String),
     PutNew(String, Bytes),
+    Replace(String, Bytes),
     Rename(String, String),
     Remove(String),
 }
@@ -28,7 +29,7 @@ impl Change {
     /// The name that there is to be, or not any more.
     pub(super) fn name(&self) -> &str {
         match self {
-            Self::Create(name) | Self::PutNew(name, _) => name,
+            Self::Create(name) | Self::PutNew(name, _) | Self::Replace(name, _) => name,
             Self::Rename(_, name) | Self::Remove(name) => name,
         }
     }
@@ -208,8 +209,16 @@ impl Kept {
                 self.files.insert(name.clone(), file);
                 true
             }
+            Change::Replace(name, contents) => {
+                let file = file(contents.to_vec(), true);
+                self.files.insert(name.clone(), file);
+                true
+            }
             Change::Rename(from, to) => self.rename(from, to, owner, now),
             Change::Remove(name) => {
+                if name.ends_with(".parquet") && is_format_1(self) {
+                    self.complain(format!("{name} is removed while old loaders can start"));
+                }
                 if let Some(file) = self.files.remove(name) {
                     self.gone.insert(name.clone(), now);
                     if !file.whole {
@@ -222,9 +231,11 @@ impl Kept {
     }
 
     fn rename(&mut self, from: &str, to: &str, owner: u64, now: Instant) -> bool {
+        // The marks are about data files, not about the migration.
+        let is_data = !to.contains("/_dead/");
         let Some(file) = self.files.remove(from) else {
             let is_there = self.files.contains_key(to);
-            if is_there {
+            if is_there && is_data {
                 marks::NAMED_TWICE.reach();
             }
             return is_there;
@@ -232,7 +243,7 @@ impl Kept {
         if !file.whole {
             self.complain(format!("{from} got the name {to} before it was whole"));
         }
-        if file.owner != owner {
+        if file.owner != owner && is_data {
             marks::NAMED_BY_ANOTHER.reach();
         }
         self.gone.insert(from.to_owned(), now);

@@ -1,0 +1,129 @@
+//! In some seeds the topic's directory starts at format version 1, and the loaders migrate it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use ottla_client::{
+    Client,
+    admin::Admin,
+    load::{ColumnHistory, Store},
+};
+use ottla_io::{Clock, Random};
+use ottla_sim::app::Place;
+
+use crate::{
+    loader::STORE_TIMEOUT,
+    marks,
+    store::Kept,
+    world::{TOPIC, World, client},
+};
+
+const SETTINGS: &str = "_ottla/load";
+const COLUMNS: [&str; 2] = ["a", "a b"];
+/// What a loader of version 1 adds while it runs beside the others.
+const LATE_COLUMNS: &str = "a b c";
+/// Of a partition that the topic never has, so that no decision needs to name it.
+const DEAD_LETTERS: &str = "_dead/00009-00000000000000000000";
+const DEAD_LETTER: &str = "a dead letter\n";
+
+fn columns_name(number: usize, extension: &str) -> String {
+    format!("_ottla/value-columns/{number:05}.{extension}")
+}
+
+/// Creates the version 1 directory, once per seed and before any load.
+pub(crate) async fn prepare(at: &Place, world: &World, store: &impl Store) {
+    while world.setting.format_1 && !world.book().has_format_1 && !at.is_over() {
+        if create(at, world, store).await.is_none() {
+            at.io.sleep(Duration::from_millis(100)).await;
+        }
+    }
+}
+
+async fn create(at: &Place, world: &World, store: &impl Store) -> Option<()> {
+    let client = Client::new(at.io.clone(), [&at.bootstrap], client("old-loader"));
+    let admin = Admin::with_client(client.ok()?);
+    let described = admin.describe_topic(TOPIC).await;
+    admin.close().await;
+    let (id, folders) = (described.ok()?.id, world.setting.layout_name());
+    let settings = format!("ottla-load 1\ntopic {id}\nformat json-lines\nfolders {folders}\n");
+    let files = [
+        (SETTINGS.to_owned(), settings),
+        (columns_name(0, "parquet"), COLUMNS[0].to_owned()),
+        (columns_name(1, "parquet"), COLUMNS[1].to_owned()),
+        (format!("{DEAD_LETTERS}.jsonl"), DEAD_LETTER.to_owned()),
+    ];
+    if world.book().has_format_1 {
+        return Some(());
+    }
+    for (name, text) in files {
+        let (name, contents) = (format!("{TOPIC}/{name}"), Bytes::from(text));
+        match world.setting.at_home {
+            true => store.replace(&name, contents).await.ok()?,
+            // Without an await, so that no other loader sees a part of the directory.
+            false => world.shelf.insert(name, contents, at.io.now().monotonic),
+        }
+    }
+    world.book().has_format_1 = true;
+    Some(())
+}
+
+/// Before a load: checks that a reader finds the columns in any phase of the migration, and
+/// sometimes acts as a version 1 loader that is still running.
+pub(crate) async fn before_load(at: &Place, world: &World, store: &impl Store) {
+    if !world.book().has_format_1 {
+        return;
+    }
+    let history = ColumnHistory::new(store.clone(), TOPIC, "value");
+    if let Some(Ok(found)) = at.io.timeout(STORE_TIMEOUT, history.read(1)).await
+        && found.as_deref() != Some(COLUMNS[1].as_bytes())
+    {
+        let mut kept = world.shelf.at(at.io.now().monotonic);
+        kept.complain(format!("version 1 of the columns reads as {found:?}"));
+    }
+    let adds = !world.setting.at_home && !at.is_settling() && at.io.random_u64().is_multiple_of(4);
+    if adds && !std::mem::replace(&mut world.book().has_late_columns, true) {
+        let name = format!("{TOPIC}/{}", columns_name(COLUMNS.len(), "parquet"));
+        let now = at.io.now().monotonic;
+        world.shelf.insert(name, LATE_COLUMNS.into(), now);
+    }
+}
+
+fn contents<'a>(kept: &'a Kept, name: &str) -> Option<&'a [u8]> {
+    let file = kept.files.get(&format!("{TOPIC}/{name}"))?;
+    Some(&file.contents)
+}
+
+/// Whether a version 1 loader would accept the directory.
+pub(crate) fn is_format_1(kept: &Kept) -> bool {
+    contents(kept, SETTINGS).is_some_and(|text| text.starts_with(b"ottla-load 1\n"))
+}
+
+/// Checks that the migration is complete and has lost nothing.
+pub(crate) fn check(kept: &Kept, has_late_columns: bool) -> Result<(), String> {
+    let has = |name: &str, text: &str| contents(kept, name) == Some(text.as_bytes());
+    if is_format_1(kept) {
+        return Err("the directory still has format version 1".to_owned());
+    }
+    for (name, text) in [
+        (columns_name(0, "columns"), COLUMNS[0]),
+        (columns_name(1, "columns"), COLUMNS[1]),
+        (format!("{DEAD_LETTERS}.dead"), DEAD_LETTER),
+    ] {
+        if !has(&name, text) {
+            return Err(format!("the migration has lost {name}"));
+        }
+    }
+    if has(&columns_name(0, "late"), LATE_COLUMNS) {
+        marks::LATE_COLUMNS.reach();
+    } else if has_late_columns && !has(&columns_name(COLUMNS.len(), "columns"), LATE_COLUMNS) {
+        return Err("the migration has lost the columns of a running old loader".to_owned());
+    }
+    let looks_like_data = |name: &&String| {
+        name.contains("/_") && (name.ends_with(".parquet") || name.ends_with(".jsonl"))
+    };
+    if let Some(name) = kept.files.keys().find(looks_like_data) {
+        return Err(format!("{name} is no data, but has a data extension"));
+    }
+    marks::MIGRATED.reach();
+    Ok(())
+}
