@@ -118,7 +118,7 @@ impl<'a> Layers<'a> {
             if let Some(value) = entries.get::<String>(&name.into()) {
                 found.push(Found {
                     name,
-                    value: Some(scaled(value, factor)),
+                    value: Some(scaled(name, value, factor)),
                     source,
                 });
             }
@@ -127,7 +127,7 @@ impl<'a> Layers<'a> {
 
     fn push_default(&self, name: &'a str, factor: i64, found: &mut Vec<Found<'a>>) {
         let value = broker_key(name).and_then(|key| key.default);
-        let value = value.map(|value| scaled(value, factor));
+        let value = value.map(|value| scaled(name, value, factor));
         found.push(Found {
             name,
             value,
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn no_limit_in_hours_is_no_limit_in_milliseconds() {
-        let (none, file) = (entries(&[]), entries(&[("log.retention.hours", "-1")]));
+        let (none, file) = (entries(&[]), entries(&[("log.retention.hours", "-2")]));
         let layers = Layers {
             broker: &none,
             cluster: &none,

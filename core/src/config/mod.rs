@@ -6,6 +6,7 @@
 //! configuration, the cluster-wide dynamic configuration, the properties file, the default
 //! (KIP-226). [`Layers`] finds it and says where it was found, as DescribeConfigs reports.
 //!
+//! [`rules`] checks keys against each other, and [`connections`] turns them into connection limits.
 //! [`properties`] reads the file format; [`listeners`] the listener syntax.
 
 use alloc::{
@@ -16,12 +17,18 @@ use alloc::{
 };
 
 mod broker_keys;
+pub mod connections;
+mod effect;
+pub(crate) mod java_syntax;
 mod layers;
 pub mod listeners;
 pub mod properties;
+pub mod rules;
+pub(crate) mod spelling;
 mod topic_keys;
 
 pub use broker_keys::BROKER_KEYS;
+pub use effect::why_no_effect;
 pub use layers::{Found, Layers, Source};
 pub use topic_keys::{TOPIC_KEYS, TOPIC_SYNONYMS};
 
@@ -58,7 +65,7 @@ pub enum Valid {
     Any,
     /// A number not below this.
     AtLeast(i64),
-    /// -1, which is no limit, or a number not below this.
+    /// A negative number, which is no limit, or a number not below this.
     UnlimitedOr(i64),
     /// A number from the first to the second, both included.
     Between(i64, i64),
@@ -72,6 +79,8 @@ pub enum Valid {
     EachOf(&'static [&'static str]),
     /// `*`, or a list of `partition:broker`.
     ThrottledReplicas,
+    /// A list of `host:count`.
+    PerIpLimits,
 }
 
 /// Who may change a key while the broker runs.
@@ -190,6 +199,9 @@ pub enum Reason {
     /// It is no list of bounds for addresses.
     #[error("Must be a list of ADDRESS:COUNT pairs")]
     NotPerIp,
+    /// It breaks a rule between keys, or between a key's old and new value.
+    #[error("{0}")]
+    Rule(Text),
     /// A listener that does not parse.
     #[error("{0}")]
     Listener(listeners::ListenerError),
@@ -223,7 +235,7 @@ impl Key {
         let text = if self.kind == Kind::Password {
             text
         } else {
-            text.trim()
+            spelling::trim(text)
         };
         self.parse_kind(text)
             .and_then(|value| self.check(value))
@@ -250,15 +262,14 @@ impl Key {
             Kind::Short => integer(i16::MIN.into(), i16::MAX.into()),
             Kind::Int => integer(i32::MIN.into(), i32::MAX.into()),
             Kind::Long => integer(i64::MIN, i64::MAX),
-            Kind::Double => match text.parse::<f64>() {
-                Ok(number) if !number.is_nan() => Ok(Value::Double(number)),
-                _ => Err(Reason::NotA(Kind::Double)),
-            },
+            Kind::Double => spelling::parse_double(text)
+                .map(Value::Double)
+                .ok_or(Reason::NotA(Kind::Double)),
             Kind::String | Kind::Class | Kind::Password => Ok(Value::Text(text.to_string())),
             Kind::List if text.is_empty() => Ok(Value::List(Vec::new())),
             Kind::List => Ok(Value::List(
                 text.split(',')
-                    .map(|word| word.trim().to_string())
+                    .map(|word| spelling::trim(word).to_string())
                     .collect(),
             )),
         }
@@ -269,7 +280,7 @@ impl Key {
             (Valid::AtLeast(min), Value::Integer(number)) if *number < min => {
                 Err(Reason::Below(min))
             }
-            (Valid::UnlimitedOr(min), Value::Integer(number)) if *number != -1 && *number < min => {
+            (Valid::UnlimitedOr(min), Value::Integer(number)) if (0..min).contains(number) => {
                 Err(Reason::NoLimit(min))
             }
             #[expect(
@@ -282,7 +293,8 @@ impl Key {
             (Valid::Between(min, max), Value::Integer(number)) if !(min..=max).contains(number) => {
                 Err(Reason::Outside(min, max))
             }
-            (Valid::Fraction, Value::Double(number)) if !(0.0..=1.0).contains(number) => {
+            // Kafka accepts NaN.
+            (Valid::Fraction, Value::Double(number)) if *number < 0.0 || *number > 1.0 => {
                 Err(Reason::NotAFraction)
             }
             (Valid::GzipLevel, Value::Integer(number))
@@ -303,18 +315,24 @@ impl Key {
             (Valid::ThrottledReplicas, Value::List(list)) if !throttled_replicas(list) => {
                 Err(Reason::NotThrottledReplicas)
             }
+            (Valid::PerIpLimits, Value::Text(text)) if !connections::are_overrides(text) => {
+                Err(Reason::NotPerIp)
+            }
             _ => Ok(value),
         }
     }
 }
 
 fn throttled_replicas(list: &[Text]) -> bool {
-    let pair = |text: &Text| {
-        text.split_once(':').is_some_and(|(partition, broker)| {
-            partition.parse::<u32>().is_ok() && broker.parse::<u32>().is_ok()
-        })
+    let is_id = |text: &str| {
+        text.parse::<u32>()
+            .is_ok_and(|id| i32::try_from(id).is_ok())
     };
-    list.is_empty() || (list.len() == 1 && list[0] == "*") || list.iter().all(pair)
+    let is_pair = |text: &str| {
+        text.split_once(':')
+            .is_some_and(|(partition, broker)| is_id(partition) && is_id(broker))
+    };
+    list.concat() == "*" || list.iter().all(|text| text.is_empty() || is_pair(text))
 }
 
 fn find(keys: &'static [Key], name: &str) -> Option<&'static Key> {
@@ -326,10 +344,18 @@ fn find(keys: &'static [Key], name: &str) -> Option<&'static Key> {
 /// The broker key of that name. A listener's own key (`listener.name.NAME.KEY`) is `KEY`'s.
 #[must_use]
 pub fn broker_key(name: &str) -> Option<&'static Key> {
-    find(BROKER_KEYS, name).or_else(|| {
-        let rest = name.strip_prefix("listener.name.")?;
-        find(BROKER_KEYS, rest.split_once('.')?.1)
-    })
+    find(BROKER_KEYS, name).or_else(|| find(BROKER_KEYS, listener_suffix(name)?))
+}
+
+/// As [`broker_key`], with the keys that exist only as dynamic configuration.
+#[must_use]
+pub fn dynamic_broker_key(name: &str) -> Option<&'static Key> {
+    broker_key(name).or_else(|| find(broker_keys::DYNAMIC_ONLY_KEYS, name))
+}
+
+/// The `KEY` of `listener.name.NAME.KEY`.
+pub(crate) fn listener_suffix(name: &str) -> Option<&str> {
+    Some(name.strip_prefix("listener.name.")?.split_once('.')?.1)
 }
 
 /// The topic key of that name.
@@ -346,12 +372,13 @@ pub fn synonyms(topic_key: &str) -> &'static [(&'static str, i64)] {
         .map_or(&[], |at| TOPIC_SYNONYMS[at].1)
 }
 
-/// A value scaled from a synonym's unit.
-fn scaled(value: &str, factor: i64) -> Cow<'_, str> {
-    match (factor, value.trim().parse::<i64>()) {
-        (1, _) | (_, Err(_)) => Cow::Borrowed(value),
-        // Negative means "no limit" in every unit.
-        (_, Ok(number)) if number < 0 => Cow::Borrowed(value),
+/// The value of the broker key `name` in the unit of the topic key that it stands for.
+fn scaled<'a>(name: &str, value: &'a str, factor: i64) -> Cow<'a, str> {
+    let is_retention_time = name.starts_with("log.retention.") && name != "log.retention.bytes";
+    match (factor, spelling::trim(value).parse::<i64>()) {
+        // Any negative time means "no limit" for the broker, but only -1 does for a topic.
+        (_, Ok(..0)) if is_retention_time => Cow::Borrowed("-1"),
+        (1, _) | (_, Err(_) | Ok(..0)) => Cow::Borrowed(value),
         (factor, Ok(number)) => Cow::Owned(number.saturating_mul(factor).to_string()),
     }
 }
@@ -363,7 +390,7 @@ mod tests {
 
     #[test]
     fn the_tables_are_sorted_so_that_look_ups_find_every_key() {
-        for keys in [BROKER_KEYS, TOPIC_KEYS] {
+        for keys in [BROKER_KEYS, broker_keys::DYNAMIC_ONLY_KEYS, TOPIC_KEYS] {
             assert!(keys.windows(2).all(|pair| pair[0].name < pair[1].name));
         }
         assert!(TOPIC_SYNONYMS.windows(2).all(|pair| pair[0].0 < pair[1].0));
@@ -435,7 +462,7 @@ mod tests {
             "log.retention.hours",
         ] {
             let key = broker_key(name).unwrap();
-            for (value, is_taken) in [("-2", false), ("-1", true), ("0", false), ("1", true)] {
+            for (value, is_taken) in [("-2", true), ("-1", true), ("0", false), ("1", true)] {
                 assert_eq!(key.parse(value).is_ok(), is_taken, "{name}={value}");
             }
         }

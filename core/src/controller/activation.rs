@@ -1,5 +1,5 @@
-//! What a node of a quorum of one writes when it starts: the bootstrap records, its registrations,
-//! and the leaders of its partitions.
+//! What a node of a quorum of one writes when it starts: the bootstrap records or configuration
+//! repairs, its registrations, and the leaders of its partitions.
 
 use alloc::vec::Vec;
 
@@ -17,6 +17,7 @@ use ottla_wire::{ErrorCode, Str, Uuid};
 use super::features::MIN_ISR;
 use super::request::Response;
 use super::{AnswerError, Controller, Decision, Output};
+use crate::limits;
 use crate::metadata::{Endpoint, PartitionImage, ReplayError, SupportedVersions, features};
 
 /// The first `metadata.version` (3.6-IV1) under which the log may have transactions.
@@ -104,8 +105,8 @@ impl Controller {
         else {
             return Ok(());
         };
-        if !records.is_empty() {
-            self.append(records.clone(), None, out)?;
+        for batch in batches(records) {
+            self.append(batch, None, out)?;
             self.activation.last_offset = Some(self.next_offset - 1);
         }
         Ok(())
@@ -126,12 +127,16 @@ impl Controller {
 
     /// All up to this offset is durable.
     pub(super) fn begun(&mut self, last_offset: i64) {
-        if self
-            .activation
-            .last_offset
-            .is_some_and(|last| last <= last_offset)
-        {
-            self.activation = Activation::default();
+        let Some(last) = self.activation.last_offset else {
+            return;
+        };
+        match usize::try_from(last - last_offset) {
+            Ok(pending @ 1..) => {
+                // If the log rejects a later batch, only the pending records are appended again.
+                let records = &mut self.activation.records;
+                records.drain(..records.len().saturating_sub(pending));
+            }
+            _ => self.activation = Activation::default(),
         }
     }
 
@@ -155,6 +160,7 @@ impl Controller {
             records.push(record.into());
         }
         if !is_empty {
+            records.extend(self.repair_configs());
             return records;
         }
         let level_of = |name: &str| {
@@ -259,7 +265,7 @@ impl Controller {
         'topics: for topic_image in self.image.topics_from(topic) {
             let start = if topic_image.name == *topic { start } else { 0 };
             for (&index, partition) in topic_image.partitions.range(start..) {
-                if records.len() == crate::limits::RECORDS_PER_METADATA_REQUEST_MAX {
+                if records.len() == limits::RECORDS_PER_METADATA_REQUEST_MAX {
                     next = Some((topic_image.name.clone(), index));
                     break 'topics;
                 }
@@ -277,6 +283,34 @@ impl Controller {
             response: Response::Elected { next },
         }
     }
+}
+
+/// Splits activation records into batches that the log accepts. Only configuration repairs can
+/// exceed one batch.
+fn batches(records: &[MetadataRecord]) -> Vec<Vec<MetadataRecord>> {
+    let mut batches: Vec<Vec<MetadataRecord>> = Vec::new();
+    let mut bytes = 0;
+    for record in records {
+        let size = match record {
+            MetadataRecord::Config(r) => {
+                r.resource_name.len() + r.name.len() + r.value.as_ref().map_or(0, |v| v.len())
+            }
+            _ => 0,
+        };
+        bytes += size;
+        // The other half is ample for the fixed-size fields of that many records.
+        let fits = bytes <= limits::METADATA_BATCH_BYTES_MAX / 2;
+        match batches.last_mut() {
+            Some(batch) if fits && batch.len() < limits::RECORDS_PER_METADATA_REQUEST_MAX => {
+                batch.push(record.clone());
+            }
+            _ => {
+                batches.push(Vec::from([record.clone()]));
+                bytes = size;
+            }
+        }
+    }
+    batches
 }
 
 /// The change that makes `broker` the leader of `partition`; `None` if it may not lead it.

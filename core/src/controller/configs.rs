@@ -1,7 +1,10 @@
 //! Changing configurations, of topics, brokers, groups and client metrics subscriptions.
 //!
-//! A resource is changed as a whole or not at all. What is checked is how it will be after the
-//! change, with everything that was set before.
+//! A resource is changed as a whole or not at all. Each new value is checked and stored in a spelling
+//! that Kafka loads. The rules between the keys of a topic or a group are checked on the result of
+//! the change. A broker checks those that depend on its properties file ([`config::rules`]).
+
+mod repair;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -20,7 +23,7 @@ use super::leadership::stays_eligible;
 use super::names::validate_topic_name;
 use super::request::{ApiError, Response, fields};
 use super::{AnswerError, Controller, Decision, check_count, small_tables};
-use crate::config::{self, Entries, Kind, Update, Value};
+use crate::config::{self, Entries, Kind, Update, Value, listener_suffix, spelling};
 use crate::metadata::{ConfigResource, ResourceType};
 
 /// What is done to one key. The numbers are those of `IncrementalAlterConfigs`.
@@ -225,25 +228,23 @@ impl Controller {
                 Change::Subtract(less) => Some(self.change_list(resource, key, &less, false)?),
             };
             match value {
-                Some(value) => after.insert(key.into(), value),
+                Some(value) => after.insert(key.into(), stored_form(resource, key, &value)?),
                 None => after.remove(key),
             };
             touched.push(key);
         }
-        let mut checked = after.clone();
-        checked.retain(|key, value| before.get(key) != Some(value) || is_taken(resource, key));
-        self.check_values(resource, &checked)?;
+        self.check_rules(resource, &after)?;
         self.records(resource, before, &after, &touched)
     }
 
     fn alter_all(&self, resource: &ConfigResource, asked: &Asked<'_>) -> Outcome {
         let before = self.image.configs(resource);
-        let after: Entries = asked
-            .changes
-            .iter()
-            .filter_map(|(key, _, value)| Some((key.to_string(), value.as_ref()?.to_string())))
-            .collect();
-        self.check_values(resource, &after)?;
+        let mut after = Entries::new();
+        for (key, _, value) in &asked.changes {
+            let value = value.map_or("", Str::as_str);
+            after.insert(key.to_string(), stored_form(resource, key, value)?);
+        }
+        self.check_rules(resource, &after)?;
         let mut touched: Vec<&str> = after.keys().map(String::as_str).collect();
         touched.extend(
             before
@@ -276,23 +277,10 @@ impl Controller {
                 format!("Can't {op} to key {key} because its type is not LIST."),
             ));
         }
-        let configured = self.image.config(resource, key);
-        let current = configured
-            .map(String::from)
-            .or_else(|| self.default_of(resource, key));
-        let current = current.unwrap_or_default();
-        Ok(change_parts(&current, parts, add))
-    }
-
-    fn default_of(&self, resource: &ConfigResource, key: &str) -> Option<String> {
-        let empty = Entries::new();
-        self.with_layers(|layers| {
-            let found = match resource.kind {
-                ResourceType::Topic => layers.topic(key, &empty),
-                _ => layers.broker(key),
-            };
-            found.into_iter().next()?.value.map(String::from)
-        })
+        // As in Kafka, an unset key starts from its own default, not from an inherited value.
+        let current = self.image.config(resource, key);
+        let current = current.or_else(|| found?.default).unwrap_or_default();
+        Ok(change_parts(current, parts, add))
     }
 
     fn records(
@@ -317,14 +305,7 @@ impl Controller {
                     records.extend(self.forget_eligible(&resource.name));
                 }
             }
-            let record = ConfigRecord {
-                resource_type: resource.kind as i8,
-                resource_name: resource.name.clone(),
-                name: (*key).into(),
-                value: value.map(Str::from),
-                ..Default::default()
-            };
-            records.push(record.into());
+            records.push(config_record(resource, key, value));
         }
         Ok(records)
     }
@@ -366,33 +347,34 @@ impl Controller {
         }
     }
 
-    fn check_values(&self, resource: &ConfigResource, values: &Entries) -> Result<(), ApiError> {
+    /// Checks the rules between the keys of a resource.
+    fn check_rules(&self, resource: &ConfigResource, values: &Entries) -> Result<(), ApiError> {
         match resource.kind {
-            ResourceType::Topic => self.check_topic_configs(values),
-            ResourceType::Broker => check_broker_configs(values, !resource.name.is_empty()),
+            ResourceType::Topic => self.check_topic_rules(values),
+            ResourceType::Broker => {
+                config::rules::check_alone(values).map_err(|why| invalid(why.to_string()))
+            }
             ResourceType::Group => {
                 self.with_layers(|layers| small_tables::check_group(layers, values))
             }
-            ResourceType::ClientMetrics => small_tables::check_client_metrics(values),
-            ResourceType::BrokerLogger => Err(invalid(NO_LOGGERS)),
+            _ => Ok(()),
         }
     }
 
-    /// Checks all that a topic sets: each value, and those that bind each other.
-    pub(super) fn check_topic_configs(&self, values: &Entries) -> Result<(), ApiError> {
-        let refuse = |why: String| Err(ApiError::new(ErrorCode::InvalidConfig, why));
+    /// Checks the configuration of a new topic, and returns it as it is to be stored.
+    pub(super) fn check_topic_configs(&self, values: &Entries) -> Result<Entries, ApiError> {
+        let mut stored = Entries::new();
         for (name, text) in values {
-            let Some(key) = config::topic_key(name) else {
-                return refuse(format!("Unknown topic config name: {name}"));
-            };
-            if let Err(why) = key.parse(text) {
-                return refuse(why.to_string());
-            }
+            stored.insert(name.clone(), stored_topic_form(name, text)?);
         }
-        if values
-            .get("remote.storage.enable")
-            .is_some_and(|v| v.eq_ignore_ascii_case("true"))
-        {
+        self.check_topic_rules(&stored)?;
+        Ok(stored)
+    }
+
+    fn check_topic_rules(&self, values: &Entries) -> Result<(), ApiError> {
+        let refuse = |why: String| Err(ApiError::new(ErrorCode::InvalidConfig, why));
+        let remote = self.with_layers(|layers| layers.topic_value(REMOTE_STORAGE, values));
+        if remote == Some(Value::Boolean(true)) {
             return refuse(
                 "Tiered Storage functionality is disabled in the broker. Topic cannot be \
                  configured with remote log storage."
@@ -419,33 +401,51 @@ impl Controller {
     }
 }
 
-/// Whether a key can be set. What an older Kafka has left in the metadata, or took where this broker does not, stands as it is and
-/// must not keep the others from being altered (KAFKA-19851).
-fn is_taken(resource: &ConfigResource, key: &str) -> bool {
+fn config_record(resource: &ConfigResource, key: &str, value: Option<&String>) -> MetadataRecord {
+    MetadataRecord::from(ConfigRecord {
+        resource_type: resource.kind as i8,
+        resource_name: resource.name.clone(),
+        name: key.into(),
+        value: value.map(Str::from),
+        ..Default::default()
+    })
+}
+
+/// Checks a new value, and returns the text to store. Stored values are not checked again: a key
+/// from an older Kafka must not block changes to the others (KAFKA-19851).
+fn stored_form(resource: &ConfigResource, name: &str, text: &str) -> Result<String, ApiError> {
     match resource.kind {
-        ResourceType::Topic => config::topic_key(key).is_some(),
-        ResourceType::Broker => {
-            config::broker_key(key).is_none_or(|key| key.update != Update::ReadOnly)
-        }
-        _ => true,
+        ResourceType::Topic => stored_topic_form(name, text),
+        ResourceType::Broker => stored_broker_form(name, text, resource.name.is_empty()),
+        kind => small_tables::stored_form(kind, name, text),
     }
+}
+
+fn stored_topic_form(name: &str, text: &str) -> Result<String, ApiError> {
+    let stored = match config::topic_key(name) {
+        Some(key) => key.stored_form(text).map_err(|why| why.to_string()),
+        None => Err(format!("Unknown topic config name: {name}")),
+    };
+    stored.map_err(|why| ApiError::new(ErrorCode::InvalidConfig, why))
 }
 
 /// A comma-separated list with parts that it lacks added, or parts taken away: each takes away the
 /// first that is like it. Sets look them up, as either list may be as long as a request.
 fn change_parts(current: &str, parts: &str, add: bool) -> String {
-    let split = |list| str::split(list, ',').filter(|part| !part.is_empty());
+    let split = |list| str::split(list, ',').map(spelling::trim);
+    let items = |list| split(list).filter(|part| !part.is_empty());
     let list: Vec<&str> = if add {
-        let mut seen: BTreeSet<&str> = split(current).collect();
-        let new = split(parts).filter(|part| seen.insert(part));
-        split(current).chain(new).collect()
+        let mut seen: BTreeSet<&str> = items(current).collect();
+        // An empty item stays, so that the key's own check rejects it.
+        let new = split(parts.trim_end_matches(',')).filter(|part| seen.insert(part));
+        items(current).chain(new).collect()
     } else {
         let mut less: BTreeMap<&str, usize> = BTreeMap::new();
-        for part in split(parts) {
+        for part in items(parts) {
             *less.entry(part).or_default() += 1;
         }
         let mut stays = Vec::new();
-        for part in split(current) {
+        for part in items(current) {
             match less.get_mut(part) {
                 Some(times) if *times > 0 => *times -= 1,
                 _ => stays.push(part),
@@ -456,39 +456,49 @@ fn change_parts(current: &str, parts: &str, add: bool) -> String {
     list.join(",")
 }
 
-/// Checks what is set for a broker (`one`) or for all of them.
-fn check_broker_configs(values: &Entries, one: bool) -> Result<(), ApiError> {
-    let names = |is_wrong: fn(Update) -> bool| {
-        let wrong =
-            |name: &&String| config::broker_key(name).is_some_and(|key| is_wrong(key.update));
-        values
-            .keys()
-            .filter(wrong)
-            .map(String::as_str)
-            .collect::<Vec<_>>()
+fn stored_broker_form(name: &str, text: &str, is_default: bool) -> Result<String, ApiError> {
+    let reject = |why: &str| Err(invalid(format!("{why}: Set({name})")));
+    let key = config::dynamic_broker_key(name);
+    let is_per_broker = match (listener_suffix(name), key.map(|key| key.update)) {
+        (Some(suffix), _) => !CLUSTER_WIDE_LISTENER_KEYS.contains(&suffix),
+        (None, Some(Update::ReadOnly | Update::Internal)) => {
+            return reject("Cannot update these configs dynamically");
+        }
+        (None, Some(_)) if is_key_store(name) => {
+            return reject(
+                "These security configs can be dynamically updated only per-listener using the \
+                 listener prefix",
+            );
+        }
+        (None, update) => update == Some(Update::Broker),
     };
-    let fixed = names(|update| update == Update::ReadOnly);
-    if !fixed.is_empty() {
-        let why = format!(
-            "Cannot update these configs dynamically: Set({})",
-            fixed.join(", ")
+    if is_per_broker && is_default {
+        return reject(
+            "Cannot update these configs at default cluster level, broker id must be specified",
         );
+    }
+    // A plugin may have keys of its own.
+    let Some(key) = key else {
+        return Ok(text.into());
+    };
+    if matches!(key.parse(text), Ok(Value::List(items)) if items.iter().any(String::is_empty)) {
+        let why = format!("Configuration '{name}' values must not be empty.");
         return Err(invalid(why));
     }
-    for (name, text) in values {
-        if let Some(Err(why)) = config::broker_key(name).map(|key| key.parse(text)) {
-            return Err(invalid(why.to_string()));
-        }
-    }
-    let own = names(|update| update == Update::Broker);
-    if !one && !own.is_empty() {
-        return Err(invalid(format!(
-            "Cannot update these configs at default cluster level, broker id must be specified: \
-             Set({})",
-            own.join(", ")
-        )));
-    }
-    Ok(())
+    key.stored_form(text)
+        .map_err(|why| invalid(why.to_string()))
+}
+
+/// The keys that a listener may override for all brokers at once.
+const CLUSTER_WIDE_LISTENER_KEYS: [&str; 3] = [
+    "max.connection.creation.rate",
+    "max.connections",
+    "num.network.threads",
+];
+
+fn is_key_store(name: &str) -> bool {
+    let prefixes = ["ssl.key.", "ssl.keystore.", "ssl.truststore."];
+    prefixes.iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// Kafka's rules for the key that decides who is an eligible leader (KIP-966).
@@ -506,6 +516,8 @@ fn check_min_isr(resource: &ConfigResource, value: Option<&String>) -> Result<()
 /// What is said of loggers: their levels are never stored, and AlterConfigs, which sets all that a
 /// resource has, does not know them at Kafka either.
 const NO_LOGGERS: &str = "The loggers of a broker can be altered by IncrementalAlterConfigs only, each once in a request.";
+
+const REMOTE_STORAGE: &str = "remote.storage.enable";
 
 const SET: i8 = 0;
 const DELETE: i8 = 1;

@@ -2,12 +2,15 @@
 //! their values.
 
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 
 use ottla_wire::ErrorCode;
 
 use super::request::ApiError;
+use crate::config::java_syntax::{is_duration, is_malformed_regex};
+use crate::config::spelling::{java_trim, join_distinct, trim};
 use crate::config::{Entries, Kind, Layers, Value, broker_key};
+use crate::metadata::ResourceType;
 
 /// A key of a group or of a client metrics subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +36,84 @@ impl SmallKey {
         self.doc = doc;
         self
     }
+
+    /// The value as Kafka describes it. Text that is not a valid value is returned unchanged.
+    #[must_use]
+    pub fn canonical(&self, text: &str) -> String {
+        self.stored_form(text).unwrap_or_else(|_| text.into())
+    }
+
+    /// Checks a value, and returns it in Kafka's spelling. That is also what is stored: Kafka's group
+    /// coordinator fails on a number with blanks around it.
+    pub(super) fn stored_form(&self, text: &str) -> Result<String, ApiError> {
+        let invalid = |code, why: &str| {
+            let message = format!(
+                "Invalid value {text} for configuration {}: {why}",
+                self.name
+            );
+            Err(ApiError::new(code, message))
+        };
+        let reject = |why: &str| invalid(ErrorCode::InvalidConfig, why);
+        let value = trim(text);
+        let lower_case = value.to_ascii_lowercase();
+        match (self.kind, value.parse::<i32>()) {
+            (Kind::Int, Err(_)) => reject("Not a number of type INT"),
+            (Kind::Int, Ok(ms)) if self.name == "interval.ms" => match ms {
+                _ if (self.least..=PUSH_INTERVAL_MS_MAX).contains(&ms) => Ok(ms.to_string()),
+                _ => invalid(
+                    ErrorCode::InvalidRequest,
+                    &format!(
+                        "Value must be from {} to {PUSH_INTERVAL_MS_MAX}",
+                        self.least
+                    ),
+                ),
+            },
+            (Kind::Int, Ok(number)) if number < self.least => {
+                reject(&format!("Value must be at least {}", self.least))
+            }
+            (Kind::Int, Ok(number)) => Ok(number.to_string()),
+            (Kind::List, _) => {
+                let items = || java_trim(text).split(',').map(str::trim_ascii);
+                if !value.is_empty() && items().any(str::is_empty) {
+                    return reject("List items must not be empty");
+                }
+                let mut patterns = items().filter(|item| !item.is_empty() && self.name == "match");
+                match patterns.find(|item| !is_client_match(item)) {
+                    Some(item) => reject(&format!("Illegal client matching pattern: {item}")),
+                    None => Ok(join_distinct(items())),
+                }
+            }
+            _ if self.name == "share.auto.offset.reset" => match value.split_once(':') {
+                None if ["earliest", "latest"].contains(&lower_case.as_str()) => Ok(lower_case),
+                Some(("by_duration", duration)) if is_duration(duration) => Ok(value.into()),
+                _ => reject("Must be earliest, latest or by_duration:PnDTnHnMn.nS"),
+            },
+            (Kind::Boolean, _) if self.words.contains(&lower_case.as_str()) => Ok(lower_case),
+            _ if self.words.contains(&value) => Ok(value.into()),
+            _ => reject(&format!("String must be one of: {}", self.words.join(", "))),
+        }
+    }
+}
+
+/// Kafka's upper bound for a subscription's `interval.ms`.
+const PUSH_INTERVAL_MS_MAX: i32 = 3_600_000;
+
+/// Whether `item` is `SELECTOR=REGEX` (KIP-714).
+fn is_client_match(item: &str) -> bool {
+    const SELECTORS: [&str; 6] = [
+        "client_id",
+        "client_instance_id",
+        "client_software_name",
+        "client_software_version",
+        "client_source_address",
+        "client_source_port",
+    ];
+    let parts = item.trim_end_matches('=').split_once('=');
+    parts.is_some_and(|(selector, pattern)| {
+        SELECTORS.contains(&java_trim(selector))
+            && !pattern.contains('=')
+            && !is_malformed_regex(java_trim(pattern))
+    })
 }
 
 const fn number(
@@ -100,10 +181,8 @@ pub static CLIENT_METRICS_KEYS: &[SmallKey] = &[
     text("metrics", Kind::List, "", "", &[]).doc("What the names of the metrics that are pushed start with, with commas between them. `*` means all metrics, empty none."),
 ];
 
-/// Checks what is set for a group: each value, the bounds that the broker's own keys are for it, and
-/// that a session outlives its heartbeats.
+/// Checks a group's values against the broker's bounds, and that a session outlives its heartbeats.
 pub(super) fn check_group(layers: &Layers<'_>, values: &Entries) -> Result<(), ApiError> {
-    check_table("group", GROUP_KEYS, values)?;
     for key in GROUP_KEYS {
         if let Some(Ok(value)) = values
             .get(key.name)
@@ -161,38 +240,28 @@ fn in_force(layers: &Layers<'_>, values: &Entries, name: &str) -> i64 {
     }
 }
 
-/// Checks what is set for a client metrics subscription.
-pub(super) fn check_client_metrics(values: &Entries) -> Result<(), ApiError> {
-    check_table("client metrics", CLIENT_METRICS_KEYS, values)
+/// The key of a group or of a client metrics subscription.
+pub(super) fn key(kind: ResourceType, name: &str) -> Option<&'static SmallKey> {
+    let keys = match kind {
+        ResourceType::Group => GROUP_KEYS,
+        ResourceType::ClientMetrics => CLIENT_METRICS_KEYS,
+        _ => &[],
+    };
+    keys.iter().find(|key| key.name == name)
+}
+
+/// Checks a new value of a group or of a client metrics subscription, and returns the text to store.
+pub(super) fn stored_form(kind: ResourceType, name: &str, text: &str) -> Result<String, ApiError> {
+    let (code, what) = match kind {
+        ResourceType::Group => (ErrorCode::InvalidConfig, "group"),
+        _ => (ErrorCode::InvalidRequest, "client metrics"),
+    };
+    let unknown = || ApiError::new(code, format!("Unknown {what} config name: {name}"));
+    key(kind, name).ok_or_else(unknown)?.stored_form(text)
 }
 
 fn refuse(why: String) -> Result<(), ApiError> {
     Err(ApiError::new(ErrorCode::InvalidConfig, why))
-}
-
-fn check_table(what: &str, keys: &[SmallKey], values: &Entries) -> Result<(), ApiError> {
-    for (name, value) in values {
-        let Some(key) = keys.iter().find(|key| key.name == name) else {
-            return refuse(format!("Unknown {what} config name: {name}"));
-        };
-        let invalid = format!("Invalid value {value} for configuration {name}: ");
-        let value = value.trim();
-        match (key.kind, value.parse::<i32>()) {
-            (Kind::Int, Err(_)) => {
-                return refuse(format!("{invalid}Not a number of type INT"));
-            }
-            (Kind::Int, Ok(number)) if number < key.least => {
-                return refuse(format!("{invalid}Value must be at least {}", key.least));
-            }
-            (Kind::Int, Ok(_)) => {}
-            _ if !key.words.is_empty() && !key.words.contains(&value) => {
-                let words = key.words.join(", ");
-                return refuse(format!("{invalid}String must be one of: {words}"));
-            }
-            _ => {}
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

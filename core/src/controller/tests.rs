@@ -34,6 +34,7 @@ mod eligible;
 mod random;
 mod registration;
 mod repeated;
+mod stored_configs;
 mod topics;
 mod upgrades;
 

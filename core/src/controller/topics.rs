@@ -174,10 +174,10 @@ impl Controller {
             .iter()
             .filter_map(|c| Some((String::from(c.name.as_str()), c.value.as_ref()?.to_string())))
             .collect();
-        if !configs.is_empty() {
-            self.check_topic_configs(&configs)?;
+        if configs.is_empty() {
+            return Ok(configs);
         }
-        Ok(configs)
+        self.check_topic_configs(&configs)
     }
 
     fn new_partitions(
@@ -285,7 +285,7 @@ impl Controller {
                     let found = layers.topic(key.name, overrides).into_iter().next()?;
                     Some(CreatableTopicConfigs {
                         name: key.name.into(),
-                        value: found.value.as_deref().map(Str::from),
+                        value: found.value.map(|text| Str::from(&*key.canonical(&text))),
                         config_source: found.source as i8,
                         ..Default::default()
                     })
