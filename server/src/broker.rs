@@ -122,6 +122,10 @@ impl<I: Io> Broker<I> {
         // Only now a node of a cluster knows what that has.
         let told = Once::new();
         metadata.follow(move |image, _| told.call_once(|| client_quotas::warn_of_quotas(image)));
+        let node_id = settings.node_id;
+        metadata.follow(move |image, delta| {
+            metadata::config_warnings::warn_of_configs(node_id, image, delta);
+        });
         let fetch_sessions = FetchSessions::new(
             settings.fetch_session_slots,
             settings.fetch_session_idle_min,

@@ -16,13 +16,13 @@ mod error;
 pub(crate) use acted_on::acts_on;
 pub use error::ConfigError;
 
-use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use ottla_core::{
     config::{
         Entries, InvalidValue, Layers, Reason, Value, broker_key,
         listeners::{self, Listener},
-        properties,
+        properties, rules,
     },
     limits::{FRAME_BYTES_MAX, RESERVE_BYTES},
 };
@@ -173,7 +173,11 @@ impl BrokerConfig {
         }
         let log_dirs = log_dirs(&text)?;
         cordoned::check(&text, &log_dirs)?;
-        check_per_ip_overrides(&text)?;
+        rules::check_at_startup(&Layers {
+            broker: &Entries::new(),
+            cluster: &Entries::new(),
+            file: &entries,
+        })?;
         let metadata_log_dir = text.text("metadata.log.dir").map(PathBuf::from);
         Ok(Self {
             node_id,
@@ -262,14 +266,6 @@ impl BrokerConfig {
                 "socket.request.max.bytes={frame_max} is more than this version takes: \
                  {FRAME_BYTES_MAX} is in force"
             ));
-        }
-        for pair in self.get_list("max.connections.per.ip.overrides") {
-            if per_ip_override(&pair).is_some_and(|(host, _)| host.parse::<IpAddr>().is_err()) {
-                warnings.push(format!(
-                    "max.connections.per.ip.overrides: {pair} has no effect, as it does not \
-                     name an address"
-                ));
-            }
         }
         warnings
     }
@@ -411,25 +407,6 @@ fn log_dirs(text: &Given<'_>) -> Result<Vec<PathBuf>, ConfigError> {
         return Err(text.refuse(key, Reason::Twice(names[at].clone())));
     }
     Ok(names.into_iter().map(PathBuf::from).collect())
-}
-
-/// One `ADDRESS:COUNT` of `max.connections.per.ip.overrides`.
-pub(crate) fn per_ip_override(text: &str) -> Option<(&str, usize)> {
-    let (host, max) = text.rsplit_once(':')?;
-    let host = host.trim_matches(['[', ']']);
-    (!host.is_empty()).then_some((host, max.parse().ok()?))
-}
-
-fn check_per_ip_overrides(text: &Given<'_>) -> Result<(), ConfigError> {
-    let key = "max.connections.per.ip.overrides";
-    if text
-        .list(key)
-        .iter()
-        .any(|one| per_ip_override(one).is_none())
-    {
-        return Err(text.refuse(key, Reason::NotPerIp));
-    }
-    Ok(())
 }
 
 fn roles(text: &Given<'_>) -> Roles {

@@ -3,6 +3,7 @@
 pub(crate) mod server;
 
 mod cluster;
+mod config_warnings;
 mod consume;
 mod group;
 mod metrics_http;

@@ -10,6 +10,7 @@ use ottla_client::{
 use ottla_io::real::RealIo;
 use serde_json::json;
 
+use super::config_warnings::warn_of_no_effect;
 use super::tool::{self, Cluster, Failure};
 
 /// Manages topics.
@@ -97,7 +98,9 @@ pub(crate) fn run(args: TopicArgs) -> ExitCode {
                     let (key, value) = key_value(entry)?;
                     new = new.config(key, value);
                 }
-                create(&admin, new, if_not_exists).await
+                create(&admin, new, if_not_exists).await?;
+                warn_of_no_effect(&config);
+                Ok(())
             }
             TopicCommand::List { internal, json } => list(&admin, internal, json).await,
             TopicCommand::Describe { topic, json } => describe(&admin, &topic, json).await,
@@ -295,6 +298,7 @@ async fn alter(
         let resource = ConfigResource::topic(topic);
         let altered = admin.alter_configs(&resource, &alterations, false).await;
         altered.map_err(|e| named(topic, e))?;
+        warn_of_no_effect(set);
     }
     if let Some(total) = partitions {
         let grown = admin.create_partitions(topic, total, None).await;

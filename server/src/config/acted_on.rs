@@ -1,7 +1,7 @@
 //! What this version does with Kafka's keys: acts on them, refuses them, or takes them without
 //! effect, which is then told.
 
-use ottla_core::config::{Entries, broker_key, listeners::Listener};
+use ottla_core::config::{Entries, broker_key, listeners::Listener, why_no_effect};
 
 use super::{ConfigError, Given, Roles};
 use crate::settings::RACK_AWARE_SELECTOR;
@@ -132,9 +132,12 @@ const RATES: [&str; 3] = [
     "replica.alter.log.dirs.io.max.bytes.per.second",
 ];
 
-/// Whether a change of this key changes anything.
-pub(crate) fn acts_on(key: &str) -> bool {
-    ACTED_ON.binary_search(&key).is_ok() || RATES.contains(&key)
+/// Whether the broker acts on this value of a key.
+pub(crate) fn acts_on(key: &str, value: &str) -> bool {
+    match key {
+        "log.cleanup.policy" => why_no_effect("cleanup.policy", value).is_none(),
+        _ => ACTED_ON.binary_search(&key).is_ok() || RATES.contains(&key),
+    }
 }
 
 /// The keys of Kafka's that are given, other than at their default, and have no effect.
@@ -148,7 +151,7 @@ pub(super) fn without_effect(entries: &Entries) -> Vec<String> {
         }
         let default = key.default.and_then(|text| key.parse(text).ok());
         // A listener's own value (`listener.name.NAME.KEY`) has no effect, whatever the key's has.
-        !acts_on(name) && key.parse(value).ok() != default
+        !acts_on(name, value) && key.parse(value).ok() != default
     };
     entries
         .iter()
@@ -225,6 +228,8 @@ mod tests {
         let of_listener = "listener.name.plaintext.max.connection.creation.rate";
         let both = format!("max.connection.creation.rate=7\n{of_listener}=7");
         assert_eq!(read(&both).unwrap().without_effect, [of_listener]);
+        let compacted = read("log.cleanup.policy=compact").unwrap();
+        assert_eq!(compacted.without_effect, ["log.cleanup.policy"]);
         let own = read("replica.selector.class=a.B").unwrap();
         assert_eq!(own.without_effect, ["replica.selector.class"]);
         let kafkas = format!("replica.selector.class={RACK_AWARE_SELECTOR}");

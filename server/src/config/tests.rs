@@ -191,8 +191,8 @@ fn bounds_that_are_not_taken_as_given_are_told() {
     )
     .unwrap()
     .warnings();
-    assert_eq!(told.len(), 2, "{told:?}");
-    assert!(told[0].contains("2000000000") && told[1].contains("localhost:4"));
+    assert_eq!(told.len(), 1, "{told:?}");
+    assert!(told[0].contains("2000000000"));
 }
 
 #[test]

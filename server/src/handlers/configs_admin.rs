@@ -24,16 +24,54 @@ use ottla_wire::{
     },
 };
 
-use tracing::warn;
-
-use super::topics_admin::refusal;
-use crate::{broker::Broker, config::acts_on, context::RequestContext};
+use super::{config_rules, topics_admin::refusal};
+use crate::{broker::Broker, context::RequestContext};
 
 const BROKER: i8 = ResourceType::Broker as i8;
 
 /// Answers AlterConfigs.
 pub async fn alter_configs<I: Io>(
     broker: &Arc<Broker<I>>,
+    context: &RequestContext,
+    mut request: AlterConfigsRequest,
+) -> AlterConfigsResponse {
+    let places = places(
+        request
+            .resources
+            .iter()
+            .map(|r| (r.resource_type, &r.resource_name)),
+    );
+    let rejected = config_rules::screen(broker, context, &mut request);
+    let mut response = match request.resources.is_empty() {
+        true => AlterConfigsResponse::default(),
+        false => replace_stored(broker, context, request).await,
+    };
+    let responses = &mut response.responses;
+    responses.extend(rejected.into_iter().map(|(resource_name, message)| {
+        alter_configs_response::AlterConfigsResourceResponse {
+            error_code: ErrorCode::InvalidRequest as i16,
+            error_message: Some(message),
+            resource_type: BROKER,
+            resource_name,
+            ..Default::default()
+        }
+    }));
+    responses.sort_by_cached_key(|r| places.get(&(r.resource_type, r.resource_name.clone())));
+    response
+}
+
+/// The position of each resource in a request. The response keeps that order.
+fn places<'a>(resources: impl Iterator<Item = (i8, &'a Str)>) -> BTreeMap<(i8, Str), usize> {
+    let mut places = BTreeMap::new();
+    for (at, (kind, name)) in resources.enumerate() {
+        places.entry((kind, name.clone())).or_insert(at);
+    }
+    places
+}
+
+/// Sends AlterConfigs to the controller.
+async fn replace_stored<I: Io>(
+    broker: &Broker<I>,
     context: &RequestContext,
     request: AlterConfigsRequest,
 ) -> AlterConfigsResponse {
@@ -70,30 +108,29 @@ pub async fn incremental_alter_configs<I: Io>(
     context: &RequestContext,
     mut request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
-    let mut places: BTreeMap<(i8, Str), usize> = BTreeMap::new();
-    for (at, resource) in request.resources.iter().enumerate() {
-        let name = resource.resource_name.clone();
-        places.entry((resource.resource_type, name)).or_insert(at);
-    }
+    let places = places(
+        request
+            .resources
+            .iter()
+            .map(|r| (r.resource_type, &r.resource_name)),
+    );
     let mut responses = alter_loggers(broker, &mut request);
-    let set = broker_keys_set(&request);
+    let rejected = config_rules::screen_incremental(broker, context, &mut request);
+    responses.extend(
+        rejected
+            .into_iter()
+            .map(|(resource_name, message)| Altered {
+                error_code: ErrorCode::InvalidRequest as i16,
+                error_message: Some(message),
+                resource_type: BROKER,
+                resource_name,
+                ..Default::default()
+            }),
+    );
     if !request.resources.is_empty() {
         responses.extend(alter_stored(broker, context, request).await);
     }
-    let altered = responses
-        .iter()
-        .filter(|r| r.resource_type == BROKER && r.error_code == 0);
-    let altered: BTreeSet<Str> = altered.map(|r| r.resource_name.clone()).collect();
-    for (name, key) in set {
-        if altered.contains(&name) && !acts_on(&key) {
-            warn!(%key, "a configuration was changed that has no effect in this version");
-        }
-    }
-    // Answers stand in the order of the questions.
-    responses.sort_by_cached_key(|r| {
-        let place = places.get(&(r.resource_type, r.resource_name.clone()));
-        place.copied()
-    });
+    responses.sort_by_cached_key(|r| places.get(&(r.resource_type, r.resource_name.clone())));
     IncrementalAlterConfigsResponse {
         responses,
         ..Default::default()
@@ -161,21 +198,6 @@ fn alter_loggers_of<I: Io>(
         .settings
         .loggers
         .alter(&resource.configs, validate_only)
-}
-
-/// The keys of brokers that a request sets, each with its resource's name.
-fn broker_keys_set(request: &IncrementalAlterConfigsRequest) -> Vec<(Str, Str)> {
-    let brokers = request
-        .resources
-        .iter()
-        .filter(|r| r.resource_type == BROKER);
-    brokers
-        .filter(|_| !request.validate_only)
-        .flat_map(|r| {
-            let set = r.configs.iter().filter(|c| c.value.is_some());
-            set.map(|c| (r.resource_name.clone(), c.name.clone()))
-        })
-        .collect()
 }
 
 /// What the cluster stores is the controller's to alter.

@@ -8,8 +8,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use ottla_core::{
     config::{
-        BROKER_KEYS, Entries, Key, Kind, Layers, Source, TOPIC_KEYS, Update, Valid, broker_key,
-        synonyms,
+        BROKER_KEYS, Entries, Key, Kind, Layers, Source, TOPIC_KEYS, Update, broker_key,
+        dynamic_broker_key, synonyms,
     },
     controller::{CLIENT_METRICS_KEYS, GROUP_KEYS, SmallKey, validate_topic_name},
     metadata::{ConfigResource, MetadataImage, ResourceType},
@@ -46,33 +46,6 @@ static FAMILIES: [&[&str]; 4] = [
         "log.retention.hours",
     ],
 ];
-
-/// Broker keys that are set only while a broker runs (KIP-73): no file has them, and they are not among [`BROKER_KEYS`].
-static RATES: [Key; 3] = [
-    rate(
-        "follower.replication.throttled.rate",
-        "How many bytes a second this broker may copy as a follower of throttled replicas.",
-    ),
-    rate(
-        "leader.replication.throttled.rate",
-        "How many bytes a second this broker may give as the leader of throttled replicas.",
-    ),
-    rate(
-        "replica.alter.log.dirs.io.max.bytes.per.second",
-        "How many bytes a second may be moved between the log directories of this broker.",
-    ),
-];
-
-const fn rate(name: &'static str, doc: &'static str) -> Key {
-    Key {
-        name,
-        kind: Kind::Long,
-        default: None,
-        valid: Valid::AtLeast(0),
-        update: Update::Cluster,
-        doc,
-    }
-}
 
 type Refusal = (ErrorCode, Option<String>);
 type Described = Result<Vec<DescribeConfigsResourceResult>, Refusal>;
@@ -178,10 +151,10 @@ impl Describer<'_> {
             .into_iter()
             .next()
             .and_then(|found| found.value)
-            .map(|v| v.to_string());
+            .map(|text| key.canonical(&text).into_owned());
         let mut all = Vec::new();
-        if let Some(value) = overrides.get(key.name) {
-            all.push((key.name.to_owned(), Some(value.clone()), Source::Topic));
+        if overrides.contains_key(key.name) {
+            all.push((key.name.to_owned(), value.clone(), Source::Topic));
         }
         let names: Vec<&str> = synonyms(key.name).iter().map(|(name, _)| *name).collect();
         if let Some(first) = names.first() {
@@ -220,13 +193,18 @@ impl Describer<'_> {
     }
 
     fn broker_entry(&self, name: &str) -> DescribeConfigsResourceResult {
-        let key = known(name);
+        let key = dynamic_broker_key(name);
         let own = [name];
         let family = FAMILIES.iter().find(|family| family.contains(&name));
         let names = family.map_or(&own[..], |family| *family);
         let all = self.broker_places(names, name);
         let set = [self.layers.broker, self.layers.cluster, self.layers.file];
-        let set = set.iter().find_map(|entries| entries.get(name)).cloned();
+        let set = set.iter().find_map(|entries| entries.get(name));
+        // Kafka shows listener overrides and replication quotas as they were typed.
+        let set = set.map(|text| match broker_key(name) {
+            Some(key) if key.name == name => key.canonical(text).into_owned(),
+            _ => text.clone(),
+        });
         let value = match name {
             // The two names of one thing, whatever the file says of either.
             "node.id" | "broker.id" => Some(self.node_id.to_string()),
@@ -240,7 +218,7 @@ impl Describer<'_> {
     fn broker_default(&self) -> Vec<DescribeConfigsResourceResult> {
         let set = self.layers.cluster.iter();
         set.map(|(name, value)| {
-            let key = known(name);
+            let key = dynamic_broker_key(name);
             let read_only =
                 !key.is_some_and(|key| matches!(key.update, Update::Broker | Update::Cluster));
             let places = vec![(
@@ -288,9 +266,9 @@ impl Describer<'_> {
     }
 
     fn small_key(&self, key: &SmallKey, set: &Entries, own: i8) -> DescribeConfigsResourceResult {
-        let given = set.get(key.name);
+        let given = set.get(key.name).map(|text| key.canonical(text));
         let mut places: Vec<(String, Option<String>, i8)> = Vec::new();
-        places.extend(given.map(|value| (key.name.to_owned(), Some(value.clone()), own)));
+        places.extend(given.map(|value| (key.name.to_owned(), Some(value), own)));
         if own == GROUP_SOURCE && key.synonym.is_empty() {
             let default = Some(key.default.to_owned());
             places.push((key.name.to_owned(), default, Source::Default as i8));
@@ -302,11 +280,10 @@ impl Describer<'_> {
                     .map(|(n, v, source)| (n, v, source as i8)),
             );
         }
-        let in_force = given.map(String::as_str);
-        let value = in_force.or(places.first().and_then(|(_, value, _)| value.as_deref()));
+        let value = places.first().and_then(|(_, value, _)| value.as_deref());
         DescribeConfigsResourceResult {
             name: Str::from_static(key.name),
-            value: Some(value.unwrap_or(key.default).into()),
+            value: Some(key.canonical(value.unwrap_or(key.default)).into()),
             config_source: places
                 .first()
                 .map_or(Source::Default as i8, |place| place.2),
@@ -389,11 +366,6 @@ impl Describer<'_> {
             };
         places.into_iter().map(synonym).collect()
     }
-}
-
-/// What is known of a broker key.
-fn known(name: &str) -> Option<&'static Key> {
-    broker_key(name).or_else(|| RATES.iter().find(|key| key.name == name))
 }
 
 /// Kafka says nothing more of a logger: neither a type nor synonyms.

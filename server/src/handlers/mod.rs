@@ -15,6 +15,7 @@ pub mod acls;
 pub mod alter_replica_log_dirs;
 pub mod api_versions;
 pub mod client_quotas;
+mod config_rules;
 pub mod configs_admin;
 pub mod controller;
 mod creations;

@@ -13,6 +13,7 @@
 
 mod clock;
 mod cluster;
+pub(crate) mod config_warnings;
 mod driver;
 mod effects;
 mod format;

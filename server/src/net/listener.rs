@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use ottla_core::{marks, replication::Throttle, time::Instant};
+use ottla_core::{config::connections::PerIpLimits, marks, replication::Throttle, time::Instant};
 use ottla_io::{Io, Listener, Net, Stream};
 use tokio::sync::{mpsc, watch};
 use tracing::{debug, info, warn};
@@ -20,8 +20,9 @@ use tracing::{debug, info, warn};
 use super::{
     ListenerSettings,
     connection::{Closed, Connection},
+    hosts::Hosts,
     memory::RequestMemory,
-    room::{Entry, Room, connections_per_second, max_connections_per_ip},
+    room::{Entry, Room, connections_per_second},
     warnings::Warnings,
 };
 use crate::{
@@ -71,6 +72,7 @@ struct Shared<I: Io> {
     /// Keeps to `max.connection.creation.rate`.
     opened: Mutex<Throttle>,
     per_ip: Mutex<BTreeMap<IpAddr, usize>>,
+    hosts: Arc<Hosts>,
 }
 
 /// A connection's place among those of its address.
@@ -98,6 +100,7 @@ impl Network {
             room: Room::following(broker),
             opened: Mutex::default(),
             per_ip: Mutex::new(BTreeMap::new()),
+            hosts: Arc::default(),
         });
         let mut addresses = Vec::new();
         for (settings, (listener, address)) in bound {
@@ -217,7 +220,7 @@ async fn accept<I: Io>(
         };
         match accepted {
             Ok((stream, peer, room)) => {
-                let Some(place) = shared.place(peer.ip(), room) else {
+                let Some(place) = shared.place(peer.ip(), room).await else {
                     continue;
                 };
                 let info = Arc::new(ConnectionInfo {
@@ -284,10 +287,11 @@ impl<I: Io> Shared<I> {
     }
 
     /// A place for a connection from `ip`, unless it has too many.
-    fn place(self: &Arc<Self>, ip: IpAddr, room: Entry) -> Option<Place<I>> {
+    async fn place(self: &Arc<Self>, ip: IpAddr, room: Entry) -> Option<Place<I>> {
         let ip = ip.to_canonical();
         let metadata = &self.broker.metadata;
-        let max = metadata.with_broker_layers(|_, layers| max_connections_per_ip(layers, ip));
+        let limits = metadata.with_broker_layers(|_, layers| PerIpLimits::new(layers));
+        let max = self.hosts.limit(&self.broker.io, &limits, ip).await;
         {
             let mut per_ip = self.per_ip.lock().unwrap_or_else(PoisonError::into_inner);
             let count = per_ip.entry(ip).or_default();

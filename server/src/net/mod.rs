@@ -3,6 +3,7 @@
 mod answers;
 mod connection;
 mod frame;
+mod hosts;
 mod listener;
 mod memory;
 mod room;

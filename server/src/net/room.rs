@@ -1,13 +1,9 @@
-//! How many connections there may be: `max.connections` and those of one address, as they are
-//! configured now.
+//! The connection slots of all listeners, which follow `max.connections`.
 
-use std::{
-    net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ottla_core::{
-    config::{Layers, Value},
+    config::{Layers, connections::positive_limit},
     limits::CONNECTIONS_MAX,
     metadata::{ConfigResource, MetadataDelta, MetadataImage},
 };
@@ -126,35 +122,12 @@ fn max_connections(settings: &MetadataSettings, image: &MetadataImage) -> usize 
         cluster: image.configs(&ConfigResource::broker_default()),
         file: &settings.file,
     };
-    number(&layers, "max.connections")
+    positive_limit(&layers, "max.connections")
 }
 
 /// How many connections a second may be opened: `max.connection.creation.rate`.
 pub(super) fn connections_per_second(layers: &Layers<'_>) -> u64 {
-    number(layers, "max.connection.creation.rate") as u64
-}
-
-/// How many connections the address `ip` may have: what `max.connections.per.ip.overrides` says
-/// (`127.0.0.1:200,..`), or `max.connections.per.ip`. A host name among the overrides is left out,
-/// as it would have to be resolved over and over.
-pub(super) fn max_connections_per_ip(layers: &Layers<'_>, ip: IpAddr) -> usize {
-    let of_ip = |text: &str| {
-        let (address, max) = text.trim().rsplit_once(':')?;
-        let address: IpAddr = address.trim_matches(['[', ']']).parse().ok()?;
-        max.parse().ok().filter(|_: &usize| address == ip)
-    };
-    let overridden = match layers.broker_value("max.connections.per.ip.overrides") {
-        Some(Value::Text(overrides)) => overrides.split(',').rev().find_map(of_ip),
-        _ => None,
-    };
-    overridden.unwrap_or_else(|| number(layers, "max.connections.per.ip"))
-}
-
-fn number(layers: &Layers<'_>, key: &'static str) -> usize {
-    match layers.broker_value(key) {
-        Some(Value::Integer(number)) => usize::try_from(number).unwrap_or(0),
-        _ => i32::MAX as usize,
-    }
+    positive_limit(layers, "max.connection.creation.rate") as u64
 }
 
 #[cfg(test)]
@@ -162,8 +135,6 @@ mod tests {
     use std::future::Future;
     use std::pin::pin;
     use std::task::{Context, Poll, Waker};
-
-    use ottla_core::config::Entries;
 
     use super::*;
 
@@ -196,25 +167,5 @@ mod tests {
         room.resize(2);
         let _five = enter(&room).unwrap();
         drop(four);
-    }
-
-    #[test]
-    fn an_address_has_its_own_bound_or_that_of_all() {
-        let none = Entries::new();
-        let file = Entries::from([
-            ("max.connections.per.ip".into(), "5".into()),
-            (
-                "max.connections.per.ip.overrides".into(),
-                "127.0.0.1:7,[::1]:8,example.org:9".into(),
-            ),
-        ]);
-        let layers = Layers {
-            broker: &none,
-            cluster: &none,
-            file: &file,
-        };
-        for (ip, max) in [("127.0.0.1", 7), ("::1", 8), ("127.0.0.2", 5)] {
-            assert_eq!(max_connections_per_ip(&layers, ip.parse().unwrap()), max);
-        }
     }
 }

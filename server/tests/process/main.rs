@@ -17,6 +17,7 @@ mod bounds;
 mod broker;
 mod cluster;
 mod directories;
+mod dynamic_configs;
 mod full_disk;
 mod kills;
 mod power_loss;

@@ -1,0 +1,104 @@
+//! Checks changes of broker configuration against the rules between keys, before they go to the
+//! controller. The rules depend on the properties file, which only this broker has.
+
+use std::collections::BTreeMap;
+
+use ottla_core::{
+    config::{Entries, Layers, rules},
+    metadata::{ConfigResource, ResourceType},
+};
+use ottla_io::Io;
+use ottla_wire::{
+    Str,
+    messages::{AlterConfigsRequest, IncrementalAlterConfigsRequest},
+};
+
+use crate::{broker::Broker, context::RequestContext};
+
+const BROKER: i8 = ResourceType::Broker as i8;
+const SET: i8 = 0;
+const DELETE: i8 = 1;
+
+/// The error message for each broker resource that was removed from a request.
+pub(super) type Rejected = BTreeMap<Str, Str>;
+
+/// Removes the broker resources that would break a rule.
+pub(super) fn screen<I: Io>(
+    broker: &Broker<I>,
+    context: &RequestContext,
+    request: &mut AlterConfigsRequest,
+) -> Rejected {
+    let mut rejected = Rejected::new();
+    for resource in request
+        .resources
+        .iter()
+        .filter(|r| r.resource_type == BROKER)
+    {
+        rejected.extend(check(broker, context, &resource.resource_name, |entries| {
+            let set = resource.configs.iter();
+            let set = set.filter_map(|c| Some((c.name.to_string(), c.value.as_ref()?.to_string())));
+            *entries = set.collect();
+        }));
+    }
+    let resources = &mut request.resources;
+    resources.retain(|r| r.resource_type != BROKER || !rejected.contains_key(&r.resource_name));
+    rejected
+}
+
+/// As [`screen`]. No rule reads a list, so APPEND and SUBTRACT do not matter.
+pub(super) fn screen_incremental<I: Io>(
+    broker: &Broker<I>,
+    context: &RequestContext,
+    request: &mut IncrementalAlterConfigsRequest,
+) -> Rejected {
+    let mut rejected = Rejected::new();
+    for resource in request
+        .resources
+        .iter()
+        .filter(|r| r.resource_type == BROKER)
+    {
+        rejected.extend(check(broker, context, &resource.resource_name, |entries| {
+            for change in &resource.configs {
+                match (change.config_operation, &change.value) {
+                    (SET, Some(value)) => {
+                        entries.insert(change.name.to_string(), value.to_string())
+                    }
+                    (DELETE, _) => entries.remove(change.name.as_str()),
+                    _ => None,
+                };
+            }
+        }));
+    }
+    let resources = &mut request.resources;
+    resources.retain(|r| r.resource_type != BROKER || !rejected.contains_key(&r.resource_name));
+    rejected
+}
+
+/// Applies `change` to a copy of the resource's entries. Returns its name and the error, if any.
+fn check<I: Io>(
+    broker: &Broker<I>,
+    context: &RequestContext,
+    name: &Str,
+    change: impl FnOnce(&mut Entries),
+) -> Option<(Str, Str)> {
+    // The broker that forwarded the request has checked it against its own file.
+    if context.connection.is_for_controllers {
+        return None;
+    }
+    let checked = broker.metadata.with_broker_layers(|image, own| {
+        let (mut before, mut entries) = (*own, own.cluster.clone());
+        if !name.is_empty() {
+            // The controller rejects a name that is not a broker's id.
+            before.broker = image.configs(&ConfigResource::broker(name.parse().ok()?));
+            entries.clone_from(before.broker);
+        }
+        change(&mut entries);
+        let mut after: Layers<'_> = before;
+        match name.is_empty() {
+            true => after.cluster = &entries,
+            false => after.broker = &entries,
+        }
+        rules::check_change(&before, &after).err()
+    });
+    checked.map(|error| (name.clone(), error.to_string().into()))
+}

@@ -1,0 +1,52 @@
+//! Warns about stored configuration that has no effect, at startup and when it changes.
+
+use std::collections::BTreeMap;
+
+use ottla_core::{
+    config::why_no_effect,
+    controller::is_internal,
+    metadata::{MetadataDelta, MetadataImage, ResourceType},
+};
+use tracing::warn;
+
+use crate::config::acts_on;
+
+/// How many topics one warning names. A cluster may have thousands of compacted topics.
+const TOPICS_NAMED_MAX: usize = 10;
+
+/// Logs one line for each topic key without effect, and one for the dynamic keys of broker `node_id`.
+pub(crate) fn warn_of_configs(node_id: i32, image: &MetadataImage, delta: &MetadataDelta) {
+    let mut topics_by_key: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
+    for resource in &delta.configs {
+        let (name, entries) = (resource.name.as_str(), image.configs(resource));
+        match resource.kind {
+            // The coordinators bound the size of their own topics.
+            ResourceType::Topic if !is_internal(name) => {
+                for (key, value) in entries {
+                    if let Some(why) = why_no_effect(key, value) {
+                        topics_by_key.entry((key, why)).or_default().push(name);
+                    }
+                }
+            }
+            ResourceType::Broker if name.is_empty() || name.parse() == Ok(node_id) => {
+                let ignored = entries.iter().filter(|(key, value)| !acts_on(key, value));
+                let keys: Vec<_> = ignored.map(|(key, _)| key).collect();
+                if !keys.is_empty() {
+                    warn!(
+                        ?keys,
+                        "dynamic broker configuration has no effect in this version"
+                    );
+                }
+            }
+            _ => {}
+        }
+    }
+    for ((key, why), mut topics) in topics_by_key {
+        let count = topics.len();
+        topics.truncate(TOPICS_NAMED_MAX);
+        warn!(
+            ?topics,
+            count, "topic configuration {key} has no effect in this version: {why}"
+        );
+    }
+}

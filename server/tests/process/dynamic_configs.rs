@@ -1,0 +1,162 @@
+//! Topic and dynamic broker configuration: connection limits, described values and warnings.
+
+use std::{
+    io::{Read, Write},
+    net::TcpStream,
+    process::Command,
+};
+
+use ottla_wire::messages::{
+    AlterConfigsRequest, ApiKey, ApiVersionsRequest, DescribeConfigsRequest,
+    IncrementalAlterConfigsRequest, alter_configs_request,
+    describe_configs_request::DescribeConfigsResource,
+    incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig},
+};
+
+use crate::{
+    broker::{Process, binary, free_port, refused},
+    raw::{Raw, frame},
+};
+
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+const INVALID_REQUEST: i16 = 42;
+const PER_IP: &str = "max.connections.per.ip";
+const OVERRIDES: &str = "max.connections.per.ip.overrides";
+
+/// Sets or deletes keys of a broker, or of the cluster default. Returns the error code.
+fn alter(raw: &mut Raw, broker: &str, changes: &[(&str, Option<&str>)]) -> i16 {
+    let change = |&(key, value): &(&str, Option<&str>)| AlterableConfig {
+        name: key.into(),
+        config_operation: value.is_none().into(),
+        value: value.map(Into::into),
+        ..Default::default()
+    };
+    let request = IncrementalAlterConfigsRequest {
+        resources: vec![AlterConfigsResource {
+            resource_type: BROKER,
+            resource_name: broker.into(),
+            configs: changes.iter().map(change).collect(),
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    raw.call(0, &request).responses[0].error_code
+}
+
+fn described(port: u16, resource_type: i8, name: &str, key: &str) -> Option<String> {
+    let request = DescribeConfigsRequest {
+        resources: vec![DescribeConfigsResource {
+            resource_type,
+            resource_name: name.into(),
+            configuration_keys: Some(vec![key.into()]),
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let response = Raw::connect(port).call(3, &request);
+    let entry = response.results[0].configs.first()?;
+    entry.value.as_ref().map(ToString::to_string)
+}
+
+/// A new connection, if the broker serves it.
+fn served(port: u16) -> Option<TcpStream> {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    let request = frame(ApiKey::ApiVersions, 0, 0, &ApiVersionsRequest::default());
+    stream.write_all(&request).ok()?;
+    stream.read_exact(&mut [0; 4]).ok().map(|()| stream)
+}
+
+#[test]
+fn limits_that_admit_nobody_are_rejected_in_the_file_and_in_both_requests() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("data");
+    let keys = [PER_IP, "max.connections", "max.connection.creation.rate"];
+    for key in keys {
+        let (status, errors) = refused(&data, &[&format!("{key}=0")]);
+        assert!(!status.success() && errors.contains(key), "{errors}");
+    }
+    let broker = Process::start(&data, free_port(), &[]);
+    let mut raw = Raw::connect(broker.port);
+    for key in keys {
+        assert_eq!(alter(&mut raw, "", &[(key, Some("0"))]), INVALID_REQUEST);
+        assert_eq!(alter(&mut raw, "1", &[(key, Some("0"))]), INVALID_REQUEST);
+    }
+    let resource = |name: &str, value: &str| alter_configs_request::AlterConfigsResource {
+        resource_type: BROKER,
+        resource_name: name.into(),
+        configs: vec![alter_configs_request::AlterableConfig {
+            name: PER_IP.into(),
+            value: Some(value.into()),
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let request = AlterConfigsRequest {
+        resources: vec![resource("", "0"), resource("1", "9")],
+        ..Default::default()
+    };
+    let responses = raw.call(1, &request).responses;
+    let codes: Vec<_> = responses.iter().map(|one| one.error_code).collect();
+    assert_eq!(codes, [INVALID_REQUEST, 0]);
+    assert_eq!(described(broker.port, BROKER, "1", PER_IP).unwrap(), "9");
+}
+
+#[test]
+fn a_host_name_in_the_overrides_is_honoured_and_the_last_one_cannot_be_removed() {
+    let folder = tempfile::tempdir().unwrap();
+    let broker = Process::start(&folder.path().join("data"), free_port(), &[]);
+    let mut raw = Raw::connect(broker.port);
+    let allow_list = [(PER_IP, Some("0")), (OVERRIDES, Some("localhost:2"))];
+    assert_eq!(alter(&mut raw, "", &allow_list), 0);
+    let second = served(broker.port);
+    assert!(second.is_some() && served(broker.port).is_none());
+    assert_eq!(alter(&mut raw, "", &[(OVERRIDES, None)]), INVALID_REQUEST);
+    assert_eq!(alter(&mut raw, "1", &[(OVERRIDES, Some("localhost:3"))]), 0);
+    assert!(served(broker.port).is_some());
+}
+
+#[test]
+fn a_node_with_a_stored_limit_that_admits_nobody_starts_and_deletes_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let (data, port) = (folder.path().join("data"), free_port());
+    let broker = Process::start(&data, port, &[&format!("{OVERRIDES}=127.0.0.1:9")]);
+    assert_eq!(
+        alter(&mut Raw::connect(port), "", &[(PER_IP, Some("0"))]),
+        0
+    );
+    assert!(broker.terminate().success());
+    let broker = Process::start(&data, port, &[]);
+    assert_eq!(described(port, BROKER, "", PER_IP), None);
+    assert!(broker.errors().contains(PER_IP), "{}", broker.errors());
+}
+
+#[test]
+fn topic_values_are_described_as_by_kafka_and_those_without_effect_get_a_warning() {
+    let folder = tempfile::tempdir().unwrap();
+    let broker = Process::start(&folder.path().join("data"), free_port(), &[]);
+    let topic_command = |arguments: &str| {
+        let mut command = Command::new(binary());
+        command.args(["topic", "--bootstrap-server", &broker.address()]);
+        let output = command.args(arguments.split(' ')).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    assert_eq!(topic_command("create plain -c compression.type=GZIP"), "");
+    assert!(!broker.errors().contains("no effect"));
+    for (command, entry) in [
+        ("create orders", "cleanup.policy=compact"),
+        ("alter plain", "min.cleanable.dirty.ratio=0.0001"),
+    ] {
+        let warning = topic_command(&format!("{command} -c {entry}"));
+        assert!(
+            warning.contains(&format!("{entry} has no effect")),
+            "{warning}"
+        );
+        let logged = format!("{} has no effect", entry.split('=').next().unwrap());
+        assert!(broker.errors().contains(&logged), "{}", broker.errors());
+    }
+    let value = |key| described(broker.port, TOPIC, "plain", key).unwrap();
+    assert_eq!(value("compression.type"), "gzip");
+    assert_eq!(value("min.cleanable.dirty.ratio"), "1.0E-4");
+}
