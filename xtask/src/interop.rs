@@ -4,8 +4,8 @@
 //! into `target/interop/`. Each suite is a program under `xtask/interop/` that takes the broker's
 //! address and prints `ok NAME` or `FAILED NAME: why` a check; the same programs run against Apache
 //! Kafka with `--against ADDRESS`, which is how they were made. The suites that start and stop brokers
-//! of their own (`kafka-dir`, `cluster`, `takeover`, `kills`) take the binary instead, and have nothing to do there; `wire`
-//! and `picture` need no broker.
+//! of their own (`kafka-dir`, `configs`, `cluster`, `takeover`, `kills`) take the binary instead, and have nothing
+//! to do there; `wire` and `picture` need no broker.
 
 #![allow(
     clippy::print_stdout,
@@ -33,11 +33,11 @@ use crate::{
 use clocks::Clocks;
 
 const USAGE: &str = "usage: cargo xtask interop [--against ADDRESS | --install] [SUITE...]
-suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, cluster, takeover, kills, picture, hadoop";
+suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, takeover, kills, picture, hadoop";
 
-const SUITES: [&str; 14] = [
+const SUITES: [&str; 15] = [
     "python", "franz", "sarama", "js", "java", "tools", QUICKSTART, HADOOP, WIRE, KAFKA_DIR,
-    CLUSTER, TAKEOVER, KILLS, PICTURE,
+    CONFIGS, CLUSTER, TAKEOVER, KILLS, PICTURE,
 ];
 
 /// Topics loaded into a real HDFS.
@@ -51,6 +51,8 @@ const WIRE: &str = "wire";
 
 /// Data directories that Ottla and Apache Kafka take from each other.
 const KAFKA_DIR: &str = "kafka-dir";
+/// The same configuration requests to Ottla and to Apache Kafka.
+const CONFIGS: &str = "configs";
 /// What README.md and docs/ show, in every language.
 const QUICKSTART: &str = "quickstart";
 /// Three nodes under Kafka's scripts and a steady load.
@@ -340,6 +342,7 @@ impl Place {
             || wants("tools")
             || wants(WIRE)
             || wants(KAFKA_DIR)
+            || wants(CONFIGS)
             || wants(CLUSTER)
             || wants(TAKEOVER)
         {
@@ -420,7 +423,7 @@ impl Place {
                 command.arg(self.sources.join("python/tools.py"));
                 command
             }
-            QUICKSTART | KAFKA_DIR => {
+            QUICKSTART | KAFKA_DIR | CONFIGS => {
                 let mut command = Command::new("python3");
                 let file = format!("python/{}.py", suite.replace('-', "_"));
                 command.arg(self.sources.join(file));
@@ -429,7 +432,7 @@ impl Place {
             go => Command::new(self.installed.join(go)),
         };
         command.arg(address);
-        if let (Some(data), "tools" | KAFKA_DIR | CLUSTER | TAKEOVER) = (data, suite) {
+        if let (Some(data), "tools" | KAFKA_DIR | CONFIGS | CLUSTER | TAKEOVER) = (data, suite) {
             command.arg(data);
         }
         if suite == QUICKSTART && data.is_some() {

@@ -10,7 +10,8 @@ use std::{
 };
 
 use super::{
-    CLUSTER, HADOOP, KAFKA_DIR, KILLS, PICTURE, Place, TAKEOVER, Tally, WIRE, kills, loader,
+    CLUSTER, CONFIGS, HADOOP, KAFKA_DIR, KILLS, PICTURE, Place, TAKEOVER, Tally, WIRE, kills,
+    loader,
 };
 use crate::{
     broker::Broker,
@@ -18,7 +19,7 @@ use crate::{
 };
 
 /// Suites with a broker, or with brokers of their own, in the order in which they are begun: the longest first.
-const APART: [&str; 5] = [HADOOP, KAFKA_DIR, TAKEOVER, CLUSTER, KILLS];
+const APART: [&str; 6] = [HADOOP, KAFKA_DIR, TAKEOVER, CLUSTER, KILLS, CONFIGS];
 
 /// The suites that need a broker, as they are run: those of a job one after the other.
 pub(super) fn of(suites: &[&'static str], is_elsewhere: bool) -> Vec<Vec<&'static str>> {
@@ -75,7 +76,7 @@ impl Place {
         let binary = root().join("target/release/ottla");
         let first = suites.first().copied().unwrap_or_default();
         match (first, against) {
-            (KAFKA_DIR | CLUSTER | TAKEOVER, _) => {
+            (KAFKA_DIR | CONFIGS | CLUSTER | TAKEOVER, _) => {
                 let folder = self.installed.join(first);
                 return self.run_suites(suites, &binary.to_string_lossy(), Some(&folder), tally);
             }
