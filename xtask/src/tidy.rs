@@ -8,9 +8,10 @@ use crate::process::{Failure, root};
 
 /// Where std may be named in core: the codecs that a feature switches on, for which no crate does
 /// without it.
-const STD_IN_CORE: [&str; 2] = [
+const STD_IN_CORE: [&str; 3] = [
     "core/wire/src/records/compression.rs",
     "core/wire/src/records/gzip.rs",
+    "core/wire/src/records/streaming/mod.rs",
 ];
 
 /// Where a wait in real time is what is meant.

@@ -44,14 +44,14 @@ pub enum CompressionError {
 }
 
 /// Where the Java library's stream of Snappy blocks begins: its magic, then two versions.
-const XERIAL_MAGIC: [u8; 8] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0];
-const XERIAL_HEADER_LEN: usize = 16;
+pub(super) const XERIAL_MAGIC: [u8; 8] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0];
+pub(super) const XERIAL_HEADER_LEN: usize = 16;
 /// How much the Java library puts into a block.
 const XERIAL_BLOCK: usize = 32 * 1024;
 /// A Snappy element of three bytes yields at most 64.
-const SNAPPY_MAX_RATIO: usize = 22;
+pub(super) const SNAPPY_MAX_RATIO: usize = 22;
 /// The largest window that Kafka's zstd reads, as a power of two.
-const ZSTD_WINDOW_LOG_MAX: u32 = 27;
+pub(super) const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 
 /// A context that a large batch has grown beyond this is not kept.
 const ZSTD_KEPT_MAX: usize = 4 << 20;
@@ -174,13 +174,7 @@ pub fn compress(
 ) -> Result<Vec<u8>, CompressionError> {
     let done = match codec {
         Compression::None => Ok(input.to_vec()),
-        Compression::Gzip => {
-            let level = level
-                .and_then(|level| u32::try_from(level).ok())
-                .filter(|level| *level <= 9);
-            let level = level.map_or(flate2::Compression::default(), flate2::Compression::new);
-            gzip::compress(input, level)
-        }
+        Compression::Gzip => gzip::compress(input, gzip_level(level)),
         Compression::Snappy => to_snappy_stream(input),
         Compression::Lz4 => to_lz4_frame(input),
         Compression::Zstd => ZSTD_ENCODER.with_borrow_mut(|encoder| {
@@ -195,7 +189,14 @@ pub fn compress(
     done.map_err(|error| CompressionError::Corrupt { codec, error })
 }
 
-fn to_snappy_stream(input: &[u8]) -> io::Result<Vec<u8>> {
+pub(super) fn gzip_level(level: Option<i32>) -> flate2::Compression {
+    let level = level
+        .and_then(|level| u32::try_from(level).ok())
+        .filter(|level| *level <= 9);
+    level.map_or(flate2::Compression::default(), flate2::Compression::new)
+}
+
+pub(super) fn to_snappy_stream(input: &[u8]) -> io::Result<Vec<u8>> {
     let mut out = Vec::with_capacity(XERIAL_HEADER_LEN + input.len() / 2);
     out.extend_from_slice(&XERIAL_MAGIC);
     // Its own version, and the oldest that reads it.
@@ -211,7 +212,7 @@ fn to_snappy_stream(input: &[u8]) -> io::Result<Vec<u8>> {
     })
 }
 
-fn lz4_encoder() -> FrameEncoder<Vec<u8>> {
+pub(super) fn lz4_encoder() -> FrameEncoder<Vec<u8>> {
     // Kafka's own reader wants independent blocks, and writes them of this size.
     let info = FrameInfo::new()
         .block_mode(BlockMode::Independent)

@@ -1,10 +1,9 @@
 //! Record batches, format version 2 (KIP-98): the unit in which records are sent, stored and fetched.
 //!
-//! A batch is a header of 61 bytes and its records, which may be compressed as a whole. The hot path
-//! of a broker touches headers only: [`batches`] splits what a producer or a leader sent, each
-//! [`Batch`] answers from its header, and [`stamp`] writes the offset and the leader's epoch into it,
-//! which the checksum does not cover. Records are read ([`RecordIter`]) where a topic is compacted,
-//! where its compression differs, by a client, and by the machines whose state lies in a log.
+//! A batch is a header of 61 bytes and its records, which may be compressed as a whole. The leader
+//! reads the records once, to validate them ([`Codecs`]). After that a broker touches only headers:
+//! [`batches`] splits a log or a fetch response, and [`stamp`] writes the offset and leader epoch,
+//! which the checksum does not cover. Clients and state machines read records with [`RecordIter`].
 //!
 //! Nothing here trusts its bytes: each error says where in the input it lies, and a torn end
 //! ([`BatchError::TooShort`]) is told from one that is wrong. Batches of format 0 and 1 are
@@ -12,6 +11,7 @@
 
 mod batch;
 mod builder;
+mod codecs;
 #[cfg(feature = "compression")]
 pub mod compression;
 mod control;
@@ -19,11 +19,14 @@ mod control;
 mod gzip;
 mod header;
 mod record;
+#[cfg(feature = "compression")]
+pub mod streaming;
 
 pub use batch::{
     Batch, BatchError, BatchView, Batches, batches, batches_in, stamp, stamp_timestamp,
 };
 pub use builder::{BatchBuilder, BuildError};
+pub use codecs::{CodecError, Codecs, Compressor, Decompressor};
 pub use control::{ControlBuildError, ControlError, ControlRecord, ControlRecordType};
 pub use header::{
     Attributes, BatchHeader, Compression, HEADER_LEN, LOG_OVERHEAD, MAGIC, NO_EPOCH,
