@@ -10,24 +10,37 @@ use std::path::Path;
 )]
 mod files;
 
+#[path = "../fuzz/src/validator.rs"]
+#[expect(unreachable_pub, reason = "it is shared with the fuzz target")]
+mod validator;
+
 #[test]
 fn every_input_that_a_fuzzer_kept_passes() {
-    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus");
     for (target, _) in files::TARGETS {
-        let inputs = fs::read_dir(corpus.join(target)).expect("each target has a corpus");
-        let mut count = 0;
-        for input in inputs {
-            let data = fs::read(input.expect("an entry").path()).expect("a readable input");
-            files::run(target, &data);
-            // Damage of the simplest kinds, since the corpus is small.
-            for cut in 0..data.len() {
-                files::run(target, &data[..cut]);
-                let mut flipped = data.clone();
-                flipped[cut] ^= 0x81;
-                files::run(target, &flipped);
-            }
-            count += 1;
-        }
-        assert!(count > 0, "{target} has no inputs");
+        replay(target, |data| files::run(target, data));
     }
+}
+
+#[test]
+fn consumers_can_read_every_batch_that_the_validator_accepts() {
+    replay("validator", validator::run);
+}
+
+fn replay(target: &str, run: impl Fn(&[u8])) {
+    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus");
+    let inputs = fs::read_dir(corpus.join(target)).expect("each target has a corpus");
+    let mut count = 0;
+    for input in inputs {
+        let data = fs::read(input.expect("an entry").path()).expect("a readable input");
+        run(&data);
+        // Damage of the simplest kinds, since the corpus is small.
+        for cut in 0..data.len() {
+            run(&data[..cut]);
+            let mut flipped = data.clone();
+            flipped[cut] ^= 0x81;
+            run(&flipped);
+        }
+        count += 1;
+    }
+    assert!(count > 0, "{target} has no inputs");
 }

@@ -47,6 +47,16 @@ pub trait Spawn {
         self.spawn_at_disk_detached(name, future);
         task
     }
+
+    /// Runs a long computation without blocking other tasks. Each call may occupy a thread, so the
+    /// caller limits how many run at once.
+    fn spawn_compute<T, F>(&self, name: &'static str, work: F) -> Task<T>
+    where
+        F: FnOnce() -> T + Send + 'static,
+        T: Send + 'static,
+    {
+        self.spawn_at_disk(name, async move { work() })
+    }
 }
 
 /// A handle to wait for the output of a future or to end it, and what is to run for that.

@@ -25,6 +25,7 @@ use crate::{
     replication,
     settings::BrokerSettings,
     storage::{OpenError, Storage},
+    validation::Validation,
 };
 
 /// What a node holds.
@@ -47,6 +48,8 @@ pub struct Broker<I: Io> {
     pub(crate) replica_memory: ResponseMemory,
     /// Those that lead what this node led until just now.
     pub(crate) next_leaders: NextLeaders<I>,
+    /// Validates produced batches.
+    pub(crate) validation: Validation,
     /// Topics that are being made because clients asked for them.
     pub(crate) creations: Creations,
     /// Keeps to `leader.replication.throttled.rate`.
@@ -145,6 +148,7 @@ impl<I: Io> Broker<I> {
             response_memory: ResponseMemory::new(),
             replica_memory: ResponseMemory::new(),
             next_leaders: NextLeaders::default(),
+            validation: Validation::default(),
             creations: Creations::default(),
             throttle: Mutex::default(),
             metrics,

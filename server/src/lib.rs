@@ -27,3 +27,4 @@ pub use broker::{Broker, RunningBroker, StartError};
 pub use context::RequestContext;
 pub use loggers::Loggers;
 pub use settings::BrokerSettings;
+mod validation;

@@ -1,13 +1,14 @@
 //! Record batches on their way into a log.
 //!
-//! A batch is judged by its header and its checksum. The records of a client's batch that is not
-//! compressed are walked as well, without copying any: their number, lengths, offsets and timestamps
-//! must be what readers will believe. Compressed ones are not opened here. What a client, a
-//! coordinator or a leader may send differs, so each has its own way to a [`Batches`], and a log only
-//! takes a `Batches`.
+//! A log appends only [`Batches`]. Each origin has its own checks: [`validate`] reads every record
+//! of a producer's batch, and batches from a coordinator or a leader are checked by their headers.
 
 mod marker;
 pub(crate) mod old;
+mod reader;
+mod rewrite;
+mod scan;
+mod validator;
 
 use alloc::vec::Vec;
 
@@ -16,12 +17,23 @@ use bytes::Bytes;
 pub use marker::EndTxnMarker;
 pub use ottla_wire::records::BatchHeader;
 pub(crate) use ottla_wire::records::crc32c;
-use ottla_wire::records::{Compression, MAGIC, RecordError, RecordIter, TimestampType, timestamps};
+use ottla_wire::{
+    ErrorCode,
+    records::{Compression, MAGIC, RecordError, RecordIter, TimestampType, timestamps},
+};
+pub use reader::RecordFault;
+pub use validator::{
+    BATCH_DECOMPRESSED_BYTES_MAX, RecordViolation, Rules, Validated, ValidationError, Violation,
+    WorkBudget, validate,
+};
 
 use crate::{
     limits::{BATCH_BYTES_MAX, BATCH_HEADER_BYTES, BATCH_OVERHEAD_BYTES},
     time::Timestamp,
 };
+
+/// The checksum covers a batch from this byte on.
+const CRC_START: usize = 21;
 
 /// Who sends batches; decides how far a log checks them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,6 +143,21 @@ pub enum BatchError {
     },
 }
 
+impl BatchError {
+    /// The error code of the Produce response.
+    #[must_use]
+    pub fn code(&self) -> ErrorCode {
+        match self {
+            Self::TooLarge { .. } => ErrorCode::MessageTooLarge,
+            Self::Torn { .. } | Self::Length { .. } | Self::Crc { .. } => ErrorCode::CorruptMessage,
+            Self::AppendTime => ErrorCode::InvalidTimestamp,
+            Self::Magic { .. } => ErrorCode::UnsupportedForMessageFormat,
+            Self::Compression { .. } => ErrorCode::UnsupportedCompressionType,
+            _ => ErrorCode::InvalidRecord,
+        }
+    }
+}
+
 /// One or more whole batches whose checksums match.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batches {
@@ -141,60 +168,31 @@ pub struct Batches {
 }
 
 impl Batches {
-    /// A producer's one batch, checked as Kafka's `LogValidator` does: all of it if it is not
-    /// compressed, else as far as its header goes. A false largest timestamp is put right.
+    /// A producer's batch for a caller that has no codecs. Unlike [`validate`], which the broker
+    /// uses, this trusts the header of a compressed batch and corrects only the max timestamp.
     ///
     /// # Errors
-    /// Says what is wrong with it.
+    /// When the header or an uncompressed record is invalid.
     pub fn from_client(bytes: Bytes, max_message_bytes: usize) -> Result<Self, BatchError> {
-        let mut rest = Split::new(&bytes);
-        let (_, header, batch) = rest.next().ok_or(BatchError::Empty)??;
-        if header.base_offset != 0 {
-            return Err(BatchError::BaseOffset {
-                got: header.base_offset,
-            });
-        }
-        if batch.len() > max_message_bytes {
-            return Err(BatchError::TooLarge {
-                got: batch.len(),
-                max: max_message_bytes,
-            });
-        }
-        check_crc(0, &header, batch)?;
-        if batch.len() != bytes.len() {
-            return Err(BatchError::ManyBatches);
-        }
-        if header.attributes.is_control() {
-            return Err(BatchError::Control);
-        }
-        let compression = header
-            .attributes
-            .compression()
-            .map_err(|unknown| BatchError::Compression { got: unknown.0 })?;
+        let (header, compression) = check_produced_header(&bytes, max_message_bytes)?;
         if header.attributes.timestamp_type() == TimestampType::LogAppendTime {
             return Err(BatchError::AppendTime);
         }
-        check_count(&header)?;
-        let BatchHeader {
-            producer_id,
-            producer_epoch,
-            base_sequence,
-            ..
-        } = header;
-        if producer_id >= 0 && (producer_epoch < 0 || base_sequence < 0) {
-            return Err(BatchError::Producer {
-                producer_id,
-                producer_epoch,
-                base_sequence,
-            });
-        }
+        let payload = &bytes[BATCH_HEADER_BYTES..];
         let times = match compression {
-            Compression::None => Some(walk(&header, &batch[BATCH_HEADER_BYTES..])?),
+            Compression::None => Some(walk(&header, payload)?),
             _ => None,
         };
         let bytes = match times {
-            Some((_, max)) if max.0 != header.max_timestamp => {
-                Bytes::from(with_max_timestamp(batch, max))
+            Some((_, Timestamp(max_timestamp))) if max_timestamp != header.max_timestamp => {
+                rewrite::assemble(
+                    BatchHeader {
+                        max_timestamp,
+                        ..header
+                    },
+                    payload,
+                    &bytes,
+                )
             }
             _ => bytes,
         };
@@ -395,7 +393,7 @@ pub(crate) fn size_of(header: &BatchHeader) -> Option<usize> {
 
 fn check_crc(at: usize, header: &BatchHeader, batch: &[u8]) -> Result<(), BatchError> {
     let got = match magic_of(batch) {
-        MAGIC => crc32c(&batch[BATCH_OVERHEAD_BYTES + 9..]),
+        MAGIC => crc32c(&batch[CRC_START..]),
         _ => old::crc(batch),
     };
     if got == header.crc {
@@ -407,6 +405,52 @@ fn check_crc(at: usize, header: &BatchHeader, batch: &[u8]) -> Result<(), BatchE
             got,
         })
     }
+}
+
+/// Checks that `bytes` are one whole batch with a header that a producer may send.
+fn check_produced_header(
+    bytes: &[u8],
+    max_message_bytes: usize,
+) -> Result<(BatchHeader, Compression), BatchError> {
+    let mut rest = Split::new(bytes);
+    let (_, header, batch) = rest.next().ok_or(BatchError::Empty)??;
+    if header.base_offset != 0 {
+        return Err(BatchError::BaseOffset {
+            got: header.base_offset,
+        });
+    }
+    if batch.len() > max_message_bytes {
+        return Err(BatchError::TooLarge {
+            got: batch.len(),
+            max: max_message_bytes,
+        });
+    }
+    check_crc(0, &header, batch)?;
+    if batch.len() != bytes.len() {
+        return Err(BatchError::ManyBatches);
+    }
+    if header.attributes.is_control() {
+        return Err(BatchError::Control);
+    }
+    let compression = header
+        .attributes
+        .compression()
+        .map_err(|unknown| BatchError::Compression { got: unknown.0 })?;
+    check_count(&header)?;
+    let BatchHeader {
+        producer_id,
+        producer_epoch,
+        base_sequence,
+        ..
+    } = header;
+    if producer_id >= 0 && (producer_epoch < 0 || base_sequence < 0) {
+        return Err(BatchError::Producer {
+            producer_id,
+            producer_epoch,
+            base_sequence,
+        });
+    }
+    Ok((header, compression))
 }
 
 fn check_count(header: &BatchHeader) -> Result<(), BatchError> {
@@ -439,15 +483,6 @@ fn walk(header: &BatchHeader, records: &[u8]) -> Result<(Timestamp, Timestamp), 
         }
     }
     Ok((Timestamp(min.min(max)), Timestamp(max)))
-}
-
-/// `batch` with another largest timestamp, and the checksum that goes with it.
-fn with_max_timestamp(batch: &[u8], max: Timestamp) -> Vec<u8> {
-    let mut bytes = batch.to_vec();
-    bytes[35..43].copy_from_slice(&max.0.to_be_bytes());
-    let crc = crc32c(&bytes[BATCH_OVERHEAD_BYTES + 9..]);
-    bytes[17..21].copy_from_slice(&crc.to_be_bytes());
-    bytes
 }
 
 /// The header of `batch` as a leader with log append time writes it; what follows the header is unchanged.

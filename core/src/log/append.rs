@@ -370,11 +370,10 @@ impl Log {
     /// Whether timestamps are near enough to the broker's clock: the least and the largest of the
     /// records, or what the header of a batch that is not opened says.
     fn check_timestamps(&self, now: Timestamp, times: [i64; 2]) -> Result<(), AppendError> {
-        let earliest = now.0.saturating_sub(self.config.timestamp_before_max_ms);
-        let latest = now.0.saturating_add(self.config.timestamp_after_max_ms);
+        let (earliest, latest) = self.config.allowed_timestamps(now).into_inner();
         for got in times {
-            // Records without a timestamp (-1) are let pass, as Kafka does.
-            if got >= 0 && !(earliest..=latest).contains(&got) {
+            // As in Kafka, a record without a timestamp is always accepted.
+            if got != Timestamp::NONE.0 && !(earliest..=latest).contains(&got) {
                 return Err(AppendError::InvalidTimestamp {
                     got,
                     earliest,

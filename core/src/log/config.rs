@@ -1,6 +1,11 @@
 //! The topic configuration that a log works by.
 
-use crate::{limits, time::Duration};
+use core::ops::RangeInclusive;
+
+use crate::{
+    limits,
+    time::{Duration, Timestamp},
+};
 
 /// Whose timestamp a record carries: `message.timestamp.type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -71,6 +76,17 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
+    /// The record timestamps that a producer may send at `now`.
+    pub(crate) fn allowed_timestamps(&self, now: Timestamp) -> RangeInclusive<i64> {
+        match self.timestamp_type {
+            TimestampType::LogAppendTime => i64::MIN..=i64::MAX,
+            TimestampType::CreateTime => {
+                let earliest = now.0.saturating_sub(self.timestamp_before_max_ms);
+                earliest..=now.0.saturating_add(self.timestamp_after_max_ms)
+            }
+        }
+    }
+
     /// How many entries an offset index may hold.
     pub(super) fn offset_index_entries_max(&self) -> u64 {
         u64::from(self.segment_index_bytes.max(limits::INDEX_BYTES_MIN))

@@ -10,13 +10,47 @@ use super::{
 };
 use crate::{batch::Batches, log::Append, time::Now};
 
+/// The batches of one append.
+#[derive(Debug)]
+pub(super) enum Records {
+    /// The partition checks them according to their origin.
+    Raw(Bytes),
+    /// The caller has validated them.
+    Validated(Batches),
+}
+
+impl Records {
+    fn len(&self) -> usize {
+        match self {
+            Self::Raw(bytes) => bytes.len(),
+            Self::Validated(batch) => batch.bytes().len(),
+        }
+    }
+}
+
 impl Partition {
+    pub(super) fn produce(
+        &mut self,
+        now: Now,
+        from: Ticket,
+        batch: Batches,
+        acks: Acks,
+        out: &mut Vec<Output>,
+    ) {
+        let options = AppendOptions {
+            acks,
+            origin: batch.origin(),
+            expected_leader_epoch: None,
+        };
+        self.append(now, from, Records::Validated(batch), options, out);
+    }
+
     /// Takes an append, or parks it behind others when too much is unwritten.
     pub(super) fn append(
         &mut self,
         now: Now,
         from: Ticket,
-        records: Bytes,
+        records: Records,
         options: AppendOptions,
         out: &mut Vec<Output>,
     ) {
@@ -54,11 +88,11 @@ impl Partition {
         &mut self,
         now: Now,
         from: Ticket,
-        records: Bytes,
+        records: Records,
         options: AppendOptions,
         out: &mut Vec<Output>,
     ) {
-        match self.try_take(now, &records, &options, out) {
+        match self.try_take(now, records, &options, out) {
             Err(error) => {
                 out.push(Output::Reply {
                     to: from,
@@ -72,16 +106,18 @@ impl Partition {
     pub(super) fn try_take(
         &mut self,
         now: Now,
-        records: &Bytes,
+        records: Records,
         options: &AppendOptions,
         out: &mut Vec<Output>,
     ) -> Result<Appended, AppendError> {
         self.check_writable(options)?;
         let max = self.config.log.max_message_bytes as usize;
-        let batches = match options.origin {
-            Origin::Client => Batches::from_client(records.clone(), max)?,
-            Origin::Replication => Batches::from_leader(records.clone())?,
-            origin => Batches::from_node(records.clone(), origin, max)?,
+        let bytes = records.len();
+        let batches = match (records, options.origin) {
+            (Records::Validated(batch), _) => batch,
+            (Records::Raw(raw), Origin::Client) => Batches::from_client(raw, max)?,
+            (Records::Raw(raw), Origin::Replication) => Batches::from_leader(raw)?,
+            (Records::Raw(raw), origin) => Batches::from_node(raw, origin, max)?,
         };
         let epoch = self.replication.epoch();
         let how = match options.origin {
@@ -93,7 +129,6 @@ impl Partition {
             .append(now.wall, &batches, how, &mut self.effects)?;
         let log_end = self.log.log_end();
         if let Some(last) = self.push_effects(out) {
-            let bytes = records.len();
             self.unwritten_bytes += bytes;
             self.unwritten.push_back(Unwritten {
                 last,

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::{Acks, AppendOptions, Condition, EpochEnd, Origin, Output, Partition};
+use super::{Acks, AppendOptions, Condition, EpochEnd, Origin, Output, Partition, append::Records};
 use crate::{
     batch,
     limits::REPLICA_FETCH_BACKOFF,
@@ -199,7 +199,7 @@ impl Partition {
             origin: Origin::Replication,
             expected_leader_epoch: None,
         };
-        match self.try_take(now, records, &options, out) {
+        match self.try_take(now, Records::Raw(records.clone()), &options, out) {
             // A log that has nothing may get a batch that begins before its end, and is not synced there.
             Ok(taken) => self.synced_end = self.synced_end.min(taken.base_offset),
             Err(error) => {

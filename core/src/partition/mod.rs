@@ -161,6 +161,15 @@ pub enum Input {
         /// Who is answered, with [`Answer::Closed`].
         from: Ticket,
     },
+    /// A producer appends a batch that [`validate`](crate::batch::validate) has accepted.
+    Produce {
+        /// Receives [`Answer::Appended`].
+        from: Ticket,
+        /// The validated batch.
+        batch: crate::batch::Batches,
+        /// When the append is acknowledged.
+        acks: Acks,
+    },
 }
 
 /// What must happen.
@@ -282,7 +291,7 @@ pub struct Partition {
     /// Taken and waiting for the high watermark (acks = all), by log end.
     on_settled: VecDeque<(i64, Ticket, Appended)>,
     /// Not taken yet, for want of room.
-    parked: VecDeque<(Ticket, Bytes, AppendOptions)>,
+    parked: VecDeque<(Ticket, append::Records, AppendOptions)>,
     readers: BTreeMap<Ticket, (i64, Isolation)>,
     /// Who had records deleted that another replica still has: the log's start, and whom to tell.
     on_deleted: Vec<(i64, Ticket)>,
@@ -364,7 +373,8 @@ impl Partition {
                 from,
                 records,
                 options,
-            } => self.append(now, from, records, options, out),
+            } => self.append(now, from, append::Records::Raw(records), options, out),
+            Input::Produce { from, batch, acks } => self.produce(now, from, batch, acks, out),
             Input::Changed { through } => self.changed(now, through, out),
             Input::ChangeFailed { full } => self.change_failed(now, full, out),
             Input::Synced { through } => self.synced(now, through, out),

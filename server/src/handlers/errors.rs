@@ -1,9 +1,6 @@
 //! What the storage says, as Kafka's error codes.
 
-use ottla_core::{
-    batch::BatchError,
-    log::{self, ProducerError},
-};
+use ottla_core::log::{self, ProducerError};
 use ottla_wire::ErrorCode;
 
 use crate::storage::{AppendError, MoveError, QueryError, ReadError};
@@ -19,21 +16,8 @@ pub(super) fn of_append(error: &AppendError) -> ErrorCode {
         AppendError::Gone => ErrorCode::UnknownTopicOrPartition,
         AppendError::Storage | AppendError::Full => ErrorCode::KafkaStorageError,
         AppendError::NotEnoughReplicas { .. } => ErrorCode::NotEnoughReplicas,
-        AppendError::Batch(error) => of_batch(error),
+        AppendError::Batch(error) => error.code(),
         AppendError::Log(error) => of_log(error),
-    }
-}
-
-fn of_batch(error: &BatchError) -> ErrorCode {
-    match error {
-        BatchError::TooLarge { .. } => ErrorCode::MessageTooLarge,
-        BatchError::Torn { .. } | BatchError::Length { .. } | BatchError::Crc { .. } => {
-            ErrorCode::CorruptMessage
-        }
-        BatchError::AppendTime => ErrorCode::InvalidTimestamp,
-        BatchError::Magic { .. } => ErrorCode::UnsupportedForMessageFormat,
-        BatchError::Compression { .. } => ErrorCode::UnsupportedCompressionType,
-        _ => ErrorCode::InvalidRecord,
     }
 }
 

@@ -1,18 +1,17 @@
-//! Produce (0): records into partitions.
+//! Produce (0): validates batches and appends them to partitions.
 //!
-//! All appends of a request are taken before the handler first waits, in the order of the request, so
-//! that pipelined requests of one connection (an idempotent producer's, above all) keep their order.
-//! Then it waits for what `acks` promises: with acks=all at most for the request's time-out or, where no other replica is
-//! waited for, what a sync may take if that is longer; otherwise for the write.
-//!
-//! Batches are not opened, with three exceptions: a topic's `compression.type` that differs from the batch's, a compacted
-//! topic, which takes no record without a key, and a client that leaves the largest timestamp out.
+//! Pipelined requests of one connection append in the order of their arrival, which idempotent
+//! producers rely on (see [`crate::validation`]). The handler then waits for what `acks` promises.
+//! With acks=all it waits for at most the request's timeout, or longer for the sync of a partition
+//! with one replica.
 
 use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, FutureExt, select};
-use ottla_core::{limits::RECORD_ERRORS_MAX, time::Instant};
+use ottla_core::{
+    batch::{Batches, RecordViolation, Rules, ValidationError},
+    time::{Instant, Timestamp},
+};
 use ottla_io::Io;
 use ottla_wire::{
     ErrorCode, Str, Uuid,
@@ -23,10 +22,6 @@ use ottla_wire::{
             BatchIndexAndErrorMessage, LeaderIdAndEpoch, PartitionProduceResponse,
             TopicProduceResponse,
         },
-    },
-    records::{
-        BatchHeader, BatchView, Compression, HEADER_LEN, LOG_OVERHEAD, RecordIter, compression,
-        crc32c, timestamps,
     },
 };
 
@@ -39,16 +34,14 @@ use crate::{
     broker::Broker,
     context::RequestContext,
     storage::{
-        Acks, AppendError, Appended, Onward, PartitionConfig, PartitionHandle, Refused,
-        TopicCompression, TopicPartition,
+        Acks, AppendError, Appended, Onward, PartitionHandle, Refused, TopicCompression,
+        TopicPartition,
     },
+    validation::{Job, Verdict},
 };
 
 /// From this version on topics are named by id.
 pub(super) const TOPIC_IDS: i16 = 13;
-
-/// From this version on clients may send what zstd compressed (KIP-110).
-const ZSTD: i16 = 7;
 
 /// How long an append with acks=all to a partition with one replica is waited for at least. A request's time-out is for
 /// others to follow: what is left to wait for is this node's own sync.
@@ -57,21 +50,30 @@ const SYNC_PATIENCE_MIN: Duration = Duration::from_secs(30);
 /// The client that may write to internal topics: Kafka's own tools.
 const ADMIN_CLIENT: &str = "__admin_client";
 
-/// Where a batch's checksum begins to count: behind the checksum itself.
-const CRC_FROM: usize = 21;
-
-/// The bytes of a record that has nothing in it.
-const RECORD_BYTES_MIN: usize = 7;
-
-/// A partition's answer on its way.
+/// A partition's response, or the append that will produce it.
 enum Answer {
     Ready(PartitionProduceResponse),
     Waiting {
         index: i32,
         bytes: usize,
+        timestamp_violations: Vec<RecordViolation>,
         appended: BoxFuture<'static, Result<Taken, AppendError>>,
     },
 }
+
+/// One topic of a request, with a value for each of its partitions.
+type Topic<T> = (Str, Uuid, Vec<T>);
+
+/// A hosted partition that a request appends to.
+struct Target<I: Io> {
+    partition: PartitionHandle<I>,
+    acks: Acks,
+    /// The size of the records as the producer sent them.
+    bytes: usize,
+}
+
+/// A partition's index, and its target or the reason why there is none.
+type Resolved<I> = (i32, Result<Target<I>, Refusal>);
 
 /// An append that is acknowledged.
 pub(super) struct Taken {
@@ -81,11 +83,12 @@ pub(super) struct Taken {
 }
 
 /// Why a partition's records are refused before the log sees them.
+#[derive(Clone)]
 struct Refusal {
     code: ErrorCode,
     message: String,
     /// The records that are wrong, with what is wrong with each.
-    records: Vec<(i32, String)>,
+    records: Vec<RecordViolation>,
 }
 
 impl Refusal {
@@ -98,6 +101,16 @@ impl Refusal {
     }
 }
 
+impl From<ValidationError> for Refusal {
+    fn from(error: ValidationError) -> Self {
+        let mut refusal = Self::new(error.code(), error.to_string());
+        if let ValidationError::Violations(records) = error {
+            refusal.records = records;
+        }
+        refusal
+    }
+}
+
 /// Answers a request. For one with acks=0 nobody reads the answer, but an error in it closes the
 /// connection.
 pub async fn handle<I: Io>(
@@ -105,7 +118,8 @@ pub async fn handle<I: Io>(
     context: &RequestContext,
     request: ProduceRequest,
 ) -> ProduceResponse {
-    let since = broker.io.now().monotonic;
+    let now = broker.io.now();
+    let since = now.monotonic;
     let timeout = Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into());
     let acks = match request.acks {
         0 => Some(Acks::None),
@@ -113,7 +127,11 @@ pub async fn handle<I: Io>(
         -1 => Some(Acks::All),
         _ => None,
     };
-    let begun = begin(broker, context, request, acks);
+    let (topics, jobs) = resolve(broker, context, request, acks, now.wall);
+    let connection = context.connection.id;
+    let (verdicts, turn) = broker.validation.run(&broker.io, connection, jobs).await;
+    let begun = append_all(broker, topics, verdicts);
+    drop(turn);
     let patience = match acks {
         Some(Acks::All) => broker.io.sleep(timeout).left_future(),
         _ => pending().right_future(),
@@ -129,6 +147,7 @@ pub async fn handle<I: Io>(
                 Answer::Waiting {
                     index,
                     bytes,
+                    timestamp_violations,
                     appended,
                 } => {
                     let waited = match is_late {
@@ -148,7 +167,7 @@ pub async fn handle<I: Io>(
                         }
                     };
                     count(broker, since, bytes, result.as_ref());
-                    respond(index, result)
+                    respond(index, result, timestamp_violations)
                 }
             });
         }
@@ -167,58 +186,93 @@ pub async fn handle<I: Io>(
     response
 }
 
-/// Takes all appends of a request. Nothing of its frame is kept but the records, until they are written: what is waited
-/// for then may need the memory.
-fn begin<I: Io>(
+/// Looks up the partitions of a request, and returns a validation job for each that has a target.
+///
+/// Only the records keep the request's frame alive, so its memory is released once they are
+/// written.
+fn resolve<I: Io>(
     broker: &Arc<Broker<I>>,
     context: &RequestContext,
     request: ProduceRequest,
     acks: Option<Acks>,
-) -> Vec<(Str, Uuid, Vec<Answer>)> {
-    let mut begun = Vec::with_capacity(request.topic_data.len());
-    let is_twice = names_twice(&request);
+    now: Timestamp,
+) -> (Vec<Topic<Resolved<I>>>, Vec<Job>) {
+    let acks = match acks {
+        None => Err(Refusal::new(
+            ErrorCode::InvalidRequiredAcks,
+            format!("acks is {}, expected -1, 0 or 1", request.acks),
+        )),
+        Some(_) if names_twice(&request) => Err(Refusal::new(
+            ErrorCode::InvalidRequest,
+            "the request names a partition twice",
+        )),
+        Some(acks) => Ok(acks),
+    };
+    let (mut resolved, mut jobs) = (Vec::with_capacity(request.topic_data.len()), Vec::new());
     for topic in request.topic_data {
-        let resolved = topics::resolve(
-            broker,
-            &topic.name,
-            topic.topic_id,
-            context.api_version >= TOPIC_IDS,
-        )
-        .and_then(|name| check_topic(context, name));
-        let answers: Vec<Answer> = topic
-            .partition_data
-            .into_iter()
-            .map(|data| {
-                let index = data.index;
-                let bytes = data.records.as_ref().map_or(0, Bytes::len);
-                let taken = match (&resolved, acks) {
-                    (_, None) => Err(Refusal::new(
-                        ErrorCode::InvalidRequiredAcks,
-                        format!("acks is {}, expected -1, 0 or 1", request.acks),
-                    )),
-                    _ if is_twice => Err(Refusal::new(
-                        ErrorCode::InvalidRequest,
-                        "the request names a partition twice",
-                    )),
-                    (Err(code), _) => Err(Refusal::new(*code, "")),
-                    (Ok(name), Some(acks)) => {
-                        let topic = (Arc::clone(name), topic.topic_id);
-                        take(broker, context, topic, data, acks)
-                    }
-                };
-                match taken {
-                    Ok(appended) => Answer::Waiting {
-                        index,
-                        bytes,
-                        appended,
-                    },
-                    Err(refusal) => Answer::Ready(refused(index, refusal)),
-                }
+        let by_id = context.api_version >= TOPIC_IDS;
+        let name = topics::resolve(broker, &topic.name, topic.topic_id, by_id)
+            .and_then(|name| check_topic(context, name));
+        let mut target = |data: PartitionProduceData| {
+            let acks = acks.clone()?;
+            let partition = name
+                .clone()
+                .map(|name| TopicPartition::new(name, data.index))
+                .and_then(|name| topics::held(broker, &name, topic.topic_id))
+                .map_err(|code| Refusal::new(code, ""))?;
+            let records = data.records.unwrap_or_default();
+            let (bytes, rules) = (records.len(), rules(&partition, context, now));
+            jobs.push(Job { records, rules });
+            Ok(Target {
+                partition,
+                acks,
+                bytes,
             })
-            .collect();
-        begun.push((topic.name.detach(), topic.topic_id, answers));
+        };
+        let partitions = topic.partition_data.into_iter();
+        let partitions = partitions.map(|data| (data.index, target(data))).collect();
+        resolved.push((topic.name.detach(), topic.topic_id, partitions));
     }
-    begun
+    (resolved, jobs)
+}
+
+fn rules<I: Io>(partition: &PartitionHandle<I>, context: &RequestContext, now: Timestamp) -> Rules {
+    let config = partition.config();
+    let mut rules = Rules::new(&config.log, now);
+    rules.produce_version = context.api_version;
+    if let TopicCompression::Codec(codec, level) = config.compression {
+        rules.compression = Some((codec, level));
+    }
+    rules
+}
+
+/// Starts the append of each valid batch. `verdicts` has one entry for each target.
+fn append_all<I: Io>(
+    broker: &Arc<Broker<I>>,
+    topics: Vec<Topic<Resolved<I>>>,
+    verdicts: Vec<Verdict>,
+) -> Vec<Topic<Answer>> {
+    let mut verdicts = verdicts.into_iter();
+    let mut start = |index, target: Target<I>| {
+        let aborted = || Refusal::new(ErrorCode::RequestTimedOut, "validation was aborted");
+        let verdict = verdicts.next().ok_or_else(aborted)?;
+        let validated =
+            verdict.inspect_err(|_| _ = broker.metrics.records.refused_batches.inc())?;
+        Ok(Answer::Waiting {
+            index,
+            bytes: target.bytes,
+            timestamp_violations: validated.timestamp_violations,
+            appended: append(broker, &target, validated.batch),
+        })
+    };
+    let mut answer = |(index, target): Resolved<I>| {
+        let started = target.and_then(|target| start(index, target));
+        started.unwrap_or_else(|refusal| Answer::Ready(refused(index, refusal)))
+    };
+    let topics = topics.into_iter();
+    topics
+        .map(|(name, id, partitions)| (name, id, partitions.into_iter().map(&mut answer).collect()))
+        .collect()
 }
 
 /// Whether a partition is named more than once. Kafka takes the last of them alone, and nobody would know which.
@@ -259,23 +313,19 @@ fn check_topic(context: &RequestContext, name: Arc<str>) -> Result<Arc<str>, Err
     Ok(name)
 }
 
-/// Takes one partition's append.
-fn take<I: Io>(
+/// Starts one partition's append. The future waits for what `acks` promises.
+fn append<I: Io>(
     broker: &Arc<Broker<I>>,
-    context: &RequestContext,
-    (topic, id): (Arc<str>, Uuid),
-    data: PartitionProduceData,
-    acks: Acks,
-) -> Result<BoxFuture<'static, Result<Taken, AppendError>>, Refusal> {
-    let name = TopicPartition::new(topic, data.index);
-    let partition = topics::held(broker, &name, id).map_err(|code| Refusal::new(code, ""))?;
-    let records = data.records.unwrap_or_default();
-    let records = prepare(&partition, context.api_version, records)?;
+    target: &Target<I>,
+    batch: Batches,
+) -> BoxFuture<'static, Result<Taken, AppendError>> {
+    let (partition, acks) = (&target.partition, target.acks);
     let (onward, kept) = match broker.metadata.quorum() {
-        Some(_) => broker.next_leaders.keep(&records, acks),
+        Some(_) => broker.next_leaders.keep(batch.bytes(), acks),
         None => (Onward::Refused, None),
     };
-    let appended = partition.append_for_client(records, acks, onward);
+    let appended = partition.produce(batch, acks, onward);
+    let name = partition.name().clone();
     let (broker, topic_id) = (Arc::clone(broker), partition.topic_id());
     let taken = async move {
         let Refused { error, turn } = match appended.await {
@@ -294,157 +344,7 @@ fn take<I: Io>(
         };
         next_leader::append(&broker, late).await.ok_or(error)
     };
-    Ok(taken.boxed())
-}
-
-/// Opens the batch where the topic's configuration asks for it.
-fn prepare<I: Io>(
-    partition: &PartitionHandle<I>,
-    version: i16,
-    records: Bytes,
-) -> Result<Bytes, Refusal> {
-    let config = partition.config();
-    // What is no batch at all, or too large as it came, is left to the log, which says what is wrong with it.
-    if records.len() > config.log.max_message_bytes as usize {
-        return Ok(records);
-    }
-    let Ok(batch) = BatchView::new(&records) else {
-        return Ok(records);
-    };
-    if batch.size() != records.len() {
-        return Ok(records);
-    }
-    if batch.header().attributes.is_transactional() {
-        return Err(Refusal::new(
-            ErrorCode::InvalidTxnState,
-            "this broker does not serve transactions",
-        ));
-    }
-    let Ok(used) = batch.compression() else {
-        return Ok(records);
-    };
-    // It is taken unopened. What it claims decides how soon the log needs another file.
-    let records_max = decompressed_bytes_max(&config) / RECORD_BYTES_MIN;
-    let claimed = batch.header().records_count;
-    if used != Compression::None && usize::try_from(claimed).unwrap_or(0) > records_max {
-        return Err(Refusal::new(
-            ErrorCode::InvalidRecord,
-            format!("the batch claims to hold {claimed} records"),
-        ));
-    }
-    if used == Compression::Zstd && version < ZSTD {
-        return Err(Refusal::new(
-            ErrorCode::UnsupportedCompressionType,
-            format!("version {version} of a produce request may not use zstd"),
-        ));
-    }
-    let wanted = match config.compression {
-        TopicCompression::Codec(codec, level) if codec != used => Some((codec, level)),
-        _ => None,
-    };
-    // Some clients leave the largest timestamp out (Sarama before 1.45.1). Of records that are not compressed the log sees it.
-    let lacks_time = batch.header().max_timestamp < batch.header().base_timestamp
-        && (used != Compression::None || wanted.is_some());
-    if wanted.is_none() && !config.log.compact && !lacks_time {
-        return Ok(records);
-    }
-    let corrupt =
-        |error: &dyn std::fmt::Display| Refusal::new(ErrorCode::CorruptMessage, error.to_string());
-    // The bytes are opened, so they are checked first.
-    batch.check_crc().map_err(|error| corrupt(&error))?;
-    let payload = batch
-        .records(decompressed_bytes_max(&config))
-        .map_err(|error| corrupt(&error))?;
-    if config.log.compact {
-        refuse_keyless(batch.header(), &payload)?;
-    }
-    let mut header = *batch.header();
-    if lacks_time && let Some((_, largest)) = timestamps(&header, &payload) {
-        header.max_timestamp = largest;
-    }
-    let batch = match wanted {
-        Some((codec, level)) => {
-            let compressed = compression::compress(codec, level, &payload);
-            with_payload(
-                &header,
-                codec,
-                &compressed.map_err(|error| corrupt(&error))?,
-            )
-        }
-        None if lacks_time => with_payload(&header, used, &records[HEADER_LEN..]),
-        None => return Ok(records),
-    };
-    // What the request holds of the memory for requests it holds for them.
-    Ok(Bytes::from_owner(Made {
-        batch,
-        _of: records,
-    }))
-}
-
-/// A batch that was made of another.
-struct Made {
-    batch: Bytes,
-    _of: Bytes,
-}
-
-impl AsRef<[u8]> for Made {
-    fn as_ref(&self) -> &[u8] {
-        &self.batch
-    }
-}
-
-/// How far one batch may swell when it is opened: the largest request times what the best of the
-/// codecs makes of ordinary text. A batch that claims more is taken for an attack.
-fn decompressed_bytes_max(config: &PartitionConfig) -> usize {
-    (config.log.max_message_bytes as usize)
-        .saturating_mul(32)
-        .max(32 << 20)
-}
-
-fn refuse_keyless(header: &BatchHeader, payload: &[u8]) -> Result<(), Refusal> {
-    let mut wrong = Vec::new();
-    for (at, record) in RecordIter::new(header, payload).enumerate() {
-        let record =
-            record.map_err(|error| Refusal::new(ErrorCode::CorruptMessage, error.to_string()))?;
-        if record.key.is_none() {
-            let at = i32::try_from(at).unwrap_or(i32::MAX);
-            wrong.push((
-                at,
-                "Compacted topic cannot accept message without key.".to_owned(),
-            ));
-            if wrong.len() == RECORD_ERRORS_MAX {
-                break;
-            }
-        }
-    }
-    if wrong.is_empty() {
-        return Ok(());
-    }
-    Err(Refusal {
-        code: ErrorCode::InvalidRecord,
-        message: "One or more records have been rejected".to_owned(),
-        records: wrong,
-    })
-}
-
-/// The batch with other bytes for its records.
-fn with_payload(header: &BatchHeader, codec: Compression, payload: &[u8]) -> Bytes {
-    let mut bytes = vec![0; HEADER_LEN + payload.len()];
-    bytes[HEADER_LEN..].copy_from_slice(payload);
-    let length = i32::try_from(bytes.len() - LOG_OVERHEAD).unwrap_or(i32::MAX);
-    let mut header = BatchHeader {
-        batch_length: length,
-        attributes: header.attributes.with_compression(codec),
-        crc: 0,
-        ..*header
-    };
-    let mut head = [0; HEADER_LEN];
-    header.write(&mut head);
-    bytes[..HEADER_LEN].copy_from_slice(&head);
-    header.crc = crc32c(&bytes[CRC_FROM..]);
-    header.write(&mut head);
-    bytes[..HEADER_LEN].copy_from_slice(&head);
-    Bytes::from(bytes)
+    taken.boxed()
 }
 
 /// Counts what became of an append.
@@ -468,7 +368,11 @@ fn count<I: Io>(
     }
 }
 
-fn respond(index: i32, result: Option<Result<Taken, AppendError>>) -> PartitionProduceResponse {
+fn respond(
+    index: i32,
+    result: Option<Result<Taken, AppendError>>,
+    timestamp_violations: Vec<RecordViolation>,
+) -> PartitionProduceResponse {
     match result {
         None => refused(index, Refusal::new(ErrorCode::RequestTimedOut, "")),
         Some(Ok(Taken { appended, by })) => PartitionProduceResponse {
@@ -480,23 +384,25 @@ fn respond(index: i32, result: Option<Result<Taken, AppendError>>) -> PartitionP
             log_start_offset: appended.log_start,
             ..Default::default()
         },
-        Some(Err(error)) => refused(
-            index,
-            Refusal::new(errors::of_append(&error), error.to_string()),
-        ),
+        Some(Err(error)) => {
+            let mut refusal = Refusal::new(errors::of_append(&error), error.to_string());
+            if refusal.code == ErrorCode::InvalidTimestamp {
+                refusal.records = timestamp_violations;
+            }
+            refused(index, refusal)
+        }
     }
 }
 
 fn refused(index: i32, refusal: Refusal) -> PartitionProduceResponse {
-    let record_errors =
-        refusal
-            .records
-            .into_iter()
-            .map(|(batch_index, message)| BatchIndexAndErrorMessage {
-                batch_index,
-                batch_index_error_message: Some(Str::from(message.as_str())),
-                ..Default::default()
-            });
+    let record_errors = refusal
+        .records
+        .into_iter()
+        .map(|record| BatchIndexAndErrorMessage {
+            batch_index: record.index,
+            batch_index_error_message: Some(Str::from(record.violation.to_string())),
+            ..Default::default()
+        });
     PartitionProduceResponse {
         index,
         error_code: refusal.code as i16,

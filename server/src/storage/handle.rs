@@ -8,6 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use ottla_core::{
+    batch::Batches,
     limits::SETTLE_MAX,
     log::{
         AbortedPlan, FileName, Start,
@@ -134,18 +135,36 @@ impl<I: Io> PartitionHandle<I> {
         acks: Acks,
         onward: Onward,
     ) -> impl Future<Output = Result<Appended, Refused>> + Send + 'static {
-        let (sender, answer) = oneshot::channel();
         let options = AppendOptions {
             acks,
             origin: Origin::Client,
             expected_leader_epoch: None,
         };
-        let append = |from| Input::Append {
+        let append = move |from| Input::Append {
             from,
             records,
             options,
         };
-        self.cell.ask_for(Waiter::Client(sender, onward), append);
+        self.client_append(onward, append)
+    }
+
+    /// Like [`PartitionHandle::append_for_client`], for a batch that the caller has validated.
+    pub(crate) fn produce(
+        &self,
+        batch: Batches,
+        acks: Acks,
+        onward: Onward,
+    ) -> impl Future<Output = Result<Appended, Refused>> + Send + 'static {
+        self.client_append(onward, move |from| Input::Produce { from, batch, acks })
+    }
+
+    fn client_append(
+        &self,
+        onward: Onward,
+        input: impl FnOnce(Ticket) -> Input,
+    ) -> impl Future<Output = Result<Appended, Refused>> + Send + 'static {
+        let (sender, answer) = oneshot::channel();
+        self.cell.ask_for(Waiter::Client(sender, onward), input);
         let cell = Arc::clone(&self.cell);
         async move {
             let refused = |_| Refused {

@@ -9,3 +9,4 @@ mod groups;
 mod log_dirs;
 mod metrics;
 mod records;
+mod validation;
