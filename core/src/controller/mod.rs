@@ -28,6 +28,7 @@ mod names;
 mod partitions;
 mod placement;
 mod random;
+mod reachability;
 mod reassign;
 mod request;
 mod small_tables;
@@ -48,6 +49,7 @@ pub use clocks::clock_field;
 pub use directories::{LAST_IN_SYNC, has_all_field};
 pub use names::{InvalidTopicName, is_internal, validate_topic_name};
 pub use random::Seed;
+pub use reachability::Reachability;
 pub use request::{AnswerError, ApiError, ProducerIdBlock, Request, Response};
 pub use small_tables::{CLIENT_METRICS_KEYS, GROUP_KEYS, SmallKey};
 

@@ -17,7 +17,11 @@ use ottla_io::Io;
 use ottla_wire::Uuid;
 use tokio::sync::{Notify, watch};
 
-use super::{Metadata, Shared, missed::Missed, probe::look_for_the_dead};
+use super::{
+    Metadata, Shared,
+    missed::Missed,
+    probe::{Probes, look_for_the_dead},
+};
 use crate::{context::RequestContext, quorum::Quorum};
 
 /// What only a node has that lives with others.
@@ -34,6 +38,7 @@ pub(super) struct Cluster<I: Io> {
     /// Until when the controller has no other broker lead what this one leads: see [`Metadata::is_leased`].
     lease: AtomicU64,
     missed: Missed,
+    pub(super) probes: Probes,
     unwritten: watch::Sender<Unwritten>,
     /// The epoch of the last record that this node has replayed.
     replayed_epoch: AtomicI32,
@@ -60,6 +65,7 @@ impl<I: Io> Cluster<I> {
             admitted: watch::channel(false).0,
             lease: AtomicU64::new(0),
             missed: Missed::default(),
+            probes: Probes::default(),
             unwritten,
             replayed_epoch: AtomicI32::new(0),
         }

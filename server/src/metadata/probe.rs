@@ -1,86 +1,171 @@
-//! Whether a broker that is not heard of is gone. One that cannot be reached may go on answering clients, and is given its
-//! session's time; but where nothing listens any more, no process is left that could.
+//! Fast failure detection: a controller connects to a broker to learn whether its process has ended.
+//!
+//! An unreachable broker may still serve clients, so it keeps its session. A broker whose address
+//! accepted connections and now refuses them cannot. [`Reachability`] holds that rule.
 
-use std::{io::ErrorKind, sync::Arc};
+use std::{
+    io::ErrorKind,
+    net::SocketAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    time::Duration,
+};
 
-use ottla_core::limits::{PROBE_DELAY, REPLICA_ANSWER_MAX};
+use ottla_core::{
+    controller::Reachability,
+    limits::{PROBE_DELAY, REPLICA_ANSWER_MAX},
+    metadata::Endpoint,
+};
 use ottla_io::{Io, Net};
 use tokio::io::AsyncReadExt;
 
-use super::{Asked, Shared};
+use super::{Asked, Metadata, Shared};
 
-/// Tells the controller whether one broker, or which of all, refuses a connection.
+/// The longest back-off between attempts to reach a broker for the first time. Kafka's brokers open
+/// their listeners only after they are unfenced, and some addresses never accept the controller.
+const REACH_BACKOFF_MAX: Duration = Duration::from_secs(30);
+
+/// This node's [`Reachability`], shared with its probe tasks.
+#[derive(Default)]
+pub(super) struct Probes(Arc<Mutex<Reachability>>);
+
+fn lock(reachability: &Mutex<Reachability>) -> MutexGuard<'_, Reachability> {
+    reachability.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl<I: Io> Metadata<I> {
+    /// On a controller node, connects once to each broker that becomes unfenced.
+    pub(crate) fn probe_brokers(&self, io: &I) {
+        let (Some(settings), Some(cluster)) = (&self.shared.settings.cluster, &self.shared.cluster)
+        else {
+            return;
+        };
+        if !settings.roles.controller {
+            return;
+        }
+        let (io, node_id) = (io.clone(), self.shared.settings.node_id);
+        let listener = settings.inter_broker_listener.clone();
+        let reachability = Arc::clone(&cluster.probes.0);
+        self.follow(move |image, delta| {
+            for &id in delta.brokers.iter().filter(|id| **id != node_id) {
+                let Some(broker) = image.broker(id).filter(|broker| !broker.fenced) else {
+                    lock(&reachability).forget(id);
+                    continue;
+                };
+                // A node without the broker role does not know the inter-broker listener's name.
+                let endpoint = broker.endpoint(&listener).or(broker.endpoints.first());
+                if let Some(endpoint) = endpoint
+                    && lock(&reachability).track(id, broker.epoch)
+                {
+                    let (state, epoch) = (Arc::downgrade(&reachability), broker.epoch);
+                    let task = reach(io.clone(), state, (id, epoch), endpoint.clone());
+                    io.spawn_detached("reach", Box::pin(task));
+                }
+            }
+        });
+    }
+}
+
+/// Connects to a broker until that succeeds, the broker is fenced, or this node stops.
+async fn reach<I: Io>(
+    io: I,
+    reachability: Weak<Mutex<Reachability>>,
+    (id, epoch): (i32, i64),
+    endpoint: Endpoint,
+) {
+    let mut backoff = PROBE_DELAY;
+    loop {
+        let accepting = first_accepting(&io, &endpoint).await;
+        let Some(reachability) = reachability.upgrade() else {
+            return;
+        };
+        if let Some(address) = accepting {
+            lock(&reachability).on_connected(id, epoch, address);
+        }
+        if !lock(&reachability).is_unreached(id, epoch) {
+            return;
+        }
+        drop(reachability);
+        io.sleep(backoff).await;
+        backoff = (backoff * 2).min(REACH_BACKOFF_MAX);
+    }
+}
+
+async fn first_accepting<I: Io>(io: &I, endpoint: &Endpoint) -> Option<SocketAddr> {
+    let addresses = io.net().resolve(&endpoint.host, endpoint.port).await.ok()?;
+    for address in addresses {
+        let connected = io.timeout(REPLICA_ANSWER_MAX, io.net().connect(address));
+        if matches!(connected.await, Some(Ok(_))) {
+            return Some(address);
+        }
+    }
+    None
+}
+
+/// Reports to the controller if a broker now refuses connections: `only` the one whose heartbeat
+/// connection has closed, or all of them when this node becomes the active controller.
 pub(super) fn look_for_the_dead<I: Io>(io: &I, shared: &Arc<Shared<I>>, only: Option<i32>) {
-    let Some(cluster) = &shared.settings.cluster else {
+    let Some(cluster) = &shared.cluster else {
         return;
     };
-    let listener = &cluster.inter_broker_listener;
     let image = shared.image();
     let others = image.alive_brokers();
     let others = others.filter(|broker| broker.id != shared.settings.node_id);
     for broker in others.filter(|broker| only.is_none_or(|only| only == broker.id)) {
-        // A node that is no broker does not know how brokers call the listener for one another.
-        let endpoint = broker.endpoint(listener).or(broker.endpoints.first());
-        let Some(endpoint) = endpoint else {
-            continue;
-        };
-        let (id, host, port) = (broker.id, endpoint.host.clone(), endpoint.port);
-        let (task_io, shared) = (io.clone(), Arc::clone(shared));
-        let say = move |shared: &Shared<I>, is_gone| {
-            // Without it the session ends by itself.
+        let (id, shared) = (broker.id, Arc::clone(shared));
+        let report = move |is_gone| {
+            // If the queue is full, the session expires by itself.
             let _ = shared.requests.try_send(Asked::BrokerLost(id, is_gone));
         };
         if only.is_some() {
-            // Its connection has ended. What it says from now on counts for more than this.
-            say(&shared, false);
+            // A later heartbeat cancels this.
+            report(false);
         }
+        let Some(address) = lock(&cluster.probes.0).reached_at(id, broker.epoch) else {
+            continue;
+        };
+        let task_io = io.clone();
         let probe = async move {
-            let refused = task_io.timeout(REPLICA_ANSWER_MAX, is_refused(&task_io, &host, port));
-            if refused.await == Some(true) {
-                say(&shared, true);
+            let refused = task_io.timeout(REPLICA_ANSWER_MAX, until_refused(&task_io, address));
+            if refused.await.is_some() {
+                report(true);
             }
         };
         io.spawn_detached("probe", Box::pin(probe));
     }
 }
 
-/// Waits until nothing listens at any of a host's addresses; where one goes on listening, for good. A process that ends
-/// may take connections for as long as the system needs to clear up behind it; they end with it.
-async fn is_refused<I: Io>(io: &I, host: &str, port: u16) -> bool {
-    let found = io.net().resolve(host, port).await.unwrap_or_default();
-    for address in &found {
-        loop {
-            match io.net().connect(*address).await {
-                Ok(mut stream) => drop(stream.read(&mut [0]).await),
-                Err(error) if error.kind() == ErrorKind::ConnectionRefused => break,
-                Err(_) => {}
-            }
-            io.sleep(PROBE_DELAY).await;
+/// Completes when `address` refuses a connection. The kernel may still accept connections for a
+/// process that is exiting, and closes them when it has exited.
+async fn until_refused<I: Io>(io: &I, address: SocketAddr) {
+    loop {
+        match io.net().connect(address).await {
+            Ok(mut stream) => drop(stream.read(&mut [0]).await),
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => return,
+            Err(_) => {}
         }
+        io.sleep(PROBE_DELAY).await;
     }
-    !found.is_empty()
 }
 
 #[cfg(test)]
 mod tests {
-    use ottla_io::{Listener, real};
+    use ottla_io::{Clock, Listener, real};
 
     use super::*;
 
     #[test]
-    fn a_port_that_takes_a_last_connection_while_its_process_ends_is_refused() {
+    fn a_port_that_accepts_a_last_connection_while_its_process_exits_is_refused() {
         let refused = real::run(|io| async move {
             let listener = io.net().listen(([127, 0, 0, 1], 0).into()).await.unwrap();
-            let port = listener.local_addr().unwrap().port();
-            let ends = async {
+            let refused = until_refused(&io, listener.local_addr().unwrap());
+            let exits = async {
                 let last = listener.accept().await.unwrap();
                 drop(listener);
                 drop(last);
             };
-            futures_util::future::join(is_refused(&io, "127.0.0.1", port), ends)
-                .await
-                .0
+            let both = futures_util::future::join(refused, exits);
+            io.timeout(Duration::from_secs(60), both).await
         });
-        assert!(refused.unwrap());
+        assert!(refused.unwrap().is_some());
     }
 }
