@@ -13,6 +13,7 @@ use ottla_core::{
     controller::{Request, Response},
     group::OFFSETS_TOPIC,
     limits::TOPICS_IN_CREATION_MAX,
+    time::Instant,
 };
 use ottla_io::Io;
 use ottla_wire::{
@@ -21,17 +22,24 @@ use ottla_wire::{
 };
 use tokio::sync::watch;
 
-use crate::{broker::Broker, metadata::Metadata};
+use crate::broker::Broker;
 
 /// How long a client waits for its topics: most are there by then.
 const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Clients retry FindCoordinator many times a second; the log repeats the reason this often.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Ends when its sender is dropped: the topics are made, or cannot be.
 type Making = watch::Receiver<()>;
 
 /// The topics that are being made, by name.
 #[derive(Debug, Default)]
-pub(crate) struct Creations(Mutex<BTreeMap<Str, Making>>);
+pub(crate) struct Creations {
+    making: Mutex<BTreeMap<Str, Making>>,
+    /// When the broker may next warn that the offsets topic cannot be created.
+    next_warning: Mutex<Instant>,
+}
 
 impl Creations {
     /// Notes those of `topics` that nobody makes yet as what ends with `making`, and gives them, and what is to be waited for.
@@ -40,7 +48,7 @@ impl Creations {
         topics: Vec<CreatableTopic>,
         making: &Making,
     ) -> (Vec<CreatableTopic>, Vec<Making>) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.making.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, making| making.has_changed().is_ok());
         let (mut new, mut waits) = (Vec::new(), Vec::new());
         for topic in topics {
@@ -63,9 +71,9 @@ pub(super) async fn create<I: Io>(broker: &Arc<Broker<I>>, topics: Vec<Creatable
     let (done, making) = watch::channel(());
     let (new, waits) = broker.creations.begin(topics, &making);
     if !new.is_empty() {
-        let metadata = broker.metadata.clone();
+        let task_broker = Arc::clone(broker);
         let task = async move {
-            submit(&metadata, new).await;
+            submit(&task_broker, new).await;
             drop(done);
         };
         broker.io.spawn_detached("create-topics", Box::pin(task));
@@ -80,35 +88,48 @@ pub(super) async fn create<I: Io>(broker: &Arc<Broker<I>>, topics: Vec<Creatable
 }
 
 /// Asks the controller for topics. What it refuses is simply missing afterwards.
-async fn submit<I: Io>(metadata: &Metadata<I>, topics: Vec<CreatableTopic>) {
+async fn submit<I: Io>(broker: &Broker<I>, topics: Vec<CreatableTopic>) {
     let names: Vec<Str> = topics.iter().map(|topic| topic.name.clone()).collect();
     let request = CreateTopicsRequest {
         topics,
         ..Default::default()
     };
-    match metadata.submit(Request::CreateTopics(request)).await {
+    match broker.metadata.submit(Request::CreateTopics(request)).await {
         Ok(Response::CreateTopics(response)) => {
             for topic in response.topics {
                 let code = ErrorCode::from(topic.error_code);
                 // That somebody else made it meanwhile is as good.
                 if !matches!(code, ErrorCode::None | ErrorCode::TopicAlreadyExists) {
-                    warn(&topic.name, &topic.error_message.unwrap_or_default());
+                    warn(
+                        broker,
+                        &topic.name,
+                        &topic.error_message.unwrap_or_default(),
+                    );
                 }
             }
         }
         Ok(_) => {}
-        Err(error) => names.iter().for_each(|name| warn(name, &error.to_string())),
+        Err(error) => names
+            .iter()
+            .for_each(|name| warn(broker, name, &error.to_string())),
     }
 }
 
-fn warn(topic: &str, error: &str) {
-    if topic == OFFSETS_TOPIC {
+fn warn<I: Io>(broker: &Broker<I>, topic: &str, error: &str) {
+    if topic != OFFSETS_TOPIC {
+        tracing::info!(topic, error, "a topic is not created automatically");
+        return;
+    }
+    let now = broker.io.now().monotonic;
+    let next = broker.creations.next_warning.lock();
+    let mut next = next.unwrap_or_else(PoisonError::into_inner);
+    if now >= *next {
+        *next = now.after(WARNING_INTERVAL);
         tracing::warn!(
             error,
-            "no group can be served: {OFFSETS_TOPIC} cannot be created"
+            "consumer groups are unavailable until {OFFSETS_TOPIC} can be created, which needs \
+             offsets.topic.replication.factor unfenced brokers"
         );
-    } else {
-        tracing::info!(topic, error, "a topic is not created automatically");
     }
 }
 

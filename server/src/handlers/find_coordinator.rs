@@ -1,11 +1,12 @@
 //! FindCoordinator (10): which broker coordinates a group.
 //!
-//! The first one to ask makes `__consumer_offsets`: compacted, with `offsets.topic.num.partitions`
-//! partitions on as many brokers as `offsets.topic.replication.factor` says.
+//! The first request creates `__consumer_offsets`. Until `offsets.topic.replication.factor` brokers
+//! are unfenced, clients get `COORDINATOR_NOT_AVAILABLE` and retry.
 
 use std::sync::Arc;
 
 use ottla_core::{
+    config::Source,
     group::{OFFSETS_TOPIC, partition_for},
     metadata::{BrokerRegistration, MetadataImage},
 };
@@ -127,14 +128,18 @@ async fn make_offsets_topic<I: Io>(broker: &Arc<Broker<I>>) {
         return;
     }
     let mut topic = new_topic(&broker.metadata, &Str::from_static(OFFSETS_TOPIC));
-    // A node by itself gets as many replicas as there can be. Where others vote, those that this node does not know
-    // yet are to have them too: commits with one replica would go with its disk.
+    // The default of 3 is lowered for a cluster that may never grow. A configured value is not, and
+    // neither is the default where other nodes vote: their brokers may still be starting.
+    let is_default = broker.metadata.with_broker_layers(|_, layers| {
+        let found = layers.broker("offsets.topic.replication.factor");
+        found.iter().all(|found| found.source == Source::Default)
+    });
     let voters = broker.metadata.quorum().map(Quorum::voters);
     let voters = voters.unwrap_or_default().keys();
     let is_alone = voters
         .iter()
         .all(|voter| voter.id == broker.metadata.node_id());
-    if is_alone {
+    if is_default && is_alone {
         let brokers = broker.metadata.image().alive_brokers().count();
         let replicas = i16::try_from(brokers).unwrap_or(i16::MAX).max(1);
         topic.replication_factor = topic.replication_factor.min(replicas);
