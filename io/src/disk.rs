@@ -76,10 +76,10 @@ pub trait Disk: Clone + Send + Sync + 'static {
     /// What is at `path`; `NotFound` if nothing is.
     fn metadata(&self, path: &Path) -> impl Future<Output = Result<Entry>> + Send;
 
-    /// Bytes free for this process on the disk that holds `path`.
+    /// Bytes free for this process on the disk that holds `path`; `u64::MAX` if it reports no size.
     fn free_space(&self, path: &Path) -> impl Future<Output = Result<u64>> + Send;
 
-    /// Bytes of the disk that holds `path`, free or not.
+    /// Bytes of the disk that holds `path`, free or not; `u64::MAX` if it reports no size.
     fn total_space(&self, path: &Path) -> impl Future<Output = Result<u64>> + Send;
 
     /// How many files and connections this process may have open at once.

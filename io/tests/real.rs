@@ -59,23 +59,30 @@ mod past_the_page_cache {
 #[test]
 fn lock_is_met_by_another_process_with_a_record_lock() {
     run(|ground: Ground<RealIo>| async move {
+        use std::os::unix::process::CommandExt;
+
         use ottla_io::Disk;
+        use rustix::fs::{FlockOperation, fcntl_lock};
 
         let path = ground.folder.join(".lock");
         let _held = ground.io.disk().lock(&path).await.unwrap();
-        // Java's FileChannel.tryLock is a record lock, as Python's lockf is.
-        let script = "import fcntl,sys\n\
-             f=open(sys.argv[1],'r+')\n\
-             try: fcntl.lockf(f, fcntl.LOCK_EX|fcntl.LOCK_NB)\n\
-             except OSError: sys.exit(42)";
-        match std::process::Command::new("python3")
-            .arg("-c")
-            .arg(script)
-            .arg(&path)
-            .status()
-        {
-            Ok(status) => assert_eq!(status.code(), Some(42)),
-            Err(error) => println!("not tried, there is no python3: {error}"),
-        }
+        // Java's `FileChannel.tryLock` takes a record lock. The child tries one before it executes.
+        let file = std::fs::File::options().write(true).open(&path).unwrap();
+        let lock = move || Ok(fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive)?);
+        let mut child = std::process::Command::new("true");
+        // SAFETY: the closure makes one system call and does not allocate.
+        let error = unsafe { child.pre_exec(lock) }.status().unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
+    });
+}
+
+#[test]
+fn file_system_that_reports_no_size_is_not_full() {
+    run(|ground: Ground<RealIo>| async move {
+        use ottla_io::Disk;
+
+        let (disk, path) = (ground.io.disk(), std::path::Path::new("/proc"));
+        assert_eq!(disk.free_space(path).await.unwrap(), u64::MAX);
+        assert_eq!(disk.total_space(path).await.unwrap(), u64::MAX);
     });
 }

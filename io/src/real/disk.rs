@@ -87,6 +87,15 @@ pub struct RealLock {
     _held: StdFile,
 }
 
+/// The size of `blocks` on a file system; `u64::MAX` if it reports no size, as ramfs and some FUSE
+/// and network file systems do.
+fn space(disk: &rustix::fs::StatVfs, blocks: u64) -> u64 {
+    match disk.f_blocks {
+        0 => u64::MAX,
+        _ => blocks.saturating_mul(disk.f_frsize),
+    }
+}
+
 impl Disk for RealDisk {
     type File = RealFile;
     type Lock = RealLock;
@@ -183,7 +192,7 @@ impl Disk for RealDisk {
                 true => disk.f_bfree,
                 false => disk.f_bavail,
             };
-            Ok(free.saturating_mul(disk.f_frsize))
+            Ok(space(&disk, free))
         })
         .await
     }
@@ -192,7 +201,7 @@ impl Disk for RealDisk {
         let path = path.to_owned();
         blocking(&self.runtime, move || {
             let disk = rustix::fs::statvfs(&path)?;
-            Ok(disk.f_blocks.saturating_mul(disk.f_frsize))
+            Ok(space(&disk, disk.f_blocks))
         })
         .await
     }

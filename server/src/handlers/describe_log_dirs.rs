@@ -50,7 +50,8 @@ pub async fn handle<I: Io>(
             Err(error) => Err(error),
         };
         let is_sound = space.is_ok() && !directory.has_failed();
-        let as_told = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+        // -1 means unknown: the file system reports no size.
+        let as_told = |bytes: u64| i64::try_from(bytes).unwrap_or(-1);
         let (total_bytes, usable_bytes) = space.as_ref().map_or((-1, -1), |&(total, usable)| {
             (as_told(total), as_told(usable))
         });
