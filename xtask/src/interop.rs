@@ -118,12 +118,15 @@ const LOADER_KILL_COUNT: &str = "60";
 fn kills(binary: &Path, tally: &mut Tally) {
     tally.say(format_args!("-- {KILLS}"));
     let checks = [
-        "kills_under_load_lose_and_duplicate_nothing",
-        "full_disk_refuses_produce_serves_reads_and_goes_on_when_there_is_room",
+        ("process", "kills_under_load_lose_and_duplicate_nothing"),
+        (
+            "privileged",
+            "full_disk_refuses_produce_serves_reads_and_goes_on_when_there_is_room",
+        ),
     ];
-    for name in checks {
+    for (target, name) in checks {
         let output = all_but_the_loaders()
-            .args(["--test", "process", name, "--", "--nocapture"])
+            .args(["--test", target, name, "--", "--nocapture"])
             .env("OTTLA_BINARY", binary)
             .env("OTTLA_KILLS", KILL_COUNT)
             .output();
@@ -132,8 +135,8 @@ fn kills(binary: &Path, tally: &mut Tally) {
             Ok(output) => {
                 let told = String::from_utf8_lossy(&output.stdout).into_owned();
                 let errors = String::from_utf8_lossy(&output.stderr);
-                if let Some(line) = told.lines().find(|line| line.starts_with("skipped")) {
-                    tally.say(format_args!("{name} {line}"));
+                if told.contains(" 1 ignored") {
+                    tally.say(format_args!("ignored {name}: it needs root"));
                     continue;
                 }
                 // A filter that fits no test succeeds as well.

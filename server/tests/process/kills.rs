@@ -31,10 +31,7 @@ use ottla_io::{
 };
 use tokio::sync::mpsc;
 
-use crate::{
-    broker::{Process, command, free_port},
-    power_loss::Disk,
-};
+use crate::broker::{Process, command, free_port};
 
 pub(crate) const TOPIC: &str = "killed";
 const GROUP: &str = "readers";
@@ -46,7 +43,7 @@ const WINDOW: usize = 200;
 const KILLS: u64 = 8;
 
 /// A killed broker's members are to be back soon.
-const OVERRIDES: &[&str] = &["group.initial.rebalance.delay.ms=0"];
+pub(crate) const OVERRIDES: &[&str] = &["group.initial.rebalance.delay.ms=0"];
 
 /// What one producer was told of the records that it sent.
 #[derive(Default)]
@@ -305,20 +302,10 @@ async fn change_topics(admin: &Admin<RealIo>, kill: u64, topics: &mut BTreeSet<S
     topics.insert(name);
 }
 
-/// Where the broker runs, and how it goes down.
-pub(crate) enum Ground {
-    /// On a disk that stays: the kernel keeps what was written.
-    Kept,
-    /// On a disk that loses its power with it.
-    Powered(Disk),
-}
-
-impl Ground {
+/// Where the broker runs and how it goes down. By default it is killed, and its disk stays.
+pub(crate) trait Ground: Sync {
     fn command(&self, data: &Path, port: u16) -> Command {
-        match self {
-            Self::Kept => command(data, port, OVERRIDES),
-            Self::Powered(disk) => disk.command(data, port, OVERRIDES),
-        }
+        command(data, port, OVERRIDES)
     }
 
     fn start(&self, data: &Path, port: u16) -> Process {
@@ -326,21 +313,18 @@ impl Ground {
     }
 
     fn strike(&self, broker: Process) {
-        if let Self::Powered(disk) = self {
-            broker.freeze();
-            disk.lose_power();
-        }
         broker.kill();
-        if let Self::Powered(disk) = self {
-            disk.come_back();
-        }
     }
 }
+
+struct PlainDisk;
+
+impl Ground for PlainDisk {}
 
 /// Kills while the producers and the reader are at work; gives the last broker.
 async fn kill_again_and_again(
     io: &RealIo,
-    ground: &Ground,
+    ground: &dyn Ground,
     mut broker: Process,
     kills: u64,
     draw: &mut Draw,
@@ -390,7 +374,7 @@ async fn kill_again_and_again(
 #[test]
 fn kills_under_load_lose_and_duplicate_nothing() {
     let folder = tempfile::tempdir().unwrap();
-    strike_under_load(Ground::Kept, &folder.path().join("data"));
+    strike_under_load(&PlainDisk, &folder.path().join("data"));
 }
 
 /// How often to kill, and when. Shown when the test fails.
@@ -405,7 +389,7 @@ pub(crate) fn kills_and_seed() -> (u64, u64) {
 }
 
 /// As often as wanted, with what is promised checked in the end.
-pub(crate) fn strike_under_load(ground: Ground, data: &Path) {
+pub(crate) fn strike_under_load(ground: &dyn Ground, data: &Path) {
     let (kills, seed) = kills_and_seed();
     let broker = ground.start(data, free_port());
     let within = Duration::from_secs(60 + 2 * kills);
@@ -416,11 +400,11 @@ pub(crate) fn strike_under_load(ground: Ground, data: &Path) {
     .unwrap();
 }
 
-async fn run(io: RealIo, ground: Ground, broker: Process, kills: u64, mut draw: Draw) {
+async fn run(io: RealIo, ground: &dyn Ground, broker: Process, kills: u64, mut draw: Draw) {
     let mut load = Load::start(&io, broker.address(), 1).await;
     let broker = kill_again_and_again(
         &io,
-        &ground,
+        ground,
         broker,
         kills,
         &mut draw,

@@ -1,5 +1,5 @@
 //! The broker as a process of its own, and three of them: killed under load, told to stop, given bad input, started on
-//! directories that it must refuse, left without room on its disk, and out of power with it.
+//! directories that it must refuse. The tests that mount file systems are in `../privileged`.
 //!
 //! What the simulator checks on seeds, these tests check on a real kernel. `OTTLA_BINARY` names
 //! another binary than the one that was built with the tests (`cargo xtask interop` gives the release
@@ -18,9 +18,9 @@ mod broker;
 mod cluster;
 mod directories;
 mod dynamic_configs;
-mod full_disk;
 mod kills;
-mod power_loss;
+mod membership;
 mod raw;
 mod strangers;
+mod upgrade;
 mod voters;

@@ -83,7 +83,11 @@ fn names(text: &str, name: &str) -> bool {
         let function = line.split_once("fn ").map(|(_, rest)| rest.split('('));
         function.is_some_and(|mut words| words.next().is_some_and(|own| own.contains(name)))
     };
-    (any(makes_a_test) && text.lines().any(is_named)) || (any(runs_the_cases) && is_case(name))
+    // The privileged tests have their own harness, which lists them by path.
+    let is_listed = text.lines().any(|line| line.contains(name)) && any(lists_trials);
+    (any(makes_a_test) && text.lines().any(is_named))
+        || is_listed
+        || (any(runs_the_cases) && is_case(name))
 }
 
 /// Whether a line is `#[test]`, `#[tokio::test(..)]` and the like, or begins properties.
@@ -91,6 +95,10 @@ fn makes_a_test(line: &str) -> bool {
     let attribute = line.strip_prefix("#[").unwrap_or_default();
     let path = attribute.split([']', '(']).next().unwrap_or_default();
     path.rsplit("::").next() == Some("test") || line.contains("proptest!")
+}
+
+fn lists_trials(line: &str) -> bool {
+    line.starts_with("use libtest_mimic")
 }
 
 fn runs_the_cases(line: &str) -> bool {

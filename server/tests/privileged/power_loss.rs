@@ -6,8 +6,7 @@
 //! included, and the next mount replays the journal. The broker is stopped just before: an `fdatasync`
 //! that the shutdown meets may return success for bytes that are lost (the conversion of unwritten
 //! extents fails, and ext4 tells nobody during a shutdown), where a real loss of power leaves nobody to
-//! be told. Where this process may not mount one, the test
-//! says so and ends.
+//! be told.
 
 use std::{
     fs,
@@ -19,8 +18,8 @@ use std::{
 use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 
 use crate::{
-    broker::{arguments, binary, piped},
-    kills::{Ground, strike_under_load},
+    broker::{Process, arguments, binary, piped},
+    kills::{Ground, OVERRIDES, strike_under_load},
 };
 
 /// `EXT4_IOC_SHUTDOWN` (`linux/fs/ext4/ext4.h`), the same as XFS's `XFS_IOC_GOINGDOWN`.
@@ -88,14 +87,6 @@ impl Disk {
         )
     }
 
-    /// The command that runs a broker on it.
-    pub(crate) fn command(&self, data: &Path, port: u16, overrides: &[&str]) -> Command {
-        let mut command = self.inside(binary());
-        command.args(arguments(data, port, overrides));
-        piped(&mut command, data);
-        command
-    }
-
     /// From now on nothing reaches the disk, and nothing that had not is there later.
     pub(crate) fn lose_power(&self) {
         let root = format!("/proc/{}/root{}", self.holder.id(), self.mounted.display());
@@ -112,6 +103,22 @@ impl Disk {
     }
 }
 
+impl Ground for Disk {
+    fn command(&self, data: &Path, port: u16) -> Command {
+        let mut command = self.inside(binary());
+        command.args(arguments(data, port, OVERRIDES));
+        piped(&mut command, data);
+        command
+    }
+
+    fn strike(&self, broker: Process) {
+        broker.freeze();
+        self.lose_power();
+        broker.kill();
+        self.come_back();
+    }
+}
+
 impl Drop for Disk {
     fn drop(&mut self) {
         drop(self.holder.stdin.take());
@@ -124,15 +131,13 @@ fn succeeds(command: &mut Command) -> bool {
     quiet.status().is_ok_and(|status| status.success())
 }
 
-#[test]
-fn losses_of_power_under_load_on_ext4_lose_and_duplicate_nothing() {
+pub(crate) fn can_mount() -> bool {
+    Disk::make(tempfile::tempdir().unwrap().path()).is_some()
+}
+
+pub(crate) fn losses_of_power_under_load_on_ext4_lose_and_duplicate_nothing() {
     let folder = tempfile::tempdir().unwrap();
-    let Some(disk) = Disk::make(folder.path()) else {
-        println!(
-            "skipped: this process may not mount an ext4 (it takes root, unshare and mkfs.ext4)"
-        );
-        return;
-    };
-    let data = disk.mounted.join("data");
-    strike_under_load(Ground::Powered(disk), &data);
+    let disk = Disk::make(folder.path());
+    let disk = disk.expect("mounting ext4 needs root, unshare, mkfs.ext4 and a loop device");
+    strike_under_load(&disk, &disk.mounted.join("data"));
 }

@@ -1,8 +1,7 @@
 //! A disk that fills up under the broker, and has room again.
 //!
 //! The disk is a small tmpfs in a mount namespace of a process that does nothing else, so that the disk outlives the broker
-//! and nothing is left behind however the test ends; we reach it through `/proc/PID/root`. Where this process may not make
-//! one, the test says so and ends.
+//! and nothing is left behind however the test ends; we reach it through `/proc/PID/root`.
 
 use std::{
     collections::BTreeMap,
@@ -36,9 +35,10 @@ use crate::{
 
 const TOPIC: &str = "full";
 const DISK: &str = "size=48m";
+const NEEDS_ROOT: &str = "mounting a file system needs root and unshare";
 
 /// Mounts a small disk, says so, and holds it until its standard input ends, as it does when we do.
-const HOLD_SMALL_DISK: &str = r#"mount -t tmpfs -o "$1" tmpfs "$2" && echo && exec cat"#;
+const HOLD_SMALL_DISK: &str = r#"mount -t "$1" -o "$2" none "$3" && echo && exec cat"#;
 
 /// What each directory keeps in reserve unless it is told otherwise.
 const RESERVE_BYTES: u64 = 8 << 20;
@@ -51,12 +51,12 @@ struct SmallDisk {
 
 impl SmallDisk {
     /// None if this process may not mount one.
-    fn mount(folder: &Path) -> Option<Self> {
+    fn mount(folder: &Path, kind: &str) -> Option<Self> {
         let mounted = folder.join("disk");
         fs::create_dir(&mounted).unwrap();
         let mut command = Command::new("unshare");
         command.args(["--mount", "--propagation", "private"]);
-        command.args(["sh", "-c", HOLD_SMALL_DISK, "sh", DISK]);
+        command.args(["sh", "-c", HOLD_SMALL_DISK, "sh", kind, DISK]);
         command.arg(&mounted);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut holder = command.spawn().ok()?;
@@ -64,9 +64,6 @@ impl SmallDisk {
         let mut said = BufReader::new(holder.stdout.take().unwrap());
         if said.read_line(&mut line).unwrap() == 0 {
             holder.wait().unwrap();
-            println!(
-                "skipped: this process may not mount a small disk (it takes root and unshare)"
-            );
             return None;
         }
         Some(Self { holder, mounted })
@@ -101,6 +98,28 @@ impl Drop for SmallDisk {
         let _ = self.holder.kill();
         let _ = self.holder.wait();
     }
+}
+
+pub(crate) fn can_mount() -> bool {
+    SmallDisk::mount(tempfile::tempdir().unwrap().path(), "tmpfs").is_some()
+}
+
+pub(crate) fn file_system_that_reports_no_size_accepts_writes() {
+    let folder = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(folder.path(), "ramfs").expect(NEEDS_ROOT);
+    let broker = disk.start(free_port());
+    real::run(|io| async move {
+        let admin = Admin::new(io.clone(), [broker.address()]).unwrap();
+        admin
+            .create_topic(NewTopic::new(TOPIC, 1, 1))
+            .await
+            .unwrap();
+        let producer = Producer::builder(io, [broker.address()]).build().unwrap();
+        let sent = producer.send(Record::to(TOPIC).value("value")).await;
+        assert_eq!(sent.unwrap().offset, 0);
+        assert_eq!(broker.errors(), "");
+    })
+    .unwrap();
 }
 
 /// Fills the disk to the last byte.
@@ -201,12 +220,9 @@ async fn read(io: &RealIo, address: &str, count: usize) -> Vec<bytes::Bytes> {
     values
 }
 
-#[test]
-fn full_disk_refuses_produce_serves_reads_and_goes_on_when_there_is_room() {
+pub(crate) fn full_disk_refuses_produce_serves_reads_and_goes_on_when_there_is_room() {
     let folder = tempfile::tempdir().unwrap();
-    let Some(disk) = SmallDisk::mount(folder.path()) else {
-        return;
-    };
+    let disk = SmallDisk::mount(folder.path(), "tmpfs").expect(NEEDS_ROOT);
     let broker = disk.start(free_port());
     let (ballast, rest) = (disk.path("ballast"), disk.path("ballast-of-the-rest"));
     real::run(|io| async move {
@@ -277,12 +293,9 @@ fn full_disk_refuses_produce_serves_reads_and_goes_on_when_there_is_room() {
     .unwrap();
 }
 
-#[test]
-fn broker_killed_on_a_full_disk_starts_there_and_deletes_topics() {
+pub(crate) fn broker_killed_on_a_full_disk_starts_there_and_deletes_topics() {
     let folder = tempfile::tempdir().unwrap();
-    let Some(disk) = SmallDisk::mount(folder.path()) else {
-        return;
-    };
+    let disk = SmallDisk::mount(folder.path(), "tmpfs").expect(NEEDS_ROOT);
     let port = free_port();
     let mut broker = disk.start(port);
     real::run(|io| async move {
