@@ -1,18 +1,23 @@
-//! Batches that a broker must refuse though they look right: one that was changed on its way, and one that comes late, when its
-//! producer has gone on in a later epoch. And one that it must take though it looks wrong: the sequence numbers of a producer
-//! have come to their end.
+//! Batches that no ordinary producer sends.
+//!
+//! The leader must reject a batch that is corrupted in transit, malformed, or from a fenced producer
+//! epoch. It must accept one whose sequence number wraps, or whose fault it can correct.
 
-use ottla_wire::{ErrorCode, records::BatchBuilder};
+use ottla_wire::{
+    ErrorCode,
+    records::{BatchBuilder, Compression},
+};
 
-use super::{raw::RawError, writer::Writer};
+use super::{
+    invalid_batches::{CRC_START, Correctable, Malformed},
+    raw::RawError,
+    writer::Writer,
+};
 use crate::{
     event::{Recorder, TopicPartition, What},
     io::SimIo,
     random::SimRandom,
 };
-
-/// A batch's checksum is of what lies from here on.
-const SUMMED: u64 = 21;
 
 /// Where it sends them, and as whom.
 #[derive(Clone, Debug)]
@@ -50,10 +55,12 @@ impl Forger {
     /// Sends one of them.
     pub(super) async fn forge(&mut self, random: &mut SimRandom) {
         let partition = self.partitions[random.index(self.partitions.len())].clone();
-        match random.within(0..=4) {
+        match random.within(0..=8) {
             0 | 1 => self.change(&partition, random).await,
             2 | 3 => self.come_late(&partition).await,
-            _ => self.go_round(&partition).await,
+            4 => self.go_round(&partition).await,
+            5 | 6 => self.send_malformed(&partition, random).await,
+            _ => self.send_correctable(&partition, random).await,
         }
     }
 
@@ -61,11 +68,34 @@ impl Forger {
     async fn change(&mut self, partition: &TopicPartition, random: &mut SimRandom) {
         let batch = self.writer.batch(partition, BatchBuilder::new());
         let mut changed = batch.to_vec();
-        let at = random.within(SUMMED..=changed.len() as u64 - 1) as usize;
+        let at = random.within(CRC_START as u64..=changed.len() as u64 - 1) as usize;
         changed[at] ^= 1 << random.index(8);
         let changed = changed.into();
         if self.writer.raw.produce(partition, changed).await.is_ok() {
             self.accepted(partition, "was changed on its way");
+        }
+    }
+
+    async fn send_malformed(&mut self, partition: &TopicPartition, random: &mut SimRandom) {
+        let (fault, codec) = (Malformed::random(random), random.pick(&Compression::ALL));
+        let batch = fault.apply(&self.writer.batch(partition, BatchBuilder::new()), codec);
+        if self.writer.raw.produce(partition, batch).await.is_ok() {
+            self.accepted(partition, &format!("is malformed ({fault:?}, {codec})"));
+        }
+    }
+
+    async fn send_correctable(&mut self, partition: &TopicPartition, random: &mut SimRandom) {
+        let (fault, codec) = (
+            random.pick(&Correctable::ALL),
+            random.pick(&Compression::ALL),
+        );
+        self.writer.be_another();
+        let batch = fault.apply(&self.writer.batch(partition, BatchBuilder::new()), codec);
+        let rejected = RawError::Answered(ErrorCode::InvalidRecord);
+        if self.writer.send(partition, batch).await.err() == Some(rejected) {
+            self.broken(format!(
+                "{partition} rejects a batch that Kafka accepts ({fault:?}, {codec})"
+            ));
         }
     }
 

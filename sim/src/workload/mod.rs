@@ -5,6 +5,7 @@ pub mod consumer;
 mod echo;
 pub mod forger;
 pub mod hostile;
+mod invalid_batches;
 pub mod member;
 pub mod payload;
 pub mod producer;

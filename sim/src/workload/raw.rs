@@ -609,6 +609,12 @@ pub(super) fn read(bytes: Bytes, partition: &TopicPartition, page: &mut Page) {
                 page.records.push(changed);
                 break;
             };
+            if record.timestamp > batch.header().max_timestamp {
+                let offset = record.offset;
+                page.damage = Some(format!(
+                    "record {offset} is newer than its batch's max timestamp"
+                ));
+            }
             if record.offset >= from {
                 page.records.push(Fetched {
                     offset: record.offset,

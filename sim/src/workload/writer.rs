@@ -61,8 +61,17 @@ impl Writer {
         partition: &TopicPartition,
         batch: BatchBuilder,
     ) -> Result<Written, RawError> {
-        let record = self.record();
         let batch = self.batch(partition, batch);
+        self.send(partition, batch).await
+    }
+
+    /// Sends a batch that holds the record of [`Writer::batch`].
+    pub(super) async fn send(
+        &mut self,
+        partition: &TopicPartition,
+        batch: Bytes,
+    ) -> Result<Written, RawError> {
+        let record = self.record();
         self.next += 1;
         self.work(Work::Sent {
             record,
