@@ -15,6 +15,7 @@ mod counts;
 mod dist;
 mod fuzz;
 mod interop;
+mod lint;
 mod mutants;
 mod process;
 mod sim;
@@ -33,6 +34,7 @@ usage: cargo xtask COMMAND
   counts    instructions, allocations, copies, system calls and disk operations, each within its limit
             [--only hot,calls,disk] [--write REASON]
   check     formatting, clippy and docs, warnings denied
+  lint      linters and type checkers for Python, JavaScript and Go
   interop   a release build driven by real clients and Apache Kafka's tools
   chaos     three nodes killed, cut off and without power under real clients; nothing may be lost
             [--time SECONDS] [--records N] [--rate N] [--seed N]
@@ -57,6 +59,7 @@ fn main() -> ExitCode {
         "bench" => bench::run(&rest),
         "counts" => counts::run(&rest),
         "check" => check::run(),
+        "lint" => lint::lint(),
         "docs" => check::docs(&rest),
         "fuzz" => fuzz::fuzz(&rest),
         "dist" => dist::dist(&rest),
