@@ -105,11 +105,11 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Keeps a page. What was written by hand in the one before stays, for its writer to go through again.
+/// Writes a page, and keeps the reasons section of the page that it replaces.
 fn kept(file: &str, page: &str) -> Result<(), Failure> {
     let path = root().join(file);
     let before = fs::read_to_string(&path).unwrap_or_default();
-    let page = report::with_hands_part(page, &before);
+    let page = report::with_reasons(page, &before);
     fs::write(path, page).map_err(|error| Failure::Start(file.into(), error))
 }
 

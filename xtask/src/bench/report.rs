@@ -223,7 +223,8 @@ impl Report {
     pub(super) fn page(&self) -> String {
         format!(
             "# Ottla beside other brokers\n\
-             Made by `{}` of commit {}; the same command makes it anew, but for the reasons, which a person wrote (klite is found by `KLITE=/path/to/klite`). {}.\n\n\
+             Made by `{}` of commit {} (`KLITE` names the klite binary). {}.\n\n\
+             Each run starts a new JVM for Kafka, so the ratios overstate Ottla against a warmed-up Kafka.\n\n\
              Every load runs {} times on each broker in turn, from an empty directory, the order turned round each\n\
              time; each broker has its own defaults, so Ottla syncs before it acknowledges acks=all, and before a\n\
              consumer sees a record. The client is librdkafka's `rdkafka_performance` (2.12.1), Kafka's own\n\
@@ -275,18 +276,18 @@ impl Report {
     }
 }
 
-/// The part of the page that a person writes: the reasons behind the figures.
-const BY_HAND: &str = "\n## What holds back where a target is missed\n";
+/// The section of the page that is not generated: the reasons behind the figures.
+const REASONS: &str = "\n## What holds back where a target is missed\n";
 const PROFILES: &str = "\n## Where Ottla's time goes\n";
 
-/// A page with what was written by hand in the one before it, behind the table.
-pub(super) fn with_hands_part(page: &str, before: &str) -> String {
-    let Some(begins) = before.find(BY_HAND) else {
+/// `page` with the reasons section of `before` after its table.
+pub(super) fn with_reasons(page: &str, before: &str) -> String {
+    let Some(begins) = before.find(REASONS) else {
         return page.to_owned();
     };
     let part = &before[begins..];
-    let ends = part[BY_HAND.len()..].find("\n## ");
-    let part = ends.map_or(part, |ends| &part[..BY_HAND.len() + ends]);
+    let ends = part[REASONS.len()..].find("\n## ");
+    let part = ends.map_or(part, |ends| &part[..REASONS.len() + ends]);
     let at = page.find(PROFILES).unwrap_or(page.len());
     [&page[..at], part, &page[at..]].concat()
 }
@@ -355,12 +356,12 @@ mod tests {
     }
 
     #[test]
-    fn what_a_person_wrote_stays_behind_a_new_table() {
-        let before = format!("# Page\nold\n{BY_HAND}why\n{PROFILES}old\n");
+    fn the_reasons_section_survives_a_new_table() {
+        let before = format!("# Page\nold\n{REASONS}why\n{PROFILES}old\n");
         let page = format!("# Page\nnew\n{PROFILES}new\n");
-        let kept = with_hands_part(&page, &before);
-        assert_eq!(kept, format!("# Page\nnew\n{BY_HAND}why\n{PROFILES}new\n"));
-        assert_eq!(with_hands_part(&page, &page), page);
+        let kept = with_reasons(&page, &before);
+        assert_eq!(kept, format!("# Page\nnew\n{REASONS}why\n{PROFILES}new\n"));
+        assert_eq!(with_reasons(&page, &page), page);
     }
 
     #[test]
