@@ -30,6 +30,10 @@ pub const SEGMENT_SUMMARY_BYTES: usize = 44;
 /// Bytes of that file that are read: 95,000 segments. What a longer one says is read from the indexes.
 pub const SEGMENT_SUMMARIES_BYTES_MAX: u64 = 4 << 20;
 
+/// Bytes of a properties file, or of a file that a config provider reads. It is far above any
+/// configuration or certificate chain, and stops a mistyped path to a log segment or a device.
+pub const CONFIG_FILE_BYTES_MAX: u64 = 16 << 20;
+
 /// Bytes of an entry of a time index.
 pub const TIME_INDEX_ENTRY_BYTES: usize = 12;
 

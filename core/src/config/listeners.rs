@@ -71,7 +71,7 @@ pub struct Listener {
 #[non_exhaustive]
 pub enum ListenerError {
     /// Not of the form.
-    #[error("expected NAME://HOST:PORT, got {got}")]
+    #[error("expected NAME://HOST:PORT, got {}", if got.is_empty() { "an empty entry" } else { got })]
     WrongForm {
         /// What was there.
         got: String,
@@ -126,6 +126,10 @@ pub fn parse_advertised(
     let mut listeners: Vec<Listener> = Vec::new();
     for text in list {
         let listener = parse_one(text, protocols)?;
+        // Kafka removes repeated entries from the list.
+        if listeners.contains(&listener) {
+            continue;
+        }
         if listeners.iter().any(|other| other.name == listener.name) {
             return Err(ListenerError::SameName {
                 name: listener.name,
@@ -140,20 +144,12 @@ fn parse_one(text: &str, protocols: &[String]) -> Result<Listener, ListenerError
     let wrong = || ListenerError::WrongForm {
         got: text.to_string(),
     };
-    let (name, address) = text.split_once("://").ok_or_else(wrong)?;
-    let (host, port) = address.rsplit_once(':').ok_or_else(wrong)?;
-    let port = port.parse().map_err(|_| wrong())?;
-    // An IPv6 address stands in brackets, so that its colons are not the port's.
-    let host = match host.strip_prefix('[') {
-        Some(rest) => rest.strip_suffix(']').ok_or_else(wrong)?,
-        None if host.contains(':') => return Err(wrong()),
-        None => host,
-    };
-    let valid = |char: char| char.is_ascii_alphanumeric() || char == '_' || char == '-';
-    if name.is_empty() || !name.chars().all(valid) {
+    let (name, _) = text.rsplit_once("://").ok_or_else(wrong)?;
+    let (host, port) = parse_address(text).ok_or_else(wrong)?;
+    if name.trim().is_empty() {
         return Err(wrong());
     }
-    let name = name.to_ascii_uppercase();
+    let name = name.to_uppercase();
     let protocol = protocol_of(&name, protocols)?;
     Ok(Listener {
         name,
@@ -163,12 +159,27 @@ fn parse_one(text: &str, protocols: &[String]) -> Result<Listener, ListenerError
     })
 }
 
-/// The protocol of the listener `name`, by `listener.security.protocol.map`.
+/// Splits `HOST:PORT` or `NAME://HOST:PORT` into the host, which may be empty, and the port.
+///
+/// As in Kafka, the port follows the last colon, so the brackets of an IPv6 address are optional.
+#[must_use]
+pub fn parse_address(text: &str) -> Option<(&str, u16)> {
+    let address = text.rsplit_once("://").map_or(text, |(_, rest)| rest);
+    let (host, port) = address.rsplit_once(':')?;
+    let host = host.strip_prefix('[').unwrap_or(host);
+    let host = host.strip_suffix(']').unwrap_or(host);
+    let is_host_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-%._:".contains(&byte);
+    let is_valid = host.bytes().all(is_host_byte) && port.bytes().all(|b| b.is_ascii_digit());
+    is_valid.then_some((host, port.parse().ok()?))
+}
+
+/// The protocol of the listener `name`, by `listener.security.protocol.map`. As in Kafka, the last
+/// entry for a name applies.
 pub fn protocol_of(name: &str, protocols: &[String]) -> Result<SecurityProtocol, ListenerError> {
-    for entry in protocols {
+    for entry in protocols.iter().rev() {
         let wrong = || ListenerError::WrongProtocol { got: entry.clone() };
-        let (listener, protocol) = entry.split_once(':').ok_or_else(wrong)?;
-        if listener.trim().eq_ignore_ascii_case(name) {
+        let (listener, protocol) = entry.rsplit_once(':').ok_or_else(wrong)?;
+        if listener.trim().to_uppercase() == name.to_uppercase() {
             return SecurityProtocol::parse(protocol.trim()).ok_or_else(wrong);
         }
     }
@@ -205,6 +216,34 @@ mod tests {
     }
 
     #[test]
+    fn hosts_parse_as_in_kafka() {
+        for (address, host) in [
+            ("::1:9092", "::1"),
+            ("2001:db8::7:9092", "2001:db8::7"),
+            ("[::1:9092", "::1"),
+            ("::1]:9092", "::1"),
+            ("[fe80::1%eth0]:9092", "fe80::1%eth0"),
+            ("[host]:9092", "host"),
+            ("h_a.B-c:09092", "h_a.B-c"),
+        ] {
+            let listeners = read(&[&alloc::format!("IN://{address}")]).unwrap();
+            assert_eq!((&*listeners[0].host, listeners[0].port), (host, 9092));
+        }
+    }
+
+    #[test]
+    fn any_name_is_allowed_and_its_last_protocol_applies() {
+        for name in ["a.b", "a b", "a:b", "é"] {
+            let map = ["PLAINTEXT", "ssl"].map(|protocol| alloc::format!("{name}:{protocol}"));
+            let listener = alloc::format!("{name}://h:1");
+            let listeners = parse(&[listener.clone(), listener], &map).unwrap();
+            assert_eq!(listeners.len(), 1);
+            assert_eq!(listeners[0].name, name.to_uppercase());
+            assert_eq!(listeners[0].protocol, SecurityProtocol::Ssl);
+        }
+    }
+
+    #[test]
     fn what_is_no_listener_is_refused() {
         for text in [
             "",
@@ -212,8 +251,13 @@ mod tests {
             "PLAINTEXT://h",
             "PLAINTEXT://h:70000",
             "://h:1",
-            "A B://h:1",
-            "PLAINTEXT://::1:9",
+            "PLAINTEXT://h:+1",
+            "PLAINTEXT://h:-1",
+            "PLAINTEXT://h :1",
+            "PLAINTEXT://hé:1",
+            "PLAINTEXT://*:1",
+            "PLAINTEXT://h:1/",
+            "PLAINTEXT://[::1]",
         ] {
             assert!(
                 matches!(read(&[text]), Err(ListenerError::WrongForm { .. })),

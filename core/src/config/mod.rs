@@ -22,6 +22,7 @@ mod effect;
 pub(crate) mod java_syntax;
 mod layers;
 pub mod listeners;
+pub mod placeholders;
 pub mod properties;
 pub mod rules;
 pub(crate) mod spelling;

@@ -3,9 +3,13 @@
 //! A line is a key, then `=`, `:` or blank space, then a value. `#` and `!` start a comment; a `\`
 //! at a line's end joins it with the next, whose leading blanks go; `\t \n \r \f \uXXXX` are
 //! escapes, and any other escaped character stands for itself. The last of several equal keys
-//! wins, as in Java. The text is UTF-8, or else Latin-1.
+//! wins, as in Java. [`decode`] describes the encodings.
 
-use alloc::{borrow::Cow, string::String};
+mod encoding;
+
+pub use encoding::decode;
+
+use alloc::string::String;
 use core::{iter::Peekable, str::Chars};
 
 use super::Entries;
@@ -20,17 +24,34 @@ pub enum PropertiesError {
         /// The line, counted from 1.
         line: usize,
     },
+    /// The file starts as UTF-16 or UTF-32 and does not continue as such.
+    #[error("the file starts as {encoding} but is truncated or mixes encodings: save it as UTF-8")]
+    InvalidEncoding {
+        /// The detected encoding.
+        encoding: &'static str,
+    },
+    /// The decoded text contains U+0000.
+    #[error(
+        "line {line}: NUL character; the file is binary or mixes encodings: save it as UTF-8 text"
+    )]
+    NulCharacter {
+        /// The line, counted from 1.
+        line: usize,
+    },
 }
 
 /// Reads a properties file.
 pub fn parse(bytes: &[u8]) -> Result<Entries, PropertiesError> {
-    let text = match core::str::from_utf8(bytes) {
-        Ok(text) => Cow::Borrowed(text),
-        // Java reads such files as Latin-1, where every byte is the character of its number.
-        Err(_) => Cow::Owned(bytes.iter().map(|byte| char::from(*byte)).collect()),
-    };
-    let text: &str = &text;
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    parse_text(&decode(bytes)?)
+}
+
+/// Reads a properties file as Kafka reads `server.properties`, where every byte is a Latin-1
+/// character. Byte order marks, UTF-16 and UTF-32 are handled as in [`parse`].
+pub fn parse_latin1(bytes: &[u8]) -> Result<Entries, PropertiesError> {
+    parse_text(&encoding::decode_latin1(bytes)?)
+}
+
+fn parse_text(text: &str) -> Result<Entries, PropertiesError> {
     let mut entries = Entries::new();
     let mut reader = Reader {
         chars: text.chars().peekable(),
@@ -67,6 +88,7 @@ fn escape(text: &str, is_key: bool, out: &mut String) {
             '\u{c}' => out.push_str("\\f"),
             // At the start of a file it would be a byte order mark.
             '\u{feff}' => out.push_str("\\ufeff"),
+            '\0' => out.push_str("\\u0000"),
             '\\' => out.push_str("\\\\"),
             ' ' if is_key || at == 0 => out.push_str("\\ "),
             '=' | ':' | '#' | '!' if is_key => out.extend(['\\', char]),
@@ -184,8 +206,21 @@ impl Reader<'_> {
         Some(number)
     }
 
+    /// Skips blanks, and line continuations between them.
+    fn skip_continued_blanks(&mut self) {
+        loop {
+            self.skip_blanks();
+            let mut ahead = self.chars.clone();
+            if ahead.next() != Some('\\') || !matches!(ahead.next(), Some('\n' | '\r')) {
+                return;
+            }
+            self.bump();
+            self.bump();
+        }
+    }
+
     fn separator(&mut self) {
-        self.skip_blanks();
+        self.skip_continued_blanks();
         if self
             .chars
             .next_if(|char| matches!(char, '=' | ':'))
@@ -237,6 +272,11 @@ mod tests {
     #[test]
     fn a_backslash_at_the_end_joins_the_next_line_without_its_blanks() {
         assert_eq!(one("a=1,\\\n    2,\\\r\n\t3", "a"), "1,2,3");
+    }
+
+    #[test]
+    fn the_separator_may_follow_a_line_continuation() {
+        assert_eq!(one("a \\\r\n  = 1", "a"), "1");
     }
 
     #[test]
