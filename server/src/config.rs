@@ -1,6 +1,6 @@
 //! The broker's configuration, as it is when the broker starts.
 //!
-//! The text comes from a `server.properties` file written for Apache Kafka and from `--override`s.
+//! [`BrokerConfig::load`] reads a `server.properties` written for Apache Kafka, and `--override`s.
 //! [`BrokerConfig::from_entries`] checks every value against Kafka's table of keys
 //! ([`ottla_core::config`]), refuses a wrong one with key, value and reason, and names the keys it
 //! does not know. What the rest of the server needs often has a typed field; anything else is read
@@ -11,18 +11,30 @@
 
 mod acted_on;
 mod cordoned;
+mod directories;
+mod environment;
 mod error;
+mod load;
+mod own_keys;
+mod providers;
+mod secrets;
+mod spelling;
 
 pub(crate) use acted_on::acts_on;
+pub use environment::Environment;
 pub use error::ConfigError;
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    time::Duration,
+};
 
 use ottla_core::{
     config::{
         Entries, InvalidValue, Layers, Reason, Value, broker_key,
         listeners::{self, Listener},
-        properties, rules,
+        rules,
     },
     limits::{FRAME_BYTES_MAX, RESERVE_BYTES},
 };
@@ -41,7 +53,7 @@ pub struct Roles {
 /// The configuration of one node.
 #[derive(Clone, Debug)]
 pub struct BrokerConfig {
-    /// All that was given, text as it stood, for DescribeConfigs and for the keys without a field.
+    /// All entries with placeholders resolved, for DescribeConfigs and the keys without a field.
     pub entries: Entries,
     /// Keys that Kafka does not know either; the caller warns of them once.
     pub unknown_keys: Vec<String>,
@@ -76,71 +88,27 @@ pub struct BrokerConfig {
     pub direct_io: bool,
     /// `ottla.reserve.bytes`: what each log directory keeps free for the metadata.
     pub reserve_bytes: u64,
+    /// Keys whose values come from a config provider and may be secrets.
+    pub(crate) secret_keys: BTreeSet<String>,
+    file_warnings: Vec<String>,
     begins_alone: bool,
 }
 
-/// Keys of Ottla's own. They start with `ottla.`, so that Kafka's never collide with them.
-const OWN_KEYS: [&str; 4] = [
-    "ottla.cluster.id",
-    "ottla.direct.io",
-    "ottla.metrics.listeners",
-    "ottla.reserve.bytes",
-];
-
-/// One of our own keys that switches something.
-fn boolean(entries: &Entries, key: &'static str, default: bool) -> Result<bool, ConfigError> {
-    match entries.get(key).map(|value| value.trim()) {
-        None => Ok(default),
-        Some("true") => Ok(true),
-        Some("false") => Ok(false),
-        Some(other) => Err(ConfigError::NotABoolean {
-            key,
-            got: other.to_owned(),
-        }),
-    }
-}
-
-/// One of our own keys that is a number of bytes.
-fn bytes(entries: &Entries, key: &'static str, default: u64) -> Result<u64, ConfigError> {
-    let Some(got) = entries.get(key) else {
-        return Ok(default);
-    };
-    let got = got.clone();
-    let bytes = got.trim().parse();
-    bytes.map_err(|_| ConfigError::NotBytes { key, got })
+/// Whether Kafka or Ottla defines the key.
+fn is_known_key(name: &str, entries: &Entries) -> bool {
+    broker_key(name).is_some()
+        || own_keys::KEYS.contains(&name)
+        || providers::is_provider_key(name, entries)
 }
 
 impl BrokerConfig {
-    /// Reads a properties file and `key=value` overrides, the later ones stronger.
-    pub fn from_properties(file: &[u8], overrides: &[String]) -> Result<Self, ConfigError> {
-        let mut entries = properties::parse(file)?;
-        entries.extend(overridden(overrides)?);
-        Self::from_entries(entries)
-    }
-
-    /// The configuration of `cargo run --release`: one node on 127.0.0.1:9092 with its data in
-    /// `./ottla-data`; `overrides` change it.
-    pub fn single_node(overrides: &[String]) -> Result<Self, ConfigError> {
-        let file = "listeners=PLAINTEXT://127.0.0.1:9092\nlog.dirs=./ottla-data\n\
-                    offsets.topic.replication.factor=1\ntransaction.state.log.replication.factor=1\n\
-                    transaction.state.log.min.isr=1\n";
-        let mut entries = properties::parse(file.as_bytes())?;
-        let overrides = overridden(overrides)?;
-        if overrides.contains_key("log.dir") {
-            // It is the weaker of the two, and would have no effect beside one of ours.
-            entries.remove("log.dirs");
-        }
-        entries.extend(overrides);
-        Self::from_entries(entries)
-    }
-
-    /// Checks the entries and takes what has a field.
+    /// Validates entries whose placeholders are already resolved, and fills the typed fields.
     pub fn from_entries(entries: Entries) -> Result<Self, ConfigError> {
         let mut unknown_keys = Vec::new();
         for (name, value) in &entries {
             match broker_key(name) {
                 Some(key) => drop(key.parse(value)?),
-                None if OWN_KEYS.contains(&name.as_str()) => {}
+                None if is_known_key(name, &entries) => {}
                 None => unknown_keys.push(name.clone()),
             }
         }
@@ -153,11 +121,12 @@ impl BrokerConfig {
         let mut advertised_controller = advertised_controller(&told, &controller_listeners);
         if roles.broker
             && let Some(name) = text.text("inter.broker.listener.name")
-            && !listeners.iter().any(|l| l.name.eq_ignore_ascii_case(&name))
+            && !listeners.iter().any(|l| l.name == name.to_uppercase())
         {
             return Err(ConfigError::NoInterBrokerListener { name });
         }
         let node_id = node_id(&text)?;
+        check_quorum_addresses(&text)?;
         if let Some(controller) = advertised_controller.as_mut().filter(|c| c.host.is_empty()) {
             // The others know where it is by what stands there of it.
             let voters = text.list("controller.quorum.voters");
@@ -182,10 +151,10 @@ impl BrokerConfig {
         Ok(Self {
             node_id,
             roles,
-            cluster_id: entries.get("ottla.cluster.id").cloned(),
-            metrics_address: entries.get("ottla.metrics.listeners").cloned(),
-            direct_io: boolean(&entries, "ottla.direct.io", true)?,
-            reserve_bytes: bytes(&entries, "ottla.reserve.bytes", RESERVE_BYTES)?,
+            cluster_id: own_keys::text(&entries, "ottla.cluster.id"),
+            metrics_address: own_keys::text(&entries, "ottla.metrics.listeners"),
+            direct_io: own_keys::boolean(&entries, "ottla.direct.io", true)?,
+            reserve_bytes: own_keys::bytes(&entries, "ottla.reserve.bytes", RESERVE_BYTES)?,
             rack: text.text("broker.rack"),
             metadata_log_dir: metadata_log_dir.unwrap_or_else(|| log_dirs[0].clone()),
             log_dirs,
@@ -197,6 +166,8 @@ impl BrokerConfig {
             without_effect: acted_on::without_effect(&entries),
             unknown_keys,
             entries,
+            secret_keys: BTreeSet::new(),
+            file_warnings: Vec::new(),
             begins_alone,
         })
     }
@@ -218,6 +189,7 @@ impl BrokerConfig {
     #[must_use]
     pub fn inter_broker_listener(&self) -> String {
         let named = self.get_text("inter.broker.listener.name");
+        let named = named.map(|name| name.to_uppercase());
         let plain = || {
             let mut listeners = self.listeners.iter();
             let plain = listeners.find(|listener| listener.name == "PLAINTEXT");
@@ -249,10 +221,22 @@ impl BrokerConfig {
         }
     }
 
+    /// The warnings about how the file was read. [`BrokerConfig::warnings`] includes them.
+    #[must_use]
+    pub fn file_warnings(&self) -> &[String] {
+        &self.file_warnings
+    }
+
+    /// Whether the value of `key` comes from a config provider and must not be shown.
+    #[must_use]
+    pub fn is_secret(&self, key: &str) -> bool {
+        self.secret_keys.contains(key)
+    }
+
     /// What the user should know of what was given, a line each.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
+        let mut warnings = self.file_warnings.clone();
         for key in &self.unknown_keys {
             warnings.push(format!("an unknown configuration key is ignored: {key}"));
         }
@@ -377,15 +361,21 @@ impl Given<'_> {
     }
 }
 
-fn overridden(overrides: &[String]) -> Result<Entries, ConfigError> {
-    let one = |given: &String| {
-        let (key, value) = given
-            .split_once('=')
-            .filter(|(key, _)| !key.trim().is_empty())
-            .ok_or_else(|| ConfigError::WrongOverride { got: given.clone() })?;
-        Ok((key.trim().to_owned(), value.trim().to_owned()))
+/// Rejects a controller address that does not parse, which would otherwise be left out.
+fn check_quorum_addresses(text: &Given<'_>) -> Result<(), ConfigError> {
+    let check = |key, form, is_valid: fn(&str) -> bool| {
+        let mut list = text.list(key).into_iter();
+        match list.find(|entry| !entry.is_empty() && !is_valid(entry)) {
+            Some(got) => Err(ConfigError::InvalidAddress { key, form, got }),
+            None => Ok(()),
+        }
     };
-    overrides.iter().map(one).collect()
+    check("controller.quorum.voters", "ID@HOST:PORT", |voter| {
+        parse_voter(voter, "").is_some()
+    })?;
+    check("controller.quorum.bootstrap.servers", "HOST:PORT", |at| {
+        listeners::parse_address(at).is_some()
+    })
 }
 
 /// `log.dirs`, else `log.dir`. An empty name would be the directory that the process was started in.
@@ -437,7 +427,7 @@ fn split_listeners(
     let mut protocols = text.list("listener.security.protocol.map");
     if !text.entries.contains_key("listener.security.protocol.map") {
         // As Kafka does: without a map of the user's own a controller listener is plaintext.
-        protocols.extend(controllers.iter().map(|name| format!("{name}:PLAINTEXT")));
+        protocols = with_plaintext_controllers(text, protocols);
     }
     let all = listeners::parse(&text.list("listeners"), &protocols)
         .map_err(|error| text.refuse("listeners", Reason::Listener(error)))?;
@@ -445,7 +435,7 @@ fn split_listeners(
         for name in &controllers {
             if !all
                 .iter()
-                .any(|listener| listener.name.eq_ignore_ascii_case(name))
+                .any(|listener| listener.name == name.to_uppercase())
             {
                 return Err(ConfigError::NoControllerListener { name: name.clone() });
             }
@@ -454,7 +444,7 @@ fn split_listeners(
     let is_controller = |listener: &Listener| {
         controllers
             .iter()
-            .any(|name| listener.name.eq_ignore_ascii_case(name))
+            .any(|name| listener.name == name.to_uppercase())
     };
     let (controller, broker): (Vec<_>, Vec<_>) = all.into_iter().partition(is_controller);
     if roles.broker && broker.is_empty() {
@@ -471,14 +461,16 @@ fn split_listeners(
     Ok((broker, controller))
 }
 
+/// Maps the controller listeners to PLAINTEXT unless `protocols` maps them.
+fn with_plaintext_controllers(text: &Given<'_>, protocols: Vec<String>) -> Vec<String> {
+    let names = text.list("controller.listener.names").into_iter();
+    let defaults = names.map(|name| format!("{name}:PLAINTEXT"));
+    defaults.chain(protocols).collect()
+}
+
 /// `advertised.listeners`.
 fn told(text: &Given<'_>) -> Result<Vec<Listener>, ConfigError> {
-    let mut protocols = text.list("listener.security.protocol.map");
-    protocols.extend(
-        text.list("controller.listener.names")
-            .iter()
-            .map(|name| format!("{name}:PLAINTEXT")),
-    );
+    let protocols = with_plaintext_controllers(text, text.list("listener.security.protocol.map"));
     listeners::parse_advertised(&text.list("advertised.listeners"), &protocols)
         .map_err(|error| text.refuse("advertised.listeners", Reason::Listener(error)))
 }

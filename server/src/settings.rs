@@ -1,6 +1,6 @@
 //! From the configuration, all text, to what each part of the broker is told.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use ottla_core::{
     config::{Entries, Layers, listeners::Listener},
@@ -52,6 +52,8 @@ pub struct BrokerSettings {
     pub reads_by_rack: bool,
     /// The loggers of this process, for who wants to see or change their levels.
     pub loggers: Loggers,
+    /// Keys whose values come from a config provider. DescribeConfigs reports them as sensitive.
+    pub secret_keys: BTreeSet<String>,
 }
 
 impl BrokerSettings {
@@ -78,6 +80,7 @@ impl BrokerSettings {
                 .get("replica.selector.class")
                 .is_some_and(|class| class.trim() == RACK_AWARE_SELECTOR),
             loggers: Loggers::default(),
+            secret_keys: config.secret_keys.clone(),
         }
     }
 }

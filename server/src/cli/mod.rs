@@ -3,6 +3,7 @@
 pub(crate) mod server;
 
 mod cluster;
+mod config_file;
 mod config_warnings;
 mod consume;
 mod group;

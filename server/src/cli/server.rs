@@ -8,15 +8,13 @@ use std::{
 };
 
 use clap::Args;
-use ottla::{
-    Broker, BrokerSettings, Loggers, RunningBroker,
-    config::{BrokerConfig, ConfigError},
-};
+use ottla::{Broker, BrokerSettings, Loggers, RunningBroker, config::BrokerConfig};
+use ottla_client::text::escape;
 use ottla_io::real::{self, DirectIo, RealIo};
 use tracing::{error, info, warn};
 use tracing_subscriber::{filter::Targets, fmt, prelude::*, reload};
 
-use super::{metrics_http, tool};
+use super::{config_file, metrics_http, tool};
 
 /// What `ottla server` is given.
 #[derive(Args, Clone, Debug, Default)]
@@ -30,7 +28,7 @@ pub(crate) struct ServerArgs {
 
 /// Runs a broker to its end. Fails with one line on standard error.
 pub(crate) fn run(args: &ServerArgs) -> ExitCode {
-    let mut config = match read_config(args.file.as_ref(), &args.overrides) {
+    let mut config = match config_file::load(args.file.as_deref(), &args.overrides) {
         Ok(config) => config,
         Err(reason) => return fail(&reason),
     };
@@ -38,7 +36,7 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     let level = if args.file.is_some() { "info" } else { "warn" };
     let loggers = log_to_stderr(level);
     for warning in config.warnings() {
-        warn!("{warning}");
+        warn!("{}", escape(&warning));
     }
     advertise(&mut config);
     let mut settings = BrokerSettings::new(&config);
@@ -47,23 +45,6 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
         Ok(code) => code,
         Err(error) => fail(&format!("the runtime cannot start: {error}")),
     }
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "it is read before there is a backend"
-)]
-pub(super) fn read_config(
-    file: Option<&PathBuf>,
-    overrides: &[String],
-) -> Result<BrokerConfig, String> {
-    let refused = |error: ConfigError| error.to_string();
-    let Some(path) = file else {
-        return BrokerConfig::single_node(overrides).map_err(refused);
-    };
-    let file = fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
-    BrokerConfig::from_properties(&file, overrides)
-        .map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// Begins to log what `RUST_LOG` says, or this level; the loggers can be changed from then on.
@@ -126,7 +107,13 @@ async fn serve(io: RealIo, config: BrokerConfig, settings: BrokerSettings) -> Ex
         && let Err(error) = metrics_http::serve(&io, address, &running).await
     {
         running.shutdown().await;
-        return fail(&format!("ottla.metrics.listeners: {address}: {error}"));
+        let key = "ottla.metrics.listeners";
+        let address = if config.is_secret(key) {
+            "[hidden]"
+        } else {
+            address
+        };
+        return fail(&format!("{key}: {address}: {error}"));
     }
     if let Err(error) = first_screen(&config, &running) {
         info!(%error, "nobody reads standard output");
@@ -199,6 +186,6 @@ fn is_default(ip: std::net::IpAddr) -> bool {
 }
 
 fn fail(reason: &str) -> ExitCode {
-    eprintln!("ottla: {reason}");
+    eprintln!("ottla: {}", escape(reason));
     ExitCode::FAILURE
 }

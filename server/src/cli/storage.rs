@@ -1,6 +1,9 @@
 //! `ottla storage`: formats log directories and says what they are, with the options of `kafka-storage.sh`.
 
-use std::{path::PathBuf, process::ExitCode};
+use std::{
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
 
 use clap::{Args, Subcommand};
 use ottla::{
@@ -9,6 +12,7 @@ use ottla::{
     metadata::{Beginning, FirstVoters},
     quorum::parse_voter,
 };
+use ottla_client::text::escape;
 use ottla_core::metadata::features::{
     KRAFT_VERSION, Levels, METADATA_VERSION, METADATA_VERSION_LATEST, metadata_version_of,
 };
@@ -16,8 +20,8 @@ use ottla_io::{Random, real::RealIo};
 use ottla_wire::{Uuid, metadata::UserScramCredentialRecord};
 
 use super::{
-    scram,
-    server::{advertise, read_config},
+    config_file, scram,
+    server::advertise,
     tool::{self, Failure},
 };
 
@@ -237,8 +241,11 @@ pub(crate) fn run(args: StorageArgs) -> ExitCode {
     })
 }
 
-fn settings(config: &PathBuf) -> Result<BrokerSettings, Failure> {
-    let mut config = read_config(Some(config), &[]).map_err(Failure::new)?;
+fn settings(config: &Path) -> Result<BrokerSettings, Failure> {
+    let mut config = config_file::load(Some(config), &[]).map_err(Failure::new)?;
+    for warning in config.file_warnings() {
+        eprintln!("ottla: warning: {}", escape(warning));
+    }
     advertise(&mut config);
     Ok(BrokerSettings::new(&config))
 }
@@ -277,7 +284,7 @@ async fn format(
     tool::print(&lines.collect::<String>())
 }
 
-async fn info(io: &RealIo, config: &PathBuf) -> Result<(), Failure> {
+async fn info(io: &RealIo, config: &Path) -> Result<(), Failure> {
     let settings = settings(config)?;
     let found = format::inspect(io, &settings).await;
     let found = found.map_err(|error| Failure::new(error.to_string()))?;

@@ -19,6 +19,7 @@ const ACTED_ON: &[&str] = &[
     "compression.lz4.level",
     "compression.type",
     "compression.zstd.level",
+    "config.providers",
     "connections.max.idle.ms",
     "controller.listener.names",
     "controller.quorum.auto.join.enable",
@@ -109,6 +110,11 @@ const ACTED_ON: &[&str] = &[
     "unclean.leader.election.enable",
     "unclean.leader.election.interval.ms",
 ];
+
+/// Whether the broker reads this key from its file.
+pub(super) fn is_read(key: &str) -> bool {
+    ACTED_ON.contains(&key)
+}
 
 /// Classes that decide who may do what: a broker that started without them would let in what its
 /// owner keeps out.

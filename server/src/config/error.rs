@@ -89,4 +89,81 @@ pub enum ConfigError {
         /// Its value.
         value: String,
     },
+    /// An entry in a list of controller addresses does not parse.
+    #[error("{key}: expected {form}, got {got}")]
+    InvalidAddress {
+        /// The key.
+        key: &'static str,
+        /// The form of an entry.
+        form: &'static str,
+        /// The entry.
+        got: String,
+    },
+    /// A config provider's class or parameter is invalid.
+    #[error("{key}: {cause}")]
+    InvalidProvider {
+        /// The key of the class or parameter.
+        key: String,
+        /// What is wrong with it.
+        cause: String,
+    },
+    /// A placeholder has no value.
+    #[error("{key}: cannot resolve {placeholder}: {cause}")]
+    Unresolved {
+        /// The key whose value contains the placeholder.
+        key: String,
+        /// The placeholder.
+        placeholder: String,
+        /// Why it has no value.
+        cause: String,
+    },
+    /// A value from a config provider is invalid. The error does not contain the value.
+    #[error("Invalid value resolved from {template} for configuration {key}: {reason}")]
+    InvalidResolved {
+        /// The key.
+        key: String,
+        /// The value before its placeholders were resolved.
+        template: String,
+        /// Why the value is invalid.
+        reason: String,
+    },
+    /// An unknown key looks like a known one.
+    #[error("the key {key} is not read as {intended}: {cause}")]
+    MisspelledKey {
+        /// The key as written.
+        key: String,
+        /// The known key.
+        intended: String,
+        /// How the two differ.
+        cause: String,
+    },
+    /// Another error, with a likely cause that is hard to see in the file.
+    #[error("{error} ({cause})")]
+    WithCause {
+        /// The error.
+        error: Box<ConfigError>,
+        /// The likely cause.
+        cause: String,
+    },
+    /// The file has entries, and none of them configures a broker.
+    #[error("no key is a broker configuration key: expected plain text with key=value lines")]
+    NoKnownKey,
+    /// The file configures a broker of a ZooKeeper-mode cluster.
+    #[error(
+        "{key} is set and process.roles is not: ZooKeeper mode is not supported. Migrate the \
+         cluster to KRaft with Apache Kafka 3.9 first, or remove the zookeeper.* keys to run a \
+         separate one-node cluster"
+    )]
+    ZooKeeperMode {
+        /// A ZooKeeper key in the file.
+        key: String,
+    },
+    /// A log directory is ambiguous, or probably not the intended one.
+    #[error("{key}: {cause}")]
+    LogDirectory {
+        /// The key that names the directory.
+        key: String,
+        /// What is wrong, and how to fix it.
+        cause: String,
+    },
 }

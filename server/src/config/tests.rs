@@ -64,7 +64,9 @@ fn a_wrong_value_is_refused_with_key_value_and_reason() {
 #[test]
 fn keys_that_nobody_knows_are_named_not_refused() {
     assert_eq!(
-        read("zookeeper.connect=x\nfoo=1").unwrap().unknown_keys,
+        read("process.roles=broker,controller\nzookeeper.connect=x\nfoo=1")
+            .unwrap()
+            .unknown_keys,
         ["foo", "zookeeper.connect"]
     );
 }

@@ -63,6 +63,7 @@ pub async fn handle<I: Io>(
                 image,
                 layers,
                 loggers: &broker.settings.loggers,
+                secret_keys: &broker.settings.secret_keys,
                 node_id: broker.metadata.node_id(),
                 with_synonyms: request.include_synonyms,
                 with_docs: request.include_documentation,
@@ -86,6 +87,7 @@ struct Describer<'a> {
     image: &'a MetadataImage,
     layers: &'a Layers<'a>,
     loggers: &'a Loggers,
+    secret_keys: &'a BTreeSet<String>,
     node_id: i32,
     with_synonyms: bool,
     with_docs: bool,
@@ -332,7 +334,7 @@ impl Describer<'_> {
         read_only: bool,
     ) -> DescribeConfigsResourceResult {
         // A key that nobody knows may be a secret.
-        let is_sensitive = key.is_none_or(Key::is_sensitive);
+        let is_sensitive = key.is_none_or(Key::is_sensitive) || self.secret_keys.contains(name);
         let places: Vec<_> = places
             .into_iter()
             .map(|(name, value, source)| (name, value.filter(|_| !is_sensitive), source as i8))

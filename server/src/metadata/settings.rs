@@ -3,7 +3,10 @@
 use std::{path::PathBuf, time::Duration};
 
 use ottla_core::{
-    config::Entries, limits::CONTROLLER_LOST_PATIENCE, metadata::Endpoint, quorum::Timing,
+    config::{Entries, listeners},
+    limits::CONTROLLER_LOST_PATIENCE,
+    metadata::Endpoint,
+    quorum::Timing,
 };
 use ottla_wire::Str;
 
@@ -153,6 +156,6 @@ impl ClusterSettings {
 }
 
 fn address(server: &str) -> Option<(String, u16)> {
-    let (host, port) = server.trim().rsplit_once(':')?;
-    Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
+    let (host, port) = listeners::parse_address(server.trim())?;
+    Some((host.to_owned(), port))
 }

@@ -232,8 +232,7 @@ pub fn parse_voter(text: &str, listener: &str) -> Option<Voter> {
         Some((rest, last)) if last.parse::<u32>().is_err() => (rest, last.parse().ok()?),
         _ => (address, Uuid::ZERO),
     };
-    let (host, port) = address.rsplit_once(':')?;
-    let host = host.trim_matches(['[', ']']);
+    let (host, port) = ottla_core::config::listeners::parse_address(address)?;
     (!host.is_empty()).then_some(Voter {
         key: ReplicaKey {
             id: id.trim().parse().ok().filter(|id| *id >= 0)?,
@@ -242,7 +241,7 @@ pub fn parse_voter(text: &str, listener: &str) -> Option<Voter> {
         endpoint: ControllerEndpoint {
             name: listener.to_owned(),
             host: host.to_owned(),
-            port: port.parse().ok().filter(|port| *port > 0)?,
+            port: Some(port).filter(|port| *port > 0)?,
         },
     })
 }

@@ -16,6 +16,7 @@ mod bad_input;
 mod bounds;
 mod broker;
 mod cluster;
+mod config_file;
 mod directories;
 mod dynamic_configs;
 mod kills;

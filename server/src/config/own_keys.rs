@@ -1,0 +1,43 @@
+//! Ottla's own keys. They start with `ottla.`, so that Kafka's never collide with them.
+//!
+//! Their values parse like Kafka's: surrounding blanks and the letter case of booleans are ignored.
+
+use ottla_core::config::Entries;
+
+use super::ConfigError;
+
+pub(super) const KEYS: [&str; 4] = [
+    "ottla.cluster.id",
+    "ottla.direct.io",
+    "ottla.metrics.listeners",
+    "ottla.reserve.bytes",
+];
+
+/// A text value. An empty value is the same as none.
+pub(super) fn text(entries: &Entries, key: &str) -> Option<String> {
+    let value = entries.get(key)?.trim();
+    (!value.is_empty()).then(|| value.to_owned())
+}
+
+pub(super) fn boolean(
+    entries: &Entries,
+    key: &'static str,
+    default: bool,
+) -> Result<bool, ConfigError> {
+    let Some(got) = entries.get(key).map(|value| value.trim().to_owned()) else {
+        return Ok(default);
+    };
+    let parsed = got.to_ascii_lowercase().parse();
+    parsed.map_err(|_| ConfigError::NotABoolean { key, got })
+}
+
+pub(super) fn bytes(
+    entries: &Entries,
+    key: &'static str,
+    default: u64,
+) -> Result<u64, ConfigError> {
+    let Some(got) = entries.get(key).map(|value| value.trim().to_owned()) else {
+        return Ok(default);
+    };
+    got.parse().map_err(|_| ConfigError::NotBytes { key, got })
+}

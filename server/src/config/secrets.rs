@@ -1,0 +1,141 @@
+//! Keeps the values of config providers out of error messages and DescribeConfigs responses.
+
+use std::collections::BTreeSet;
+
+use ottla_core::config::{
+    Entries, InvalidValue, Kind, Reason, Valid, broker_key, listeners::ListenerError,
+};
+
+use super::ConfigError;
+
+const HIDDEN: &str = "[hidden]";
+
+/// Whether a valid value of this key can be a secret. A number, a boolean or a word from a fixed
+/// list cannot, and clients need to read those, for example as topic defaults.
+fn can_be_secret(name: &str) -> bool {
+    broker_key(name).is_none_or(|key| match key.kind {
+        Kind::Boolean | Kind::Short | Kind::Int | Kind::Long | Kind::Double => false,
+        Kind::String | Kind::List | Kind::Class | Kind::Password => {
+            !matches!(key.valid, Valid::OneOf(_) | Valid::EachOf(_))
+        }
+    })
+}
+
+/// The keys that DescribeConfigs reports as sensitive. `templates` holds the unresolved text of
+/// each key that has placeholders.
+pub(super) fn secret_keys(templates: &Entries) -> BTreeSet<String> {
+    let keys = templates.keys().filter(|key| can_be_secret(key));
+    keys.cloned().collect()
+}
+
+/// Replaces each resolved value in `error` with the unresolved text of its key.
+pub(super) fn redact(mut error: ConfigError, templates: &Entries) -> ConfigError {
+    let (key, quoted) = match &mut error {
+        ConfigError::Invalid(invalid) => return redact_invalid(invalid, templates),
+        ConfigError::NotABoolean { key, got } | ConfigError::NotBytes { key, got } => (*key, got),
+        ConfigError::NotSupported { key, value } => {
+            // The key's text can contain a listener name.
+            if !templates.contains_key("listeners") || broker_key(key).is_some() {
+                (key.as_str(), value)
+            } else {
+                *key = "security protocol of a listener".to_owned();
+                return error;
+            }
+        }
+        ConfigError::InvalidAddress { key, got, .. } => (*key, got),
+        ConfigError::NoControllerListener { name } => ("controller.listener.names", name),
+        ConfigError::NoInterBrokerListener { name } => ("inter.broker.listener.name", name),
+        ConfigError::WildcardAdvertised { name } | ConfigError::UnknownAdvertised { name } => {
+            ("advertised.listeners", name)
+        }
+        // These quote no resolved text, other than directory paths.
+        ConfigError::Properties(_)
+        | ConfigError::WrongOverride { .. }
+        | ConfigError::UnreachableController
+        | ConfigError::NoListener
+        | ConfigError::NoAdvertised
+        | ConfigError::TwoIds { .. }
+        | ConfigError::InvalidProvider { .. }
+        | ConfigError::Unresolved { .. }
+        | ConfigError::InvalidResolved { .. }
+        | ConfigError::MisspelledKey { .. }
+        | ConfigError::WithCause { .. }
+        | ConfigError::NoKnownKey
+        | ConfigError::ZooKeeperMode { .. }
+        | ConfigError::LogDirectory { .. } => return error,
+    };
+    if let Some(template) = templates.get(key) {
+        quoted.clone_from(template);
+    }
+    error
+}
+
+fn redact_invalid(invalid: &InvalidValue, templates: &Entries) -> ConfigError {
+    // The error of `listener.name.NAME.KEY` names only `KEY`.
+    let is_same = |name: &str| broker_key(name).is_some_and(|key| key.name == invalid.key);
+    let exact = templates.get_key_value(&invalid.key);
+    let mut found = exact.or_else(|| templates.iter().find(|(name, _)| is_same(name)));
+    if let Reason::Listener(ListenerError::WrongProtocol { .. }) = invalid.reason {
+        let map = templates.get_key_value("listener.security.protocol.map");
+        found = map.or(found);
+    }
+    match found {
+        Some((key, template)) => ConfigError::InvalidResolved {
+            key: key.clone(),
+            template: template.clone(),
+            reason: redact_reason(&invalid.reason),
+        },
+        None => invalid.clone().into(),
+    }
+}
+
+fn redact_reason(reason: &Reason) -> String {
+    let hidden = HIDDEN.to_owned();
+    match reason {
+        Reason::NotA(_)
+        | Reason::Below(_)
+        | Reason::NoLimit(_)
+        | Reason::Outside(..)
+        | Reason::NotAFraction
+        | Reason::NotOneOf(_)
+        | Reason::Missing
+        | Reason::EmptyName
+        | Reason::NotPerIp
+        // Rules compare numbers.
+        | Reason::Rule(_)
+        | Reason::Listener(ListenerError::SamePort { .. }) => reason.to_string(),
+        Reason::Twice(_) => Reason::Twice(hidden).to_string(),
+        Reason::NotALogDir(_) => Reason::NotALogDir(hidden).to_string(),
+        Reason::Listener(ListenerError::WrongForm { .. }) => {
+            ListenerError::WrongForm { got: hidden }.to_string()
+        }
+        Reason::Listener(ListenerError::WrongProtocol { .. }) => {
+            ListenerError::WrongProtocol { got: hidden }.to_string()
+        }
+        Reason::Listener(ListenerError::NoProtocol { .. }) => {
+            ListenerError::NoProtocol { name: hidden }.to_string()
+        }
+        Reason::Listener(ListenerError::SameName { .. }) => {
+            ListenerError::SameName { name: hidden }.to_string()
+        }
+        // Any other reason might quote the value.
+        _ => "The key does not accept it".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ottla_core::{config::TOPIC_SYNONYMS, controller::GROUP_KEYS};
+
+    use super::*;
+
+    /// DescribeConfigs hides secrets by the described key's name, so none may be inherited.
+    #[test]
+    fn no_topic_or_group_default_can_be_a_secret() {
+        let topics = TOPIC_SYNONYMS.iter().flat_map(|(_, keys)| keys.iter());
+        let groups = GROUP_KEYS.iter().map(|key| key.synonym);
+        for name in topics.map(|(name, _)| *name).chain(groups) {
+            assert!(name.is_empty() || !can_be_secret(name), "{name}");
+        }
+    }
+}
