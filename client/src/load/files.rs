@@ -43,6 +43,8 @@ pub(super) struct Files<S: Store, F: Format> {
     place: Place,
     store: S,
     format: F,
+    /// The format's generation when the range started.
+    generation: u64,
     /// By what their records' times share, and the folder within.
     open: BTreeMap<(i64, String), File<S, F::Rows>>,
     dead: Option<File<S, LinesRows>>,
@@ -147,6 +149,7 @@ impl<S: Store, F: Format> Files<S, F> {
         Self {
             place,
             store,
+            generation: format.generation(),
             format,
             open: BTreeMap::new(),
             dead: None,
@@ -160,6 +163,19 @@ impl<S: Store, F: Format> Files<S, F> {
     /// How many there are.
     pub(super) fn count(&self) -> usize {
         self.begun
+    }
+
+    /// Whether a column type changed since the range started, so that it must be read again.
+    pub(super) fn is_obsolete(&self) -> bool {
+        self.generation != self.format.generation()
+    }
+
+    /// Makes the column types permanent, unless the range has only dead letters.
+    pub(super) async fn freeze_columns(&self) -> Result<(), StoreError> {
+        match self.open.is_empty() {
+            true => Ok(()),
+            false => self.format.freeze_columns().await,
+        }
     }
 
     /// How many of them are open in the store.

@@ -37,6 +37,18 @@ pub trait Format: Clone + Send + Sync + 'static {
         let _ = records;
         async { Ok(()) }
     }
+
+    /// A counter that grows when the format replaces the type of a column. The loader discards a
+    /// range that it started under an older generation, and reads it again.
+    fn generation(&self) -> u64 {
+        0
+    }
+
+    /// Makes the current column types permanent. The loader calls this before it commits a range,
+    /// and then compares the [generation](Self::generation) once more.
+    fn freeze_columns(&self) -> impl Future<Output = Result<(), StoreError>> + Send {
+        async { Ok(()) }
+    }
 }
 
 /// The rows of one file, as they are encoded.

@@ -228,6 +228,12 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         self.options.patience.is_none() && self.crowd.waits()
     }
 
+    /// Makes the machine read the range again. The next commit removes its temporary files.
+    fn discard_range(&mut self) -> Input {
+        self.sweeps = true;
+        Input::Failed
+    }
+
     /// A name below the topic's folder.
     fn name(&self, name: &str) -> String {
         format!("{}/{name}", self.partition.topic)
@@ -284,6 +290,10 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
                 self.look_for_the_topic(self.io.now().monotonic).await?;
                 let read = self.consumer.topic_id(&self.partition)?;
                 self.source.compare(read).await?;
+                self.in_time(files.freeze_columns()).await?;
+                if files.is_obsolete() {
+                    return Ok(self.discard_range());
+                }
                 let timeout = self.options.store_timeout;
                 Ok(Input::Closed(files.close(&self.io, timeout).await?))
             }
@@ -417,7 +427,12 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
             return Ok(Input::Failed);
         };
         let written = files.write(&records);
-        let written = self.in_time(written).await?;
+        let written = self.in_time(written).await;
+        // Checked first: a record may be invalid only for the column types that were replaced.
+        if files.is_obsolete() {
+            return Ok(self.discard_range());
+        }
+        let written = written?;
         self.progress
             .taken
             .fetch_add(written as u64, Ordering::Relaxed);
