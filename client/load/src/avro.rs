@@ -102,13 +102,11 @@ impl Serialize for Cell<'_> {
 }
 
 fn schema(keys: &Node, values: &Node) -> Result<Schema, Error> {
-    let schema = serde_json::json!({
+    let mut schema = serde_json::json!({
         "type": "record",
         "name": "Record",
         "namespace": "ottla",
         "fields": [
-            {"name": "key", "type": fields::schema(keys, "key", "ottla")},
-            {"name": "value", "type": fields::schema(values, "value", "ottla")},
             {"name": "topic", "type": "string"},
             {"name": "partition", "type": "int"},
             {"name": "offset", "type": "long"},
@@ -124,6 +122,11 @@ fn schema(keys: &Node, values: &Node) -> Result<Schema, Error> {
             }}},
         ],
     });
+    if let Some(others) = schema["fields"].as_array_mut() {
+        let decoded = [("key", keys), ("value", values)].into_iter();
+        let decoded = decoded.flat_map(|(name, node)| fields::declare(node, name, "ottla"));
+        others.splice(..0, decoded);
+    }
     Schema::parse(schema)
 }
 
@@ -187,6 +190,15 @@ impl Format for Avro {
         self.keys.learn(keys).await?;
         let values = records.iter().filter_map(|record| record.value.as_ref());
         self.values.learn(values).await
+    }
+
+    fn generation(&self) -> u64 {
+        self.keys.generation() + self.values.generation()
+    }
+
+    async fn freeze_columns(&self) -> Result<(), StoreError> {
+        self.keys.freeze_columns().await?;
+        self.values.freeze_columns().await
     }
 
     fn begin(&self) -> AvroRows {
@@ -254,22 +266,19 @@ impl AvroRows {
         let text = |text: &str| Value::String(text.to_owned());
         let named = |fields: Vec<(&str, Value)>| {
             let fields = fields.into_iter();
-            Value::Record(
-                fields
-                    .map(|(name, value)| (name.to_owned(), value))
-                    .collect(),
-            )
+            let fields = fields.map(|(name, value)| (name.to_owned(), value));
+            fields.collect::<Vec<_>>()
         };
         let header = |header: &Header| {
             let value = match &header.value {
                 Some(value) => Value::Union(1, Value::Bytes(value.to_vec()).into()),
                 None => Value::Union(0, Value::Null.into()),
             };
-            named(vec![("key", text(&header.key)), ("value", value)])
+            Value::Record(named(vec![("key", text(&header.key)), ("value", value)]))
         };
-        let row = named(vec![
-            ("key", fields::value(&columns.keys, key)),
-            ("value", fields::value(&columns.values, value)),
+        let mut row = fields::values(&columns.keys, "key", key);
+        row.extend(fields::values(&columns.values, "value", value));
+        row.extend(named(vec![
             ("topic", text(&record.topic)),
             ("partition", Value::Int(record.partition)),
             ("offset", Value::Long(record.offset)),
@@ -279,8 +288,10 @@ impl AvroRows {
                 "headers",
                 Value::Array(record.headers.iter().map(header).collect()),
             ),
-        ]);
-        self.writer()?.append_value(row).map_err(unfit)
+        ]));
+        self.writer()?
+            .append_value(Value::Record(row))
+            .map_err(unfit)
     }
 }
 

@@ -57,6 +57,14 @@ impl<F: Format> Format for InFolders<F> {
         self.format.prepare(records).await
     }
 
+    fn generation(&self) -> u64 {
+        self.format.generation()
+    }
+
+    async fn freeze_columns(&self) -> Result<(), StoreError> {
+        self.format.freeze_columns().await
+    }
+
     fn folder(&self, record: &ConsumerRecord) -> Result<String, Unfit> {
         let Some(Field { values, path }) = &self.by else {
             return Ok(String::new());
@@ -98,6 +106,12 @@ mod tests {
         let of = |field, value| folder(field, Some(value)).unwrap();
         assert_eq!(of("country", r#"{"country": "CH"}"#), "country=CH/");
         assert_eq!(of("a.b", r#"{"a": {"b": 7}}"#), "b=7/");
+        let id = "12345678901234567890123";
+        assert_eq!(
+            of("n", r#"{"n": 12345678901234567890123}"#),
+            format!("n={id}/")
+        );
+        assert_eq!(of("n", "\u{feff}{\"n\": 1.50}"), "n=1.5/");
         assert_eq!(of("ok", r#"{"ok": true}"#), "ok=true/");
         // Columns do not mind capitals, and a name that is the same goes first.
         let alike = r#"{"country": null, "Country": "DE", "A": {"B": 7}, "b": 1, "B": 2}"#;

@@ -91,6 +91,22 @@ impl Format for AnyFormat {
         }
     }
 
+    fn generation(&self) -> u64 {
+        match self {
+            Self::Parquet(parquet) => parquet.generation(),
+            Self::Avro(avro) => avro.generation(),
+            Self::Lines(_) | Self::Batches(_) => 0,
+        }
+    }
+
+    async fn freeze_columns(&self) -> Result<(), StoreError> {
+        match self {
+            Self::Parquet(parquet) => parquet.freeze_columns().await,
+            Self::Avro(avro) => avro.freeze_columns().await,
+            Self::Lines(_) | Self::Batches(_) => Ok(()),
+        }
+    }
+
     fn begin(&self) -> AnyRows {
         match self {
             Self::Parquet(parquet) => AnyRows::Parquet(Box::new(parquet.begin())),

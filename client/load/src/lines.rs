@@ -116,7 +116,11 @@ mod tests {
         let found = "{\"b\": 1.10,   \"a\": [12345678901234567890123, \"x\\n\"]}";
         assert_eq!(line(Kind::Json, written).as_deref(), Ok(found));
         assert_eq!(line(Kind::Json, b"null").as_deref(), Ok("null"));
-        for no_json in [&b"{\"a\""[..], b"", b"1 2", b"\"\xff\""] {
+        assert_eq!(line(Kind::Json, b"\r").as_deref(), Ok("null"));
+        for marked in [&b"\xef\xbb\xbf[1]\r"[..], b"\xff\xfe[\x001\0]\0"] {
+            assert_eq!(line(Kind::Json, marked).as_deref(), Ok("[1]"));
+        }
+        for no_json in [&b"{\"a\""[..], b"1 2", b"\"\xff\""] {
             assert!(line(Kind::Json, no_json).is_err(), "{no_json:?}");
         }
     }

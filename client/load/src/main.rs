@@ -62,6 +62,8 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(60);
 const PATIENCE: Duration = Duration::from_secs(120);
 /// How long a load may take to remove what others have left: it is of no use to it.
 const TIDY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the first comparison of a schema file with the stored columns may take.
+const SCHEMA_TIMEOUT: Duration = Duration::from_secs(10);
 /// With `--follow`, how often new files get into a table at the latest.
 const TABLE_INTERVAL: Duration = Duration::from_secs(60);
 /// Files that a range may have: a month of hours, so that records that come late do not end them all. Most are small, and not open in
@@ -192,7 +194,12 @@ async fn format(
         };
         let told = |why: &dyn ToString| format!("{}: {}", file.display(), why.to_string());
         let text = io.disk().read(file).await.map_err(|error| told(&error))?;
-        decoder.with_schema(&text).map_err(|why| told(&why))
+        let decoder = decoder.with_schema(&text).map_err(|why| told(&why))?;
+        // Reports a conflict even if there is nothing to load. The load itself checks again.
+        match io.timeout(SCHEMA_TIMEOUT, decoder.schema_conflict()).await {
+            Some(Ok(Some(conflict))) => Err(told(&conflict)),
+            _ => Ok(decoder),
+        }
     };
     let keys = decoder(args.keys, "key", &args.key_schema).await?;
     let values = decoder(args.values, "value", &args.value_schema).await?;

@@ -123,6 +123,15 @@ impl Format for Parquet {
         let values = records.iter().filter_map(|record| record.value.as_ref());
         self.values.learn(values).await
     }
+
+    fn generation(&self) -> u64 {
+        self.keys.generation() + self.values.generation()
+    }
+
+    async fn freeze_columns(&self) -> std::result::Result<(), StoreError> {
+        self.keys.freeze_columns().await?;
+        self.values.freeze_columns().await
+    }
 }
 
 /// The rows of one file. The lock is never waited for: it makes what is inside fit to be shared.
@@ -298,7 +307,7 @@ fn schema(keys: &Node, values: &Node) -> Result<TypePtr> {
     for (name, node) in [("key", keys), ("value", values)] {
         // Nothing is known of what was always null: it has no column.
         if !node.is_empty() {
-            fields.push(node.declare(name)?);
+            fields.extend(node.declare(name)?);
         }
     }
     fields.extend_from_slice(parse_message_type(others)?.get_fields());

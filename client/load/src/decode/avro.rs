@@ -1,135 +1,48 @@
-//! Avro: the columns of a schema, and the values of a datum.
+//! Converts Avro values to the values of columns, and to JSON.
 
-use apache_avro::{
-    Schema,
-    schema::{DecimalSchema, Name, RecordSchema},
-    types::Value,
-};
+use apache_avro::types::Value;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use parquet::basic::{LogicalType, TimeUnit, Type as Physical};
 use serde_json::Value as Json;
 
-use super::columns::{Datum, Node, member};
+use super::{
+    columns::Datum,
+    shape::{Form, Shape},
+};
 use crate::parquet::micros;
 
-/// The columns that a schema asks for, which may use others.
-///
-/// # Errors
-/// Why a table cannot have them.
-pub(super) fn columns(schema: &Schema, used: &[Schema]) -> Result<Node, String> {
-    let mut seen = Seen::default();
-    for schema in used {
-        // For the names alone.
-        let _ = seen.node(schema);
-    }
-    seen.node(schema)?
-        .ok_or_else(|| "its schema has nothing but nulls".into())
-}
-
-/// The types that have names, and those among them that are being looked at.
-#[derive(Default)]
-struct Seen<'a> {
-    named: Vec<(&'a Name, &'a Schema)>,
-    around: Vec<&'a Name>,
-}
-
-impl<'a> Seen<'a> {
-    /// None for what is always null.
-    fn node(&mut self, schema: &'a Schema) -> Result<Option<Node>, String> {
-        if let Some(name) = schema
-            .name()
-            .filter(|_| !matches!(schema, Schema::Ref { .. }))
-        {
-            self.named.push((name, schema));
+/// Converts a value that was read with the schema of `shape`.
+pub(super) fn datum(value: Value, shape: &Shape) -> Datum {
+    let datum = match (value, &shape.form) {
+        (Value::Union(_, value), Form::Optional(shape)) => datum(*value, shape),
+        (Value::Union(at, value), Form::Union(branches)) => {
+            let branch = branches.get(at as usize);
+            branch.map_or(Datum::Null, |branch| datum(*value, branch))
         }
-        let (int, long) = (Physical::INT32, Physical::INT64);
-        let timestamp = |is_adjusted_to_u_t_c| {
-            let logical = LogicalType::Timestamp {
-                is_adjusted_to_u_t_c,
-                unit: TimeUnit::MICROS,
-            };
-            Node::leaf(long, Some(logical))
-        };
-        Ok(Some(match schema {
-            Schema::Null => return Ok(None),
-            Schema::Boolean => Node::leaf(Physical::BOOLEAN, None),
-            // A schema may go over from one to the other, and a column may not.
-            Schema::Int | Schema::Long => Node::leaf(long, None),
-            // Times of day in microseconds, and nanoseconds: Spark reads neither as what it is.
-            Schema::TimeMillis
-            | Schema::TimeMicros
-            | Schema::TimestampNanos
-            | Schema::LocalTimestampNanos => Node::leaf(long, None),
-            Schema::Float | Schema::Double => Node::leaf(Physical::DOUBLE, None),
-            Schema::Bytes | Schema::Fixed(_) | Schema::Duration(_) => {
-                Node::leaf(Physical::BYTE_ARRAY, None)
-            }
-            Schema::String | Schema::Enum(_) | Schema::Uuid(_) | Schema::BigDecimal => Node::text(),
-            Schema::Decimal(DecimalSchema {
-                precision, scale, ..
-            }) => {
-                let digits = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
-                let (scale, precision) = (digits(*scale), digits(precision.get()));
-                let logical = LogicalType::Decimal { scale, precision };
-                Node::readable(Physical::BYTE_ARRAY, Some(logical))
-            }
-            Schema::Date => Node::leaf(int, Some(LogicalType::Date)),
-            Schema::TimestampMillis | Schema::TimestampMicros => timestamp(true),
-            Schema::LocalTimestampMillis | Schema::LocalTimestampMicros => timestamp(false),
-            Schema::Array(array) => {
-                let item = self.node(&array.items)?;
-                return Ok(item.map(|item| Node::List(item.into())));
-            }
-            Schema::Map(map) => {
-                let value = self.node(&map.types)?;
-                return Ok(value.map(|value| Node::Map(value.into())));
-            }
-            Schema::Union(union) => {
-                let places = (0_u32..).zip(union.variants());
-                let mut members = Vec::new();
-                for (place, schema) in places {
-                    members.extend(self.node(schema)?.map(|node| (member(place), node)));
-                }
-                match members.len() {
-                    0 => return Ok(None),
-                    1 => return Ok(members.pop().map(|(_, node)| node)),
-                    _ => Node::Record(members),
-                }
-            }
-            Schema::Record(record) => return self.record(record),
-            Schema::Ref { name } => {
-                let mut named = self.named.iter();
-                let found = named.find(|(known, _)| *known == name);
-                let unknown = || format!("its schema lacks {}", name.name());
-                let (_, schema) = found.copied().ok_or_else(unknown)?;
-                return self.node(schema);
-            }
-        }))
-    }
-
-    fn record(&mut self, record: &'a RecordSchema) -> Result<Option<Node>, String> {
-        if self.around.contains(&&record.name) {
-            let name = record.name.name();
-            return Err(format!(
-                "{name} has itself among its fields, which no table can have"
-            ));
+        (Value::Array(items), Form::List(item)) => {
+            Datum::List(items.into_iter().map(|it| datum(it, item)).collect())
         }
-        self.around.push(&record.name);
-        let mut fields = Vec::new();
-        for field in &record.fields {
-            let node = self.node(&field.schema)?;
-            fields.extend(node.map(|node| (field.name.clone(), node)));
+        (Value::Map(entries), Form::Map(item)) => {
+            let entries = entries.into_iter().map(|(key, it)| (key, datum(it, item)));
+            let mut entries: Vec<_> = entries.collect();
+            entries.sort_by(|(one, _), (other, _)| one.cmp(other));
+            Datum::Record(entries)
         }
-        self.around.pop();
-        Ok((!fields.is_empty()).then(|| Node::record(fields)))
+        (Value::Record(values), Form::Record(fields)) => {
+            let field = |((name, value), (_, shape)): (_, &(_, Shape))| (name, datum(value, shape));
+            Datum::Record(values.into_iter().zip(fields).map(field).collect())
+        }
+        (value, _) => scalar(value),
+    };
+    match shape.is_branch && datum != Datum::Null {
+        true => Datum::Branch(shape.id.clone(), datum.into()),
+        false => datum,
     }
 }
 
-/// A value, without what its schema says of it.
-pub(super) fn datum(value: Value) -> Datum {
+/// Converts a value without parts. Any other value has no column here, and becomes null.
+fn scalar(value: Value) -> Datum {
     let number = |value: i32| Datum::Long(value.into());
     match value {
-        Value::Null => Datum::Null,
         Value::Boolean(value) => Datum::Boolean(value),
         Value::Int(value) | Value::Date(value) => number(value),
         Value::TimeMillis(value) => Datum::Long(micros(value.into())),
@@ -152,17 +65,8 @@ pub(super) fn datum(value: Value) -> Datum {
             Datum::Bytes(Vec::<u8>::try_from(&value).unwrap_or_default().into())
         }
         Value::Duration(value) => Datum::Bytes(<[u8; 12]>::from(value).to_vec().into()),
-        Value::Union(place, value) => Datum::Member(place, datum(*value).into()),
-        Value::Array(items) => Datum::List(items.into_iter().map(datum).collect()),
-        Value::Map(entries) => {
-            let entries = entries.into_iter().map(|(key, value)| (key, datum(value)));
-            let mut entries: Vec<_> = entries.collect();
-            entries.sort_by(|(one, _), (other, _)| one.cmp(other));
-            Datum::Map(entries)
-        }
-        Value::Record(fields) => {
-            let fields = fields.into_iter().map(|(name, value)| (name, datum(value)));
-            Datum::Record(fields.collect())
+        Value::Null | Value::Union(..) | Value::Array(_) | Value::Map(_) | Value::Record(_) => {
+            Datum::Null
         }
     }
 }
@@ -181,12 +85,12 @@ pub(super) fn json(value: Value) -> Json {
         Value::TimeMillis(value) => value.into(),
         Value::TimestampMillis(value) | Value::LocalTimestampMillis(value) => value.into(),
         Value::Bytes(_) | Value::Fixed(..) | Value::Decimal(_) | Value::Duration(_) => {
-            match datum(value) {
+            match scalar(value) {
                 Datum::Bytes(bytes) => BASE64_STANDARD.encode(bytes).into(),
                 _ => Json::Null,
             }
         }
-        value => match datum(value) {
+        value => match scalar(value) {
             Datum::Boolean(value) => value.into(),
             Datum::Long(value) => value.into(),
             Datum::Double(value) => value.into(),

@@ -10,7 +10,7 @@ use parquet::{
     errors::{ParquetError, Result},
 };
 
-use super::columns::{Datum, Node, member, place};
+use super::columns::{Datum, Field, Node, distribute, route};
 
 /// The cells of one column.
 #[derive(Debug)]
@@ -55,7 +55,8 @@ impl Cells {
     pub(crate) fn of(node: &Node) -> Vec<Self> {
         match node {
             Node::Leaf(leaf) => vec![Self::new(leaf.physical)],
-            Node::Record(fields) => fields.iter().flat_map(|(_, node)| Self::of(node)).collect(),
+            Node::Record(fields) => fields.iter().flat_map(|it| Self::of(&it.node)).collect(),
+            Node::Variants(all) => all.iter().flat_map(|(_, node)| Self::of(node)).collect(),
             Node::List(item) => Self::of(item),
             Node::Map(value) => {
                 let mut cells = vec![Self::new(Physical::BYTE_ARRAY)];
@@ -104,7 +105,6 @@ impl Cells {
             (Values::Long(values), Datum::Long(value)) => values.push(value),
             (Values::Float(values), Datum::Double(value)) => values.push(value as f32),
             (Values::Double(values), Datum::Double(value)) => values.push(value),
-            (Values::Double(values), Datum::Long(value)) => values.push(value as f64),
             (Values::Bytes(values), Datum::Bytes(value)) => values.push(value.into()),
             // Nothing is there.
             _ => {}
@@ -147,24 +147,19 @@ impl Cursor<'_> {
     /// Adds a value to all columns below a node: each gets a cell, or several if it is in a list.
     fn add(&mut self, node: &Node, datum: Datum, at: Level) {
         match (node, datum) {
-            (Node::Record(fields), Datum::Member(place, datum)) => {
-                let name = member(place);
-                match fields.iter().any(|(known, _)| *known == name) {
-                    true => self.add_fields(fields, vec![(name, *datum)], at),
-                    false => self.add(node, *datum, at),
+            (_, Datum::Null) => self.add_nothing(node, at),
+            (Node::Variants(variants), datum) => {
+                for ((_, node), datum) in variants.iter().zip(route(variants, datum)) {
+                    self.add(node, datum, at);
                 }
             }
-            (_, Datum::Member(_, datum)) => self.add(node, *datum, at),
-            (_, Datum::Null) => self.add_nothing(node, at),
-            (Node::Leaf(_), datum) => self.push(datum, at.deeper(1)),
-            (Node::Record(fields), Datum::Record(data) | Datum::Map(data)) => {
-                self.add_fields(fields, data, at);
-            }
+            (Node::Leaf(leaf), datum) => self.push(leaf.store(datum), at.deeper(1)),
+            (Node::Record(fields), datum) => self.add_fields(fields, datum, at),
             (Node::List(item), Datum::List(items)) => {
                 let items = items.into_iter().map(|datum| (None, datum));
                 self.add_items(node, item, items, at);
             }
-            (Node::Map(value), Datum::Map(data) | Datum::Record(data)) => {
+            (Node::Map(value), Datum::Record(data)) => {
                 let data = data.into_iter().map(|(key, datum)| (Some(key), datum));
                 self.add_items(node, value, data, at);
             }
@@ -179,18 +174,9 @@ impl Cursor<'_> {
         self.next += 1;
     }
 
-    fn add_fields(&mut self, fields: &[(String, Node)], data: Vec<(String, Datum)>, at: Level) {
-        let mut given = vec![Datum::Null; fields.len()];
-        for (name, datum) in data {
-            // One that is null may stand beside one whose name differs in capitals.
-            if datum != Datum::Null
-                && let Some(place) = place(fields, &name)
-            {
-                given[place] = datum;
-            }
-        }
-        for ((_, node), datum) in fields.iter().zip(given) {
-            self.add(node, datum, at.deeper(1));
+    fn add_fields(&mut self, fields: &[Field], datum: Datum, at: Level) {
+        for (field, datum) in fields.iter().zip(distribute(fields, datum)) {
+            self.add(&field.node, datum, at.deeper(1));
         }
     }
 
@@ -225,7 +211,12 @@ impl Cursor<'_> {
         match node {
             Node::Leaf(_) => self.push(Datum::Null, at),
             Node::Record(fields) => {
-                for (_, node) in fields {
+                for field in fields {
+                    self.add_nothing(&field.node, at);
+                }
+            }
+            Node::Variants(variants) => {
+                for (_, node) in variants {
                     self.add_nothing(node, at);
                 }
             }

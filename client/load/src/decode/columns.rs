@@ -1,36 +1,45 @@
-//! The columns of a decoded key or value: nested, and each may be absent, as tables of Spark and Hive have them.
+//! The columns of a decoded key or value. They are nested and nullable, as in Spark and Hive.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
+use ottla_client::text::escape;
 use parquet::{
-    basic::{LogicalType, Repetition, TimeUnit, Type as Physical},
+    basic::{LogicalType, Repetition, Type as Physical},
     errors::Result,
     schema::types::{Type, TypePtr},
 };
 
-/// Columns that a table can have before it is of no use to anybody: whoever uses keys of JSON objects as data makes a new
-/// one with each record.
-const LEAVES_MAX: usize = 2_000;
+use super::{
+    leaf::Leaf,
+    number::{Number, NumberType},
+};
 
-/// Digits that a number may have for Spark, Hive, Trino and Iceberg.
-const DIGITS_MAX: i32 = 38;
+/// The most columns of a key or value. Each column costs memory in every open file. Sibling
+/// columns may take as many again.
+pub(super) const LEAVES_MAX: usize = 2_000;
 
-/// A column, or several under one name.
+/// A column, or a group of columns.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Node {
     Leaf(Leaf),
-    Record(Vec<(String, Node)>),
+    Record(Vec<Field>),
     List(Box<Node>),
-    /// From text.
+    /// The keys are strings.
     Map(Box<Node>),
+    /// A field whose primary column cannot hold all its values and cannot change its type. Each
+    /// further variant is a sibling column, named by the field's name and a suffix. A value goes
+    /// to the first variant that holds it. Never the item of a list or map.
+    Variants(Vec<(String, Node)>),
 }
 
-/// How the values of a column are kept, and what they mean.
+/// A named part of a record.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Leaf {
-    pub(crate) physical: Physical,
-    pub(crate) logical: Option<LogicalType>,
+pub(crate) struct Field {
+    pub(super) name: String,
+    /// The full name of the Avro union branch that it holds, if it holds one.
+    pub(super) branch: Option<String>,
+    pub(super) node: Node,
 }
 
 /// A decoded value.
@@ -40,70 +49,159 @@ pub(crate) enum Datum {
     Boolean(bool),
     Long(i64),
     Double(f64),
-    /// Text as well.
+    /// A JSON number that is not written as a 64-bit integer.
+    Number(Number),
+    /// A JSON string.
+    Text(Bytes),
+    /// Bytes whose meaning is given by the column's type.
     Bytes(Bytes),
     List(Vec<Datum>),
+    /// A record, an object or a map.
     Record(Vec<(String, Datum)>),
-    Map(Vec<(String, Datum)>),
-    /// One of the types that a union has, by its place there.
-    Member(u32, Box<Datum>),
+    /// The value of an Avro union, with the full name of its branch.
+    Branch(Arc<str>, Box<Datum>),
 }
 
-/// Why most values that have no place have none.
-const ANOTHER_TYPE: &str = "is of another type than before";
+impl Datum {
+    pub(super) fn is_number(&self) -> bool {
+        matches!(self, Self::Long(_) | Self::Double(_) | Self::Number(_))
+    }
 
-/// Why a value has no place in a table.
+    /// Whether it has only nulls and empty containers, and so needs no column.
+    pub(super) fn is_blank(&self) -> bool {
+        match self {
+            Self::Null => true,
+            Self::List(items) => items.iter().all(Self::is_blank),
+            Self::Record(fields) => fields.iter().all(|(_, datum)| datum.is_blank()),
+            _ => false,
+        }
+    }
+}
+
+/// Why the columns cannot hold a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Misfit {
-    /// The names of the column, from the outermost on; none for the whole value.
+    /// The path of the field; empty for the whole value.
     pub(super) name: String,
-    /// To be read behind "a value whose name".
-    pub(super) why: &'static str,
+    /// Completes the phrase "a value whose NAME".
+    pub(super) why: String,
 }
 
 impl Misfit {
-    fn new(why: &'static str) -> Self {
-        let name = String::new();
+    pub(super) fn new(why: impl Into<String>) -> Self {
+        let (name, why) = (String::new(), why.into());
         Self { name, why }
     }
 
-    fn of_another_type() -> Self {
-        Self::new(ANOTHER_TYPE)
+    pub(super) fn of_another_type(datum: &Datum, column: &str) -> Self {
+        let found = match datum {
+            Datum::Null => "null",
+            Datum::Boolean(_) => "a boolean",
+            Datum::Long(_) | Datum::Double(_) | Datum::Number(_) => "a number",
+            Datum::Text(_) | Datum::Bytes(_) => "a string",
+            Datum::List(_) => "an array",
+            Datum::Record(_) => "an object",
+            Datum::Branch(..) => "a union",
+        };
+        Self::new(format!(
+            "is of another type than its column: {found}, not {column}"
+        ))
     }
 
-    /// Whether a schema could have made room for it.
-    pub(super) fn is_of_another_type(&self) -> bool {
-        self.why == ANOTHER_TYPE
+    pub(super) fn too_wide() -> Self {
+        Self::new(format!("would exceed the limit of {LEAVES_MAX} columns"))
     }
 
-    fn within(self, name: &str) -> Self {
-        let name = within(name, &self.name);
+    pub(super) fn within(self, name: &str) -> Self {
+        let name = within(&escape(name), &self.name);
         Self { name, ..self }
     }
-}
-
-/// What a union's member is called.
-pub(super) fn member(place: u32) -> String {
-    format!("member{place}")
 }
 
 fn folded(name: &str) -> impl Iterator<Item = char> {
     name.chars().flat_map(char::to_lowercase)
 }
 
-/// Whether two names are one to Spark and Hive, which do not mind capitals.
+/// Whether two names are equal for Spark and Hive, which ignore case.
 pub(super) fn are_alike(one: &str, other: &str) -> bool {
-    folded(one).eq(folded(other))
+    match one.is_ascii() && other.is_ascii() {
+        true => one.eq_ignore_ascii_case(other),
+        false => folded(one).eq(folded(other)),
+    }
 }
 
-/// Where a field stands among others, or one whose name differs in capitals only: Spark and Hive could not read a table that has both.
-pub(super) fn place<T>(fields: &[(String, T)], name: &str) -> Option<usize> {
-    let same = fields.iter().position(|(known, _)| known == name);
-    let alike = || {
-        let mut known = fields.iter().map(|(known, _)| known);
-        known.position(|known| are_alike(known, name))
+/// The index of a field. Case is ignored: Spark and Hive cannot read a table with both spellings.
+pub(super) fn place(fields: &[Field], name: &str) -> Option<usize> {
+    let same = fields.iter().position(|field| field.name == name);
+    same.or_else(|| fields.iter().position(|it| are_alike(&it.name, name)))
+}
+
+/// The index of the field that holds a union branch.
+pub(super) fn place_of_branch(fields: &[Field], branch: &str) -> Option<usize> {
+    let mut branches = fields.iter().map(|field| field.branch.as_deref());
+    branches.position(|known| known == Some(branch))
+}
+
+/// The names of the columns of these fields, with their siblings.
+pub(super) fn column_names(fields: &[Field]) -> impl Iterator<Item = String> {
+    fields.iter().flat_map(|field| {
+        let suffixes = field.node.variants();
+        suffixes.map(|(suffix, _)| format!("{}{suffix}", field.name))
+    })
+}
+
+/// `wanted`, followed by a number if that is needed to make it differ from the `taken` names.
+pub(super) fn unused_name(wanted: &str, taken: &[String]) -> String {
+    let numbered = (2..).map(|number| format!("{wanted}{number}"));
+    let mut names = std::iter::once(wanted.to_owned()).chain(numbered);
+    let is_unused = |name: &String| !taken.iter().any(|it| are_alike(it, name));
+    names.find(is_unused).unwrap_or_default()
+}
+
+/// Returns the index of the field `name`, and adds the field without a type if it is missing.
+///
+/// # Errors
+/// If a sibling column or a union branch has that name.
+pub(super) fn place_or_add(fields: &mut Vec<Field>, name: &str) -> Result<usize, Misfit> {
+    let is_sibling = || name.contains("__") && column_names(fields).any(|it| are_alike(&it, name));
+    match place(fields, name) {
+        Some(at) if fields[at].branch.is_none() => Ok(at),
+        None if !is_sibling() => {
+            fields.push(Field::new(name, Node::UNKNOWN));
+            Ok(fields.len() - 1)
+        }
+        _ => Err(Misfit::new("has the name of a column that the loader added").within(name)),
+    }
+}
+
+/// Splits a value that passed [`Node::check`] into one value for each field.
+pub(super) fn distribute(fields: &[Field], datum: Datum) -> Vec<Datum> {
+    let mut given = vec![Datum::Null; fields.len()];
+    let mut set = |at: Option<usize>, datum| {
+        // A null must not overwrite a value whose name differs only in case.
+        if let Some(at) = at.filter(|_| datum != Datum::Null) {
+            given[at] = datum;
+        }
     };
-    same.or_else(alike)
+    match datum {
+        Datum::Branch(branch, datum) => set(place_of_branch(fields, &branch), *datum),
+        Datum::Record(data) => {
+            for (name, datum) in data {
+                set(place(fields, &name), datum);
+            }
+        }
+        _ => {}
+    }
+    given
+}
+
+/// One value for each variant: `datum` for the first that holds it, and null for the others.
+pub(super) fn route(variants: &[(String, Node)], datum: Datum) -> Vec<Datum> {
+    let mut routed = vec![Datum::Null; variants.len()];
+    if let Some(at) = variants.iter().position(|it| it.1.check(&datum).is_ok()) {
+        routed[at] = datum;
+    }
+    routed
 }
 
 /// Whether a record has another value under a name that differs from this one in capitals only.
@@ -112,154 +210,191 @@ fn has_alike(data: &[(String, Datum)], name: &str) -> bool {
     others.any(|(other, datum)| *datum != Datum::Null && are_alike(other, name))
 }
 
+impl Field {
+    pub(super) fn new(name: &str, node: Node) -> Self {
+        Self {
+            name: name.to_owned(),
+            branch: None,
+            node,
+        }
+    }
+}
+
 impl Node {
-    /// Of these fields. Of those that are alike but for capitals the first is kept.
-    pub(super) fn record(mut fields: Vec<(String, Self)>) -> Self {
+    /// No value has given it a type yet, so it has no columns.
+    pub(super) const UNKNOWN: Self = Self::Record(Vec::new());
+
+    /// A record of these fields. Of names that differ only in case, the first is kept.
+    pub(super) fn record(mut fields: Vec<Field>) -> Self {
         let mut seen = BTreeSet::new();
-        fields.retain(|(name, _)| seen.insert(folded(name).collect::<String>()));
+        fields.retain(|field| seen.insert(folded(&field.name).collect::<String>()));
         Self::Record(fields)
     }
 
-    /// A column that all readers know: plain numbers or bytes where some cannot read what they mean. Spark has no times of day, no
-    /// nanoseconds and no numbers of more than 38 digits.
-    pub(super) fn readable(physical: Physical, logical: Option<LogicalType>) -> Self {
-        let logical = logical.and_then(|logical| match logical {
-            LogicalType::Decimal { scale, .. } if scale > DIGITS_MAX => None,
-            LogicalType::Decimal { scale, precision } => Some(LogicalType::Decimal {
-                scale,
-                precision: precision.min(DIGITS_MAX),
-            }),
-            LogicalType::Time { .. } => None,
-            LogicalType::Timestamp {
-                unit: TimeUnit::NANOS,
-                ..
-            } => None,
-            known => Some(known),
-        });
-        Self::leaf(physical, logical)
-    }
-
-    pub(crate) const fn leaf(physical: Physical, logical: Option<LogicalType>) -> Self {
-        Self::Leaf(Leaf { physical, logical })
-    }
-
-    pub(crate) const fn text() -> Self {
-        Self::leaf(Physical::BYTE_ARRAY, Some(LogicalType::String))
-    }
-
-    /// Whether it has no columns, since nothing is known yet.
+    /// Whether it is [`Self::UNKNOWN`].
     pub(crate) fn is_empty(&self) -> bool {
-        self.leaves() == 0
+        matches!(self, Self::Record(fields) if fields.is_empty())
     }
 
-    /// What columns a value needs, if it says.
-    pub(super) fn of(datum: &Datum) -> Option<Self> {
-        let fields = |fields: &[(String, Datum)]| {
-            let known = |(name, datum): &(String, Datum)| Some((name.clone(), Self::of(datum)?));
-            fields.iter().filter_map(known).collect::<Vec<_>>()
+    /// The primary column and its siblings, each with the suffix of its name.
+    pub(super) fn variants(&self) -> impl Iterator<Item = (&str, &Self)> {
+        let (single, several) = match self {
+            Self::Variants(variants) => (None, variants.as_slice()),
+            node => (Some(("", node)), &[][..]),
         };
-        match datum {
-            Datum::Null => None,
-            Datum::Boolean(_) => Some(Self::leaf(Physical::BOOLEAN, None)),
-            Datum::Long(_) => Some(Self::leaf(Physical::INT64, None)),
-            Datum::Double(_) => Some(Self::leaf(Physical::DOUBLE, None)),
-            Datum::Bytes(_) => Some(Self::text()),
-            Datum::List(items) => {
-                let mut items = items.iter().filter_map(Self::of);
-                let mut all = items.next()?;
-                for item in items {
-                    // One that does not fit is told when it is added.
-                    let _ = all.widen(&item);
-                }
-                Some(Self::List(all.into()))
-            }
-            Datum::Record(of) | Datum::Map(of) => {
-                let fields = fields(of);
-                (!fields.is_empty()).then(|| Self::record(fields))
-            }
-            Datum::Member(_, datum) => Self::of(datum),
+        let several = several.iter().map(|(suffix, node)| (suffix.as_str(), node));
+        single.into_iter().chain(several)
+    }
+
+    /// The column without its siblings.
+    pub(super) fn primary(&self) -> &Self {
+        self.variants().next().map_or(self, |(_, node)| node)
+    }
+
+    /// A variant by its index in [`Self::variants`].
+    pub(super) fn variant_mut(&mut self, at: usize) -> &mut Self {
+        match self {
+            Self::Variants(variants) => &mut variants[at].1,
+            node => node,
         }
     }
 
-    /// Makes room for what another has. Says whether that changed anything.
+    /// Adds a sibling `NAME__LABEL` to the column `name`. `taken` are the names next to it.
+    pub(super) fn add_sibling(&mut self, name: &str, label: &str, taken: &[String], node: Self) {
+        let own = self.variants().map(|(suffix, _)| format!("{name}{suffix}"));
+        let taken: Vec<_> = own.chain(taken.iter().cloned()).collect();
+        let suffix = unused_name(&format!("{name}__{label}"), &taken).split_off(name.len());
+        let variants = self.variants().map(|(it, node)| (it.into(), node.clone()));
+        *self = Self::Variants(variants.chain([(suffix, node)]).collect());
+    }
+
+    /// Each sibling column below `path`, as the path of its field and its suffix.
+    pub(super) fn siblings(&self, path: &str) -> Vec<(String, String)> {
+        match self {
+            Self::Leaf(_) => Vec::new(),
+            Self::List(item) | Self::Map(item) => item.siblings(path),
+            Self::Record(fields) => {
+                let below = |field: &Field| field.node.siblings(&within(path, &field.name));
+                fields.iter().flat_map(below).collect()
+            }
+            Self::Variants(variants) => {
+                let own = variants
+                    .iter()
+                    .skip(1)
+                    .map(|it| (path.into(), it.0.clone()));
+                let below = |(suffix, node): &(_, Self)| node.siblings(&format!("{path}{suffix}"));
+                own.chain(variants.iter().flat_map(below)).collect()
+            }
+        }
+    }
+
+    /// The columns of a record's field.
+    pub(super) fn field(&self, name: &str) -> Option<&Self> {
+        match self.primary() {
+            Self::Record(fields) => place(fields, name).map(|at| &fields[at].node),
+            _ => None,
+        }
+    }
+
+    /// The columns of a list's items or of a map's values.
+    pub(super) fn item(&self) -> Option<&Self> {
+        match self.primary() {
+            Self::List(item) | Self::Map(item) => Some(item),
+            _ => None,
+        }
+    }
+
+    /// The type's name, for messages.
+    pub(super) fn type_name(&self) -> String {
+        match self {
+            Self::Leaf(leaf) => leaf.name(),
+            Self::Record(_) => "struct".into(),
+            Self::List(_) => "array".into(),
+            Self::Map(_) => "map".into(),
+            Self::Variants(_) => self.primary().type_name(),
+        }
+    }
+
+    /// Becomes the common type of itself and `other`.
     ///
     /// # Errors
-    /// The name of a column that is of two types.
-    pub(super) fn widen(&mut self, other: &Self) -> Result<bool, String> {
-        match (self, other) {
-            (Self::Leaf(own), Self::Leaf(other)) if own == other => Ok(false),
+    /// The path of a column for which there is none.
+    pub(super) fn widen(&mut self, other: &Self) -> Result<(), String> {
+        match (self.variant_mut(0), other.primary()) {
+            (own, other) if own.is_empty() => *own = other.clone(),
+            (Self::Leaf(own), Self::Leaf(other)) if own == other => {}
             (Self::Leaf(own), Self::Leaf(other)) => {
-                let plain = own.logical.is_none() && other.logical.is_none();
-                match (plain, own.physical, other.physical) {
-                    (true, Physical::INT64, Physical::INT32)
-                    | (
-                        true,
-                        Physical::DOUBLE,
-                        Physical::FLOAT | Physical::INT32 | Physical::INT64,
-                    ) => Ok(false),
-                    (true, Physical::INT32, Physical::INT64 | Physical::DOUBLE)
-                    | (true, Physical::INT64 | Physical::FLOAT, Physical::DOUBLE) => {
-                        own.physical = other.physical;
-                        Ok(true)
-                    }
-                    _ => Err(String::new()),
-                }
+                let (one, other) = NumberType::of(own).zip(NumberType::of(other)).ok_or("")?;
+                *own = one.max(other).leaf();
             }
             (Self::Record(own), Self::Record(other)) => {
-                let mut changed = false;
-                for (name, node) in other {
-                    match place(own, name) {
-                        Some(at) => {
-                            let widened = own[at].1.widen(node);
-                            changed |= widened.map_err(|below| within(name, &below))?;
-                        }
-                        None => {
-                            own.push((name.clone(), node.clone()));
-                            changed = true;
-                        }
-                    }
+                for Field { name, node, .. } in other {
+                    let at = place_or_add(own, name).map_err(|misfit| misfit.name)?;
+                    let widened = own[at].node.widen(node);
+                    widened.map_err(|below| within(name, &below))?;
                 }
-                Ok(changed)
             }
             (Self::List(own), Self::List(other)) | (Self::Map(own), Self::Map(other)) => {
-                own.widen(other)
+                own.widen(other)?;
             }
-            _ => Err(String::new()),
+            (Self::Map(own), Self::Record(other)) => {
+                other.iter().try_for_each(|field| own.widen(&field.node))?;
+            }
+            (own @ Self::Record(_), Self::Map(_)) => {
+                let record = std::mem::replace(own, other.primary().clone());
+                own.widen(&record)?;
+            }
+            _ => return Err(String::new()),
+        }
+        Ok(())
+    }
+
+    /// Adds the columns of `other` that it lacks. Existing columns keep their types.
+    pub(super) fn extend(&mut self, other: &Self) {
+        match (self.variant_mut(0), other.primary()) {
+            (own, other) if own.is_empty() => *own = other.clone(),
+            (Self::Record(own), Self::Record(other)) => {
+                for field in other {
+                    if let Ok(at) = place_or_add(own, &field.name) {
+                        own[at].node.extend(&field.node);
+                    }
+                }
+            }
+            (Self::List(own), Self::List(other)) | (Self::Map(own), Self::Map(other)) => {
+                own.extend(other);
+            }
+            _ => {}
         }
     }
 
-    /// Takes in the columns of another that it lacks; those that it has keep their types. Says whether there were any.
-    pub(super) fn extend(&mut self, other: &Self) -> bool {
-        if self.is_empty() && !other.is_empty() {
-            *self = other.clone();
-            return true;
-        }
-        match (self, other) {
-            (Self::Record(own), Self::Record(other)) => {
-                let mut is_more = false;
-                for (name, node) in other {
-                    match place(own, name) {
-                        Some(at) => is_more |= own[at].1.extend(node),
-                        None => {
-                            own.push((name.clone(), node.clone()));
-                            is_more = true;
-                        }
-                    }
-                }
-                is_more
-            }
-            (Self::List(own), Self::List(other)) | (Self::Map(own), Self::Map(other)) => {
-                own.extend(other)
+    /// Whether it has every column of `older`, with the same name and type.
+    pub(super) fn contains(&self, older: &Self) -> bool {
+        match (self, older) {
+            (_, older) if older.is_empty() => true,
+            (Self::Variants(_), _) | (_, Self::Variants(_)) => older.variants().all(|older| {
+                let mut own = self.variants();
+                own.any(|(suffix, node)| suffix == older.0 && node.contains(older.1))
+            }),
+            (Self::Leaf(own), Self::Leaf(older)) => own == older,
+            (Self::Record(own), Self::Record(older)) => older.iter().all(|older| {
+                let mut own = own.iter();
+                own.any(|field| field.name == older.name && field.node.contains(&older.node))
+            }),
+            (Self::List(own), Self::List(older)) | (Self::Map(own), Self::Map(older)) => {
+                own.contains(older)
             }
             _ => false,
         }
     }
 
-    /// The columns that [`Node::declare`] declared, those of versions before that not all could read among them.
+    /// The columns of a Parquet type.
     pub(super) fn declared(declared: &Type) -> Self {
         let logical = declared.get_basic_info().logical_type_ref();
         if declared.is_primitive() {
-            return Self::readable(declared.get_physical_type(), logical.cloned());
+            return Self::Leaf(Leaf::readable(
+                declared.get_physical_type(),
+                logical.cloned(),
+            ));
         }
         let fields = declared.get_fields();
         // What repeats is a group around what there is several of; a map's has the key before it.
@@ -272,52 +407,59 @@ impl Node {
             (Some(LogicalType::Map), Some(value)) => Self::Map(value),
             _ => {
                 let fields = fields.iter();
-                let field = |field: &TypePtr| (field.name().to_owned(), Self::declared(field));
+                let field = |field: &TypePtr| Field::new(field.name(), Self::declared(field));
                 Self::Record(fields.map(field).collect())
             }
         }
     }
 
-    /// Whether it has more columns than anybody can use.
+    /// Whether it exceeds [`LEAVES_MAX`].
     pub(super) fn is_too_wide(&self) -> bool {
-        self.leaves() > LEAVES_MAX
+        self.leaves(1) > LEAVES_MAX || self.leaves(usize::MAX) > 2 * LEAVES_MAX
     }
 
-    fn leaves(&self) -> usize {
+    /// The number of columns, counting at most `variants` variants of each field.
+    pub(super) fn leaves(&self, variants: usize) -> usize {
         match self {
             Self::Leaf(_) => 1,
-            Self::Record(fields) => fields.iter().map(|(_, node)| node.leaves()).sum(),
-            Self::List(item) => item.leaves(),
-            Self::Map(value) => 1 + value.leaves(),
+            Self::Record(fields) => fields.iter().map(|it| it.node.leaves(variants)).sum(),
+            Self::List(item) => item.leaves(variants),
+            Self::Map(value) => 1 + value.leaves(variants),
+            Self::Variants(all) => {
+                let counted = all.iter().take(variants);
+                counted.map(|(_, node)| node.leaves(variants)).sum()
+            }
         }
     }
 
-    /// Says which part of a value has no place here.
+    /// Checks that the columns hold all of a value, exactly.
     pub(super) fn check(&self, datum: &Datum) -> Result<(), Misfit> {
         match (self, datum) {
             (_, Datum::Null) => Ok(()),
-            (Self::Record(fields), Datum::Member(place, datum)) => {
-                let name = member(*place);
-                match fields.iter().find(|(known, _)| *known == name) {
-                    Some((_, node)) => node.check(datum),
-                    None => self.check(datum),
+            (node, datum) if node.is_empty() && datum.is_blank() => Ok(()),
+            (Self::Variants(variants), datum) => {
+                let mut siblings = variants.iter().skip(1);
+                match siblings.any(|(_, node)| node.check(datum).is_ok()) {
+                    true => Ok(()),
+                    false => self.primary().check(datum),
                 }
             }
-            (_, Datum::Member(_, datum)) => self.check(datum),
             (Self::Leaf(leaf), datum) => leaf.check(datum),
-            (Self::Record(fields), Datum::Record(data) | Datum::Map(data)) => {
+            (Self::Record(fields), Datum::Branch(branch, datum)) => {
+                let at = place_of_branch(fields, branch);
+                let field = &fields[at.ok_or_else(Misfit::too_wide)?];
+                let fits = field.node.check(datum);
+                fits.map_err(|below| below.within(&field.name))
+            }
+            (Self::Record(fields), Datum::Record(data)) => {
                 for (name, datum) in data.iter().filter(|(_, datum)| *datum != Datum::Null) {
                     let fits = match place(fields, name).map(|at| &fields[at]) {
-                        Some((known, _)) if known != name && has_alike(data, name) => {
-                            Err(Misfit::new("is there twice, but for capitals"))
-                        }
-                        Some((_, node)) => node.check(datum),
-                        // What says nothing has no column.
-                        None if Self::of(datum).is_none() => Ok(()),
-                        // What has room was learnt before.
-                        None => Err(Misfit::new(
-                            "would be one column more than a table can have",
-                        )),
+                        Some(field) if field.name != *name && has_alike(data, name) => Err(
+                            Misfit::new("is there twice, with names that differ only in case"),
+                        ),
+                        Some(field) => field.node.check(datum),
+                        None if datum.is_blank() => Ok(()),
+                        None => Err(Misfit::too_wide()),
                     };
                     fits.map_err(|below| below.within(name))?;
                 }
@@ -326,22 +468,25 @@ impl Node {
             (Self::List(item), Datum::List(items)) => {
                 items.iter().try_for_each(|datum| item.check(datum))
             }
-            (Self::Map(value), Datum::Map(data) | Datum::Record(data)) => {
-                data.iter().try_for_each(|(_, datum)| value.check(datum))
-            }
-            _ => Err(Misfit::of_another_type()),
+            (Self::Map(value), Datum::Record(data)) => data
+                .iter()
+                .try_for_each(|(key, datum)| value.check(datum).map_err(|below| below.within(key))),
+            _ => Err(Misfit::of_another_type(datum, &self.type_name())),
         }
     }
 
-    /// As Parquet has it.
-    pub(crate) fn declare(&self, name: &str) -> Result<TypePtr> {
-        let group = |name: &str, repetition, logical, fields| {
+    /// The Parquet fields for the column `name`: one, or one for each of its variants.
+    pub(crate) fn declare(&self, name: &str) -> Result<Vec<TypePtr>> {
+        let group = |name: &str, repetition, logical, fields| -> Result<Vec<TypePtr>> {
             let group = Type::group_type_builder(name).with_repetition(repetition);
             let group = group.with_logical_type(logical).with_fields(fields);
-            Ok(Arc::new(group.build()?))
+            Ok(vec![Arc::new(group.build()?)])
         };
         let (optional, repeated) = (Repetition::OPTIONAL, Repetition::REPEATED);
         match self {
+            Self::Leaf(leaf) if *leaf == Leaf::NUMBER_TEXT => {
+                Self::Leaf(Leaf::STRING).declare(name)
+            }
             Self::Leaf(Leaf { physical, logical }) => {
                 let mut leaf = Type::primitive_type_builder(name, *physical)
                     .with_repetition(optional)
@@ -349,116 +494,37 @@ impl Node {
                 if let Some(LogicalType::Decimal { scale, precision }) = logical {
                     leaf = leaf.with_precision(*precision).with_scale(*scale);
                 }
-                Ok(Arc::new(leaf.build()?))
+                Ok(vec![Arc::new(leaf.build()?)])
+            }
+            Self::Variants(variants) => {
+                let declare = |(suffix, node): &(_, Self)| node.declare(&format!("{name}{suffix}"));
+                let declared: Result<Vec<_>> = variants.iter().map(declare).collect();
+                Ok(declared?.concat())
             }
             Self::Record(fields) => {
-                let fields = fields.iter().map(|(name, node)| node.declare(name));
-                group(name, optional, None, fields.collect::<Result<_>>()?)
+                let fields = fields.iter().map(|field| field.node.declare(&field.name));
+                let fields: Result<Vec<_>> = fields.collect();
+                group(name, optional, None, fields?.concat())
             }
             Self::List(item) => {
-                let items = group("list", repeated, None, vec![item.declare("element")?])?;
-                group(name, optional, Some(LogicalType::List), vec![items])
+                let items = group("list", repeated, None, item.declare("element")?)?;
+                group(name, optional, Some(LogicalType::List), items)
             }
             Self::Map(value) => {
                 let key = Type::primitive_type_builder("key", Physical::BYTE_ARRAY)
                     .with_repetition(Repetition::REQUIRED)
                     .with_logical_type(Some(LogicalType::String));
-                let entry = vec![Arc::new(key.build()?), value.declare("value")?];
+                let entry = [vec![Arc::new(key.build()?)], value.declare("value")?].concat();
                 let entries = group("key_value", repeated, None, entry)?;
-                group(name, optional, Some(LogicalType::Map), vec![entries])
+                group(name, optional, Some(LogicalType::Map), entries)
             }
         }
     }
-}
-
-impl Leaf {
-    fn check(&self, datum: &Datum) -> Result<(), Misfit> {
-        let takes = match (self.physical, datum) {
-            (Physical::BOOLEAN, Datum::Boolean(_))
-            | (Physical::INT64, Datum::Long(_))
-            | (Physical::FLOAT | Physical::DOUBLE, Datum::Double(_))
-            | (Physical::BYTE_ARRAY, Datum::Bytes(_)) => true,
-            (Physical::INT32, Datum::Long(value)) => i32::try_from(*value).is_ok(),
-            // Those that a double can be.
-            (Physical::DOUBLE, Datum::Long(value)) => value.unsigned_abs() <= 1 << 53,
-            _ => false,
-        };
-        match (&self.logical, datum) {
-            _ if !takes => Err(Misfit::of_another_type()),
-            (Some(LogicalType::Decimal { precision, .. }), Datum::Bytes(number))
-                if !has_digits(number, *precision) =>
-            {
-                Err(Misfit::new("has more digits than its column"))
-            }
-            _ => Ok(()),
-        }
-    }
-}
-
-/// Whether a number has no more than so many digits. Its bytes are as Avro and Parquet have them, the sign and the highest first.
-fn has_digits(number: &[u8], most: i32) -> bool {
-    let sign = number.first().map_or(0, |first| -i128::from(first >> 7));
-    let mut bytes = number.iter().map(|byte| i128::from(*byte));
-    let value = bytes.try_fold(sign, |value, byte| {
-        value.checked_mul(256)?.checked_add(byte)
-    });
-    let bound = u32::try_from(most)
-        .ok()
-        .and_then(|most| 10_u128.checked_pow(most));
-    value.is_some_and(|value| bound.is_none_or(|bound| value.unsigned_abs() < bound))
 }
 
 pub(crate) fn within(name: &str, below: &str) -> String {
     match below {
         "" => name.to_owned(),
         below => format!("{name}.{below}"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn digits_are_counted_whatever_the_sign_and_the_bytes_before_them() {
-        for (number, digits) in [(0, 1), (9, 1), (-9, 1), (10, 2), (-100, 3), (99_999, 5)] {
-            let mut bytes = i64::to_be_bytes(number).to_vec();
-            for _ in 0..20 {
-                assert!(has_digits(&bytes, digits), "{number}");
-                assert!(number == 0 || !has_digits(&bytes, digits - 1), "{number}");
-                bytes.insert(0, if number < 0 { 0xff } else { 0 });
-            }
-        }
-        let bound = 10_i128.pow(38);
-        assert!(has_digits(&(1 - bound).to_be_bytes(), 38));
-        assert!(!has_digits(&bound.to_be_bytes(), 38));
-        assert!(!has_digits(&[0x7f; 17], 38));
-        assert!(has_digits(&[], 1));
-    }
-
-    #[test]
-    fn what_some_cannot_read_becomes_plain_in_columns_that_exist_as_well() {
-        let (long, bytes) = (Physical::INT64, Physical::BYTE_ARRAY);
-        let unit = TimeUnit::NANOS;
-        let decimal = |scale, precision| Some(LogicalType::Decimal { scale, precision });
-        let time = LogicalType::Time {
-            is_adjusted_to_u_t_c: true,
-            unit: TimeUnit::MICROS,
-        };
-        let nanos = LogicalType::Timestamp {
-            is_adjusted_to_u_t_c: false,
-            unit,
-        };
-        for (physical, logical, readable) in [
-            (bytes, decimal(2, 64), decimal(2, 38)),
-            (bytes, decimal(38, 38), decimal(38, 38)),
-            (bytes, decimal(39, 64), None),
-            (long, Some(time), None),
-            (long, Some(nanos), None),
-            (bytes, Some(LogicalType::String), Some(LogicalType::String)),
-        ] {
-            let declared = Node::leaf(physical, logical).declare("a").unwrap();
-            assert_eq!(Node::declared(&declared), Node::leaf(physical, readable));
-        }
     }
 }

@@ -4,21 +4,34 @@ use apache_avro::{Decimal, types::Value};
 use parquet::basic::{LogicalType, Type as Physical};
 use serde_json::{Value as Json, json};
 
-use super::columns::{Datum, Leaf, Node, member, place};
+use super::{
+    columns::{Datum, Field, Node, distribute, route},
+    leaf::Leaf,
+};
 
-/// The schema of columns that stand under `name`, all of which may be absent: so readers with more columns can read older files.
-/// Records are named for the place where they stand, `around` them all that they are in, since a schema has each name once.
-pub(crate) fn schema(node: &Node, name: &str, around: &str) -> Json {
-    let inside = format!("{around}.{name}");
+/// The Avro fields for the column `name`: one, or one for each of its variants.
+pub(crate) fn declare(node: &Node, name: &str, namespace: &str) -> Vec<Json> {
+    let field = |(suffix, node): (&str, &Node)| {
+        let name = format!("{name}{suffix}");
+        json!({"name": name, "type": schema(node, &name, namespace), "default": null})
+    };
+    node.variants().map(field).collect()
+}
+
+/// The type of a column. Every column is nullable, so a reader with more columns can read older
+/// files. A record's namespace is its path, because full names must be unique in a schema.
+fn schema(node: &Node, name: &str, namespace: &str) -> Json {
+    let inside = format!("{namespace}.{name}");
     let there = match node {
         Node::Leaf(leaf) => single(leaf),
         Node::Record(fields) => {
-            let field = |(name, node): &(String, Node)| json!({"name": name, "type": schema(node, name, &inside), "default": null});
-            let fields: Vec<_> = fields.iter().map(field).collect();
-            json!({"type": "record", "name": name, "namespace": around, "fields": fields})
+            let declared = |field: &Field| declare(&field.node, &field.name, &inside);
+            let fields: Vec<_> = fields.iter().flat_map(declared).collect();
+            json!({"type": "record", "name": name, "namespace": namespace, "fields": fields})
         }
         Node::List(item) => json!({"type": "array", "items": schema(item, "element", &inside)}),
         Node::Map(value) => json!({"type": "map", "values": schema(value, "value", &inside)}),
+        Node::Variants(_) => return schema(node.primary(), name, namespace),
     };
     json!(["null", there])
 }
@@ -50,26 +63,31 @@ fn single(leaf: &Leaf) -> Json {
     }
 }
 
-/// A value that [`Node::check`] has let pass, for the schema of these columns.
-pub(crate) fn value(node: &Node, datum: Datum) -> Value {
+/// The values of the fields that [`declare`] returns. The datum must have passed [`Node::check`].
+pub(crate) fn values(node: &Node, name: &str, datum: Datum) -> Vec<(String, Value)> {
+    let Node::Variants(variants) = node else {
+        return vec![(name.to_owned(), value(node, datum))];
+    };
+    let routed = variants.iter().zip(route(variants, datum));
+    routed
+        .map(|((suffix, node), datum)| (format!("{name}{suffix}"), value(node, datum)))
+        .collect()
+}
+
+fn value(node: &Node, datum: Datum) -> Value {
     let there = match (node, datum) {
-        (Node::Record(fields), Datum::Member(place, datum)) => {
-            let name = member(place);
-            match fields.iter().any(|(known, _)| *known == name) {
-                true => Some(record(fields, vec![(name, *datum)])),
-                false => return value(node, *datum),
-            }
-        }
-        (_, Datum::Member(_, datum)) => return value(node, *datum),
-        (Node::Leaf(leaf), datum) => one(leaf, datum),
-        (Node::Record(fields), Datum::Record(data) | Datum::Map(data)) => {
-            Some(record(fields, data))
+        (_, Datum::Null) => None,
+        (Node::Leaf(leaf), datum) => one(leaf, leaf.store(datum)),
+        (Node::Record(fields), datum) => {
+            let all = fields.iter().zip(distribute(fields, datum));
+            let all = all.flat_map(|(field, datum)| values(&field.node, &field.name, datum));
+            Some(Value::Record(all.collect()))
         }
         (Node::List(item), Datum::List(items)) => {
             let items = items.into_iter().map(|datum| value(item, datum));
             Some(Value::Array(items.collect()))
         }
-        (Node::Map(of), Datum::Map(data) | Datum::Record(data)) => {
+        (Node::Map(of), Datum::Record(data)) => {
             let data = data.into_iter().map(|(key, datum)| (key, value(of, datum)));
             Some(Value::Map(data.collect()))
         }
@@ -79,23 +97,6 @@ pub(crate) fn value(node: &Node, datum: Datum) -> Value {
         Some(there) => Value::Union(1, there.into()),
         None => Value::Union(0, Value::Null.into()),
     }
-}
-
-fn record(fields: &[(String, Node)], data: Vec<(String, Datum)>) -> Value {
-    let mut given = vec![Datum::Null; fields.len()];
-    for (name, datum) in data {
-        // One that is null may stand beside one whose name differs in capitals.
-        if datum != Datum::Null
-            && let Some(place) = place(fields, &name)
-        {
-            given[place] = datum;
-        }
-    }
-    let all = fields.iter().zip(given);
-    Value::Record(
-        all.map(|((name, node), datum)| (name.clone(), value(node, datum)))
-            .collect(),
-    )
 }
 
 fn one(leaf: &Leaf, datum: Datum) -> Option<Value> {
@@ -108,7 +109,6 @@ fn one(leaf: &Leaf, datum: Datum) -> Option<Value> {
                 _ => Value::Int(value),
             }
         }
-        (Physical::DOUBLE, _, Datum::Long(value)) => Value::Double(value as f64),
         (
             _,
             Some(LogicalType::Timestamp {

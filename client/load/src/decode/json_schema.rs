@@ -4,10 +4,15 @@
 
 use std::collections::BTreeMap;
 
-use parquet::basic::Type as Physical;
+use bytes::Bytes;
 use serde_json::Value;
 
-use super::{columns::Node, from_json};
+use super::{
+    columns::{Field, Node},
+    infer,
+    json::JsonText,
+    leaf::Leaf,
+};
 
 /// How deep a schema may be: one with itself among its fields has no end.
 const DEPTH_MAX: usize = 64;
@@ -17,19 +22,32 @@ const DEPTH_MAX: usize = 64;
 /// # Errors
 /// Why a table cannot have them.
 pub(super) fn columns(schema: &[u8], used: &[(String, String)]) -> Result<Node, String> {
-    let parse = |text: &[u8]| serde_json::from_slice::<Value>(text);
     let named = |(name, text): &(String, String)| Ok((name.clone(), parse(text.as_bytes())?));
-    let documents: Result<BTreeMap<_, _>, serde_json::Error> = used.iter().map(named).collect();
-    let (documents, schema) = documents
-        .and_then(|documents| Ok((documents, parse(schema)?)))
-        .map_err(|error| format!("its schema is no JSON: {error}"))?;
+    let documents = used.iter().map(named).collect::<Result<_, String>>()?;
+    let schema = parse(schema)?;
     let of = Schema {
         documents: &documents,
         document: &schema,
         part: &schema,
         depth: 0,
     };
-    Ok(of.node()?.unwrap_or(Node::Record(Vec::new())))
+    Ok(of.node()?.unwrap_or(Node::UNKNOWN))
+}
+
+fn parse(text: &[u8]) -> Result<Value, String> {
+    let text = JsonText::read(&Bytes::copy_from_slice(text));
+    let text = text.map_err(|why| format!("the schema {why}"))?;
+    match serde_json::from_slice(text.ok_or("the schema is empty")?.as_bytes()) {
+        Ok(schema @ (Value::Object(_) | Value::Bool(_))) => Ok(schema),
+        Ok(_) => Err("the schema is not a JSON object".into()),
+        Err(error) => Err(format!("the schema cannot be read: {error}")),
+    }
+}
+
+/// The type of a value in `enum` or `const`.
+fn type_of(value: &Value) -> Option<Node> {
+    let text = JsonText::read(&value.to_string().into()).ok()??;
+    infer::type_of(&text.datum().ok()?)
 }
 
 /// A part of a schema, and where what it refers to is found.
@@ -51,19 +69,25 @@ impl<'a> Schema<'a> {
         }
     }
 
+    /// Looks up a keyword in any letter case. A misspelt keyword would be ignored otherwise.
+    fn keyword(self, name: &str) -> Option<&'a Value> {
+        let mut all = self.part.as_object()?.iter();
+        let alike = all.find(|(keyword, _)| keyword.eq_ignore_ascii_case(name));
+        self.part.get(name).or(alike.map(|(_, value)| value))
+    }
+
     /// None for what is always null, or left open.
     fn node(self) -> Result<Option<Node>, String> {
         if self.depth > DEPTH_MAX {
             return Err("its schema has itself among its fields, which no table can have".into());
         }
-        if let Some(Value::String(to)) = self.part.get("$ref") {
+        if let Some(Value::String(to)) = self.keyword("$ref") {
             return self.referred(to)?.node();
         }
         let mut node = self.typed()?;
         for several in ["allOf", "anyOf", "oneOf"] {
             for part in self
-                .part
-                .get(several)
+                .keyword(several)
                 .and_then(Value::as_array)
                 .into_iter()
                 .flatten()
@@ -72,10 +96,10 @@ impl<'a> Schema<'a> {
             }
         }
         if node.is_none() {
-            let values = self.part.get("enum").and_then(Value::as_array);
-            let values = values.into_iter().flatten().chain(self.part.get("const"));
+            let values = self.keyword("enum").and_then(Value::as_array);
+            let values = values.into_iter().flatten().chain(self.keyword("const"));
             for value in values {
-                add(&mut node, Node::of(&from_json(value.clone())?))?;
+                add(&mut node, type_of(value))?;
             }
         }
         Ok(node)
@@ -97,20 +121,19 @@ impl<'a> Schema<'a> {
     }
 
     fn typed(self) -> Result<Option<Node>, String> {
-        let kinds = match self.part.get("type") {
+        let kinds = match self.keyword("type") {
             Some(Value::Array(kinds)) => kinds.as_slice(),
             Some(kind) => std::slice::from_ref(kind),
-            None if self.part.get("properties").is_some() => return self.object(),
-            None => &[],
+            None => return self.object(),
         };
         let mut node = None;
         for kind in kinds {
-            let kind = match kind.as_str() {
-                Some("boolean") => Some(Node::leaf(Physical::BOOLEAN, None)),
-                Some("integer") => Some(Node::leaf(Physical::INT64, None)),
-                Some("number") => Some(Node::leaf(Physical::DOUBLE, None)),
-                Some("string") => Some(Node::text()),
-                Some("array") => match self.part.get("items") {
+            let kind = match kind.as_str().map(str::to_ascii_lowercase).as_deref() {
+                Some("boolean") => Some(Node::Leaf(Leaf::BOOLEAN)),
+                Some("integer") => Some(Node::Leaf(Leaf::LONG)),
+                Some("number") => Some(Node::Leaf(Leaf::DOUBLE)),
+                Some("string") => Some(Node::Leaf(Leaf::STRING)),
+                Some("array") => match self.keyword("items") {
                     Some(items) => {
                         let items = self.below(items).node()?;
                         items.map(|items| Node::List(items.into()))
@@ -118,7 +141,12 @@ impl<'a> Schema<'a> {
                     None => None,
                 },
                 Some("object") => self.object()?,
-                _ => None,
+                Some("null") => None,
+                _ => {
+                    return Err(format!(
+                        "the schema has the type {kind}, which JSON Schema lacks"
+                    ));
+                }
             };
             add(&mut node, kind)?;
         }
@@ -126,20 +154,26 @@ impl<'a> Schema<'a> {
     }
 
     fn object(self) -> Result<Option<Node>, String> {
-        let fields = self.part.get("properties").and_then(Value::as_object);
+        let fields = self.keyword("properties").and_then(Value::as_object);
         let mut columns = Vec::new();
         for (name, part) in fields.into_iter().flatten() {
             let node = self.below(part).node()?;
-            columns.extend(node.map(|node| (name.clone(), node)));
+            columns.extend(node.map(|node| Field::new(name, node)));
         }
         if !columns.is_empty() {
             return Ok(Some(Node::record(columns)));
         }
         // Fields of any name, all of one type.
-        let others = self.part.get("additionalProperties");
-        let others = others.filter(|others| others.is_object());
-        let value = others.map(|others| self.below(others).node()).transpose()?;
-        Ok(value.flatten().map(|value| Node::Map(value.into())))
+        let patterns = self.keyword("patternProperties").and_then(Value::as_object);
+        let patterns = patterns.into_iter().flat_map(|patterns| patterns.values());
+        let mut value = None;
+        for part in patterns.chain(self.keyword("additionalProperties")) {
+            // Values of several types need a column for each key, which the values determine.
+            if add(&mut value, self.below(part).node()?).is_err() {
+                return Ok(None);
+            }
+        }
+        Ok(value.map(|value| Node::Map(value.into())))
     }
 }
 
@@ -147,7 +181,7 @@ impl<'a> Schema<'a> {
 fn add(node: &mut Option<Node>, more: Option<Node>) -> Result<(), String> {
     match (node, more) {
         (Some(node), Some(more)) => match node.widen(&more) {
-            Ok(_) => Ok(()),
+            Ok(()) => Ok(()),
             Err(name) if name.is_empty() => Err("its schema has values of several types".into()),
             Err(name) => Err(format!("its schema has {name} of several types")),
         },
@@ -173,13 +207,13 @@ mod tests {
 
     fn record(fields: &[(&str, Node)]) -> Node {
         let fields = fields.iter().cloned();
-        Node::Record(fields.map(|(name, node)| (name.to_owned(), node)).collect())
+        Node::Record(fields.map(|(name, node)| Field::new(name, node)).collect())
     }
 
     #[test]
     fn types_references_and_alternatives_become_columns() {
-        let long = Node::leaf(Physical::INT64, None);
-        let double = Node::leaf(Physical::DOUBLE, None);
+        let long = Node::Leaf(Leaf::LONG);
+        let double = Node::Leaf(Leaf::DOUBLE);
         let schema = r##"{
             "type": "object",
             "properties": {
@@ -195,11 +229,11 @@ mod tests {
         }"##;
         let wanted = record(&[
             ("at", long.clone()),
-            ("by", Node::text()),
+            ("by", Node::Leaf(Leaf::STRING)),
             ("counts", Node::Map(long.into())),
-            ("page", record(&[("path", Node::text())])),
+            ("page", record(&[("path", Node::Leaf(Leaf::STRING))])),
             ("size", double),
-            ("tags", Node::List(Node::text().into())),
+            ("tags", Node::List(Node::Leaf(Leaf::STRING).into())),
         ]);
         assert_eq!(of(schema), Ok(wanted));
         assert_eq!(of("{}"), Ok(record(&[])));
@@ -214,6 +248,25 @@ mod tests {
         assert!(told(r#"{"$ref": "other.json"}"#).contains("lacks other.json"));
         let mixed = r#"{"properties": {"a": {"type": ["string", "integer"]}}}"#;
         assert!(told(mixed).contains("several types"));
-        assert!(told("{").contains("no JSON"));
+        assert!(told("{").contains("not valid JSON"));
+    }
+
+    #[test]
+    fn a_schema_file_may_have_a_mark_another_encoding_or_another_case() {
+        let clean = r#"{"patternProperties": {"^u": {"type": "number"}}}"#;
+        let expected = Ok(Node::Map(Node::Leaf(Leaf::DOUBLE).into()));
+        let marked = format!("\u{feff}{clean}\r\n");
+        let utf16: Vec<_> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for file in [marked.as_bytes(), &utf16, clean.to_uppercase().as_bytes()] {
+            assert_eq!(columns(file, &[]), expected);
+        }
+        for (file, cause) in [
+            (&b"\r\n"[..], "is empty"),
+            (b"[]", "not a JSON object"),
+            (b"{\"title\": \"Gr\xf6\xdfe\"}", "Latin-1"),
+            (br#"{"type": "record"}"#, "has the type \"record\""),
+        ] {
+            assert!(columns(file, &[]).unwrap_err().contains(cause), "{cause}");
+        }
     }
 }

@@ -1,21 +1,29 @@
-//! Keys and values that are more than bytes: JSON, and Avro with a schema registry, become columns.
+//! Decodes JSON and Avro keys and values into columns.
 //!
-//! The columns are those of all that was seen: a file has the ones that were known when it was begun, and one that brings
-//! another goes into the next file. So a table grows as its topic does, and readers that merge schemas see all of it. A column
-//! keeps the type that it got first, for all who load the topic ([`catalog`]): readers cannot merge others.
+//! A file has the columns that were known when it was started, and a record with a new field goes
+//! to the next file. So the table grows with its topic, and readers that merge schemas see all of
+//! it. Readers cannot merge two types of one column, so all loaders share the types ([`shared`]).
 
 mod avro;
 mod catalog;
 mod cells;
 mod columns;
+mod evolve;
 pub(crate) mod fields;
+mod infer;
+mod json;
 mod json_schema;
+mod leaf;
+mod learn;
+mod members;
+mod number;
 mod registry;
+mod shape;
+mod shared;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
 };
 
 use apache_avro::{reader::datum::GenericDatumReader, types::Value};
@@ -24,8 +32,6 @@ use ottla_client::load::{StoreError, Unfit};
 use ottla_core::time::Instant;
 use ottla_io::real::RealIo;
 use reqwest::Url;
-use serde::Deserialize;
-use serde_json::{Value as Json, value::RawValue};
 
 pub(crate) use self::{
     catalog::Catalog,
@@ -34,11 +40,13 @@ pub(crate) use self::{
 };
 use self::{
     columns::{Datum, Misfit, are_alike},
-    registry::{Registry, Schemas, Written},
+    infer::Pins,
+    json::JsonText,
+    leaf::Leaf,
+    registry::{Registry, Written},
+    shape::Shape,
+    shared::SharedColumns,
 };
-
-/// How long a schema is taken to be missing, or of no use, before it is asked for again.
-const USELESS: Duration = Duration::from_secs(60);
 
 /// What keys or values are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -48,7 +56,7 @@ pub(crate) enum Kind {
     Bytes,
     /// Text: what is not UTF-8 does not fit.
     Text,
-    /// JSON: its fields become columns. The first value of a field says what all are, or a schema.
+    /// JSON: its fields become columns. Their types come from the values, or from a schema.
     Json,
     /// Avro, its schemas in the registry: fields become columns.
     Avro,
@@ -61,29 +69,34 @@ pub(crate) struct Decoder {
     /// "key" or "value".
     what: &'static str,
     registry: Option<(Registry, String)>,
-    /// Without it nobody else loads the topic, before or after.
-    catalog: Option<Catalog>,
+    /// The columns that the schema file declares; none without a file.
+    declared: Arc<Node>,
+    columns: Arc<SharedColumns>,
     known: Arc<Mutex<Known>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Known {
-    columns: Arc<Node>,
-    /// How often they were agreed on.
-    agreed: usize,
-    /// What a schema asks for that was given, until all have agreed on it.
-    given: Option<Node>,
-    /// The schemas of a registry.
+    /// The registry's schemas by their ids.
     schemas: BTreeMap<u32, Learnt>,
+    /// Whether the columns were read from the catalog and given the schema file's types.
     begun: bool,
+    has_logged_blank: bool,
 }
 
-/// What is known of a schema since some time.
+/// A schema that the registry was asked for.
 #[derive(Debug)]
 struct Learnt {
-    /// Or why it is of no use.
-    schema: Result<Arc<Written>, String>,
+    /// The schema, or why it is unusable.
+    schema: Result<Arc<Usable>, String>,
     since: Instant,
+}
+
+#[derive(Debug)]
+struct Usable {
+    written: Written,
+    /// How the values of an Avro schema map to the columns, if the format has columns.
+    shape: Option<Shape>,
 }
 
 impl Decoder {
@@ -111,49 +124,45 @@ impl Decoder {
             None => None,
         };
         let columns = match kind {
-            Kind::Bytes => Node::leaf(parquet::basic::Type::BYTE_ARRAY, None),
-            Kind::Text => Node::text(),
-            // Nothing is known before the first.
-            Kind::Json | Kind::Avro => Node::Record(Vec::new()),
-        };
-        let known = Known {
-            columns: Arc::new(columns),
-            agreed: 0,
-            given: None,
-            schemas: BTreeMap::new(),
-            begun: false,
+            Kind::Bytes => Node::Leaf(Leaf::BINARY),
+            Kind::Text => Node::Leaf(Leaf::STRING),
+            Kind::Json | Kind::Avro => Node::UNKNOWN,
         };
         Ok(Self {
             kind,
             what,
             registry,
-            catalog: None,
-            known: Arc::new(Mutex::new(known)),
+            declared: Arc::new(Node::UNKNOWN),
+            columns: Arc::new(SharedColumns::new(what, columns, None)),
+            known: Arc::default(),
         })
     }
 
-    /// The same, for a topic that others load as well.
-    pub(crate) fn agreeing(self, catalog: Catalog) -> Self {
-        let has_columns = matches!(self.kind, Kind::Json | Kind::Avro);
-        Self {
-            catalog: has_columns.then_some(catalog),
-            ..self
+    /// Shares the columns with the topic's other loaders.
+    pub(crate) fn agreeing(mut self, catalog: Catalog) -> Self {
+        if matches!(self.kind, Kind::Json | Kind::Avro) {
+            self.columns = Arc::new(SharedColumns::new(self.what, Node::UNKNOWN, Some(catalog)));
         }
+        self
     }
 
-    /// The same with the columns of a JSON Schema, whatever the first values say.
+    /// Takes the types of the columns from a JSON Schema instead of the values.
     ///
     /// # Errors
-    /// Why a table cannot have them, or that nothing has columns here.
-    pub(crate) fn with_schema(self, schema: &[u8]) -> Result<Self, String> {
+    /// If the schema is invalid, a table cannot have its columns, or the data is not JSON.
+    pub(crate) fn with_schema(mut self, schema: &[u8]) -> Result<Self, String> {
+        let what = self.what;
         if self.kind != Kind::Json {
-            return Err(format!(
-                "a schema is given for a {} that is no JSON",
-                self.what
-            ));
+            return Err(format!("--{what}-schema needs --{what}s json"));
         }
-        let columns = json_schema::columns(schema, &[])?;
-        self.known().given = Some(columns);
+        let declared = json_schema::columns(schema, &[])?;
+        if declared.is_too_wide() {
+            return Err(format!("the schema {}", Misfit::too_wide().why));
+        }
+        if declared.is_empty() {
+            tracing::warn!("--{what}-schema declares no types; is the file a JSON Schema?");
+        }
+        self.declared = Arc::new(declared);
         Ok(self)
     }
 
@@ -165,151 +174,63 @@ impl Decoder {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The columns that a file gets which is begun now.
+    /// The columns of a file that starts now.
     pub(crate) fn columns(&self) -> Arc<Node> {
-        Arc::clone(&self.known().columns)
+        self.columns.current().columns
     }
 
-    /// Learns the columns of what is about to be decoded.
-    pub(crate) async fn learn(&self, all: impl Iterator<Item = &Bytes>) -> Result<(), StoreError> {
-        let all: Vec<&Bytes> = all.collect();
-        // Several partitions are loaded here at once: whichever is the first to agree on columns needs it.
-        let mut more = self.known().given.clone();
-        let mut schemas = Vec::new();
-        if let Some((registry, subject)) = &self.registry {
-            let ids = self.unknown(registry, all.iter().copied());
-            schemas = self.schemas(registry, subject, ids, &mut more).await?;
-        }
-        if self.kind == Kind::Json {
-            let columns = self.columns();
-            for datum in all.into_iter().filter_map(|bytes| self.json(bytes).ok()) {
-                // Most bring nothing new.
-                if columns.check(&datum).is_err()
-                    && let Some(node) = Node::of(&datum)
-                {
-                    join(&mut more, node);
-                }
-            }
-        }
-        self.agree(more).await?;
-        let now = self.registry.as_ref().map(|(registry, _)| registry.now());
-        let mut known = self.known();
-        for (id, schema) in schemas {
-            known.learn(id, schema, now.unwrap_or_default());
-        }
-        (known.begun, known.given) = (true, None);
-        Ok(())
+    /// See [`Format::generation`](ottla_client::load::Format::generation).
+    pub(crate) fn generation(&self) -> u64 {
+        self.columns.current().generation
     }
 
-    /// The numbers before values whose schemas have to be asked for.
-    fn unknown<'a>(
-        &self,
-        registry: &Registry,
-        all: impl Iterator<Item = &'a Bytes>,
-    ) -> BTreeSet<u32> {
-        let (known, now) = (self.known(), registry.now());
-        let is_unknown = |id: &u32| {
-            let learnt = known.schemas.get(id);
-            learnt.is_none_or(|it| it.schema.is_err() && now.since(it.since) >= USELESS)
-        };
-        let ids = all.filter_map(|bytes| Some(numbered(bytes)?.0));
-        ids.filter(is_unknown).collect()
+    /// See [`Format::freeze_columns`](ottla_client::load::Format::freeze_columns).
+    pub(crate) async fn freeze_columns(&self) -> Result<(), StoreError> {
+        self.columns.freeze().await
     }
 
-    /// The schemas with these numbers. Their columns, and at first those of the newest, are `more`.
-    async fn schemas(
-        &self,
-        registry: &Registry,
-        subject: &str,
-        ids: BTreeSet<u32>,
-        more: &mut Option<Node>,
-    ) -> Result<Schemas, StoreError> {
-        let begun = self.known().begun;
-        // Columns that only the newest values have are there from the first file on.
-        if !begun
-            && let Some(newest) = registry.newest(subject).await?
-            && let Ok(columns) = newest.columns()
-        {
-            join(more, columns);
-        }
-        let schemas = registry.schemas(ids).await?;
-        for (_, schema) in &schemas {
-            if let Ok(columns) = schema
-                .as_ref()
-                .map_err(drop)
-                .and_then(|it| it.columns().map_err(drop))
-            {
-                join(more, columns);
-            }
-        }
-        Ok(schemas)
+    fn unfit(&self, Misfit { name, why }: &Misfit) -> Unfit {
+        Unfit(match name.as_str() {
+            "" => format!("has a {} that {why}", self.what),
+            name => format!("has a {} whose {name} {why}", self.what),
+        })
     }
 
-    /// Has all who load the topic know of more columns, and hears of theirs.
-    async fn agree(&self, more: Option<Node>) -> Result<(), StoreError> {
-        let begun = self.known().begun;
-        if begun && more.is_none() {
-            return Ok(());
+    /// The JSON in a key or value; `None` if it is empty or blank.
+    fn json_text(&self, bytes: &Bytes) -> Result<Option<JsonText>, Unfit> {
+        let text = JsonText::read(bytes).map_err(|why| self.unfit(&Misfit::new(why)))?;
+        if text.is_none() && !std::mem::replace(&mut self.known().has_logged_blank, true) {
+            tracing::warn!("empty or blank {}s are loaded as null", self.what);
         }
-        loop {
-            let (number, mut columns) = {
-                let known = self.known();
-                (known.agreed, known.columns.as_ref().clone())
-            };
-            if let Some(catalog) = &self.catalog
-                && let Some(theirs) = catalog.read(number).await?
-            {
-                self.known().agreed_on(number, theirs);
-                continue;
-            }
-            let is_more = more.as_ref().is_some_and(|more| columns.extend(more));
-            if !is_more || columns.is_too_wide() {
-                return Ok(());
-            }
-            let is_first = match &self.catalog {
-                Some(catalog) => catalog.propose(number, &columns).await?,
-                None => true,
-            };
-            // What others have put there is read in the next turn.
-            if is_first {
-                self.known().agreed_on(number, columns);
-            }
-        }
-    }
-
-    /// What JSON has, read as a `T`.
-    fn parsed<'a, T: Deserialize<'a>>(&self, bytes: &'a [u8]) -> Result<T, Unfit> {
-        let value = serde_json::from_slice(json_text(bytes));
-        value.map_err(|error| Unfit(format!("has a {} that is no JSON: {error}", self.what)))
+        Ok(text)
     }
 
     fn json(&self, bytes: &Bytes) -> Result<Datum, Unfit> {
-        let unfit = |why: String| Unfit(format!("has a {} that cannot be kept: {why}", self.what));
-        let value: Json = self.parsed(bytes)?;
-        if may_be_rounded(&value)
-            && let Some(number) = too_large(json_text(bytes))
-        {
-            return Err(unfit(format!("{number} is too large for a column")));
-        }
-        from_json(value).map_err(unfit)
+        let datum = self
+            .json_text(bytes)?
+            .map_or(Ok(Datum::Null), |it| it.datum());
+        datum.map_err(|why| self.unfit(&Misfit::new(why)))
     }
 
-    fn avro(&self, bytes: &Bytes) -> Result<Value, Unfit> {
+    fn avro(&self, bytes: &Bytes) -> Result<(Value, Arc<Usable>), Unfit> {
         let unfit = |why: &str| Unfit(format!("has a {} that cannot be decoded: {why}", self.what));
+        if bytes.is_empty() {
+            return Err(unfit("it is empty"));
+        }
         let (id, mut rest) =
             numbered(bytes).ok_or_else(|| unfit("no schema's number stands before it"))?;
         let schema = self.known().schemas.get(&id).map(|it| it.schema.clone());
         let schema = schema.unwrap_or_else(|| Err("its schema is not known".into()));
-        let schema = schema.map_err(|why| unfit(&why))?;
-        let Written::Avro { schema, used } = schema.as_ref() else {
+        let usable = schema.map_err(|why| unfit(&why))?;
+        let Written::Avro { schema, used } = &usable.written else {
             return Err(unfit("its schema is not of Avro"));
         };
-        let all = std::iter::once(schema).chain(used);
+        let all = used.iter().chain([schema]);
         let reader = GenericDatumReader::builder(schema).writer_schemata(all.collect());
         let value = reader.and_then(|reader| reader.build()?.read_value(&mut rest));
         let value = value.map_err(|error| unfit(&error.to_string()))?;
         match rest.is_empty() {
-            true => Ok(value),
+            true => Ok((value, usable)),
             false => Err(unfit(&format!("{} bytes are left behind it", rest.len()))),
         }
     }
@@ -333,41 +254,23 @@ impl Decoder {
         let datum = match self.kind {
             Kind::Bytes | Kind::Text => return Ok(Datum::Bytes(bytes.clone())),
             Kind::Json => self.json(bytes)?,
-            Kind::Avro => avro::datum(self.avro(bytes)?),
+            Kind::Avro => {
+                let (value, schema) = self.avro(bytes)?;
+                let unknown = || self.unfit(&Misfit::new("has a schema without columns"));
+                avro::datum(value, schema.shape.as_ref().ok_or_else(unknown)?)
+            }
         };
-        let fits = columns.check(&datum);
-        fits.map_err(|misfit| self.unfit(&misfit))?;
-        Ok(datum)
-    }
-
-    fn unfit(&self, misfit: &Misfit) -> Unfit {
-        let (what, Misfit { name, why }) = (self.what, misfit);
-        let mut told = match name.as_str() {
-            "" => format!("has a {what} that {why}"),
-            name => format!("has a {what} whose {name} {why}"),
+        let Err(mut misfit) = columns.check(&datum) else {
+            return Ok(datum);
         };
-        if self.kind == Kind::Json && misfit.is_of_another_type() {
-            told += &format!(" (a load that begins with --{what}-schema has the type from there)");
+        if self.kind == Kind::Json {
+            // An invalid value added no columns, so a missing column may not be the cause.
+            let frozen = self.columns.current().frozen;
+            let pins = Pins::new(&frozen, &self.declared);
+            let cause = infer::adapt(columns, self.what, &datum, pins).err();
+            misfit = cause.unwrap_or(misfit);
         }
-        Unfit(told)
-    }
-}
-
-impl Decoder {
-    /// Learns the schemas of what is about to be decoded, where there are any: for those who want no columns.
-    pub(crate) async fn learn_schemas(
-        &self,
-        all: impl Iterator<Item = &Bytes>,
-    ) -> Result<(), StoreError> {
-        let Some((registry, _)) = self.registry.as_ref().filter(|_| self.kind == Kind::Avro) else {
-            return Ok(());
-        };
-        let ids = self.unknown(registry, all);
-        for (id, schema) in registry.schemas(ids).await? {
-            let (schema, since) = (schema.map(Arc::new), registry.now());
-            self.known().schemas.insert(id, Learnt { schema, since });
-        }
-        Ok(())
+        Err(self.unfit(&misfit))
     }
 
     /// A key or value as JSON without line ends; none if it is nothing but bytes or text.
@@ -379,19 +282,17 @@ impl Decoder {
         Ok(match self.kind {
             Kind::Bytes | Kind::Text => None,
             Kind::Json => {
-                // As it was written, since a number may have more digits than any type here. Line ends are between its parts
-                // only.
-                let text = self.parsed::<&RawValue>(bytes)?.get().bytes();
-                let in_line = |byte| {
-                    if matches!(byte, b'\n' | b'\r') {
-                        b' '
-                    } else {
-                        byte
-                    }
+                // Copied as written, so that numbers keep all digits. Valid JSON has line ends
+                // only between tokens.
+                let text = self.json_text(bytes)?;
+                let text = text.as_ref().map_or(&b"null"[..], JsonText::as_bytes);
+                let in_line = |byte: &u8| match byte {
+                    b'\n' | b'\r' => b' ',
+                    byte => *byte,
                 };
-                Some(text.map(in_line).collect())
+                Some(text.iter().map(in_line).collect())
             }
-            Kind::Avro => Some(avro::json(self.avro(bytes)?).to_string().into()),
+            Kind::Avro => Some(avro::json(self.avro(bytes)?.0).to_string().into()),
         })
     }
 
@@ -401,53 +302,24 @@ impl Decoder {
         bytes: Option<&Bytes>,
         path: &[String],
     ) -> Result<Option<String>, Unfit> {
-        let all: Json = match (self.kind, bytes) {
-            (Kind::Json, Some(bytes)) => self.parsed(bytes)?,
-            (Kind::Avro, Some(bytes)) => avro::json(self.avro(bytes)?),
+        let all = match (self.kind, bytes) {
+            (Kind::Json, Some(bytes)) => self.json(bytes)?,
+            (Kind::Avro, Some(bytes)) => from_json(avro::json(self.avro(bytes)?.0)),
             _ => return Ok(None),
         };
-        match path.iter().try_fold(&all, |at, name| field_of(at, name)) {
-            None | Some(Json::Null) => Ok(None),
-            Some(Json::String(text)) => Ok(Some(text.clone())),
-            Some(Json::Array(_) | Json::Object(_)) => {
-                let (what, field) = (self.what, path.join("."));
-                Err(Unfit(format!(
-                    "has a {what} whose {field} is no single value"
-                )))
-            }
-            Some(value) => Ok(Some(value.to_string())),
-        }
-    }
-}
-
-impl Known {
-    /// Takes in what all have under this number, if it is the next.
-    fn agreed_on(&mut self, number: usize, columns: Node) {
-        if number == self.agreed {
-            self.agreed += 1;
-            self.columns = Arc::new(columns);
-        }
-    }
-
-    /// Takes in a schema of the registry.
-    fn learn(&mut self, id: u32, schema: Result<Written, String>, since: Instant) {
-        let schema = schema.and_then(|schema| {
-            let columns = schema.columns()?;
-            match self.columns.as_ref().clone().widen(&columns) {
-                Ok(_) => Ok(Arc::new(schema)),
-                Err(name) => Err(format!("its schema {id} has another type for {name}")),
-            }
-        });
-        self.schemas.insert(id, Learnt { schema, since });
-    }
-}
-
-/// Makes room for more columns, each of a type that takes all of its first values.
-fn join(all: &mut Option<Node>, more: Node) {
-    match all {
-        // What is of two types fits for one of them, which is told for each record.
-        Some(all) => drop(all.widen(&more)),
-        None => *all = Some(more),
+        Ok(Some(
+            match path.iter().try_fold(&all, |at, name| field_of(at, name)) {
+                None | Some(Datum::Null) => return Ok(None),
+                Some(Datum::Text(text)) => String::from_utf8_lossy(text).into_owned(),
+                Some(Datum::Boolean(value)) => value.to_string(),
+                Some(Datum::Long(value)) => value.to_string(),
+                Some(Datum::Number(number)) => number.canonical(),
+                Some(_) => {
+                    let misfit = Misfit::new("is not a single value").within(&path.join("."));
+                    return Err(self.unfit(&misfit));
+                }
+            },
+        ))
     }
 }
 
@@ -457,92 +329,30 @@ fn numbered(bytes: &[u8]) -> Option<(u32, &[u8])> {
     Some((u32::from_be_bytes(*id), rest))
 }
 
-/// JSON without what Confluent's serializers put before it.
-fn json_text(bytes: &[u8]) -> &[u8] {
-    numbered(bytes).map_or(bytes, |(_, rest)| rest)
-}
-
-/// What a record has under a name, or under one that differs from it in capitals only: as its columns have it.
-fn field_of<'a>(record: &'a Json, name: &str) -> Option<&'a Json> {
-    let is_there = |value: &&Json| !value.is_null();
-    let alike = || {
-        let mut fields = record.as_object()?.iter();
-        let same = fields.find(|(known, value)| is_there(value) && are_alike(known, name));
-        same.map(|(_, value)| value)
+/// A record's field. Case is ignored as in columns, but the exact name has priority.
+fn field_of<'a>(record: &'a Datum, name: &str) -> Option<&'a Datum> {
+    let Datum::Record(fields) = record else {
+        return None;
     };
-    record.get(name).filter(is_there).or_else(alike)
+    let present = || fields.iter().filter(|(_, datum)| *datum != Datum::Null);
+    let exact = present().find(|(known, _)| known == name);
+    let found = exact.or_else(|| present().find(|(known, _)| are_alike(known, name)));
+    found.map(|(_, datum)| datum)
 }
 
-/// Whether JSON may have lost digits when it was read: a whole number of more than 64 bits becomes a double.
-fn may_be_rounded(value: &Json) -> bool {
-    match value {
-        Json::Number(number) => {
-            let value = number.as_f64().unwrap_or_default();
-            value.abs() >= i64::MAX as f64
-        }
-        Json::Array(items) => items.iter().any(may_be_rounded),
-        Json::Object(fields) => fields.values().any(may_be_rounded),
-        _ => false,
-    }
-}
-
-/// The first whole number in a text of JSON that no column can have. Only the text tells it from one that was written as `1e30`.
-fn too_large(json: &[u8]) -> Option<&str> {
-    let is_other = |byte: &u8| !b"+-.0123456789Ee".contains(byte);
-    let mut rest = json;
-    while let Some((first, after)) = rest.split_first() {
-        rest = match *first {
-            b'"' => behind_string(after),
-            b'-' | b'0'..=b'9' => {
-                let len = rest.iter().position(is_other).unwrap_or(rest.len());
-                let (number, after) = rest.split_at(len);
-                let number = std::str::from_utf8(number).unwrap_or_default();
-                if !number.contains(['.', 'e', 'E']) && number.parse::<i64>().is_err() {
-                    return Some(number);
-                }
-                after
-            }
-            _ => after,
-        };
-    }
-    None
-}
-
-/// What stands behind a string of JSON whose first quote was taken.
-fn behind_string(json: &[u8]) -> &[u8] {
-    let mut is_escaped = false;
-    let end = json.iter().position(|byte| {
-        let is_end = *byte == b'"' && !is_escaped;
-        is_escaped = *byte == b'\\' && !is_escaped;
-        is_end
-    });
-    end.map_or(&[][..], |end| &json[end + 1..])
-}
-
-/// # Errors
-/// What no column can have.
-fn from_json(value: serde_json::Value) -> Result<Datum, String> {
+/// Converts the JSON form of an Avro value, as far as [`Decoder::field`] needs it.
+fn from_json(value: serde_json::Value) -> Datum {
     use serde_json::Value;
-    Ok(match value {
+    match value {
         Value::Null => Datum::Null,
-        Value::Bool(value) => Datum::Boolean(value),
-        Value::Number(number) => match (number.as_i64(), number.as_f64()) {
-            (Some(value), _) => Datum::Long(value),
-            // As a double it would be another number, and nobody would know.
-            _ if number.is_u64() => return Err(format!("{number} is too large for a column")),
-            (None, value) => Datum::Double(value.unwrap_or(f64::NAN)),
-        },
-        Value::String(value) => Datum::Bytes(value.into()),
-        Value::Array(items) => {
-            let items = items.into_iter().map(from_json);
-            Datum::List(items.collect::<Result<_, _>>()?)
-        }
+        Value::String(text) => Datum::Text(text.into()),
+        Value::Bool(_) | Value::Number(_) => Datum::Text(value.to_string().into()),
+        Value::Array(_) => Datum::List(Vec::new()),
         Value::Object(fields) => {
             let fields = fields.into_iter();
-            let fields = fields.map(|(name, value)| Ok((name, from_json(value)?)));
-            Datum::Record(fields.collect::<Result<_, String>>()?)
+            Datum::Record(fields.map(|(name, it)| (name, from_json(it))).collect())
         }
-    })
+    }
 }
 
 #[cfg(test)]

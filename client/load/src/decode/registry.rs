@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use apache_avro::Schema;
+use apache_avro::{Schema, schema::ResolvedSchema};
 use ottla_client::load::StoreError;
 use ottla_core::time::Instant;
 use ottla_io::{Clock as _, real::RealIo};
 use reqwest::{Client, StatusCode, Url};
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::{avro, columns::Node, json_schema};
+use super::{columns::Node, json_schema, shape::Shape};
 
 /// How long a schema that is not there is asked for: of a registry's nodes one hears after the other of what is new.
 const MISSING: Duration = Duration::from_secs(5);
@@ -36,11 +36,11 @@ pub(super) enum Written {
 }
 
 impl Written {
-    /// The columns that it asks for.
-    pub(super) fn columns(&self) -> Result<Node, String> {
+    /// The shape of an Avro schema, or why a table cannot have its columns.
+    pub(super) fn shape(&self) -> Result<Shape, String> {
         match self {
-            Self::Avro { schema, used } => avro::columns(schema, used),
-            Self::Json(columns) => columns.clone(),
+            Self::Avro { schema, used } => Shape::of(schema, used),
+            Self::Json(_) => Err("its schema is not an Avro schema".into()),
         }
     }
 }
@@ -56,6 +56,15 @@ struct Said {
     schema_type: Option<String>,
     #[serde(default)]
     references: Vec<Reference>,
+    version: Option<i64>,
+}
+
+/// Whether a request also finds versions that were soft-deleted. Records and other schemas still
+/// refer to those.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Deleted {
+    Include,
+    Exclude,
 }
 
 /// A schema that another one uses.
@@ -95,7 +104,10 @@ impl Registry {
         let until = self.now().after(MISSING);
         loop {
             for id in std::mem::take(&mut ids) {
-                match self.ask::<Said>(&format!("schemas/ids/{id}")).await? {
+                match self
+                    .ask(&["schemas", "ids", &id.to_string()], Deleted::Exclude)
+                    .await?
+                {
                     Some(said) => schemas.push((id, self.read(said).await?)),
                     None => _ = ids.insert(id),
                 }
@@ -112,8 +124,7 @@ impl Registry {
 
     /// The newest schema of a subject, if there is any that is of use. It is not needed: the columns of what comes are learnt from that.
     pub(super) async fn newest(&self, subject: &str) -> Result<Option<Written>, StoreError> {
-        let path = format!("subjects/{subject}/versions/latest");
-        let Some(said) = self.ask::<Said>(&path).await? else {
+        let Some(said) = self.latest(subject).await? else {
             return Ok(None);
         };
         let written = self.read(said).await?;
@@ -125,6 +136,41 @@ impl Registry {
             );
         }
         Ok(written.ok())
+    }
+
+    async fn latest(&self, subject: &str) -> Result<Option<Said>, StoreError> {
+        let path = ["subjects", subject, "versions", "latest"];
+        self.ask(&path, Deleted::Exclude).await
+    }
+
+    async fn version(&self, subject: &str, version: i64) -> Result<Option<Said>, StoreError> {
+        let path = ["subjects", subject, "versions", &version.to_string()];
+        self.ask(&path, Deleted::Include).await
+    }
+
+    /// Every readable version of a subject, or `None` if the registry does not provide them all.
+    pub(super) async fn history(&self, subject: &str) -> Result<Option<Vec<Written>>, StoreError> {
+        let path = ["subjects", subject, "versions"];
+        let versions = match self.ask::<Vec<i64>>(&path, Deleted::Include).await {
+            Ok(Some(versions)) => Some(versions),
+            Err(error) if !error.is_final => return Err(error),
+            // Versions count from 1, so the latest one also shows which there are.
+            _ => {
+                let latest = self.latest(subject).await?.and_then(|said| said.version);
+                latest.map(|latest| (1..=latest).collect())
+            }
+        };
+        let Some(versions) = versions else {
+            return Ok(None);
+        };
+        let mut history = Vec::new();
+        for version in versions {
+            match self.version(subject, version).await? {
+                Some(said) => history.extend(self.read(said).await?),
+                None => return Ok(None),
+            }
+        }
+        Ok(Some(history))
     }
 
     async fn read(&self, said: Said) -> Result<Result<Written, String>, StoreError> {
@@ -143,13 +189,15 @@ impl Registry {
             version,
         }) = wanted.pop()
         {
-            let path = format!("subjects/{subject}/versions/{version}");
             // Two that are used may use one more between them.
-            if !asked.insert(path.clone()) {
+            if !asked.insert((subject.clone(), version)) {
                 continue;
             }
-            let Some(found) = self.ask::<Said>(&path).await? else {
-                return Ok(Err(format!("its schema uses {path}, which is not there")));
+            let Some(found) = self.version(&subject, version).await? else {
+                return Ok(Err(format!(
+                    "its schema refers to version {version} of subject {subject:?}, which the \
+                     registry does not have"
+                )));
             };
             wanted.extend(found.references);
             used.push((name, found.schema));
@@ -158,19 +206,32 @@ impl Registry {
             let columns = json_schema::columns(said.schema.as_bytes(), &used);
             return Ok(Ok(Written::Json(columns)));
         }
-        let used: Vec<&str> = used.iter().map(|(_, text)| text.as_str()).collect();
+        // Two subjects may hold the same schema.
+        let used: BTreeSet<&str> = used.iter().map(|(_, text)| text.as_str()).collect();
         let parsed = Schema::parse_str_with_list(&said.schema, &used);
         Ok(match parsed {
-            Ok((schema, used)) => Ok(Written::Avro { schema, used }),
+            Ok((schema, used)) => Ok(Written::Avro {
+                schema,
+                used: in_dependency_order(used),
+            }),
             Err(error) => Err(error.to_string()),
         })
     }
 
     /// None for what it does not have.
-    async fn ask<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, StoreError> {
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        segments: &[&str],
+        deleted: Deleted,
+    ) -> Result<Option<T>, StoreError> {
+        let encoded: Vec<_> = segments.iter().map(|it| percent_encode(it)).collect();
+        let path = &encoded.join("/");
         let mut url = self.address.clone();
         let below = self.address.path().trim_end_matches('/');
         url.set_path(&format!("{below}/{path}"));
+        if deleted == Deleted::Include {
+            url.query_pairs_mut().append_pair("deleted", "true");
+        }
         let passing = |why: &dyn ToString| self.error(path, why.to_string(), false);
         let answer = self.client.get(url).send().await;
         let answer = answer.map_err(|error| passing(&error.without_url()))?;
@@ -206,6 +267,27 @@ impl Registry {
             is_silence: false,
         }
     }
+}
+
+/// Sorts schemas so that each follows those that it refers to, as the Avro reader requires.
+fn in_dependency_order(mut pending: Vec<Schema>) -> Vec<Schema> {
+    let mut sorted = Vec::new();
+    while !pending.is_empty() {
+        let resolves = |next: &Schema| {
+            ResolvedSchema::new_with_schemata(sorted.iter().chain([next]).collect()).is_ok()
+        };
+        // If none resolves, the reader reports the missing type.
+        let next = pending.iter().position(resolves).unwrap_or(0);
+        sorted.push(pending.remove(next));
+    }
+    sorted
+}
+
+/// Encodes a path segment. Subjects of references are often paths or URLs themselves.
+fn percent_encode(segment: &str) -> String {
+    let parts = url::form_urlencoded::byte_serialize(segment.as_bytes());
+    // A form encodes a space as a plus sign, and a path does not.
+    parts.collect::<String>().replace('+', "%20")
 }
 
 /// The first cause of an error: what is around it says again what was tried.

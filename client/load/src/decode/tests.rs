@@ -1,16 +1,29 @@
+use std::path::Path;
+
 use apache_avro::Schema;
 use ottla_client::{
     consumer::ConsumerRecord,
-    load::{Format as _, Rows as _},
+    load::{Decision, Format as _, Rows as _, Store as _, decision_name},
 };
 use ottla_io::real;
-use parquet::file::reader::{FileReader as _, SerializedFileReader};
+use parquet::{
+    file::reader::{FileReader as _, SerializedFileReader},
+    record::Field as Cell,
+};
+
+mod maps;
+mod numbers;
+mod unions;
 
 use super::*;
 use crate::{
     avro::Avro,
-    formats::{Codec, tests::records},
+    formats::{
+        Codec,
+        tests::{decoder, records},
+    },
     parquet::Parquet,
+    stores::AnyStore,
 };
 
 fn record(value: Option<&[u8]>) -> ConsumerRecord {
@@ -48,6 +61,91 @@ fn json() -> Parquet {
         Decoder::new(Kind::Json, "value", "t", None).unwrap(),
         Codec::None,
     )
+}
+
+/// The JSON values of one loader that shares a directory with others.
+struct Loader(Parquet);
+
+impl Loader {
+    fn new(io: &RealIo, directory: &Path, schema: Option<&str>) -> Self {
+        let values = decoder(Kind::Json).agreeing(catalog(io, directory));
+        let values = match schema {
+            Some(schema) => values.with_schema(schema.as_bytes()).unwrap(),
+            None => values,
+        };
+        Self(Parquet::new(decoder(Kind::Bytes), values, Codec::None))
+    }
+
+    async fn prepare(&self, texts: &[impl AsRef<str>]) -> Result<Vec<ConsumerRecord>, StoreError> {
+        let texts = texts.iter().map(|text| text.as_ref().as_bytes());
+        let records: Vec<_> = texts.map(Some).map(record).collect();
+        self.0.prepare(&records).await.map(|()| records)
+    }
+
+    /// Commits a file. Returns each row without its null fields, or why it is invalid.
+    async fn load(&self, texts: &[impl AsRef<str>]) -> Vec<String> {
+        let records = self.prepare(texts).await.unwrap();
+        commit(&self.0, &records).await
+    }
+}
+
+fn store(io: &RealIo, directory: &Path) -> AnyStore {
+    AnyStore::open(io, directory.to_str().unwrap()).unwrap()
+}
+
+fn catalog(io: &RealIo, directory: &Path) -> Catalog {
+    Catalog::new(store(io, directory), "t", "value")
+}
+
+/// Runs a test with an empty directory.
+fn in_directory(test: impl AsyncFnOnce(&RealIo, &Path)) {
+    let directory = tempfile::tempdir().unwrap();
+    real::run(|io| async move { test(&io, directory.path()).await }).unwrap();
+}
+
+/// Stores the columns as format version 1 did, with or without a committed range.
+async fn store_version_1(io: &RealIo, directory: &Path, columns: &Node, has_range: bool) {
+    let store = store(io, directory);
+    let file = catalog::format_parquet(columns);
+    let name = "t/_ottla/value-columns/00000.columns";
+    assert!(store.put_new(name, file).await.unwrap());
+    for start in [Decision::ORIGIN].into_iter().chain(has_range.then_some(0)) {
+        let name = format!("t/{}", decision_name(1, start));
+        assert!(store.put_new(&name, Bytes::new()).await.unwrap());
+    }
+}
+
+async fn commit(format: &Parquet, records: &[ConsumerRecord]) -> Vec<String> {
+    let mut rows = format.begin();
+    let pushed: Vec<_> = records.iter().map(|record| rows.push(record)).collect();
+    format.freeze_columns().await.unwrap();
+    let file = Bytes::from(rows.finish().unwrap().concat());
+    let reader = SerializedFileReader::new(file).unwrap();
+    let mut rows = reader.get_row_iter(None).unwrap();
+    let shown = pushed.into_iter().map(|pushed| match pushed {
+        Ok(()) => {
+            let row = rows.next().unwrap().unwrap();
+            let columns = row.get_column_iter().filter(|it| it.0.starts_with("value"));
+            let cells = columns.flat_map(|(name, cell)| present(name, cell));
+            cells.collect::<Vec<_>>().join(" ").replace("value.", "")
+        }
+        Err(why) => why.0,
+    });
+    shown.collect()
+}
+
+/// `path=value` for each part of a cell that is not null.
+fn present(path: &str, cell: &Cell) -> Vec<String> {
+    match cell {
+        Cell::Null => Vec::new(),
+        Cell::Group(fields) => {
+            let fields = fields.get_column_iter();
+            fields
+                .flat_map(|(name, cell)| present(&within(path, name), cell))
+                .collect()
+        }
+        cell => vec![format!("{path}={cell}")],
+    }
 }
 
 #[test]
@@ -103,52 +201,19 @@ fn a_new_field_ends_the_file_and_is_in_the_next() {
 }
 
 #[test]
-fn a_field_has_the_type_that_takes_its_first_values_and_keeps_it() {
-    let format = json();
-    let texts = [r#"{"a": 1}"#, r#"{"a": 2.5}"#, r#"{"b": 1}"#];
-    let first = texts.map(|text| record(Some(text.as_bytes())));
-    learn(&format, &first);
-    let later = record(Some(br#"{"a": 3, "b": 1.5}"#));
-    learn(&format, std::slice::from_ref(&later));
-    let mut rows = format.begin();
-    for record in &first {
-        rows.push(record).unwrap();
-    }
-    let why = rows.push(&later).unwrap_err().to_string();
-    assert!(why.contains("whose b is of another type"), "{why}");
-    assert!(why.contains("--value-schema"), "{why}");
-    let large = record(Some(br#"{"b": 18446744073709551615}"#));
-    assert!(
-        rows.push(&large)
-            .unwrap_err()
-            .to_string()
-            .contains("too large")
-    );
-    assert_eq!(
-        values(rows.finish().unwrap()),
-        ["{a: 1.0, b: null}", "{a: 2.5, b: null}", "{a: null, b: 1}"]
-    );
-}
-
-#[test]
-fn a_whole_number_that_would_lose_digits_does_not_fit_and_a_large_fraction_does() {
-    let format = json();
-    let good = record(Some(br#"{"b": "\"99999999999999999999", "a": 1e30}"#));
-    learn(&format, std::slice::from_ref(&good));
-    let mut rows = format.begin();
-    rows.push(&good).unwrap();
-    for large in ["18446744073709551616", "-9223372036854775809"] {
-        let text = format!("{{\"b\": \"\\\\\", \"a\": {large}}}");
-        let why = rows.push(&record(Some(text.as_bytes())));
-        let why = why.unwrap_err().to_string();
-        let wanted = format!("{large} is too large for a column");
-        assert!(why.ends_with(&wanted), "{why}");
-    }
+fn an_invalid_value_adds_no_column_and_its_error_names_the_invalid_field() {
+    in_directory(async |io, directory| {
+        let texts = [r#"{"z": 1}"#, r#"{"new": 1, "z": "x"}"#, "", r#"{"y": 2}"#];
+        let invalid = "has a value whose z is of another type than its column: a string, not long";
+        let rows = Loader::new(io, directory, None).load(&texts).await;
+        assert_eq!(rows, ["z=1", invalid, "", "y=2"]);
+        let stored = catalog(io, directory).newest(0).await.unwrap().unwrap().1;
+        assert_eq!(stored.columns.field("new"), None);
+    });
 }
 
 #[test]
 fn a_given_schema_says_what_fields_are_before_the_first_value_does() {
-    let decoder = |kind| Decoder::new(kind, "value", "t", None).unwrap();
     let schema = r#"{"properties": {"a": {"type": "number"}, "b": {"type": "string"}}}"#;
     let values = decoder(Kind::Json).with_schema(schema.as_bytes()).unwrap();
     let format = Parquet::new(decoder(Kind::Bytes), values, Codec::None);
@@ -172,7 +237,7 @@ fn a_given_schema_says_what_fields_are_before_the_first_value_does() {
 fn a_field_of_another_type_does_not_fit_and_adds_no_cell() {
     let format = json();
     let good = record(Some(br#"{"a": {"b": 1}}"#));
-    let bad = [r#"{"a": {"b": "x"}}"#, r#"{"a": [1]}"#, "[1]", "{", ""];
+    let bad = [r#"{"a": {"b": "x"}}"#, r#"{"a": [1]}"#, "[1]", "{"];
     let bad = bad.map(|text| record(Some(text.as_bytes())));
     learn(&format, std::slice::from_ref(&good));
     learn(&format, &bad);
@@ -187,7 +252,10 @@ fn a_field_of_another_type_does_not_fit_and_adds_no_cell() {
         ["{a: {b: 1}}", "{a: {b: 1}}"]
     );
     let why = json().begin().push(&bad[3]).unwrap_err().to_string();
-    assert!(why.starts_with("has a value that is no JSON: "), "{why}");
+    assert!(
+        why.starts_with("has a value that is not valid JSON"),
+        "{why}"
+    );
 }
 
 /// A decoder whose registry does not answer.
@@ -207,7 +275,7 @@ fn a_given_schema_is_not_forgotten_where_its_columns_could_not_be_agreed_on() {
         assert!(decoder.learn([&first].into_iter()).await.is_err());
         decoder
     });
-    assert!(decoder.unwrap().known().given.is_some());
+    assert!(!decoder.unwrap().known().begun);
 }
 
 #[test]
@@ -241,7 +309,9 @@ fn fields_that_differ_in_capitals_only_share_a_column_and_no_record_has_both() {
 #[test]
 fn a_field_beyond_what_a_table_can_have_is_told_as_such() {
     let format = json();
-    let fields: Vec<_> = (0..2_000).map(|at| format!("\"a{at}\": 1")).collect();
+    // Values of several types cannot become a map.
+    let field = |at: usize| format!("\"a{at}\": {}", ["1", "true"][at % 2]);
+    let fields: Vec<_> = (0..2_000).map(field).collect();
     let most = record(Some(format!("{{{}}}", fields.join(",")).as_bytes()));
     let one_more = record(Some(br#"{"b": 1}"#));
     learn(&format, std::slice::from_ref(&most));
@@ -249,28 +319,29 @@ fn a_field_beyond_what_a_table_can_have_is_told_as_such() {
     let mut rows = format.begin();
     rows.push(&most).unwrap();
     let why = rows.push(&one_more).unwrap_err().to_string();
-    assert!(why.contains("whose b would be one column more"), "{why}");
+    assert!(
+        why.contains("whose b would exceed the limit of 2000"),
+        "{why}"
+    );
 }
 
-/// A decoder that has been told its schemas.
+/// A decoder that has these schemas under the ids from 7 on.
 fn avro(schemas: &[&str]) -> Decoder {
-    let decoder = real::run(|io| async move { without_registry(&io, Kind::Avro) }).unwrap();
-    for (id, text) in (7..).zip(schemas) {
-        let schema = Schema::parse_str(text).unwrap();
-        let schema = Written::Avro {
-            schema,
-            used: vec![],
-        };
-        let mut known = decoder.known();
-        if let Ok(columns) = schema.columns() {
-            let mut all = known.columns.as_ref().clone();
-            all.extend(&columns);
-            known.columns = Arc::new(all);
-        }
-        known.learn(id, Ok(schema), Instant::default());
-    }
-    decoder.known().begun = true;
-    decoder
+    let decoder = real::run(|io| async move {
+        let bodies = schemas
+            .iter()
+            .map(|text| serde_json::json!({"schema": text}));
+        let paths = (7..).map(|id| format!("/schemas/ids/{id}"));
+        let registry = unions::serve(&io, paths.zip(bodies).collect()).await;
+        let decoder = Decoder::new(Kind::Avro, "value", "t", Some((&io, &registry))).unwrap();
+        let headers: Vec<Bytes> = (7..)
+            .take(schemas.len())
+            .map(|id| vec![0, 0, 0, 0, id].into())
+            .collect();
+        decoder.learn(headers.iter()).await.unwrap();
+        decoder
+    });
+    decoder.unwrap()
 }
 
 fn encoded(id: u8, schema: &str, value: apache_avro::types::Value) -> ConsumerRecord {
@@ -340,8 +411,8 @@ fn avro_of_several_schemas_becomes_columns_of_all() {
     assert_eq!(
         values(rows.finish().unwrap()),
         [
-            "{page: \"/\", at: 1970-01-01 00:00:00.005000 +00:00, by: 9, kind: null, next: null, any: null, tags: null}",
-            "{page: \"/a\", at: null, by: null, kind: \"B\", next: null, any: {member1: null, member2: \"x\"}, tags: {\"k\" -> 4}}",
+            "{page: \"/\", kind: null, next: null, any: null, tags: null, at: 1970-01-01 00:00:00.005000 +00:00, by: 9}",
+            "{page: \"/a\", kind: \"B\", next: null, any: {long: null, string: \"x\"}, tags: {\"k\" -> 4}, at: null, by: null}",
         ]
     );
 }
@@ -372,7 +443,7 @@ fn a_schema_that_holds_itself_or_changes_a_type_is_told_for_each_record() {
     assert!(
         told(9)
             .unwrap_err()
-            .contains("its schema 9 has another type for a")
+            .contains("in its schema 9, value.a has another type")
     );
 }
 
@@ -451,14 +522,14 @@ fn avro_files_have_the_fields_of_avro_and_of_all_that_came_before() {
         ("by", some(Value::Long(3))),
         ("tags", some(Value::Array(vec![some(text("x"))]))),
     ];
-    let any = vec![("member1", none()), ("member2", some(text("y")))];
+    let any = vec![("long", none()), ("string", some(text("y")))];
     let all = |page, at, price, any, by| {
         some(record(vec![
             ("page", some(text(page))),
-            ("at", at),
             ("price", price),
             ("any", any),
             ("by", by),
+            ("at", at),
         ]))
     };
     assert_eq!(

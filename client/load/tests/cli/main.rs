@@ -9,6 +9,7 @@
 mod broker;
 mod format_1;
 mod invalid_records;
+mod json;
 
 use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
