@@ -160,6 +160,28 @@ def a_topic_is_loaded_once_and_read_by_others():
     is_loaded_once(name)
 
 
+def check_migration(to, upload, listing):
+    """Uploads a directory of format version 1 to a store, and continues its load there."""
+    name, old = topic(100), FOLDER / uuid.uuid4().hex[:6]
+    load(name, "--values", "json", to=old)
+    settings = old / name / "_ottla/load"
+    settings.write_text(settings.read_text().replace("ottla-load 2", "ottla-load 1"))
+    for columns in list(old.rglob("*.columns")):
+        columns.rename(columns.with_suffix(".parquet"))
+    upload(old / name)
+    write(name, 50)
+    expect("50 records", load(name, "--values", "json", to=to))
+    state = listing(f"{name}/_ottla")
+    assert "value-columns/00000.columns" in state and ".parquet" not in state, state
+    expect("150 records of the log .* each is there once", verified(name, to=to))
+
+
+def hdfs_directories_of_format_1_are_migrated():
+    to = f"{HDFS.address}/migrated"
+    HDFS.fs("-mkdir", to)
+    check_migration(to, lambda old: HDFS.fs("-put", old, to), lambda path: HDFS.fs("-ls", "-R", f"{to}/{path}"))
+
+
 def folders_are_named_for_the_records_days():
     name = topic(90_000)
     load(name, "--folders", "day", "--keys", "text", "--values", "text")
@@ -562,8 +584,14 @@ def a_bucket_takes_files_and_table_as_well():
         metadata = f"lake/topics/{name}/_iceberg/metadata"
         with bucket.open_input_stream(f"{metadata}/version-hint.text") as hint:
             version = hint.read().decode()
-        table = table_of(f"s3://{metadata}", version, **{"s3.endpoint": os.environ["AWS_ENDPOINT_URL"]})
+        # Without a region, PyIceberg asks AWS for it.
+        settings = {"s3.endpoint": os.environ["AWS_ENDPOINT_URL"], "s3.region": os.environ["AWS_REGION"]}
+        table = table_of(f"s3://{metadata}", version, **settings)
         is_loaded_once(name, table.scan().to_arrow().to_pylist())
+        check_migration(
+            "s3://lake/migrated",
+            lambda old: pyarrow.fs.copy_files(str(old), f"lake/migrated/{old.name}", destination_filesystem=bucket),
+            lambda path: str(bucket.get_file_info(pyarrow.fs.FileSelector(f"lake/migrated/{path}", recursive=True))))
         expect("NoSuchBucket|does not exist", load(name, to="s3://nowhere/topics", status=1))
     finally:
         server.kill()
@@ -643,6 +671,7 @@ def of_transactions_in_logs_of_apache_kafkas_what_was_committed_is_loaded_once()
 
 CHECKS = [
     a_topic_is_loaded_once_and_read_by_others, folders_are_named_for_the_records_days,
+    hdfs_directories_of_format_1_are_migrated,
     loaders_killed_at_any_moment_lose_and_repeat_nothing,
     loaders_killed_before_and_after_each_request_to_the_name_node_lose_and_repeat_nothing,
     loaders_of_a_group_share_the_work_and_take_over_from_the_dead,
