@@ -51,7 +51,7 @@ impl Found {
     }
 
     /// Sorts them, and gives the stretches that are there more than once.
-    fn settle(&mut self) -> Vec<Range<i64>> {
+    fn sort(&mut self) -> Vec<Range<i64>> {
         self.0.sort_by_key(|range| range.start);
         let mut twice = Vec::new();
         let mut end = i64::MIN;
@@ -302,8 +302,8 @@ async fn verify_partition(
             ));
         }
     };
-    report(stored.all.settle(), "there twice");
-    stored.dead.settle();
+    report(stored.all.sort(), "there twice");
+    stored.dead.sort();
     let ends = decisions.iter().map(|decision| decision.end);
     let there = stored
         .all
@@ -443,7 +443,7 @@ mod tests {
         for offset in [5, 6, 7, 0, 1, 6, 0, 9] {
             found.add(offset);
         }
-        assert_eq!(found.settle(), [0..1, 6..7]);
+        assert_eq!(found.sort(), [0..1, 6..7]);
         assert_eq!(found.0, [0..2, 0..1, 5..8, 6..7, 9..10]);
     }
 }

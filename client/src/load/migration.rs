@@ -7,7 +7,7 @@
 //! | step | after a crash in it |
 //! | --- | --- |
 //! | 1. Copy the column history to its new names | The version is 1, and its files are intact. |
-//! | 2. Replace the version in `_ottla/load` | It is 1 or 2. An old loader rejects 2 at its start. |
+//! | 2. Replace the version in `_ottla/load` | It is 1 or 2. Old loaders reject 2 at start. |
 //! | 3. Remove the old history, rename dead letters | The next load finishes the step. |
 //!
 //! Every step is idempotent and has the same result in every loader, so there is no lock. Every

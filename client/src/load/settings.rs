@@ -1,7 +1,9 @@
 //! What all loads of one topic into one folder must agree on.
 //!
 //! The first one writes it down in `_ottla/load`; who comes later with other settings, or with a topic that was made
-//! anew under the same name, is refused. The first line is the format version of the topic's directory.
+//! anew under the same name, is refused.
+//!
+//! The first line is the format version of the topic's directory.
 
 use bytes::Bytes;
 use ottla_wire::{Str, Uuid};

@@ -8,7 +8,7 @@
 //! | `_ottla/loading/00003/00000000000000001200-ATTEMPT-0` | a file without a decision |
 //! | `_ottla/lost/00003/00000000000000001200` | which offsets before this one the log has lost since they were loaded |
 //! | `_ottla/value-columns/00002.columns` | the third version of the value's columns |
-//! | `_dead/00003-00000000000000001200.jsonl` | that range's dead letters; `.dead` if data files are `.jsonl` |
+//! | `_dead/00003-00000000000000001200.jsonl` | dead letters; `.dead` if the data is `.jsonl` |
 //!
 //! Hive, Spark and Trino read folders named `KEY=VALUE` as columns, and leave out names that begin with `_`.
 //! DuckDB and shell globs do not skip such names, so only data files have the data's extension.
