@@ -1,16 +1,18 @@
-//! Ottla's decisions: pure state machines for logs, partitions, replication, groups and metadata.
+//! Ottla's deterministic core: pure state machines for logs, partitions, replication, groups and
+//! metadata.
 //!
-//! Nothing here reads a clock, draws a random number, opens a file or a socket, or starts a task:
-//! the crate is `#![no_std]`, so the compiler keeps all of that out, and `core/clippy.toml` bans
-//! what is left. The machines have one shape: each takes one input at a given [`time::Now`] and
-//! pushes what must happen into an output list, in durability order. The driver (in `server/`)
-//! carries those outputs to an `ottla-io` backend, real or simulated, and feeds back what came of
-//! them.
+//! This crate does not read clocks, obtain entropy, open files or sockets, or spawn tasks.
+//! `#![no_std]` makes the compiler enforce most of that, and `core/clippy.toml` bans the rest.
+//!
+//! All state machines share one contract. Each takes one input and the current [`time::Now`], and
+//! pushes outputs to a list in durability order. The driver (in `server/`) executes the outputs on
+//! an `ottla-io` backend, real or simulated, and feeds the results back as inputs.
 #![no_std]
 
 extern crate alloc;
 
 pub mod batch;
+mod compat;
 pub mod config;
 pub mod controller;
 pub mod fetch;

@@ -5,6 +5,11 @@
 //! in the tables of [`crate::config`]. The relations between limits are asserted when the crate is
 //! compiled.
 
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::produce_forwarding::{
+    HAND_OVER_ANSWER_MAX, HAND_OVER_BYTES_MAX, HAND_OVER_MAX, HAND_OVER_RETRY,
+};
+
 /// Bytes of a record batch's header, up to and including its record count.
 pub const BATCH_HEADER_BYTES: usize = 61;
 
@@ -380,21 +385,8 @@ pub const BROKER_FENCED_HEARTBEAT: core::time::Duration = core::time::Duration::
 /// How long a broker that is shut down waits for others to take over what it leads.
 pub const BROKER_LEAVE_MAX: core::time::Duration = core::time::Duration::from_secs(10);
 
-/// How long a broker passes on what it is sent for a partition that another one leads since: long enough for that one to have
-/// taken over, and for producers to be told where it is.
-pub const HAND_OVER_MAX: core::time::Duration = core::time::Duration::from_millis(150);
-
-/// Between two attempts to have the next leader take an append.
-pub const HAND_OVER_RETRY: core::time::Duration = core::time::Duration::from_millis(2);
-
-/// How long the next leader may take to acknowledge one.
-pub const HAND_OVER_ANSWER_MAX: core::time::Duration = core::time::Duration::from_secs(1);
-
 /// How long a broker that has handed over all that it led stays to tell clients who leads: some hear it from errors alone.
 pub const FAREWELL: core::time::Duration = core::time::Duration::from_millis(250);
-
-/// The bytes of appends that are kept until they are acknowledged, so that they can go on to the next leader.
-pub const HAND_OVER_BYTES_MAX: usize = 32 << 20;
 
 /// How long a leader waits before it proposes other replicas in sync, after the controller has refused some.
 pub const ISR_REFUSED_DELAY: core::time::Duration = core::time::Duration::from_secs(1);

@@ -1,26 +1,29 @@
-//! Marks: places in the code that an honest fuzz must reach sometimes.
+//! Coverage marks: code paths that a simulation campaign must reach at least once.
 //!
-//! A fuzz that never cuts a torn tail says nothing about the cutting of torn tails. So such places
-//! are counted in the simulator, and a fuzz of many seeds fails if one of them was never reached
-//! (FoundationDB's `TEST` macro and TigerBeetle's coverage marks are the models). In a production
-//! build [`Mark::reach`] is empty.
+//! A campaign that never truncates a torn tail proves nothing about that code. The simulator
+//! therefore counts such paths, and a run over many seeds fails if one was never reached. The
+//! models are FoundationDB's `TEST` macro and TigerBeetle's coverage marks. In a production build
+//! [`Mark::reach`] does nothing.
+
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::produce_forwarding::APPEND_PASSED_ON;
 
 #[cfg(madsim)]
 use core::sync::atomic::{AtomicU32, Ordering};
 
-/// A place that a fuzz must reach sometimes.
+/// A code path whose executions the simulator counts.
 #[derive(Debug)]
 pub struct Mark {
-    /// Its name.
+    /// The name of the static, as printed in reports.
     pub name: &'static str,
-    /// What happens there.
+    /// One sentence that describes the event.
     pub says: &'static str,
     #[cfg(madsim)]
     count: AtomicU32,
 }
 
 impl Mark {
-    const fn new(name: &'static str, says: &'static str) -> Self {
+    pub(crate) const fn new(name: &'static str, says: &'static str) -> Self {
         Self {
             name,
             says,
@@ -29,14 +32,14 @@ impl Mark {
         }
     }
 
-    /// Counts that the place was reached.
+    /// Records one execution of the code path.
     #[inline]
     pub fn reach(&self) {
         #[cfg(madsim)]
         self.count.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How often the place was reached by this process.
+    /// The number of executions in this process.
     #[cfg(madsim)]
     pub fn count(&self) -> u32 {
         self.count.load(Ordering::Relaxed)
@@ -56,58 +59,57 @@ macro_rules! marks {
 }
 
 marks! {
-    /// Places that no run may reach, whatever the faults are: each is a promise that was broken.
+    /// Paths that no run may reach under any fault. Each is a safety violation.
     NEVER {
-        TWO_LEADERS: "one epoch of the metadata quorum has two leaders",
-        HIGH_WATERMARK_FELL: "a leader's high watermark falls within its epoch",
-        SETTLED_METADATA_CUT: "a leader of the metadata quorum lacks records that were settled",
+        TWO_LEADERS: "the metadata quorum has two leaders in one epoch",
+        HIGH_WATERMARK_FELL: "a leader's high watermark decreases within its epoch",
+        SETTLED_METADATA_CUT: "a leader of the metadata quorum lacks committed records",
     }
 }
 
 marks! {
-    /// All marks, in the order of the part of the code that they are in.
+    /// The paths that a campaign must reach, grouped by module.
     ALL {
-        WRITTEN_AGAIN: "recovery writes once more what no sync is known to have covered",
-        TORN_TAIL_CUT: "recovery cuts a torn end off a log",
-        TORN_BASE_OFFSET_CUT: "recovery cuts a batch of which the base offset alone was torn",
-        INDEX_REBUILT: "recovery builds a segment's indexes anew",
-        RECOVERY_ANCHORED: "recovery begins within a segment, at a snapshot below the recovery point",
-        PRODUCER_SNAPSHOT_BROKEN: "recovery passes over a snapshot of producers that is torn",
-        DUPLICATE_RECOGNISED: "a producer's batch is recognised as one that was written",
-        DUPLICATE_AFTER_RESTART: "the batch that a producer repeats was written before the broker's last start",
-        SEQUENCE_GAP_REFUSED: "a producer's batch does not follow its last one",
-        SEGMENT_FULL: "a segment is sealed since a batch no longer fits",
-        INDEX_FULL: "a segment is sealed since an index is full",
-        SEGMENT_TOO_OLD: "a segment is sealed since its time has come",
-        SEGMENT_DELETED_BY_TIME: "a segment goes since its records are too old",
-        SEGMENT_DELETED_BY_SIZE: "a segment goes since the log is too large",
-        SEGMENT_DELETED_BELOW_START: "a segment goes since it lies below the log's start",
-        ACTIVE_SEGMENT_TOO_OLD: "the active segment is sealed since it is to go",
-        LOG_START_WITHIN_BATCH: "records are deleted up to an offset in the middle of a segment",
-        READ_BELOW_LOG_START: "a reader asks for what was deleted",
-        WRITE_TAKEN_BACK: "an append is taken back since the disk is full",
+        WRITTEN_AGAIN: "recovery rewrites batches above the recovery point",
+        TORN_TAIL_CUT: "recovery truncates a torn tail",
+        TORN_BASE_OFFSET_CUT: "recovery truncates a batch with only its base offset torn",
+        INDEX_REBUILT: "recovery rebuilds a segment's indexes",
+        RECOVERY_ANCHORED: "recovery starts inside a segment, at a snapshot below the recovery point",
+        PRODUCER_SNAPSHOT_BROKEN: "recovery skips a corrupt producer snapshot",
+        DUPLICATE_RECOGNISED: "the leader detects a duplicate batch",
+        DUPLICATE_AFTER_RESTART: "the leader detects a duplicate of a batch written before its last restart",
+        SEQUENCE_GAP_REFUSED: "the leader rejects an out-of-order sequence number",
+        SEGMENT_FULL: "a segment rolls because of segment.bytes",
+        INDEX_FULL: "a segment rolls because an index is full",
+        SEGMENT_TOO_OLD: "a segment rolls because of segment.ms",
+        SEGMENT_DELETED_BY_TIME: "a segment is deleted because of retention.ms",
+        SEGMENT_DELETED_BY_SIZE: "a segment is deleted because of retention.bytes",
+        SEGMENT_DELETED_BELOW_START: "a segment below the log start offset is deleted",
+        ACTIVE_SEGMENT_TOO_OLD: "the active segment rolls so that retention can delete it",
+        LOG_START_WITHIN_BATCH: "the log start offset advances to the middle of a segment",
+        READ_BELOW_LOG_START: "a fetch offset is below the log start offset",
+        WRITE_TAKEN_BACK: "an append is rolled back because the disk is full",
         PARTITION_LOST: "a partition goes offline after a failed write or sync",
-        SYNC_SHARED: "a sync covers several appends that wait for it",
-        SYNC_IN_ROUND: "what nobody waited for is synced in the next round",
-        SYNC_HURRIED: "somebody begins to wait for what was to be synced in the next round",
-        APPEND_PASSED_ON: "an append goes on to the next leader",
+        SYNC_SHARED: "one sync covers several waiting appends",
+        SYNC_IN_ROUND: "the periodic sync covers records that no request waits for",
+        SYNC_HURRIED: "a waiting request triggers a sync ahead of the periodic one",
         FETCH_SESSION_RESUMED: "an incremental fetch continues its session",
-        FETCH_SESSION_UNKNOWN: "a fetch names a session that is not there any more",
-        FETCH_SESSION_EVICTED: "a fetch session yields to another",
-        FETCH_SESSION_REFUSED: "there is no room for a fetch session",
+        FETCH_SESSION_UNKNOWN: "a fetch refers to an unknown session",
+        FETCH_SESSION_EVICTED: "a fetch session is evicted",
+        FETCH_SESSION_REFUSED: "the cache has no slot for a new fetch session",
         GROUP_SESSION_EXPIRED: "a member's session expires",
         GROUP_SESSION_EXPIRED_IN_REBALANCE: "a member's session expires while its group rebalances",
         GROUP_MEMBER_LEFT_BEHIND: "a rebalance ends without a member that did not join in time",
-        GROUP_COMMIT_FENCED: "a commit of an earlier generation is refused",
-        METADATA_TAKEN_BACK: "changes of the metadata are taken back since they cannot be written",
-        METADATA_SNAPSHOT_MADE: "a snapshot of the metadata is made",
-        SYNCED_TOGETHER: "files that wait for their syncs are made durable together",
-        READ_FROM_LAST_WRITES: "a reader gets what was just written past the page cache",
-        READ_AHEAD_OF_A_READER: "a reader gets what was read ahead for him",
-        CONNECTION_IDLE: "a connection is closed since nothing was heard of it",
-        CONNECTION_STALLED: "a connection is closed since it stopped in the middle of a request",
-        FRAME_REFUSED: "a connection is closed since what came is no frame",
-        REQUEST_REFUSED: "a connection is closed since its request cannot be read",
+        GROUP_COMMIT_FENCED: "an offset commit from an earlier generation is rejected",
+        METADATA_TAKEN_BACK: "metadata changes are reverted because they cannot be written",
+        METADATA_SNAPSHOT_MADE: "a metadata snapshot is created",
+        SYNCED_TOGETHER: "pending syncs of several files are combined",
+        READ_FROM_LAST_WRITES: "a read is served from the direct I/O write cache",
+        READ_AHEAD_OF_A_READER: "a read is served from the read-ahead buffer",
+        CONNECTION_IDLE: "an idle connection is closed",
+        CONNECTION_STALLED: "a connection is closed because it stalled in the middle of a request",
+        FRAME_REFUSED: "a connection is closed because of an invalid frame",
+        REQUEST_REFUSED: "a connection is closed because its request cannot be decoded",
     }
 }
 
@@ -118,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_mark_has_a_name_and_a_sentence_of_its_own() {
+    fn mark_names_and_descriptions_are_unique() {
         let names: BTreeSet<_> = ALL.iter().map(|mark| mark.name).collect();
         let sentences: BTreeSet<_> = ALL.iter().map(|mark| mark.says).collect();
         assert_eq!((names.len(), sentences.len()), (ALL.len(), ALL.len()));

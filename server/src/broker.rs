@@ -17,7 +17,7 @@ use ottla_wire::Str;
 
 use crate::{
     coordinator::Groups,
-    handlers::{Creations, NextLeaders, client_quotas, fetch::FetchSessions},
+    handlers::{Creations, client_quotas, fetch::FetchSessions},
     membership::Membership,
     metadata::{self, Metadata},
     metrics::{Metrics, partitions::Partitions},
@@ -46,8 +46,6 @@ pub struct Broker<I: Io> {
     pub(crate) response_memory: ResponseMemory,
     /// What answers to other replicas may hold: writes wait for those, and must not wait for slow readers.
     pub(crate) replica_memory: ResponseMemory,
-    /// Those that lead what this node led until just now.
-    pub(crate) next_leaders: NextLeaders<I>,
     /// Validates produced batches.
     pub(crate) validation: Validation,
     /// Topics that are being made because clients asked for them.
@@ -147,7 +145,6 @@ impl<I: Io> Broker<I> {
             fetch_sessions,
             response_memory: ResponseMemory::new(),
             replica_memory: ResponseMemory::new(),
-            next_leaders: NextLeaders::default(),
             validation: Validation::default(),
             creations: Creations::default(),
             throttle: Mutex::default(),
@@ -240,8 +237,8 @@ impl<I: Io> RunningBroker<I> {
     /// Goes on answering for as long as producers may not know who leads instead: a connection that ends tells them less.
     async fn say_farewell(&self) {
         let Broker { io, storage, .. } = &*self.broker;
-        if let Some(until) = storage.passes_on_until() {
-            io.sleep_until(until.after(FAREWELL)).await;
+        if let Some(resigned_at) = storage.last_resignation() {
+            io.sleep_until(resigned_at.after(FAREWELL)).await;
         }
     }
 

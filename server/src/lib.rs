@@ -7,6 +7,7 @@
 
 mod at_disk;
 pub mod broker;
+mod compat;
 pub mod config;
 pub mod context;
 pub mod coordinator;

@@ -89,20 +89,19 @@ fn node(broker: &BrokerRegistration, listener: &str) -> Option<Node> {
     })
 }
 
-/// Adds to the answer to a produce request who leads the partitions that are not led here, whether or not their records were
-/// passed on.
+/// Adds the current leader to each partition of a Produce response that this broker does not lead.
 pub(super) fn add_to_produce<I: Io>(
     broker: &Broker<I>,
     context: &RequestContext,
     response: &mut ProduceResponse,
 ) {
+    if context.api_version < PRODUCE_VERSION {
+        return;
+    }
     let mut hints = Hints::new(broker, context);
     for topic in &mut response.responses {
         for partition in &mut topic.partition_responses {
-            let was_passed_on = partition.current_leader.leader_id >= 0;
-            if context.api_version < PRODUCE_VERSION {
-                partition.current_leader = produce::LeaderIdAndEpoch::default();
-            } else if (was_passed_on || is_elsewhere(partition.error_code))
+            if is_elsewhere(partition.error_code)
                 && let Some((leader_id, leader_epoch)) =
                     hints.leader(&topic.name, topic.topic_id, partition.index)
             {

@@ -44,7 +44,6 @@ pub mod list_groups;
 pub mod list_offsets;
 pub mod metadata;
 mod nearest;
-mod next_leader;
 pub mod offset_commit;
 pub mod offset_delete;
 pub mod offset_fetch;
@@ -65,4 +64,3 @@ pub mod update_features;
 pub mod write_txn_markers;
 
 pub(crate) use creations::Creations;
-pub(crate) use next_leader::NextLeaders;

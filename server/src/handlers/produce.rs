@@ -19,29 +19,21 @@ use ottla_wire::{
         ProduceRequest, ProduceResponse,
         produce_request::PartitionProduceData,
         produce_response::{
-            BatchIndexAndErrorMessage, LeaderIdAndEpoch, PartitionProduceResponse,
-            TopicProduceResponse,
+            BatchIndexAndErrorMessage, PartitionProduceResponse, TopicProduceResponse,
         },
     },
 };
 
-use super::{
-    errors, leader_hints,
-    next_leader::{self, Late},
-    topics,
-};
+use super::{errors, leader_hints, topics};
 use crate::{
     broker::Broker,
     context::RequestContext,
-    storage::{
-        Acks, AppendError, Appended, Onward, PartitionHandle, Refused, TopicCompression,
-        TopicPartition,
-    },
+    storage::{Acks, AppendError, Appended, PartitionHandle, TopicCompression, TopicPartition},
     validation::{Job, Verdict},
 };
 
 /// From this version on topics are named by id.
-pub(super) const TOPIC_IDS: i16 = 13;
+const TOPIC_IDS: i16 = 13;
 
 /// How long an append with acks=all to a partition with one replica is waited for at least. A request's time-out is for
 /// others to follow: what is left to wait for is this node's own sync.
@@ -57,7 +49,7 @@ enum Answer {
         index: i32,
         bytes: usize,
         timestamp_violations: Vec<RecordViolation>,
-        appended: BoxFuture<'static, Result<Taken, AppendError>>,
+        appended: BoxFuture<'static, Result<Appended, AppendError>>,
     },
 }
 
@@ -74,13 +66,6 @@ struct Target<I: Io> {
 
 /// A partition's index, and its target or the reason why there is none.
 type Resolved<I> = (i32, Result<Target<I>, Refusal>);
-
-/// An append that is acknowledged.
-pub(super) struct Taken {
-    pub(super) appended: Appended,
-    /// Who acknowledged it, if another broker leads since it came.
-    pub(super) by: Option<LeaderIdAndEpoch>,
-}
 
 /// Why a partition's records are refused before the log sees them.
 #[derive(Clone)]
@@ -262,7 +247,10 @@ fn append_all<I: Io>(
             index,
             bytes: target.bytes,
             timestamp_violations: validated.timestamp_violations,
-            appended: append(broker, &target, validated.batch),
+            appended: target
+                .partition
+                .produce(validated.batch, target.acks)
+                .boxed(),
         })
     };
     let mut answer = |(index, target): Resolved<I>| {
@@ -313,51 +301,15 @@ fn check_topic(context: &RequestContext, name: Arc<str>) -> Result<Arc<str>, Err
     Ok(name)
 }
 
-/// Starts one partition's append. The future waits for what `acks` promises.
-fn append<I: Io>(
-    broker: &Arc<Broker<I>>,
-    target: &Target<I>,
-    batch: Batches,
-) -> BoxFuture<'static, Result<Taken, AppendError>> {
-    let (partition, acks) = (&target.partition, target.acks);
-    let (onward, kept) = match broker.metadata.quorum() {
-        Some(_) => broker.next_leaders.keep(batch.bytes(), acks),
-        None => (Onward::Refused, None),
-    };
-    let appended = partition.produce(batch, acks, onward);
-    let name = partition.name().clone();
-    let (broker, topic_id) = (Arc::clone(broker), partition.topic_id());
-    let taken = async move {
-        let Refused { error, turn } = match appended.await {
-            Ok(appended) => return Ok(Taken { appended, by: None }),
-            Err(refused) => refused,
-        };
-        let (Some(turn), Some(kept)) = (turn, kept) else {
-            return Err(error);
-        };
-        let late = Late {
-            partition: name,
-            topic_id,
-            acks,
-            kept,
-            turn,
-        };
-        next_leader::append(&broker, late).await.ok_or(error)
-    };
-    taken.boxed()
-}
-
 /// Counts what became of an append.
 fn count<I: Io>(
     broker: &Arc<Broker<I>>,
     since: Instant,
     bytes: usize,
-    result: Option<&Result<Taken, AppendError>>,
+    result: Option<&Result<Appended, AppendError>>,
 ) {
     let metrics = &broker.metrics.records;
-    if let Some(Ok(Taken { by: Some(_), .. })) = result {
-        // They are counted where they are.
-    } else if let Some(Ok(_)) = result {
+    if let Some(Ok(_)) = result {
         metrics.produced_bytes.inc_by(bytes as u64);
         metrics.produced_batches.inc();
         metrics
@@ -370,13 +322,12 @@ fn count<I: Io>(
 
 fn respond(
     index: i32,
-    result: Option<Result<Taken, AppendError>>,
+    result: Option<Result<Appended, AppendError>>,
     timestamp_violations: Vec<RecordViolation>,
 ) -> PartitionProduceResponse {
     match result {
         None => refused(index, Refusal::new(ErrorCode::RequestTimedOut, "")),
-        Some(Ok(Taken { appended, by })) => PartitionProduceResponse {
-            current_leader: by.unwrap_or_default(),
+        Some(Ok(appended)) => PartitionProduceResponse {
             index,
             error_code: ErrorCode::None as i16,
             base_offset: appended.base_offset,

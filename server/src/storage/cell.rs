@@ -6,11 +6,11 @@ use std::{
 };
 
 use ottla_core::{
-    limits::{HAND_OVER_MAX, READERS_FOLLOWED_MAX},
+    limits::READERS_FOLLOWED_MAX,
     log::Effect,
     partition::{
-        Answer, AppendError, Appended, EffectId, Input, Output, Partition, PartitionConfig,
-        QueryError, Ticket, TopicPartition,
+        Answer, AppendError, EffectId, Input, Output, Partition, PartitionConfig, QueryError,
+        Ticket, TopicPartition,
     },
     time::Instant,
 };
@@ -18,12 +18,11 @@ use ottla_io::Io;
 use tokio::sync::{Notify, oneshot};
 
 use super::{
-    Onward, Refused, Uuid,
+    Uuid,
     folders::METADATA_TOPIC,
     home::Hold,
     lanes::Place,
     recovery::Known,
-    succession::Succession,
     wishes::{FULL_DISK_PATIENCE, READS_TRIED, Unfit, Wanted, Wishes},
 };
 
@@ -114,51 +113,11 @@ pub(super) struct State {
     followed: VecDeque<(i64, i64, u64)>,
     /// How often the files were given up. What was planned before that says nothing of where batches lie now.
     pub(super) reopenings: u64,
-    waiting: BTreeMap<Ticket, Waiter>,
+    waiting: BTreeMap<Ticket, oneshot::Sender<Answer>>,
     next_ticket: u64,
     outputs: Vec<Output>,
-    /// What it was sent since another one leads, if it led others before.
-    pub(super) succession: Option<Succession>,
-}
-
-/// Who waits for an answer.
-pub(super) enum Waiter {
-    /// To a client's append, which may go on to the next leader.
-    Client(oneshot::Sender<Result<Appended, Refused>>, Onward),
-    /// To anything else.
-    Any(oneshot::Sender<Answer>),
-}
-
-impl Waiter {
-    /// Nobody there any more is fine.
-    fn tell(self, answer: Answer, succession: Option<&Succession>, now: Instant) {
-        match (self, answer) {
-            (Self::Any(waiting), answer) => {
-                let _ = waiting.send(answer);
-            }
-            (client, Answer::Appended(result)) => client.tell_client(result, succession, now),
-            (Self::Client(..), _) => {}
-        }
-    }
-
-    fn tell_client(
-        self,
-        result: Result<Appended, AppendError>,
-        succession: Option<&Succession>,
-        now: Instant,
-    ) {
-        let Self::Client(waiting, onward) = self else {
-            return;
-        };
-        let refused = |error| Refused {
-            turn: match error {
-                AppendError::NotLeader { .. } => succession.and_then(|it| it.join(onward, now)),
-                _ => None,
-            },
-            error,
-        };
-        let _ = waiting.send(result.map_err(refused));
-    }
+    /// When this replica last stopped leading a replicated partition. `None` while it leads.
+    pub(super) resigned_at: Option<Instant>,
 }
 
 /// Who leads a partition.
@@ -255,7 +214,7 @@ impl<I: Io> Cell<I> {
             waiting: BTreeMap::new(),
             next_ticket: 1,
             outputs: Vec::new(),
-            succession: None,
+            resigned_at: None,
         };
         Arc::new(Self {
             name,
@@ -292,28 +251,43 @@ impl<I: Io> Cell<I> {
         &self,
         input: impl FnOnce(Ticket) -> Input,
     ) -> (Ticket, oneshot::Receiver<Answer>) {
-        let (sender, answer) = oneshot::channel();
-        (self.ask_for(Waiter::Any(sender), input), answer)
+        self.request_locked(&mut self.state(), input)
     }
 
-    /// The same, for whoever waits.
-    pub(super) fn ask_for(&self, waiter: Waiter, input: impl FnOnce(Ticket) -> Input) -> Ticket {
+    /// Like [`Cell::ask`], for a client's append. A follower that is being reopened for a
+    /// truncation replies `NotLeader`, so that the client looks for the leader.
+    pub(super) fn request_client_append(
+        &self,
+        input: impl FnOnce(Ticket) -> Input,
+    ) -> oneshot::Receiver<Answer> {
         let mut state = self.state();
+        if state.machine.is_none()
+            && let Some(leader_epoch) = state.follows_under()
+        {
+            let (sender, answer) = oneshot::channel();
+            let error = AppendError::NotLeader { leader_epoch };
+            let _ = sender.send(Answer::Appended(Err(error)));
+            return answer;
+        }
+        self.request_locked(&mut state, input).1
+    }
+
+    fn request_locked(
+        &self,
+        state: &mut State,
+        input: impl FnOnce(Ticket) -> Input,
+    ) -> (Ticket, oneshot::Receiver<Answer>) {
+        let (sender, answer) = oneshot::channel();
         let ticket = Ticket(state.next_ticket);
         state.next_ticket += 1;
         if state.machine.is_some() {
-            state.waiting.insert(ticket, waiter);
+            state.waiting.insert(ticket, sender);
             state.step(&self.io, input(ticket));
             if state.wants_task() {
                 self.bell.notify_one();
             }
-        } else if let Some(leader_epoch) = state.follows_under() {
-            // Its files are opened anew, as they are to be cut.
-            let error = AppendError::NotLeader { leader_epoch };
-            let now = self.io.now().monotonic;
-            waiter.tell_client(Err(error), state.succession.as_ref(), now);
         }
-        ticket
+        (ticket, answer)
     }
 
     /// Why an append has no answer.
@@ -347,7 +321,8 @@ impl State {
                 Output::Effect { id, effect } => self.effects.push_back((id, effect)),
                 Output::Reply { to, answer } => {
                     if let Some(waiting) = self.waiting.remove(&to) {
-                        waiting.tell(answer, self.succession.as_ref(), now.monotonic);
+                        // The caller may have stopped waiting.
+                        let _ = waiting.send(answer);
                     }
                 }
                 Output::Fetch(fetch) => {
@@ -528,18 +503,10 @@ impl State {
                 leadership.input()
             }
         };
-        // Who has refused some of what a producer sent, since it gave up its lead, does not pass on the rest.
-        let led_others = match &self.leadership {
-            Some(Leadership::Here { epoch, members, .. }) => {
-                members.len() > 1 && self.lost_under < Some(*epoch)
-            }
-            _ => false,
-        };
-        match leadership {
-            Leadership::Here { .. } => self.succession = None,
-            _ if led_others => {
-                let until = io.now().monotonic.after(HAND_OVER_MAX);
-                self.succession = Some(Succession::new(until));
+        match (&self.leadership, &leadership) {
+            (_, Leadership::Here { .. }) => self.resigned_at = None,
+            (Some(Leadership::Here { members, .. }), _) if members.len() > 1 => {
+                self.resigned_at = Some(io.now().monotonic);
             }
             _ => {}
         }

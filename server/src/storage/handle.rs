@@ -29,10 +29,7 @@ use ottla_io::{File, Io, OpenMode};
 use ottla_wire::records::batches_in;
 use tokio::sync::oneshot;
 
-use super::{
-    Onward, ReadError, Shared, Turn, Uuid,
-    cell::{Cell, Waiter},
-};
+use super::{ReadError, Shared, Uuid, cell::Cell};
 
 /// How often a leader looks whether it was followed since it was asked.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(20);
@@ -90,15 +87,6 @@ impl ReadPlan {
     }
 }
 
-/// A client's append that was not acknowledged.
-#[derive(Debug)]
-pub struct Refused {
-    /// Why.
-    pub error: AppendError,
-    /// Its place among those that go on to the next leader, if it may.
-    pub turn: Option<Turn>,
-}
-
 impl<I: Io> PartitionHandle<I> {
     /// Its name.
     pub fn name(&self) -> &TopicPartition {
@@ -128,50 +116,32 @@ impl<I: Io> PartitionHandle<I> {
         )
     }
 
-    /// As [`PartitionHandle::append`], of a client: if another node has just been made leader it may go on to that one.
-    pub fn append_for_client(
-        &self,
-        records: Bytes,
-        acks: Acks,
-        onward: Onward,
-    ) -> impl Future<Output = Result<Appended, Refused>> + Send + 'static {
-        let options = AppendOptions {
-            acks,
-            origin: Origin::Client,
-            expected_leader_epoch: None,
-        };
-        let append = move |from| Input::Append {
-            from,
-            records,
-            options,
-        };
-        self.client_append(onward, append)
-    }
-
-    /// Like [`PartitionHandle::append_for_client`], for a batch that the caller has validated.
+    /// Like [`PartitionHandle::append`], for a client's batch that the caller has validated.
     pub(crate) fn produce(
         &self,
         batch: Batches,
         acks: Acks,
-        onward: Onward,
-    ) -> impl Future<Output = Result<Appended, Refused>> + Send + 'static {
-        self.client_append(onward, move |from| Input::Produce { from, batch, acks })
+    ) -> impl Future<Output = Result<Appended, AppendError>> + Send + 'static {
+        self.client_append(move |from| Input::Produce { from, batch, acks })
     }
 
-    fn client_append(
+    pub(crate) fn client_append(
         &self,
-        onward: Onward,
         input: impl FnOnce(Ticket) -> Input,
-    ) -> impl Future<Output = Result<Appended, Refused>> + Send + 'static {
-        let (sender, answer) = oneshot::channel();
-        self.cell.ask_for(Waiter::Client(sender, onward), input);
+    ) -> impl Future<Output = Result<Appended, AppendError>> + Send + 'static {
+        self.append_result(self.cell.request_client_append(input))
+    }
+
+    fn append_result(
+        &self,
+        answer: oneshot::Receiver<Answer>,
+    ) -> impl Future<Output = Result<Appended, AppendError>> + Send + 'static {
         let cell = Arc::clone(&self.cell);
         async move {
-            let refused = |_| Refused {
-                error: cell.why_not_appended(),
-                turn: None,
-            };
-            answer.await.map_err(refused)?
+            match answer.await {
+                Ok(Answer::Appended(result)) => result,
+                _ => Err(cell.why_not_appended()),
+            }
         }
     }
 
@@ -186,13 +156,7 @@ impl<I: Io> PartitionHandle<I> {
             records,
             options,
         });
-        let cell = Arc::clone(&self.cell);
-        async move {
-            match answer.await {
-                Ok(Answer::Appended(result)) => result,
-                _ => Err(cell.why_not_appended()),
-            }
-        }
+        self.append_result(answer)
     }
 
     /// Decides what a reader gets, from memory. [`PartitionHandle::read`] then reads it.
@@ -422,14 +386,14 @@ impl<I: Io> PartitionHandle<I> {
     /// end before what its successor has acknowledged. While the controller lets nobody take this broker's place (`is_leased`),
     /// only this leader's own wishes can have another one lead. Else every replica that could has to show that it still follows.
     pub async fn confirm_leadership(&self, is_leased: bool) -> Result<(), QueryError> {
-        let handed_over = self.query(|machine| Ok(machine.may_have_handed_over()));
+        let handed_over = self.query(|machine| Ok(machine.has_pending_isr_change()));
         // While its files are opened anew it has no wishes, and what was known before counts on.
         if is_leased && matches!(handed_over, Ok(false) | Err(QueryError::Offline)) {
             return Ok(());
         }
         let io = &self.cell.io;
         let asked = io.now().monotonic;
-        while !self.query(|machine| machine.is_followed_since(asked))? {
+        while !self.query(|machine| machine.is_leadership_confirmed_since(asked))? {
             if io.now().monotonic >= asked.after(SETTLE_MAX) {
                 return Err(QueryError::EndUnknown);
             }
@@ -483,7 +447,7 @@ impl<I: Io> PartitionHandle<I> {
 
     /// See [`Partition::counted`].
     pub fn counted(&self) -> Option<(i32, i32, Vec<i32>)> {
-        self.cell.state().machine.as_ref()?.counted()
+        self.cell.state().machine.as_ref()?.maximal_isr()
     }
 
     /// See [`Partition::needs_snapshot`].

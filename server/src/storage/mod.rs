@@ -29,7 +29,6 @@ mod recovery;
 mod replica;
 mod reserve;
 mod settings;
-mod succession;
 #[cfg(test)]
 mod tests;
 mod wishes;
@@ -48,6 +47,7 @@ use futures_util::future::join_all;
 use ottla_core::{
     limits::{PARTITION_CUT_MAX, PARTITION_CUT_PAUSE},
     partition::{Answer, Input},
+    time::Instant,
 };
 use ottla_io::{Io, Task};
 
@@ -57,7 +57,7 @@ pub use self::{
 };
 pub(crate) use directory::{META_PROPERTIES, format_directory};
 pub use error::{CreateError, MoveError, OpenError, ReadError};
-pub use handle::{PartitionHandle, ReadPlan, Refused};
+pub use handle::{PartitionHandle, ReadPlan};
 pub use moving::FutureReplica;
 pub use ottla_core::{
     log::LogConfig,
@@ -67,8 +67,10 @@ pub use ottla_core::{
     },
 };
 pub use settings::{FlushPolicy, PartitionConfig, StorageSettings, TopicCompression, Uuid};
-pub use succession::{Onward, Turn};
 pub(crate) use wishes::FULL_DISK_PATIENCE;
+
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::produce_forwarding::*;
 
 use self::{
     cell::{Cell, Identity},
@@ -413,6 +415,14 @@ impl<I: Io> Storage<I> {
     /// Where partitions say that they want something of other nodes.
     pub fn wishes(&self) -> &Arc<Wishes> {
         &self.shared.wishes
+    }
+
+    /// When this broker last stopped leading a replicated partition. The grace period of a
+    /// controlled shutdown starts then.
+    pub(crate) fn last_resignation(&self) -> Option<Instant> {
+        let partitions = self.shared.partitions();
+        let resignations = partitions.values().map(|it| it.cell.state().resigned_at);
+        resignations.max().flatten()
     }
 
     /// Closes every partition, writes the checkpoints and the clean-shutdown markers, and lets the

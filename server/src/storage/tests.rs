@@ -329,7 +329,7 @@ fn what_was_thrown_away_is_removed_by_one_at_a_time() {
             let others = (!is_its_turn).then(|| removals.try_lock().unwrap());
             let (own, turn, path) = (io.clone(), Arc::clone(&removals), thrown_away.clone());
             // There a call at the disk is done when it returns.
-            let removing = io.spawn_at_disk("remove", async move {
+            let removing = io.spawn_disk_task("remove", async move {
                 let removed = folders::remove(&own, &turn, &path).now_or_never();
                 removed.is_some()
             });
@@ -577,39 +577,30 @@ fn the_largest_time_is_found_where_the_log_starts_behind_its_record_within_the_b
 }
 
 #[test]
-fn what_a_former_leader_was_sent_goes_on_in_order_and_what_it_is_sent_later_is_refused() {
+fn former_leader_rejects_uncommitted_and_later_appends_with_not_leader() {
     run(|io, folder| async move {
         let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
         let config = PartitionConfig::default();
         let partition = storage.create(name(), TOPIC, config, 0).await.unwrap();
-        let send = |value, onward| {
-            let sent = partition.append_for_client(batch(&[value]), Acks::All, onward);
-            async { sent.await.unwrap_err().turn }
-        };
-        // Nothing is settled while the other replica has not copied it.
-        let here = Leadership::Here {
+        let send = |value| partition.append(batch(&[value]), Acks::All, Origin::Client);
+        // Nothing is committed, because the other ISR member never fetches.
+        let leader = Leadership::Here {
             epoch: 1,
             version: 1,
             members: vec![(1, true), (2, true)],
         };
-        storage.set_leadership(&name(), here);
-        let pending = [(); 2].map(|()| send("a", Onward::Possible));
-        let unnumbered = send("a", Onward::Refused);
-        let elsewhere = Leadership::Elsewhere {
+        storage.set_leadership(&name(), leader);
+        let uncommitted = send("a");
+        assert_eq!(storage.last_resignation(), None);
+        let follower = Leadership::Elsewhere {
             epoch: 2,
             leader: 2,
         };
-        storage.set_leadership(&name(), elsewhere);
-        let last = send("b", Onward::Possible).await.unwrap();
-        let [first, second] = pending.map(|sent| sent.now_or_never().unwrap().unwrap());
-        assert!(unnumbered.now_or_never().unwrap().is_none());
-        assert_eq!(first.comes().now_or_never(), Some(true));
-        assert_eq!(second.comes().now_or_never(), None);
-        first.gone();
-        second.gone();
-        assert!(last.comes().await);
-        io.sleep(ottla_core::limits::HAND_OVER_MAX).await;
-        assert!(send("c", Onward::Possible).await.is_none());
+        storage.set_leadership(&name(), follower);
+        for result in [uncommitted.await, send("b").await] {
+            assert!(matches!(result, Err(AppendError::NotLeader { .. })));
+        }
+        assert!(storage.last_resignation().is_some());
         storage.shutdown().await;
     });
 }
