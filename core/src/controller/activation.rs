@@ -1,5 +1,5 @@
-//! What a node of a quorum of one writes when it starts: the bootstrap records or configuration
-//! repairs, its registrations, and the leaders of its partitions.
+//! The records that a node writes at start-up: bootstrap records or configuration repairs,
+//! controller and broker registrations, and the leader elections of a single-node cluster.
 
 use alloc::vec::Vec;
 
@@ -16,37 +16,37 @@ use ottla_wire::{ErrorCode, Str, Uuid};
 
 use super::features::MIN_ISR;
 use super::request::Response;
-use super::{AnswerError, Controller, Decision, Output};
+use super::{Controller, Decision, Output, RequestError};
 use crate::limits;
 use crate::metadata::{Endpoint, PartitionImage, ReplayError, SupportedVersions, features};
 
-/// The first `metadata.version` (3.6-IV1) under which the log may have transactions.
+/// The first `metadata.version` with metadata transactions: 3.6-IV1.
 const TRANSACTIONS: i16 = 13;
 
-/// What a new leader writes before anything else, until that is durable.
+/// The first records of a newly active controller, retained until they are committed.
 #[derive(Debug, Default)]
 pub(super) struct Activation {
     records: Vec<MetadataRecord>,
-    /// The offset of the last; none while the log has not taken them.
+    /// The offset of the last record, or `None` while the records still have to be appended.
     last_offset: Option<i64>,
 }
 
-/// What a broker says of itself when it starts.
+/// The data that a broker registers at start-up.
 #[derive(Clone, Debug)]
 pub struct SelfRegistration {
     /// `node.id`.
     pub broker_id: i32,
-    /// Drawn anew by each run.
+    /// A random id that differs for each run of the process.
     pub incarnation: Uuid,
     /// The advertised listeners.
     pub endpoints: Vec<Endpoint>,
-    /// What it can run.
+    /// The supported levels, by feature name.
     pub features: Vec<(Str, SupportedVersions)>,
     /// `broker.rack`.
     pub rack: Option<Str>,
     /// The ids of the log directories.
     pub log_dirs: Vec<Uuid>,
-    /// Those of them that get no new replicas.
+    /// The log directories that accept no new replicas (KIP-1066).
     pub cordoned_log_dirs: Vec<Uuid>,
 }
 
@@ -59,12 +59,12 @@ pub fn broker_features() -> Vec<(Str, SupportedVersions)> {
 }
 
 impl Controller {
-    /// Takes a controller in, or one that was started again (KIP-919).
+    /// Registers a new or restarted controller (KIP-919).
     pub(super) fn register_controller(
         &self,
         request: ControllerRegistrationRequest,
-    ) -> Result<Decision, AnswerError> {
-        if !self.image.knows_controllers() {
+    ) -> Result<Decision, RequestError> {
+        if !self.image.supports_controller_registration() {
             return Err(TOO_OLD);
         }
         let endpoint = |listener: Listener| ControllerEndpoint {
@@ -88,7 +88,7 @@ impl Controller {
             features: request.features.into_iter().map(feature).collect(),
             ..Default::default()
         };
-        // It asks again where the answer was lost.
+        // A retry after a lost response writes nothing.
         let is_known = self.image.controllers().any(|known| *known == record);
         Ok(Decision {
             records: (!is_known).then(|| record.into()).into_iter().collect(),
@@ -96,8 +96,12 @@ impl Controller {
         })
     }
 
-    /// Appends what a new leader writes first, if the log has not taken it yet: everything else rests on it.
-    pub(super) fn begin(&mut self, out: &mut Vec<Output>) -> Result<(), ReplayError> {
+    /// Appends the activation records unless they are already in the log. All later records depend
+    /// on them.
+    pub(super) fn append_activation_records(
+        &mut self,
+        out: &mut Vec<Output>,
+    ) -> Result<(), ReplayError> {
         let Activation {
             records,
             last_offset: None,
@@ -112,8 +116,8 @@ impl Controller {
         Ok(())
     }
 
-    /// Takes up what a new leader writes first.
-    pub(super) fn begin_with(
+    /// Sets the activation records and appends them.
+    pub(super) fn start_activation(
         &mut self,
         records: Vec<MetadataRecord>,
         out: &mut Vec<Output>,
@@ -122,11 +126,11 @@ impl Controller {
             records,
             last_offset: None,
         };
-        self.begin(out)
+        self.append_activation_records(out)
     }
 
-    /// All up to this offset is durable.
-    pub(super) fn begun(&mut self, last_offset: i64) {
+    /// Drops the activation records that are committed up to `last_offset`.
+    pub(super) fn on_activation_committed(&mut self, last_offset: i64) {
         let Some(last) = self.activation.last_offset else {
             return;
         };
@@ -140,8 +144,8 @@ impl Controller {
         }
     }
 
-    /// The log did not take what was appended.
-    pub(super) fn not_begun(&mut self) {
+    /// Marks the remaining activation records to be appended again.
+    pub(super) fn on_activation_reverted(&mut self) {
         self.activation.last_offset = None;
     }
 
@@ -169,7 +173,7 @@ impl Controller {
                 _ => None,
             })
         };
-        // Before, a log had no transactions (KIP-868), and one batch is whole or not there.
+        // Older versions have no transactions (KIP-868), but a single batch is atomic.
         let level = level_of(features::METADATA_VERSION);
         let has_transactions = level.is_none_or(|level| level >= TRANSACTIONS);
         if has_transactions {
@@ -226,8 +230,9 @@ impl Controller {
             } else {
                 Vec::new()
             },
-            cordoned_log_dirs: Some(broker.cordoned_log_dirs)
-                .filter(|cordoned| !cordoned.is_empty() && self.image.knows_cordoned_directories()),
+            cordoned_log_dirs: Some(broker.cordoned_log_dirs).filter(|cordoned| {
+                !cordoned.is_empty() && self.image.supports_cordoned_directories()
+            }),
             ..Default::default()
         };
         Decision {
@@ -236,7 +241,7 @@ impl Controller {
         }
     }
 
-    pub(super) fn unfence_broker(&self, broker_id: i32) -> Result<Decision, AnswerError> {
+    pub(super) fn unfence_broker(&self, broker_id: i32) -> Result<Decision, RequestError> {
         let broker = self.image.broker(broker_id).ok_or(NOT_REGISTERED)?;
         let record = BrokerRegistrationChangeRecord {
             broker_id,
@@ -251,9 +256,9 @@ impl Controller {
         })
     }
 
-    /// A restarted broker may have lost what it had not synced, so it leads again under a new
-    /// epoch: who read what is gone can tell (KIP-320). It may lead what it was in sync with, or
-    /// what nobody is in sync with and it was the last to be.
+    /// Elects a restarted broker in a new leader epoch. It may have lost unsynced records, and the
+    /// new epoch lets consumers detect the truncation (KIP-320). It must be in the ISR or ELR, or
+    /// be the last known leader if both are empty.
     pub(super) fn elect_after_restart(
         &self,
         broker_id: i32,
@@ -269,7 +274,7 @@ impl Controller {
                     next = Some((topic_image.name.clone(), index));
                     break 'topics;
                 }
-                if let Some(change) = may_lead(partition, broker_id) {
+                if let Some(change) = election_change(partition, broker_id) {
                     records.push(MetadataRecord::from(PartitionChangeRecord {
                         partition_id: index,
                         topic_id: topic_image.id,
@@ -313,14 +318,15 @@ fn batches(records: &[MetadataRecord]) -> Vec<Vec<MetadataRecord>> {
     batches
 }
 
-/// The change that makes `broker` the leader of `partition`; `None` if it may not lead it.
-fn may_lead(partition: &PartitionImage, broker: i32) -> Option<PartitionChangeRecord> {
-    let last_known = partition.isr.is_empty() && partition.eligible_leader_replicas.is_empty();
+/// The change that elects `broker`, or `None` if it is not eligible.
+fn election_change(partition: &PartitionImage, broker: i32) -> Option<PartitionChangeRecord> {
+    let has_no_candidates =
+        partition.isr.is_empty() && partition.eligible_leader_replicas.is_empty();
     let eligible = partition.is_in_sync(broker)
         || partition.eligible_leader_replicas.contains(&broker)
-        || last_known && partition.last_known_elr.contains(&broker);
-    let others_lead = partition.leader().is_some_and(|leader| leader != broker);
-    if !eligible || !partition.has_replica(broker) || others_lead {
+        || has_no_candidates && partition.last_known_elr.contains(&broker);
+    let has_other_leader = partition.leader().is_some_and(|leader| leader != broker);
+    if !eligible || !partition.has_replica(broker) || has_other_leader {
         return None;
     }
     let mut change = PartitionChangeRecord {
@@ -335,11 +341,11 @@ fn may_lead(partition: &PartitionImage, broker: i32) -> Option<PartitionChangeRe
     Some(change)
 }
 
-pub(super) const NOT_REGISTERED: AnswerError = AnswerError {
+pub(super) const NOT_REGISTERED: RequestError = RequestError {
     code: ErrorCode::BrokerIdNotRegistered,
     message: "The given broker ID was not registered.",
 };
-const TOO_OLD: AnswerError = AnswerError {
+const TOO_OLD: RequestError = RequestError {
     code: ErrorCode::UnsupportedVersion,
     message: "The current MetadataVersion is too old to support controller registrations.",
 };

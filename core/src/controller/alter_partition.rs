@@ -1,5 +1,7 @@
-//! What leaders say of the replicas in sync (`AlterPartition`, KIP-497), with the epochs of the brokers that they mean
-//! (KIP-903): one that has started anew since then may have lost what made it fit.
+//! `AlterPartition`: ISR changes proposed by leaders (KIP-497).
+//!
+//! The request names each member's broker epoch (KIP-903), because a replica that has restarted
+//! since may have lost records.
 
 use alloc::vec::Vec;
 
@@ -7,22 +9,22 @@ use ottla_wire::{
     ErrorCode,
     messages::{
         AlterPartitionRequest, AlterPartitionResponse,
-        alter_partition_request::{self as asked, BrokerState},
+        alter_partition_request::{self as wire, BrokerState},
         alter_partition_response::{PartitionData, TopicData},
     },
     metadata::MetadataRecord,
 };
 
-use super::{AnswerError, Controller, Decision, Response, leadership::Target};
+use super::{Controller, Decision, RequestError, Response, leadership::Target};
 use crate::metadata::{PartitionImage, TopicImage};
 
 impl Controller {
-    /// `with_epochs`: whether the request's version names the brokers' epochs.
+    /// `with_epochs`: whether the request version carries broker epochs.
     pub(super) fn alter_partitions(
         &self,
         request: &AlterPartitionRequest,
         with_epochs: bool,
-    ) -> Result<Decision, AnswerError> {
+    ) -> Result<Decision, RequestError> {
         let broker = self.image.broker(request.broker_id);
         if broker.is_none_or(|broker| broker.epoch != request.broker_epoch) {
             return Err(super::brokers::STALE_EPOCH);
@@ -30,17 +32,17 @@ impl Controller {
         let mut records = Vec::new();
         let mut response = AlterPartitionResponse::default();
         for topic in &request.topics {
-            let known = self.image.topic_by_id(topic.topic_id);
+            let topic_image = self.image.topic_by_id(topic.topic_id);
             let partitions = topic.partitions.iter().map(|partition| {
-                let outcome = match known {
+                let outcome = match topic_image {
                     None => Err(ErrorCode::UnknownTopicId),
-                    Some(known) => {
-                        self.alter_partition(request.broker_id, known, partition, with_epochs)
+                    Some(topic_image) => {
+                        self.alter_partition(request.broker_id, topic_image, partition, with_epochs)
                     }
                 };
                 let (record, data) = match outcome {
                     Ok(altered) => altered,
-                    Err(code) => (None, refused(partition.partition_index, code)),
+                    Err(code) => (None, error_result(partition.partition_index, code)),
                 };
                 records.extend(record);
                 data
@@ -61,16 +63,16 @@ impl Controller {
         &self,
         leader: i32,
         topic: &TopicImage,
-        asked: &asked::PartitionData,
+        proposed: &wire::PartitionData,
         with_epochs: bool,
     ) -> Result<(Option<MetadataRecord>, PartitionData), ErrorCode> {
-        let index = asked.partition_index;
-        let known = topic
+        let index = proposed.partition_index;
+        let current = topic
             .partition(index)
             .ok_or(ErrorCode::UnknownTopicOrPartition)?;
         let isr: Vec<BrokerState> = match with_epochs {
-            true => asked.new_isr_with_epochs.clone(),
-            false => asked
+            true => proposed.new_isr_with_epochs.clone(),
+            false => proposed
                 .new_isr
                 .iter()
                 .map(|&broker_id| BrokerState {
@@ -79,60 +81,60 @@ impl Controller {
                 })
                 .collect(),
         };
-        self.check_alteration(leader, known, asked, &isr)?;
-        let mut target = Target::of(known);
+        self.validate_isr_change(leader, current, proposed, &isr)?;
+        let mut target = Target::of(current);
         target.isr = isr.iter().map(|member| member.broker_id).collect();
-        target.recovering = asked.leader_recovery_state == 1;
+        target.recovering = proposed.leader_recovery_state == 1;
         let record = self.change_partition(topic, index, target, |id| self.is_active(id));
-        let mut now = known.clone();
+        let mut updated = current.clone();
         if let Some(MetadataRecord::PartitionChange(change)) = &record {
-            now.merge(change);
+            updated.merge(change);
         }
-        // A reassignment that this completes may have taken the partition from its leader.
-        let data = match now.leader == leader {
+        // The change may complete a reassignment that removes the current leader.
+        let data = match updated.leader == leader {
             true => PartitionData {
                 partition_index: index,
-                leader_id: now.leader,
-                leader_epoch: now.leader_epoch,
-                isr: now.isr.to_vec(),
-                leader_recovery_state: i8::from(now.recovering),
-                partition_epoch: now.partition_epoch,
+                leader_id: updated.leader,
+                leader_epoch: updated.leader_epoch,
+                isr: updated.isr.to_vec(),
+                leader_recovery_state: i8::from(updated.recovering),
+                partition_epoch: updated.partition_epoch,
                 ..Default::default()
             },
-            false => refused(index, ErrorCode::NewLeaderElected),
+            false => error_result(index, ErrorCode::NewLeaderElected),
         };
         Ok((record, data))
     }
 
-    fn check_alteration(
+    fn validate_isr_change(
         &self,
         leader: i32,
-        known: &PartitionImage,
-        asked: &asked::PartitionData,
+        current: &PartitionImage,
+        proposed: &wire::PartitionData,
         isr: &[BrokerState],
     ) -> Result<(), ErrorCode> {
-        let (epoch, version) = (asked.leader_epoch, asked.partition_epoch);
-        // Whoever knows more than this controller has heard of another one.
-        if epoch > known.leader_epoch || version > known.partition_epoch {
+        let (epoch, partition_epoch) = (proposed.leader_epoch, proposed.partition_epoch);
+        // A newer epoch than this controller's means that another controller is active.
+        if epoch > current.leader_epoch || partition_epoch > current.partition_epoch {
             return Err(ErrorCode::NotController);
         }
-        if epoch < known.leader_epoch {
+        if epoch < current.leader_epoch {
             return Err(ErrorCode::FencedLeaderEpoch);
         }
-        if leader != known.leader {
+        if leader != current.leader {
             return Err(ErrorCode::InvalidRequest);
         }
-        if version < known.partition_epoch {
+        if partition_epoch < current.partition_epoch {
             return Err(ErrorCode::InvalidUpdateVersion);
         }
         let ids = || isr.iter().map(|member| member.broker_id);
-        // A request has room for millions of them, which are not to be compared with one another.
-        let is_named_twice = |id: &i32| ids().filter(|other| other == id).nth(1).is_some();
-        let recovering = asked.leader_recovery_state == 1;
-        let is_valid = ids().all(|id| known.has_replica(id))
+        // A request may list millions of ids, so avoid comparing them pairwise.
+        let is_duplicate = |id: &i32| ids().filter(|other| other == id).nth(1).is_some();
+        let recovering = proposed.leader_recovery_state == 1;
+        let is_valid = ids().all(|id| current.has_replica(id))
             && ids().any(|id| id == leader)
-            && !known.replicas.iter().any(is_named_twice)
-            && !(recovering && (isr.len() > 1 || !known.recovering));
+            && !current.replicas.iter().any(is_duplicate)
+            && !(recovering && (isr.len() > 1 || !current.recovering));
         if !is_valid {
             return Err(ErrorCode::InvalidRequest);
         }
@@ -140,7 +142,7 @@ impl Controller {
             let broker = self.image.broker(member.broker_id);
             broker.is_some_and(|broker| {
                 let same = member.broker_epoch == -1 || member.broker_epoch == broker.epoch;
-                same && broker.is_active() && !known.is_lost(member.broker_id)
+                same && broker.is_active() && !current.is_lost(member.broker_id)
             })
         };
         match isr.iter().all(is_eligible) {
@@ -150,7 +152,7 @@ impl Controller {
     }
 }
 
-fn refused(partition_index: i32, code: ErrorCode) -> PartitionData {
+fn error_result(partition_index: i32, code: ErrorCode) -> PartitionData {
     PartitionData {
         partition_index,
         error_code: code as i16,

@@ -1,6 +1,5 @@
-//! Elections that nobody asks for, held from time to time: preferred leaders get the lead back which they lost, as
-//! `auto.leader.rebalance.enable` says, and a partition that nobody leads gets a leader that lacks records, if
-//! `unclean.leader.election.enable` has been set meanwhile.
+//! Periodic leader elections: preferred elections for `auto.leader.rebalance.enable`, and unclean
+//! elections for leaderless partitions once `unclean.leader.election.enable` is set.
 
 use alloc::vec::Vec;
 
@@ -15,16 +14,16 @@ use crate::{
     time::{Duration, Instant, Now},
 };
 
-/// When they were last held.
+/// When each periodic election last ran.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Elections {
+pub(super) struct PeriodicElections {
     preferred: Instant,
     unclean: Instant,
 }
 
-impl Elections {
-    /// As if they had just been.
-    pub(super) const fn held_at(at: Instant) -> Self {
+impl PeriodicElections {
+    /// Starts both intervals at `at`.
+    pub(super) const fn starting_at(at: Instant) -> Self {
         Self {
             preferred: at,
             unclean: at,
@@ -33,7 +32,8 @@ impl Elections {
 }
 
 impl Controller {
-    /// When the next is due; `None` if none is. A broker that is alone never loses the lead.
+    /// When the next election is due. `None` with fewer than two brokers, since leadership cannot
+    /// move.
     pub(super) fn election_due(&self) -> Option<Instant> {
         self.image.brokers().nth(1)?;
         let unclean = self.unclean_due();
@@ -42,13 +42,13 @@ impl Controller {
 
     fn preferred_due(&self) -> Option<Instant> {
         let key = "auto.leader.rebalance.enable";
-        let is_wanted = self.with_layers(|layers| layers.broker_value(key));
+        let is_enabled = self.with_layers(|layers| layers.broker_value(key));
         let interval = self.interval("leader.imbalance.check.interval.seconds");
         let due = self
             .elections
             .preferred
             .after(Duration::from_secs(interval));
-        (is_wanted == Some(Value::Boolean(true))).then_some(due)
+        (is_enabled == Some(Value::Boolean(true))).then_some(due)
     }
 
     fn unclean_due(&self) -> Instant {
@@ -62,7 +62,7 @@ impl Controller {
         self.broker_number(key).max(1).cast_unsigned()
     }
 
-    /// What gives preferred leaders the lead back, if it is time for that.
+    /// The records that elect preferred leaders, if that election is due.
     pub(super) fn elect_preferred(&mut self, now: Now) -> Vec<MetadataRecord> {
         if self.preferred_due().is_none_or(|due| due > now.monotonic) {
             return Vec::new();
@@ -73,8 +73,8 @@ impl Controller {
         })
     }
 
-    /// What gives partitions a leader that nobody leads, if it is time for that.
-    pub(super) fn elect_missing(&mut self, now: Now) -> Vec<MetadataRecord> {
+    /// The records that elect leaders for leaderless partitions, if that election is due.
+    pub(super) fn elect_leaderless(&mut self, now: Now) -> Vec<MetadataRecord> {
         if self.unclean_due() > now.monotonic {
             return Vec::new();
         }
@@ -85,12 +85,12 @@ impl Controller {
     fn elect_where(
         &self,
         election: Election,
-        is_wanted: impl Fn(&[i32], i32) -> bool,
+        needs_election: impl Fn(&[i32], i32) -> bool,
     ) -> Vec<MetadataRecord> {
         let mut records = Vec::new();
         for topic in self.image.topics() {
             for (&index, partition) in &topic.partitions {
-                if !is_wanted(&partition.replicas, partition.leader) {
+                if !needs_election(&partition.replicas, partition.leader) {
                     continue;
                 }
                 let mut target = Target::of(partition);

@@ -1,4 +1,5 @@
-//! Brokers that come and go: registrations, heartbeats and sessions (KIP-631), and who leads their partitions then.
+//! Broker registration, heartbeats, sessions and fencing (KIP-631), and the leader changes that
+//! they cause.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -12,7 +13,7 @@ use ottla_wire::{
 };
 
 use super::{
-    AnswerError, Controller, Decision, Response, SelfRegistration,
+    Controller, Decision, RequestError, Response, SelfRegistration,
     activation::NOT_REGISTERED,
     clocks::{self, WRONG_CLOCK},
     leadership::{Election, Target},
@@ -25,113 +26,123 @@ use crate::{
     time::{Duration, Instant, Now},
 };
 
-/// What is known of a broker and not in the log.
+/// The controller's in-memory state for one broker.
 #[derive(Clone, Copy, Debug)]
 struct Session {
-    /// It is taken for dead then.
-    due: Instant,
-    /// Up to where it has the metadata.
-    applied: i64,
-    /// Up to where it must have it, once it was fenced, before it may serve again: what it led may be another's now.
-    knows_from: i64,
-    /// Its connection ended, and it was not heard of since.
-    is_lost: bool,
-    /// By how many milliseconds its clock is ahead of this controller's, if it said so.
-    clock_ahead: Option<i64>,
-    /// When the others have the metadata up to here, it may go: it has asked for that, and leads nothing any more.
-    leaves_at: Option<i64>,
+    /// When the session expires.
+    expires_at: Instant,
+    /// The metadata offset in the broker's last heartbeat.
+    metadata_offset: i64,
+    /// The metadata log end offset that a fenced broker must reach before it is unfenced, so that
+    /// it knows which leaderships it has lost.
+    catch_up_offset: i64,
+    /// Whether there has been no heartbeat since the connection closed, or since this controller
+    /// became active.
+    is_disconnected: bool,
+    /// How many milliseconds the broker's clock is ahead of this controller's, if reported.
+    clock_skew_ms: Option<i64>,
+    /// During controlled shutdown, the offset of the last record that moved its leaderships. It may
+    /// stop once the other brokers have reached this offset.
+    shutdown_offset: Option<i64>,
 }
 
-/// Who was heard of, and when.
+/// The sessions of all brokers, by id.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     all: BTreeMap<i32, Session>,
-    /// Where the log ended when this controller began: who was fenced before knows of it when he has it up to here.
-    begun_at: i64,
+    /// The log end offset at activation. A broker fenced earlier has seen its fencing once it
+    /// reaches this offset.
+    activation_offset: i64,
 }
 
-/// A broker that comes or goes.
+/// A change in a broker's state that affects its partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Move {
-    /// It may lead from now on.
-    Comes(i32),
-    /// It may not, and is not in sync any more.
-    Goes(i32),
-    /// As that, and it may have lost records that were settled.
-    Fails(i32),
+enum BrokerChange {
+    /// The broker may be elected from now on.
+    Activated(i32),
+    /// The broker is fenced or in controlled shutdown, and leaves the ISR.
+    Deactivated(i32),
+    /// Like `Deactivated`, but the broker also leaves the ELR, because it may have lost committed
+    /// records.
+    Removed(i32),
 }
 
 impl Controller {
-    /// Gives every broker that is not fenced a session: a controller that has just begun has heard of none. Its own node may have been a
-    /// broker once.
+    /// Starts a session for every unfenced broker, since a newly active controller has received no
+    /// heartbeats. This includes the local node, which may have been a broker before, unless it is
+    /// the only node.
     pub(super) fn open_sessions(&mut self, now: Now) {
         let due = now.monotonic.after(self.session_timeout());
         let others = self.image.alive_brokers().map(|broker| broker.id);
         let others = others.filter(|id| *id != self.settings.node_id || !self.settings.is_alone);
-        let begun_at = self.next_offset;
+        let activation_offset = self.next_offset;
         let session = Session {
-            due,
-            knows_from: begun_at,
-            applied: -1,
-            is_lost: true,
-            clock_ahead: None,
-            leaves_at: None,
+            expires_at: due,
+            catch_up_offset: activation_offset,
+            metadata_offset: -1,
+            is_disconnected: true,
+            clock_skew_ms: None,
+            shutdown_offset: None,
         };
         self.sessions = Sessions {
             all: others.map(|id| (id, session)).collect(),
-            begun_at,
+            activation_offset,
         };
     }
 
-    /// When the next broker is taken for dead, if it is not heard of.
+    /// The earliest session expiry of any unfenced broker.
     pub(super) fn session_due(&self) -> Option<Instant> {
         let live = self
             .sessions
             .all
             .iter()
-            .filter(|(id, _)| self.is_live(**id));
-        live.map(|(_, session)| session.due).min()
+            .filter(|(id, _)| self.is_unfenced(**id));
+        live.map(|(_, session)| session.expires_at).min()
     }
 
-    /// A broker's connection ended: it may go on answering clients until its session ends, and nobody may take its place before.
-    /// Or (`is_gone`) nothing listens any more where it was. If it has not been heard of since its connection ended, its process has
-    /// ended too, and it is soon taken for dead.
-    pub(super) fn broker_lost(&mut self, now: Now, broker_id: i32, is_gone: bool) {
+    /// Handles a closed broker connection. The broker may keep serving clients until its session
+    /// expires, so it must not be replaced earlier.
+    ///
+    /// `is_gone` means that its address now refuses connections. If it has also sent no heartbeat
+    /// since the disconnect, its process has exited, and the session is cut to a short grace
+    /// period.
+    pub(super) fn on_broker_disconnected(&mut self, now: Now, broker_id: i32, is_gone: bool) {
         let Some(session) = self.sessions.all.get_mut(&broker_id) else {
             return;
         };
         if !is_gone {
-            session.is_lost = true;
-        } else if session.is_lost {
-            session.due = session.due.min(now.monotonic.after(BROKER_LOST_GRACE));
+            session.is_disconnected = true;
+        } else if session.is_disconnected {
+            session.expires_at = session
+                .expires_at
+                .min(now.monotonic.after(BROKER_LOST_GRACE));
         }
     }
 
-    /// What fences those whose time is up.
-    pub(super) fn fence_lost(&mut self, now: Now) -> Vec<MetadataRecord> {
-        let due = |(id, session): (&i32, &Session)| (session.due <= now.monotonic).then_some(*id);
+    /// The records that fence one broker whose session has expired.
+    pub(super) fn fence_expired(&mut self, now: Now) -> Vec<MetadataRecord> {
+        let due =
+            |(id, session): (&i32, &Session)| (session.expires_at <= now.monotonic).then_some(*id);
         let due: Vec<i32> = self.sessions.all.iter().filter_map(due).collect();
-        // One at a time: what the second changes rests on the first.
-        let Some(&id) = due.iter().find(|id| self.is_live(**id)) else {
+        // Fence one broker at a time, because each fencing depends on the result of the previous
+        // one.
+        let Some(&id) = due.iter().find(|id| self.is_unfenced(**id)) else {
             return Vec::new();
         };
         if let Some(session) = self.sessions.all.get_mut(&id) {
-            // The log may not take it.
-            session.due = now.monotonic.after(FENCING_RETRY_DELAY);
+            // Retry later in case the append is rejected.
+            session.expires_at = now.monotonic.after(FENCING_RETRY_DELAY);
         }
-        tracing::warn!(
-            broker = id,
-            "a broker is not heard of any more: it is fenced"
-        );
+        tracing::warn!(broker = id, "broker session expired; fencing the broker");
         let records = self.fence(id);
         let end = self.next_offset + i64::try_from(records.len()).unwrap_or(i64::MAX);
         if let Some(session) = self.sessions.all.get_mut(&id) {
-            session.knows_from = end;
+            session.catch_up_offset = end;
         }
         records
     }
 
-    fn is_live(&self, id: i32) -> bool {
+    fn is_unfenced(&self, id: i32) -> bool {
         self.image.broker(id).is_some_and(|broker| !broker.fenced)
     }
 
@@ -143,38 +154,43 @@ impl Controller {
         }
     }
 
-    /// Takes a broker in, fenced until it has the metadata. Of one that did not say goodbye nobody knows what it
-    /// has lost; it says itself if that is nothing, by the epoch that it had.
-    pub(super) fn take_in(
+    /// Handles BrokerRegistration. The broker stays fenced until it has caught up with the metadata
+    /// log. It proves a clean shutdown by sending its previous epoch. Otherwise it may have lost
+    /// records.
+    pub(super) fn on_broker_registration(
         &mut self,
         now: Now,
         request: BrokerRegistrationRequest,
-    ) -> Result<Decision, AnswerError> {
+    ) -> Result<Decision, RequestError> {
         let id = request.broker_id;
-        let known = self.image.broker(id);
-        if let Some(known) = known.filter(|known| known.incarnation == request.incarnation_id) {
-            let broker_epoch = known.epoch;
+        let registered_broker = self.image.broker(id);
+        if let Some(registered_broker) = registered_broker
+            .filter(|registered_broker| registered_broker.incarnation == request.incarnation_id)
+        {
+            let broker_epoch = registered_broker.epoch;
             return Ok(Decision {
                 records: Vec::new(),
                 response: Response::Registered { broker_epoch },
             });
         }
-        // One that is not heard of may be this very broker, before it was started again: then it has a directory of that one's.
-        let is_restarted = known.is_some_and(|known| {
-            let mut log_dirs = known.log_dirs.iter();
+        // If the request shares a log directory with a disconnected registration, the same broker
+        // has restarted.
+        let is_restarted = registered_broker.is_some_and(|registered_broker| {
+            let mut log_dirs = registered_broker.log_dirs.iter();
             log_dirs.any(|id| request.log_dirs.contains(id))
         });
         let alive = |session: &Session| {
-            let makes_way = session.is_lost && is_restarted;
-            session.due > now.monotonic && !makes_way
+            let is_superseded = session.is_disconnected && is_restarted;
+            session.expires_at > now.monotonic && !is_superseded
         };
-        let is_there = known.is_some_and(|known| known.is_active())
+        let is_duplicate = registered_broker
+            .is_some_and(|registered_broker| registered_broker.is_active())
             && self.sessions.all.get(&id).is_some_and(alive);
-        if is_there {
+        if is_duplicate {
             return Err(DUPLICATE);
         }
-        let clock_ahead = clocks::ahead(&request.unknown_tagged_fields, now.wall);
-        if clock_ahead.is_some_and(|ahead| clocks::is_wrong(ahead, self.clocks_in_service(id))) {
+        let clock_skew_ms = clocks::ahead(&request.unknown_tagged_fields, now.wall);
+        if clock_skew_ms.is_some_and(|ahead| clocks::is_wrong(ahead, self.other_clock_skews(id))) {
             return Err(WRONG_CLOCK);
         }
         self.check_directories(id, &request.log_dirs)?;
@@ -189,14 +205,17 @@ impl Controller {
         if !levels.all(|(name, level)| supports(name, *level)) {
             return Err(UNSUPPORTED);
         }
-        // One that was unregistered may have held partitions, and come with another disk now.
-        let said_goodbye = known.is_some_and(|one| one.epoch == request.previous_broker_epoch);
-        let mut records = self.came_back(now, id, said_goodbye, &request.log_dirs);
+        // An unregistered broker counts as unclean: it may have hosted replicas and return with
+        // another disk.
+        let clean_shutdown = registered_broker.is_some_and(|registered_broker| {
+            registered_broker.epoch == request.previous_broker_epoch
+        });
+        let mut records = self.changes_on_registration(now, id, clean_shutdown, &request.log_dirs);
         let registered = self.register_broker(registration(request));
         let before = i64::try_from(records.len()).unwrap_or(i64::MAX);
         let mut broker_epoch = 0;
         records.extend(registered.records.into_iter().map(|record| match record {
-            // The offset of this record.
+            // The broker epoch is the offset of this record.
             MetadataRecord::RegisterBroker(mut record) => {
                 record.broker_epoch += before;
                 broker_epoch = record.broker_epoch;
@@ -204,78 +223,85 @@ impl Controller {
             }
             record => record,
         }));
-        let session = self.heard_of(now, id, -1);
-        (session.leaves_at, session.clock_ahead) = (None, clock_ahead);
+        let session = self.renew_session(now, id, -1);
+        (session.shutdown_offset, session.clock_skew_ms) = (None, clock_skew_ms);
         Ok(Decision {
             records,
             response: Response::Registered { broker_epoch },
         })
     }
 
-    /// By how much the clocks of other nodes are ahead, of those in service that said so.
-    fn clocks_in_service(&self, but: i32) -> impl Iterator<Item = i64> {
+    /// The reported clock skews of the unfenced brokers, except `except` and the local node.
+    fn other_clock_skews(&self, except: i32) -> impl Iterator<Item = i64> {
         let sessions = self.sessions.all.iter();
         let others = sessions.filter(move |(id, _)| {
-            **id != but && **id != self.settings.node_id && self.is_live(**id)
+            **id != except && **id != self.settings.node_id && self.is_unfenced(**id)
         });
-        others.filter_map(|(_, session)| session.clock_ahead)
+        others.filter_map(|(_, session)| session.clock_skew_ms)
     }
 
-    fn heard_of(&mut self, now: Now, id: i32, applied: i64) -> &mut Session {
+    fn renew_session(&mut self, now: Now, id: i32, metadata_offset: i64) -> &mut Session {
         let due = now.monotonic.after(self.session_timeout());
-        let knows_from = self.sessions.begun_at;
+        let catch_up_offset = self.sessions.activation_offset;
         let session = self.sessions.all.entry(id).or_insert(Session {
-            due,
-            knows_from,
-            applied,
-            is_lost: false,
-            clock_ahead: None,
-            leaves_at: None,
+            expires_at: due,
+            catch_up_offset,
+            metadata_offset,
+            is_disconnected: false,
+            clock_skew_ms: None,
+            shutdown_offset: None,
         });
-        (session.due, session.applied, session.is_lost) = (due, applied, false);
+        (
+            session.expires_at,
+            session.metadata_offset,
+            session.is_disconnected,
+        ) = (due, metadata_offset, false);
         session
     }
 
-    /// A broker says that it is there, and what it wants to be.
+    /// Handles BrokerHeartbeat: renews the session, and fences, unfences or shuts down the broker.
     pub(super) fn heartbeat(
         &mut self,
         now: Now,
         request: &BrokerHeartbeatRequest,
-    ) -> Result<Decision, AnswerError> {
-        let (id, applied) = (request.broker_id, request.current_metadata_offset);
+    ) -> Result<Decision, RequestError> {
+        let (id, metadata_offset) = (request.broker_id, request.current_metadata_offset);
         let broker = self.image.broker(id);
         let broker = broker.filter(|broker| broker.epoch == request.broker_epoch);
         let broker = broker.ok_or(STALE_EPOCH)?;
         let (was_fenced, epoch) = (broker.fenced, broker.epoch);
-        let clock_ahead = clocks::ahead(&request.unknown_tagged_fields, now.wall);
-        let session = self.heard_of(now, id, applied);
-        session.clock_ahead = clock_ahead;
+        let clock_skew_ms = clocks::ahead(&request.unknown_tagged_fields, now.wall);
+        let session = self.renew_session(now, id, metadata_offset);
+        session.clock_skew_ms = clock_skew_ms;
         let Session {
-            leaves_at,
-            knows_from,
+            shutdown_offset,
+            catch_up_offset,
             ..
         } = *session;
-        let is_caught_up = applied >= epoch && (!was_fenced || applied + 1 >= knows_from);
-        let stays = !request.want_shut_down && !request.want_fence;
+        let is_caught_up =
+            metadata_offset >= epoch && (!was_fenced || metadata_offset + 1 >= catch_up_offset);
+        let wants_to_serve = !request.want_shut_down && !request.want_fence;
         let (mut is_fenced, mut should_shut_down) = (was_fenced, false);
         let cordoned = self.cordon_directories(id, request.cordoned_log_dirs.as_deref());
-        let lost = self.lose_directories(id, &request.offline_log_dirs);
+        let lost = self.on_directories_offline(id, &request.offline_log_dirs);
         let mut records = if !lost.is_empty() {
-            // The next heartbeat is asked about the rest.
+            // Any other state change waits for the next heartbeat.
             lost
         } else if was_fenced {
             should_shut_down = request.want_shut_down;
-            is_fenced = !(stays && is_caught_up);
+            is_fenced = !(wants_to_serve && is_caught_up);
             match is_fenced {
                 true => Vec::new(),
                 false => self.unfence(id),
             }
         } else if request.want_shut_down && !request.want_fence && self.leads_any(id) {
-            let records = self.shut_down(id);
+            let records = self.begin_controlled_shutdown(id);
             let last = self.next_offset + i64::try_from(records.len()).unwrap_or(i64::MAX) - 1;
-            self.heard_of(now, id, applied).leaves_at = Some(last);
+            self.renew_session(now, id, metadata_offset).shutdown_offset = Some(last);
             records
-        } else if stays || leaves_at.is_some_and(|at| self.lowest_applied(id) < at) {
+        } else if wants_to_serve
+            || shutdown_offset.is_some_and(|at| self.lowest_metadata_offset(id) < at)
+        {
             Vec::new()
         } else {
             (is_fenced, should_shut_down) = (true, request.want_shut_down);
@@ -294,17 +320,17 @@ impl Controller {
         })
     }
 
-    /// Up to where all other brokers that lead have the metadata.
-    fn lowest_applied(&self, but: i32) -> i64 {
+    /// The lowest metadata offset of the other active brokers.
+    fn lowest_metadata_offset(&self, except: i32) -> i64 {
         let sessions = self.sessions.all.iter().filter(|(id, _)| {
-            **id != but
+            **id != except
                 && self
                     .image
                     .broker(**id)
                     .is_some_and(|broker| broker.is_active())
         });
         sessions
-            .map(|(_, session)| session.applied)
+            .map(|(_, session)| session.metadata_offset)
             .min()
             .unwrap_or(i64::MAX)
     }
@@ -318,7 +344,7 @@ impl Controller {
     }
 
     fn fence(&self, id: i32) -> Vec<MetadataRecord> {
-        let mut records = self.moved(Move::Goes(id));
+        let mut records = self.partition_changes(BrokerChange::Deactivated(id));
         records.extend(self.registration_change(id, |change| change.fenced = 1));
         records
     }
@@ -328,32 +354,34 @@ impl Controller {
             .registration_change(id, |change| change.fenced = -1)
             .into_iter()
             .collect();
-        records.extend(self.moved(Move::Comes(id)));
+        records.extend(self.partition_changes(BrokerChange::Activated(id)));
         records
     }
 
-    fn shut_down(&self, id: i32) -> Vec<MetadataRecord> {
-        let begins = self
+    fn begin_controlled_shutdown(&self, id: i32) -> Vec<MetadataRecord> {
+        let is_first_request = self
             .image
             .broker(id)
             .is_some_and(|broker| !broker.in_controlled_shutdown);
         let change = self.registration_change(id, |change| change.in_controlled_shutdown = 1);
-        let mut records: Vec<_> = change.filter(|_| begins).into_iter().collect();
-        records.extend(self.moved(Move::Goes(id)));
+        let mut records: Vec<_> = change.filter(|_| is_first_request).into_iter().collect();
+        records.extend(self.partition_changes(BrokerChange::Deactivated(id)));
         records
     }
 
-    /// Forgets a broker. Should one come with its id, it is another: nobody knows what it holds.
-    pub(super) fn unregister_broker(&mut self, broker_id: i32) -> Result<Decision, AnswerError> {
+    /// Removes a broker's registration. A later broker with the same id is treated as new, with
+    /// unknown data.
+    pub(super) fn unregister_broker(&mut self, broker_id: i32) -> Result<Decision, RequestError> {
         let broker = self.image.broker(broker_id).ok_or(NOT_REGISTERED)?;
         let record = UnregisterBrokerRecord {
             broker_id,
             broker_epoch: broker.epoch,
             ..Default::default()
         };
-        let mut records = self.moved(Move::Fails(broker_id));
+        let mut records = self.partition_changes(BrokerChange::Removed(broker_id));
         records.push(record.into());
-        // Its session stays: if the log does not take this, it is still to be fenced when that is over.
+        // Keep the session, so that the broker is still fenced on expiry if this append is
+        // rejected.
         Ok(Decision {
             records,
             response: Response::Done,
@@ -374,84 +402,97 @@ impl Controller {
         Some(change.into())
     }
 
-    /// What it changes that a broker is back: it is in sync no more.
+    /// The partition changes for a broker that registers again, which removes it from the ISR.
     ///
-    /// One that did not say goodbye may have lost the end of what it had. But it does not go in favour of those of whom this
-    /// controller has not heard: after power failed everywhere the last to come back would lead, whatever is left of it. A
-    /// replica whose directory is not there any more has nothing.
-    fn came_back(
+    /// After an unclean shutdown it may have lost the tail of its log. It still stays in the ISR if
+    /// this controller has no contact with any other candidate. Otherwise, after a cluster-wide
+    /// power loss, the last broker to return would be elected regardless of its data. A replica
+    /// whose directory is missing has no records.
+    fn changes_on_registration(
         &self,
         now: Now,
         id: i32,
-        said_goodbye: bool,
+        clean_shutdown: bool,
         log_dirs: &[Uuid],
     ) -> Vec<MetadataRecord> {
-        let heard = |one: &i32| {
-            let session = self.sessions.all.get(one);
-            session.filter(|session| *one != id && !session.is_lost)
+        let connected_session = |replica: &i32| {
+            let session = self.sessions.all.get(replica);
+            session.filter(|session| *replica != id && !session.is_disconnected)
         };
-        let is_heard = |one: &i32| heard(one).is_some();
-        // One that is eligible is often away, and its session over.
-        let is_there = |one: &i32| heard(one).is_some_and(|session| session.due > now.monotonic);
+        let is_connected = |replica: &i32| connected_session(replica).is_some();
+        // An ELR member is often down, with an expired session.
+        let has_live_session = |replica: &i32| {
+            connected_session(replica).is_some_and(|session| session.expires_at > now.monotonic)
+        };
         let mut records = Vec::new();
         for topic in self.image.topics() {
             for (&index, partition) in &topic.partitions {
                 let directory = partition
                     .directory(id)
-                    .filter(|_| self.image.knows_directories());
-                // Of one whose disk was full nobody knows any more which that was.
+                    .filter(|_| self.image.supports_directory_assignment());
+                // A replica with a full disk is recorded as lost, so its directory cannot be
+                // verified.
                 let was_full = directory == Some(Uuid::LOST_DIR)
                     && partition.eligible_leader_replicas.contains(&id);
-                let is_gone = was_full
+                let is_dir_missing = was_full
                     || directory.is_some_and(|id| !id.is_reserved() && !log_dirs.contains(&id));
-                // Whoever led last may lead when it is back, and does not count.
-                let may_lack = !said_goodbye && partition.eligible_leader_replicas.contains(&id);
-                if !is_gone && !partition.is_in_sync(id) && !may_lack {
+                // The last known leader is not checked here, because it may be elected when it
+                // returns.
+                let is_unsafe_elr_member =
+                    !clean_shutdown && partition.eligible_leader_replicas.contains(&id);
+                if !is_dir_missing && !partition.is_in_sync(id) && !is_unsafe_elr_member {
                     continue;
                 }
                 let mut target = Target::of(partition);
-                if is_gone || !said_goodbye {
-                    target.unsound = Some(id);
+                if is_dir_missing || !clean_shutdown {
+                    target.unclean_broker = Some(id);
                 }
-                if is_gone {
+                if is_dir_missing {
                     target.moved = Some((id, Uuid::LOST_DIR));
                 }
-                let has_others = partition.isr.iter().any(is_heard)
-                    || partition.eligible_leader_replicas.iter().any(is_there);
-                if is_gone || said_goodbye || has_others {
+                let has_others = partition.isr.iter().any(is_connected)
+                    || partition
+                        .eligible_leader_replicas
+                        .iter()
+                        .any(has_live_session);
+                if is_dir_missing || clean_shutdown || has_others {
                     target = target.without(id);
                 }
-                let may_lead = |one: i32| one != id && self.is_active(one);
+                let may_lead = |replica: i32| replica != id && self.is_active(replica);
                 records.extend(self.change_partition(topic, index, target, may_lead));
             }
         }
         records
     }
 
-    /// What the coming or going of a broker changes about its partitions.
-    fn moved(&self, what: Move) -> Vec<MetadataRecord> {
+    /// The partition changes that follow from a broker's state change.
+    fn partition_changes(&self, change: BrokerChange) -> Vec<MetadataRecord> {
         let mut records = Vec::new();
         for topic in self.image.topics() {
             for (&index, partition) in &topic.partitions {
                 let mut target = Target::of(partition);
-                let concerned = match what {
-                    Move::Comes(id) => partition.leader().is_none() && partition.has_replica(id),
-                    Move::Goes(id) => partition.is_in_sync(id),
-                    Move::Fails(id) => {
-                        target.unsound = Some(id);
+                let is_affected = match change {
+                    BrokerChange::Activated(id) => {
+                        partition.leader().is_none() && partition.has_replica(id)
+                    }
+                    BrokerChange::Deactivated(id) => partition.is_in_sync(id),
+                    BrokerChange::Removed(id) => {
+                        target.unclean_broker = Some(id);
                         partition.is_in_sync(id) || partition.eligible_leader_replicas.contains(&id)
                     }
                 };
-                if !concerned {
+                if !is_affected {
                     continue;
                 }
-                if let Move::Goes(id) | Move::Fails(id) = what {
+                if let BrokerChange::Deactivated(id) | BrokerChange::Removed(id) = change {
                     target = target.without(id);
                 }
-                let may_lead = |one: i32| match what {
-                    Move::Comes(id) if id == one => true,
-                    Move::Goes(id) | Move::Fails(id) if id == one => false,
-                    _ => self.is_active(one),
+                let may_lead = |replica: i32| match change {
+                    BrokerChange::Activated(id) if id == replica => true,
+                    BrokerChange::Deactivated(id) | BrokerChange::Removed(id) if id == replica => {
+                        false
+                    }
+                    _ => self.is_active(replica),
                 };
                 records.extend(self.change_partition(topic, index, target, may_lead));
             }
@@ -465,14 +506,15 @@ impl Controller {
             .is_some_and(|broker| broker.is_active())
     }
 
-    /// Whether one that lacks settled records may lead a topic's partitions, rather than nobody.
+    /// Whether `unclean.leader.election.enable` applies to the topic.
     pub(super) fn is_unclean_allowed(&self, topic: &TopicImage) -> bool {
         let configs = self.image.topic_configs(&topic.name);
         let key = "unclean.leader.election.enable";
         self.with_layers(|layers| layers.topic_value(key, configs)) == Some(Value::Boolean(true))
     }
 
-    /// The record that makes a partition what it is to be, by its topic's configuration.
+    /// The record that moves a partition to `target` under its topic's configuration, or `None` if
+    /// nothing changes.
     pub(super) fn change_partition(
         &self,
         topic: &TopicImage,
@@ -493,8 +535,8 @@ impl Controller {
         let min_isr = self.image.elr_enabled().then_some(min_isr);
         let directory = |id| default_directory(&self.image, id);
         let mut change = target.change(min_isr, may_lead, directory)?;
-        if !self.image.knows_directories() {
-            // The record has no room for them.
+        if !self.image.supports_directory_assignment() {
+            // This record version has no directories field.
             change.directories = None;
         }
         Some(MetadataRecord::from(PartitionChangeRecord {
@@ -527,20 +569,20 @@ fn registration(request: BrokerRegistrationRequest) -> SelfRegistration {
         features: request.features.into_iter().map(feature).collect(),
         rack: request.rack,
         log_dirs: request.log_dirs,
-        // Its heartbeats say so.
+        // Heartbeats report these.
         cordoned_log_dirs: Vec::new(),
     }
 }
 
-const DUPLICATE: AnswerError = AnswerError {
+const DUPLICATE: RequestError = RequestError {
     code: ErrorCode::DuplicateBrokerRegistration,
     message: "Another broker is registered with that broker id.",
 };
-pub(super) const STALE_EPOCH: AnswerError = AnswerError {
+pub(super) const STALE_EPOCH: RequestError = RequestError {
     code: ErrorCode::StaleBrokerEpoch,
     message: "The broker epoch is not that of the broker's registration.",
 };
-const UNSUPPORTED: AnswerError = AnswerError {
+const UNSUPPORTED: RequestError = RequestError {
     code: ErrorCode::UnsupportedVersion,
     message: "The broker does not support the level of a feature that the cluster has finalized.",
 };

@@ -1,8 +1,9 @@
-//! Changing configurations, of topics, brokers, groups and client metrics subscriptions.
+//! AlterConfigs and IncrementalAlterConfigs for topics, brokers, groups and client metrics
+//! subscriptions.
 //!
-//! A resource is changed as a whole or not at all. Each new value is checked and stored in a spelling
-//! that Kafka loads. The rules between the keys of a topic or a group are checked on the result of
-//! the change. A broker checks those that depend on its properties file ([`config::rules`]).
+//! Each resource is changed atomically. Each new value is validated and stored in a spelling that
+//! Kafka loads. The rules between the keys of a topic or a group are checked on the result of the
+//! change. A broker checks the rules that depend on its properties file ([`config::rules`]).
 
 mod repair;
 
@@ -19,14 +20,14 @@ use ottla_wire::metadata::{ClearElrRecord, ConfigRecord, MetadataRecord, Partiti
 use ottla_wire::{ErrorCode, Str};
 
 use super::features::MIN_ISR;
-use super::leadership::stays_eligible;
+use super::leadership::retained_elr;
 use super::names::validate_topic_name;
 use super::request::{ApiError, Response, fields};
-use super::{AnswerError, Controller, Decision, check_count, small_tables};
+use super::{Controller, Decision, RequestError, check_count, resource_configs};
 use crate::config::{self, Entries, Kind, Update, Value, listener_suffix, spelling};
 use crate::metadata::{ConfigResource, ResourceType};
 
-/// What is done to one key. The numbers are those of `IncrementalAlterConfigs`.
+/// An `IncrementalAlterConfigs` operation on one key.
 #[derive(Clone, Debug)]
 enum Change {
     Set(String),
@@ -35,8 +36,8 @@ enum Change {
     Subtract(String),
 }
 
-/// One resource of a request: what it is called there, and what is to change.
-struct Asked<'a> {
+/// One resource of a request, with its changes as key, operation and value.
+struct ResourceChanges<'a> {
     kind: i8,
     name: &'a Str,
     changes: Vec<(&'a Str, i8, Option<&'a Str>)>,
@@ -48,8 +49,8 @@ impl Controller {
     pub(super) fn incremental_alter_configs(
         &self,
         request: &IncrementalAlterConfigsRequest,
-    ) -> Result<Decision, AnswerError> {
-        let asked = request.resources.iter().map(|r| Asked {
+    ) -> Result<Decision, RequestError> {
+        let requested = request.resources.iter().map(|r| ResourceChanges {
             kind: r.resource_type,
             name: &r.resource_name,
             changes: r
@@ -58,11 +59,12 @@ impl Controller {
                 .map(|c| (&c.name, c.config_operation, c.value.as_ref()))
                 .collect(),
         });
-        let (records, outcomes) =
-            self.alter(asked.collect(), request.validate_only, |resource, asked| {
-                self.alter_some(resource, asked)
-            })?;
-        let answer = |(kind, name, (error_code, error_message))| {
+        let (records, outcomes) = self.alter(
+            requested.collect(),
+            request.validate_only,
+            |resource, requested| self.alter_incrementally(resource, requested),
+        )?;
+        let to_result = |(kind, name, (error_code, error_message))| {
             incremental_alter_configs_response::AlterConfigsResourceResponse {
                 error_code,
                 error_message,
@@ -72,7 +74,7 @@ impl Controller {
             }
         };
         let response = IncrementalAlterConfigsResponse {
-            responses: outcomes.into_iter().map(answer).collect(),
+            responses: outcomes.into_iter().map(to_result).collect(),
             ..Default::default()
         };
         Ok(Decision {
@@ -84,8 +86,8 @@ impl Controller {
     pub(super) fn alter_configs(
         &self,
         request: &AlterConfigsRequest,
-    ) -> Result<Decision, AnswerError> {
-        let asked = request.resources.iter().map(|r| Asked {
+    ) -> Result<Decision, RequestError> {
+        let requested = request.resources.iter().map(|r| ResourceChanges {
             kind: r.resource_type,
             name: &r.resource_name,
             changes: r
@@ -94,11 +96,12 @@ impl Controller {
                 .map(|c| (&c.name, SET, c.value.as_ref()))
                 .collect(),
         });
-        let (records, outcomes) =
-            self.alter(asked.collect(), request.validate_only, |resource, asked| {
-                self.alter_all(resource, asked)
-            })?;
-        let answer = |(kind, name, (error_code, error_message))| {
+        let (records, outcomes) = self.alter(
+            requested.collect(),
+            request.validate_only,
+            |resource, requested| self.replace_all(resource, requested),
+        )?;
+        let to_result = |(kind, name, (error_code, error_message))| {
             alter_configs_response::AlterConfigsResourceResponse {
                 error_code,
                 error_message,
@@ -108,7 +111,7 @@ impl Controller {
             }
         };
         let response = AlterConfigsResponse {
-            responses: outcomes.into_iter().map(answer).collect(),
+            responses: outcomes.into_iter().map(to_result).collect(),
             ..Default::default()
         };
         Ok(Decision {
@@ -117,33 +120,36 @@ impl Controller {
         })
     }
 
-    /// Checks what both requests share, then lets `change` decide on each resource.
+    /// Runs the checks common to both requests, then calls `change` for each resource.
     #[expect(
         clippy::type_complexity,
         reason = "the fields of either response's result"
     )]
     fn alter(
         &self,
-        asked: Vec<Asked<'_>>,
+        requested: Vec<ResourceChanges<'_>>,
         validate_only: bool,
-        change: impl Fn(&ConfigResource, &Asked<'_>) -> Outcome,
-    ) -> Result<(Vec<MetadataRecord>, Vec<(i8, Str, (i16, Option<Str>))>), AnswerError> {
-        let mut times: BTreeMap<(i8, &str), usize> = BTreeMap::new();
-        for resource in &asked {
-            *times.entry((resource.kind, resource.name)).or_default() += 1;
+        change: impl Fn(&ConfigResource, &ResourceChanges<'_>) -> Outcome,
+    ) -> Result<(Vec<MetadataRecord>, Vec<(i8, Str, (i16, Option<Str>))>), RequestError> {
+        let mut occurrences: BTreeMap<(i8, &str), usize> = BTreeMap::new();
+        for resource in &requested {
+            *occurrences
+                .entry((resource.kind, resource.name))
+                .or_default() += 1;
         }
         let mut records = Vec::new();
         let mut outcomes = Vec::new();
-        for asked in &asked {
-            let outcome = if times.get(&(asked.kind, asked.name.as_str())) > Some(&1) {
+        for requested in &requested {
+            let outcome = if occurrences.get(&(requested.kind, requested.name.as_str())) > Some(&1)
+            {
                 Err(invalid("Each resource must appear at most once."))
             } else {
-                self.check_request(asked)
-                    .and_then(|resource| change(&resource, asked))
+                self.check_request(requested)
+                    .and_then(|resource| change(&resource, requested))
             };
             let result = fields(outcome.map(|new| records.extend(new)));
             check_count(&records)?;
-            outcomes.push((asked.kind, asked.name.clone(), result));
+            outcomes.push((requested.kind, requested.name.clone(), result));
         }
         if validate_only {
             records.clear();
@@ -151,10 +157,10 @@ impl Controller {
         Ok((records, outcomes))
     }
 
-    /// Checks one resource of a request for what does not depend on values.
-    fn check_request(&self, asked: &Asked<'_>) -> Result<ConfigResource, ApiError> {
+    /// Validates one resource of a request, apart from its values.
+    fn check_request(&self, requested: &ResourceChanges<'_>) -> Result<ConfigResource, ApiError> {
         let mut keys = BTreeSet::new();
-        if !asked
+        if !requested
             .changes
             .iter()
             .all(|(key, ..)| keys.insert(key.as_str()))
@@ -165,21 +171,21 @@ impl Controller {
             (DELETE, _) | (_, Some(_)) => None,
             _ => Some(key.to_string()),
         };
-        let nulls: Vec<String> = asked.changes.iter().filter_map(is_null).collect();
+        let nulls: Vec<String> = requested.changes.iter().filter_map(is_null).collect();
         if !nulls.is_empty() {
             return Err(invalid(format!(
                 "Null value not supported for : {}",
                 nulls.join(", ")
             )));
         }
-        let unknown = || invalid(format!("Unknown resource type {}", asked.kind));
-        let kind = ResourceType::from_number(asked.kind).ok_or_else(unknown)?;
+        let unknown = || invalid(format!("Unknown resource type {}", requested.kind));
+        let kind = ResourceType::from_number(requested.kind).ok_or_else(unknown)?;
         if kind == ResourceType::BrokerLogger {
             return Err(invalid(NO_LOGGERS));
         }
         let resource = ConfigResource {
             kind,
-            name: asked.name.clone(),
+            name: requested.name.clone(),
         };
         self.check_name(&resource)?;
         Ok(resource)
@@ -214,18 +220,26 @@ impl Controller {
         }
     }
 
-    fn alter_some(&self, resource: &ConfigResource, asked: &Asked<'_>) -> Outcome {
+    fn alter_incrementally(
+        &self,
+        resource: &ConfigResource,
+        requested: &ResourceChanges<'_>,
+    ) -> Outcome {
         let before = self.image.configs(resource);
         let mut after = before.clone();
         let mut touched: Vec<&str> = Vec::new();
-        for (key, op, value) in &asked.changes {
+        for (key, op, value) in &requested.changes {
             let change = change(*op, *value)?;
             let key = key.as_str();
             let value = match change {
                 Change::Set(value) => Some(value),
                 Change::Delete => None,
-                Change::Append(more) => Some(self.change_list(resource, key, &more, true)?),
-                Change::Subtract(less) => Some(self.change_list(resource, key, &less, false)?),
+                Change::Append(additions) => {
+                    Some(self.change_list(resource, key, &additions, true)?)
+                }
+                Change::Subtract(removals) => {
+                    Some(self.change_list(resource, key, &removals, false)?)
+                }
             };
             match value {
                 Some(value) => after.insert(key.into(), stored_form(resource, key, &value)?),
@@ -237,10 +251,10 @@ impl Controller {
         self.records(resource, before, &after, &touched)
     }
 
-    fn alter_all(&self, resource: &ConfigResource, asked: &Asked<'_>) -> Outcome {
+    fn replace_all(&self, resource: &ConfigResource, requested: &ResourceChanges<'_>) -> Outcome {
         let before = self.image.configs(resource);
         let mut after = Entries::new();
-        for (key, _, value) in &asked.changes {
+        for (key, _, value) in &requested.changes {
             let value = value.map_or("", Str::as_str);
             after.insert(key.to_string(), stored_form(resource, key, value)?);
         }
@@ -255,7 +269,7 @@ impl Controller {
         self.records(resource, before, &after, &touched)
     }
 
-    /// A list with parts added or taken away.
+    /// The value of a list key after an APPEND or SUBTRACT.
     fn change_list(
         &self,
         resource: &ConfigResource,
@@ -294,15 +308,15 @@ impl Controller {
         let mut records = Vec::new();
         for key in touched {
             let value = after.get(*key);
-            // A broker's value is written even if it is the same: files that it names may have
-            // changed, and the brokers are to look.
+            // A broker value is written even if unchanged, so that brokers reload any file that it
+            // names.
             if before.get(*key) == value && resource.kind != ResourceType::Broker {
                 continue;
             }
             if *key == MIN_ISR && self.image.elr_enabled() {
                 check_min_isr(resource, value)?;
                 if before.get(*key) != value {
-                    records.extend(self.forget_eligible(&resource.name));
+                    records.extend(self.clear_elr(&resource.name));
                 }
             }
             records.push(config_record(resource, key, value));
@@ -310,21 +324,22 @@ impl Controller {
         Ok(records)
     }
 
-    /// Forgets who may lead by another `min.insync.replicas`: in this topic, or under the empty name in all.
-    pub(super) fn forget_eligible(&self, topic_name: &Str) -> Vec<MetadataRecord> {
+    /// Clears the ELR after a change of `min.insync.replicas`, for one topic, or for all if the
+    /// name is empty.
+    pub(super) fn clear_elr(&self, topic_name: &Str) -> Vec<MetadataRecord> {
         let topics = self.image.topics();
-        let topics = topics.filter(|one| topic_name.is_empty() || one.name == *topic_name);
-        let (mut is_needed, mut stay) = (false, Vec::new());
+        let topics = topics.filter(|topic| topic_name.is_empty() || topic.name == *topic_name);
+        let (mut is_needed, mut restored) = (false, Vec::new());
         for topic in topics {
             for (&partition_id, partition) in &topic.partitions {
                 is_needed |= !partition.eligible_leader_replicas.is_empty()
                     || !partition.last_known_elr.is_empty();
-                let stays = stays_eligible(partition).map(|change| PartitionChangeRecord {
+                let retained = retained_elr(partition).map(|change| PartitionChangeRecord {
                     partition_id,
                     topic_id: topic.id,
                     ..change
                 });
-                stay.extend(stays.map(MetadataRecord::from));
+                restored.extend(retained.map(MetadataRecord::from));
             }
         }
         let clear = is_needed.then(|| ClearElrRecord {
@@ -332,7 +347,7 @@ impl Controller {
             ..Default::default()
         });
         let clear = clear.into_iter().map(MetadataRecord::from);
-        clear.chain(stay).collect()
+        clear.chain(restored).collect()
     }
 
     fn check_exists(&self, resource: &ConfigResource) -> Result<(), ApiError> {
@@ -355,7 +370,7 @@ impl Controller {
                 config::rules::check_alone(values).map_err(|why| invalid(why.to_string()))
             }
             ResourceType::Group => {
-                self.with_layers(|layers| small_tables::check_group(layers, values))
+                self.with_layers(|layers| resource_configs::check_group(layers, values))
             }
             _ => Ok(()),
         }
@@ -372,10 +387,10 @@ impl Controller {
     }
 
     fn check_topic_rules(&self, values: &Entries) -> Result<(), ApiError> {
-        let refuse = |why: String| Err(ApiError::new(ErrorCode::InvalidConfig, why));
+        let reject = |why: String| Err(ApiError::new(ErrorCode::InvalidConfig, why));
         let remote = self.with_layers(|layers| layers.topic_value(REMOTE_STORAGE, values));
         if remote == Some(Value::Boolean(true)) {
-            return refuse(
+            return reject(
                 "Tiered Storage functionality is disabled in the broker. Topic cannot be \
                  configured with remote log storage."
                     .into(),
@@ -392,7 +407,7 @@ impl Controller {
             number("max.compaction.lag.ms"),
         );
         if min > max {
-            return refuse(format!(
+            return reject(format!(
                 "conflict topic config setting min.compaction.lag.ms ({min}) > \
                  max.compaction.lag.ms ({max})"
             ));
@@ -417,7 +432,7 @@ fn stored_form(resource: &ConfigResource, name: &str, text: &str) -> Result<Stri
     match resource.kind {
         ResourceType::Topic => stored_topic_form(name, text),
         ResourceType::Broker => stored_broker_form(name, text, resource.name.is_empty()),
-        kind => small_tables::stored_form(kind, name, text),
+        kind => resource_configs::stored_form(kind, name, text),
     }
 }
 
@@ -429,8 +444,8 @@ fn stored_topic_form(name: &str, text: &str) -> Result<String, ApiError> {
     stored.map_err(|why| ApiError::new(ErrorCode::InvalidConfig, why))
 }
 
-/// A comma-separated list with parts that it lacks added, or parts taken away: each takes away the
-/// first that is like it. Sets look them up, as either list may be as long as a request.
+/// Appends missing items to a comma-separated list, or removes the first occurrence of each. Uses
+/// sets, because either list may be as long as a request.
 fn change_parts(current: &str, parts: &str, add: bool) -> String {
     let split = |list| str::split(list, ',').map(spelling::trim);
     let items = |list| split(list).filter(|part| !part.is_empty());
@@ -440,18 +455,18 @@ fn change_parts(current: &str, parts: &str, add: bool) -> String {
         let new = split(parts.trim_end_matches(',')).filter(|part| seen.insert(part));
         items(current).chain(new).collect()
     } else {
-        let mut less: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut removals: BTreeMap<&str, usize> = BTreeMap::new();
         for part in items(parts) {
-            *less.entry(part).or_default() += 1;
+            *removals.entry(part).or_default() += 1;
         }
-        let mut stays = Vec::new();
+        let mut retained = Vec::new();
         for part in items(current) {
-            match less.get_mut(part) {
-                Some(times) if *times > 0 => *times -= 1,
-                _ => stays.push(part),
+            match removals.get_mut(part) {
+                Some(occurrences) if *occurrences > 0 => *occurrences -= 1,
+                _ => retained.push(part),
             }
         }
-        stays
+        retained
     };
     list.join(",")
 }
@@ -501,20 +516,20 @@ fn is_key_store(name: &str) -> bool {
     prefixes.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Kafka's rules for the key that decides who is an eligible leader (KIP-966).
+/// Kafka's restrictions on `min.insync.replicas` while ELR is enabled (KIP-966).
 fn check_min_isr(resource: &ConfigResource, value: Option<&String>) -> Result<(), ApiError> {
-    let refuse = |why| Err(ApiError::new(ErrorCode::InvalidConfig, why));
+    let reject = |why| Err(ApiError::new(ErrorCode::InvalidConfig, why));
     if resource.kind == ResourceType::Broker && !resource.name.is_empty() {
-        return refuse("Broker-level min.insync.replicas cannot be altered while ELR is enabled.");
+        return reject("Broker-level min.insync.replicas cannot be altered while ELR is enabled.");
     }
     if resource.kind == ResourceType::Broker && value.is_none() {
-        return refuse("Cluster-level min.insync.replicas cannot be removed while ELR is enabled.");
+        return reject("Cluster-level min.insync.replicas cannot be removed while ELR is enabled.");
     }
     Ok(())
 }
 
-/// What is said of loggers: their levels are never stored, and AlterConfigs, which sets all that a
-/// resource has, does not know them at Kafka either.
+/// The error for logger resources. Logger levels are never stored, and Kafka's AlterConfigs does
+/// not support them either.
 const NO_LOGGERS: &str = "The loggers of a broker can be altered by IncrementalAlterConfigs only, each once in a request.";
 
 const REMOTE_STORAGE: &str = "remote.storage.enable";

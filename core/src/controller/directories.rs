@@ -1,7 +1,7 @@
-//! In which directories brokers have their replicas, and which replicas they cannot use (`AssignReplicasToDirs`, KIP-858).
+//! Replica directory assignments and log directory failures (`AssignReplicasToDirs`, KIP-858).
 //!
-//! A replica in [`Uuid::LOST_DIR`] is one whose files cannot be used, or that lost records. It is not in sync, and leads nobody, until its broker says that it
-//! lies somewhere.
+//! A replica assigned to [`Uuid::LOST_DIR`] has unusable files or has lost records. It leaves the
+//! ISR and cannot be elected until its broker assigns it to a directory again.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
@@ -15,54 +15,64 @@ use ottla_wire::{
     metadata::MetadataRecord,
 };
 
-use super::{AnswerError, Controller, Decision, Response, leadership::Target};
+use super::{Controller, Decision, RequestError, Response, leadership::Target};
 
-/// The number of the field that [`has_all_field`] makes, far from those that Kafka gives.
-const HAS_ALL_TAG: u32 = 0x6f75;
+/// The tag of [`intact_replica_field`], far from the tags that Kafka assigns.
+const INTACT_REPLICA_TAG: u32 = 0x6f75;
 
-/// What a broker is told of a replica with that field that is the last one in sync.
+/// The error for a replica reported with [`intact_replica_field`] that is the last ISR member.
 pub const LAST_IN_SYNC: ErrorCode = ErrorCode::NotEnoughReplicas;
 
-/// Says of a replica that is reported as lost that it has all its records, and only cannot take more or read them at present: its disk is
-/// full, say. Others are to lead then; it may be eligible, and the last one in sync stays that while nobody else may lead. Only the
-/// controller can tell which that is: the disks of all may be full at once, and a broker that cannot write down the metadata does
-/// not hear of the others.
+/// A tagged field that marks a replica reported as lost as still having all its records. It only
+/// cannot write or read at present, for example because its disk is full.
 ///
-/// The field is Ottla's own. Apache Kafka's controllers read over it, and take all for lost.
+/// Leadership moves to another replica, and this one may join the ELR. The last ISR member stays in
+/// the ISR while no other replica can be elected. Only the controller can determine which member is
+/// last: all disks may fill at once, and a broker that cannot persist metadata does not learn of
+/// the others.
+///
+/// The field is specific to Ottla. Apache Kafka's controllers ignore it and treat the replica as
+/// lost.
 #[must_use]
-pub fn has_all_field() -> RawTaggedField {
+pub fn intact_replica_field() -> RawTaggedField {
     RawTaggedField {
-        tag: HAS_ALL_TAG,
+        tag: INTACT_REPLICA_TAG,
         data: Bytes::new(),
     }
 }
 
 impl Controller {
-    /// The directories that a broker comes with must be its own: one that was copied, or moved to another node, belongs to a broker
-    /// that is registered still. Apache Kafka's controllers end over a log that names a directory twice.
+    /// Rejects directory ids that are reserved, repeated or registered to another broker, as
+    /// happens when a directory is copied or moved to another node. Apache Kafka's controllers
+    /// crash on a log that registers a directory twice.
     pub(super) fn check_directories(
         &self,
         broker_id: i32,
         ids: &[Uuid],
-    ) -> Result<(), AnswerError> {
-        let is_known = self.image.knows_directories();
+    ) -> Result<(), RequestError> {
+        let is_known = self.image.supports_directory_assignment();
         let others = self.image.brokers().filter(|broker| broker.id != broker_id);
-        let mut taken = others.flat_map(|broker| &broker.log_dirs);
+        let mut in_use = others.flat_map(|broker| &broker.log_dirs);
         let mut seen = BTreeSet::new();
         let is_fresh = |id: &Uuid| !id.is_reserved() && seen.insert(*id);
-        match is_known && (taken.any(|id| ids.contains(id)) || !ids.iter().all(is_fresh)) {
-            true => Err(NOT_ITS_OWN),
+        match is_known && (in_use.any(|id| ids.contains(id)) || !ids.iter().all(is_fresh)) {
+            true => Err(DUPLICATE_DIRECTORY),
             false => Ok(()),
         }
     }
 
-    /// Some of a broker's directories cannot be used any more, says its heartbeat, as those of Apache Kafka's do: others lead what it
-    /// had there. It is told once.
-    pub(super) fn lose_directories(&self, broker_id: i32, lost: &[Uuid]) -> Vec<MetadataRecord> {
+    /// Moves leadership away from the offline log directories in a heartbeat, which is how Apache
+    /// Kafka brokers report them. The directories are removed from the registration, so each is
+    /// handled once.
+    pub(super) fn on_directories_offline(
+        &self,
+        broker_id: i32,
+        lost: &[Uuid],
+    ) -> Vec<MetadataRecord> {
         let is_lost = |id: &Uuid| lost.contains(id);
-        let known = self.image.broker(broker_id);
-        let known = known.map_or(&[][..], |broker| &broker.log_dirs);
-        if !self.image.knows_directories() || !known.iter().any(is_lost) {
+        let current = self.image.broker(broker_id);
+        let current = current.map_or(&[][..], |broker| &broker.log_dirs);
+        if !self.image.supports_directory_assignment() || !current.iter().any(is_lost) {
             return Vec::new();
         }
         let mut records = Vec::new();
@@ -72,53 +82,57 @@ impl Controller {
                     .directory(broker_id)
                     .is_some_and(|id| is_lost(&id))
                 {
-                    let place = (topic.id, index);
-                    let lost = self.assign_replica(broker_id, place, Uuid::LOST_DIR, false);
+                    let partition_key = (topic.id, index);
+                    let lost = self.assign_replica(broker_id, partition_key, Uuid::LOST_DIR, false);
                     records.extend(lost.ok().flatten());
                 }
             }
         }
-        let left: Vec<Uuid> = known.iter().copied().filter(|id| !is_lost(id)).collect();
-        if !left.is_empty() {
-            // A broker without any is about to end, and a record cannot say that it has none.
-            records.extend(self.registration_change(broker_id, |change| change.log_dirs = left));
+        let remaining: Vec<Uuid> = current.iter().copied().filter(|id| !is_lost(id)).collect();
+        if !remaining.is_empty() {
+            // A record cannot express an empty list, and a broker without directories is about to
+            // exit.
+            records
+                .extend(self.registration_change(broker_id, |change| change.log_dirs = remaining));
         }
         records
     }
 
-    /// Some of a broker's directories are to get no new replicas, says its heartbeat (KIP-1066). One that says nothing of that
-    /// changes nothing.
+    /// Updates the broker's cordoned directories from its heartbeat (KIP-1066). A heartbeat without
+    /// the field changes nothing.
     pub(super) fn cordon_directories(
         &self,
         broker_id: i32,
         cordoned: Option<&[Uuid]>,
     ) -> Option<MetadataRecord> {
-        let cordoned = cordoned.filter(|_| self.image.knows_cordoned_directories())?;
+        let cordoned = cordoned.filter(|_| self.image.supports_cordoned_directories())?;
         let broker = self.image.broker(broker_id)?;
-        let mut own = broker.log_dirs.clone();
-        own.retain(|id| cordoned.contains(id));
-        let known = broker.cordoned_log_dirs.as_deref().unwrap_or_default();
-        if own == known {
+        let mut own_cordoned = broker.log_dirs.clone();
+        own_cordoned.retain(|id| cordoned.contains(id));
+        let current = broker.cordoned_log_dirs.as_deref().unwrap_or_default();
+        if own_cordoned == current {
             return None;
         }
-        self.registration_change(broker_id, |change| change.cordoned_log_dirs = Some(own))
+        self.registration_change(broker_id, |change| {
+            change.cordoned_log_dirs = Some(own_cordoned)
+        })
     }
 
     pub(super) fn assign_replicas(
         &self,
         request: &AssignReplicasToDirsRequest,
-    ) -> Result<Decision, AnswerError> {
+    ) -> Result<Decision, RequestError> {
         let broker = self.image.broker(request.broker_id);
         let broker = broker.filter(|broker| broker.epoch == request.broker_epoch);
         let broker = broker.ok_or(super::brokers::STALE_EPOCH)?;
-        if !self.image.knows_directories() {
+        if !self.image.supports_directory_assignment() {
             return Err(TOO_OLD);
         }
         let (mut records, mut seen) = (Vec::new(), BTreeSet::new());
         let mut response = AssignReplicasToDirsResponse::default();
         for directory in &request.directories {
-            // It may have said since that this one has failed. Of one that registered before there were directories in the metadata none
-            // are known (KAFKA-16162).
+            // The broker may have reported this directory as failed since. A broker that registered
+            // before the metadata had directories has none listed (KAFKA-16162).
             let is_known = directory.id.is_reserved()
                 || broker.log_dirs.is_empty()
                 || broker.log_dirs.contains(&directory.id);
@@ -127,18 +141,18 @@ impl Controller {
             } else {
                 Uuid::LOST_DIR
             };
-            let mut answer = DirectoryData {
+            let mut result = DirectoryData {
                 id: directory.id,
                 ..Default::default()
             };
             for topic in &directory.topics {
                 let partitions = topic.partitions.iter().map(|partition| {
-                    let place = (topic.topic_id, partition.partition_index);
+                    let partition_key = (topic.topic_id, partition.partition_index);
                     let mut fields = partition.unknown_tagged_fields.iter();
-                    let has_all = fields.any(|field| field.tag == HAS_ALL_TAG);
+                    let is_intact = fields.any(|field| field.tag == INTACT_REPLICA_TAG);
                     let broker_id = request.broker_id;
-                    let outcome = match seen.insert(place) {
-                        true => self.assign_replica(broker_id, place, id, has_all),
+                    let outcome = match seen.insert(partition_key) {
+                        true => self.assign_replica(broker_id, partition_key, id, is_intact),
                         false => Err(ErrorCode::InvalidRequest),
                     };
                     let error_code = outcome.as_ref().err().map_or(0, |code| *code as i16);
@@ -149,13 +163,13 @@ impl Controller {
                         ..Default::default()
                     }
                 });
-                answer.topics.push(TopicData {
+                result.topics.push(TopicData {
                     topic_id: topic.topic_id,
                     partitions: partitions.collect(),
                     ..Default::default()
                 });
             }
-            response.directories.push(answer);
+            response.directories.push(result);
         }
         Ok(Decision {
             records,
@@ -168,36 +182,36 @@ impl Controller {
         broker: i32,
         (topic_id, index): (Uuid, i32),
         directory: Uuid,
-        has_all: bool,
+        is_intact: bool,
     ) -> Result<Option<MetadataRecord>, ErrorCode> {
         let topic = self.image.topic_by_id(topic_id);
         let topic = topic.ok_or(ErrorCode::UnknownTopicId)?;
-        let known = topic.partition(index);
-        let known = known.ok_or(ErrorCode::UnknownTopicOrPartition)?;
-        if !known.has_replica(broker) {
+        let current = topic.partition(index);
+        let current = current.ok_or(ErrorCode::UnknownTopicOrPartition)?;
+        if !current.has_replica(broker) {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
-        let mut target = Target::of(known);
+        let mut target = Target::of(current);
         target.moved = Some((broker, directory));
         if directory == Uuid::LOST_DIR {
             let may_lead =
-                |id: &i32| self.is_active(*id) && known.directory(*id) != Some(Uuid::LOST_DIR);
-            let mut eligible = known.eligible_leader_replicas.iter();
-            if has_all && *known.isr == [broker] && !eligible.any(may_lead) {
+                |id: &i32| self.is_active(*id) && current.directory(*id) != Some(Uuid::LOST_DIR);
+            let mut eligible = current.eligible_leader_replicas.iter();
+            if is_intact && *current.isr == [broker] && !eligible.any(may_lead) {
                 return Err(LAST_IN_SYNC);
             }
-            target.unsound = Some(broker).filter(|_| !has_all);
+            target.unclean_broker = Some(broker).filter(|_| !is_intact);
             target = target.without(broker);
         }
         Ok(self.change_partition(topic, index, target, |id| self.is_active(id)))
     }
 }
 
-const NOT_ITS_OWN: AnswerError = AnswerError {
+const DUPLICATE_DIRECTORY: RequestError = RequestError {
     code: ErrorCode::InvalidRegistration,
     message: "Another broker is registered with one of these log directories, or one is named twice.",
 };
-const TOO_OLD: AnswerError = AnswerError {
+const TOO_OLD: RequestError = RequestError {
     code: ErrorCode::UnsupportedVersion,
-    message: "Partitions do not say where their replicas lie before a metadata.version of 3.7-IV2.",
+    message: "Directory assignment requires metadata.version 3.7-IV2 or later.",
 };

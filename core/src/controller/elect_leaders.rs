@@ -1,4 +1,4 @@
-//! Electing leaders because somebody asks for it (`ElectLeaders`, KIP-183, KIP-460).
+//! `ElectLeaders`: elections requested by an operator (KIP-183, KIP-460).
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
@@ -12,7 +12,7 @@ use ottla_wire::{
 };
 
 use super::{
-    AnswerError, Controller, Decision, Response, check_count,
+    Controller, Decision, RequestError, Response, check_count,
     leadership::{Election, Target},
     request::{ApiError, fields},
 };
@@ -22,10 +22,10 @@ impl Controller {
     pub(super) fn elect_leaders(
         &self,
         request: &ElectLeadersRequest,
-    ) -> Result<Decision, AnswerError> {
+    ) -> Result<Decision, RequestError> {
         let election = match request.election_type {
             0 => Election::Preferred,
-            1 => Election::Ordered,
+            1 => Election::Forced,
             _ => return Err(UNKNOWN_TYPE),
         };
         let mut records = Vec::new();
@@ -39,8 +39,8 @@ impl Controller {
             elected.map(|record| records.push(record))
         };
         let mut results: Vec<ReplicaElectionResult> = Vec::new();
-        if let Some(asked) = &request.topic_partitions {
-            for topic in asked {
+        if let Some(requested) = &request.topic_partitions {
+            for topic in requested {
                 let partitions = topic.partitions.iter();
                 let partitions = partitions.map(|&index| result(index, elect(&topic.topic, index)));
                 results.push(ReplicaElectionResult {
@@ -52,7 +52,7 @@ impl Controller {
         } else {
             for topic in self.image.topics() {
                 let partitions = topic.partitions.keys();
-                // Of all partitions only those are told that were not as they should be.
+                // A request for all partitions omits those that needed no election.
                 let partitions = partitions.filter_map(|&index| match elect(&topic.name, index) {
                     Err(error) if error.code == ErrorCode::ElectionNotNeeded => None,
                     elected => Some(result(index, elected)),
@@ -78,35 +78,36 @@ impl Controller {
         index: i32,
         election: Election,
     ) -> Result<MetadataRecord, ApiError> {
-        // Not its name, which may be long, for each of the partitions that are asked for.
-        let unknown = |what| ApiError::new(ErrorCode::UnknownTopicOrPartition, what);
+        // The message omits the topic name, which may be long and would repeat for every partition.
+        let unknown = |message| ApiError::new(ErrorCode::UnknownTopicOrPartition, message);
         let topic = self.image.topic(name);
         let topic = topic.ok_or_else(|| unknown("There is no such topic."))?;
         let partition = topic.partition(index);
         let partition = partition.ok_or_else(|| unknown("There is no such partition."))?;
-        let (is_so, why_not) = match election {
+        let (is_satisfied, failure_code) = match election {
             Election::Preferred => (
                 partition.replicas.first() == Some(&partition.leader),
                 ErrorCode::PreferredLeaderNotAvailable,
             ),
             _ => (
-                partition.leader().is_some() && !self.is_stuck(partition),
+                partition.leader().is_some() && !self.has_replaceable_lost_leader(partition),
                 ErrorCode::EligibleLeadersNotAvailable,
             ),
         };
-        if is_so {
+        if is_satisfied {
             return Err(ApiError::plain(ErrorCode::ElectionNotNeeded));
         }
         let mut target = Target::of(partition);
         target.election = election;
         let record = self.change_partition(topic, index, target, |id| self.is_active(id));
-        record.ok_or(ApiError::plain(why_not))
+        record.ok_or(ApiError::plain(failure_code))
     }
 
-    /// Whether a leader that was chosen for want of another cannot use its replica, and another is up that can.
-    fn is_stuck(&self, partition: &PartitionImage) -> bool {
-        let can = |id: &i32| self.is_active(*id) && !partition.is_lost(*id);
-        partition.is_lost(partition.leader) && partition.replicas.iter().any(can)
+    /// Whether the leader's replica is lost, after a forced election, while a usable replica is
+    /// active.
+    fn has_replaceable_lost_leader(&self, partition: &PartitionImage) -> bool {
+        let is_usable = |id: &i32| self.is_active(*id) && !partition.is_lost(*id);
+        partition.is_lost(partition.leader) && partition.replicas.iter().any(is_usable)
     }
 }
 
@@ -120,7 +121,7 @@ fn result(partition_id: i32, elected: Result<(), ApiError>) -> PartitionResult {
     }
 }
 
-const UNKNOWN_TYPE: AnswerError = AnswerError {
+const UNKNOWN_TYPE: RequestError = RequestError {
     code: ErrorCode::InvalidRequest,
     message: "Unknown election type.",
 };

@@ -14,10 +14,10 @@ use super::{Controller, Decision};
 use crate::metadata::features::{self, Feature};
 use crate::metadata::{ConfigResource, ResourceType, SupportedVersions};
 
-/// The key that stands at cluster level wherever eligible leader replicas are kept.
+/// The key that must be set at cluster level while ELR is enabled.
 pub(super) const MIN_ISR: &str = "min.insync.replicas";
 
-/// How a level may move. The numbers are those of the request.
+/// The `upgrade_type` of a feature update.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum UpgradeType {
     Upgrade,
@@ -26,17 +26,18 @@ enum UpgradeType {
     Unknown,
 }
 
-/// What the levels of one request are judged by, beside the image.
-struct Circumstances<'a> {
-    /// The nodes that vote in the quorum.
+/// The state outside the image against which a request is validated.
+struct UpdateContext<'a> {
+    /// The node ids of the quorum's voters.
     voters: &'a [i32],
     /// The level of `kraft.version`, which no feature record holds.
     quorum_level: i16,
-    /// The `metadata.version` that there will be: what needs a newer one may come with it.
+    /// The `metadata.version` after the request, so that dependent features can be upgraded with
+    /// it.
     metadata_version: i16,
 }
 
-/// The levels of `metadata.version` that brought new records: going below one could lose some.
+/// The levels of `metadata.version` that added records. A downgrade below one could lose metadata.
 const LEVELS_WITH_NEW_RECORDS: [i16; 9] = [7, 8, 11, 13, 14, 15, 17, 23, 30];
 
 impl Controller {
@@ -49,7 +50,7 @@ impl Controller {
     ) -> Decision {
         let mut updates = request.feature_updates.iter();
         let newer = updates.find(|update| update.feature == features::METADATA_VERSION);
-        let around = Circumstances {
+        let context = UpdateContext {
             voters,
             quorum_level,
             metadata_version: newer.map_or(self.image.metadata_version(), |update| {
@@ -58,22 +59,22 @@ impl Controller {
         };
         let mut records = Vec::new();
         for update in &request.feature_updates {
-            let how = match (version, update.upgrade_type, update.allow_downgrade) {
+            let upgrade_type = match (version, update.upgrade_type, update.allow_downgrade) {
                 (0, _, true) => UpgradeType::SafeDowngrade,
                 (0, _, false) | (_, 1, _) => UpgradeType::Upgrade,
                 (_, 2, _) => UpgradeType::SafeDowngrade,
                 (_, 3, _) => UpgradeType::UnsafeDowngrade,
                 _ => UpgradeType::Unknown,
             };
-            match self.update_feature(update, how, &around) {
+            match self.update_feature(update, upgrade_type, &context) {
                 Ok(new) => records.extend(new),
                 Err(error) => {
-                    let words = error.message.unwrap_or_default();
+                    let message = error.message.unwrap_or_default();
                     let response = UpdateFeaturesResponse {
                         error_code: error.code as i16,
                         error_message: Some(Str::from(format!(
                             "The update failed for all features since the following feature had \
-                             an error: {words}"
+                             an error: {message}"
                         ))),
                         ..Default::default()
                     };
@@ -96,68 +97,71 @@ impl Controller {
     fn update_feature(
         &self,
         update: &FeatureUpdateKey,
-        how: UpgradeType,
-        around: &Circumstances<'_>,
+        upgrade_type: UpgradeType,
+        context: &UpdateContext<'_>,
     ) -> Result<Vec<MetadataRecord>, ApiError> {
         let (name, level) = (update.feature.as_str(), update.max_version_level);
-        let refuse = |why: &str| {
+        let reject = |why: &str| {
             Err(ApiError::new(
                 ErrorCode::InvalidUpdateVersion,
                 format!("Invalid update version {level} for feature {name}. {why}"),
             ))
         };
-        if how == UpgradeType::Unknown {
-            return refuse("The controller does not support the given upgrade type.");
+        if upgrade_type == UpgradeType::Unknown {
+            return reject("The controller does not support the given upgrade type.");
         }
         if level < 0 {
-            return refuse("A feature version cannot be less than 0.");
+            return reject("A feature version cannot be less than 0.");
         }
         let current = match name {
             features::METADATA_VERSION => self.image.metadata_version(),
-            features::KRAFT_VERSION => around.quorum_level,
+            features::KRAFT_VERSION => context.quorum_level,
             name => self.image.feature(name),
         };
-        // Kafka's tool names all features of a release, also those that are there.
+        // Kafka's tool sends every feature of a release, including unchanged ones.
         if level == current && features::find(name).is_some() {
             return Ok(Vec::new());
         }
-        if let Some(why) = self.reason_not_supported(name, level, around.voters) {
-            return refuse(&why);
+        if let Some(why) = self.reason_not_supported(name, level, context.voters) {
+            return reject(&why);
         }
-        if level < current && how == UpgradeType::Upgrade {
-            return refuse(
+        if level < current && upgrade_type == UpgradeType::Upgrade {
+            return reject(
                 "Can't downgrade the version of this feature without setting the upgrade type to \
                  either safe or unsafe downgrade.",
             );
         }
-        if level > current && how != UpgradeType::Upgrade {
-            return refuse("Can't downgrade to a newer version.");
+        if level > current && upgrade_type != UpgradeType::Upgrade {
+            return reject("Can't downgrade to a newer version.");
         }
         match name {
-            features::METADATA_VERSION => check_metadata_version(current, level, how)?,
+            features::METADATA_VERSION => check_metadata_version(current, level, upgrade_type)?,
             features::KRAFT_VERSION if level < current => {
-                return refuse("Voters that are in the metadata log stay there.");
+                return reject(
+                    "kraft.version cannot be downgraded: the voters are stored in the metadata log.",
+                );
             }
-            features::KRAFT_VERSION if around.metadata_version < features::KRAFT.since => {
-                return refuse(&format!(
+            features::KRAFT_VERSION if context.metadata_version < features::KRAFT.since => {
+                return reject(&format!(
                     "{name} could not be set to {level} because it depends on metadata.version \
                      level {}",
                     features::KRAFT.since
                 ));
             }
-            // The quorum writes it down itself, with its voters: see [`Request::UpdateFeatures`].
+            // The quorum persists this level together with its voters: see
+            // [`Request::UpdateFeatures`].
             features::KRAFT_VERSION => return Ok(Vec::new()),
             features::ELR_VERSION
-                if level > 0 && around.metadata_version < features::ELR_METADATA_VERSION_MIN =>
+                if level > 0 && context.metadata_version < features::ELR_METADATA_VERSION_MIN =>
             {
-                return refuse(&format!(
+                return reject(&format!(
                     "{name} could not be set to {level} because it depends on metadata.version \
                      level {}",
                     features::ELR_METADATA_VERSION_MIN
                 ));
             }
             name if features::find(name).is_none() => {
-                return refuse("There is no such feature.");
+                return reject("There is no such feature.");
             }
             _ => {}
         }
@@ -169,15 +173,16 @@ impl Controller {
         let mut records = Vec::from([record.into()]);
         if name == features::ELR_VERSION && level > 0 {
             records.extend(self.min_isr_record());
-            records.extend(self.own_min_isr_removed());
-            // Some may be left from when they were last kept, and lack what was settled since.
-            records.extend(self.forget_eligible(&Str::new()));
+            records.extend(self.remove_broker_min_isr());
+            // ELR members left from when the feature was last enabled may lack records committed
+            // since.
+            records.extend(self.clear_elr(&Str::new()));
         }
         Ok(records)
     }
 
-    /// With eligible leader replicas, the cluster's `min.insync.replicas` is in the log and not in
-    /// each broker's file, so that all agree on it.
+    /// Sets the cluster-level `min.insync.replicas` if it is unset. ELR requires all brokers to use
+    /// the same value, so it must be in the log and not in each broker's file.
     pub(super) fn min_isr_record(&self) -> Option<MetadataRecord> {
         let resource = ConfigResource::broker_default();
         if self.image.config(&resource, MIN_ISR).is_some() {
@@ -193,12 +198,12 @@ impl Controller {
         Some(record.into())
     }
 
-    /// What takes `min.insync.replicas` from brokers that have one of their own, as Kafka does: by a lower one than the cluster's
-    /// they would settle records that eligible replicas lack.
-    fn own_min_isr_removed(&self) -> impl Iterator<Item = MetadataRecord> {
+    /// Removes per-broker `min.insync.replicas` overrides, as Kafka does. With a lower value than
+    /// the cluster's, a broker would commit records that ELR members lack.
+    fn remove_broker_min_isr(&self) -> impl Iterator<Item = MetadataRecord> {
         let brokers = self.image.configured().filter(|(resource, values)| {
-            let is_one = resource.kind == ResourceType::Broker && !resource.name.is_empty();
-            is_one && values.contains_key(MIN_ISR)
+            let is_per_broker = resource.kind == ResourceType::Broker && !resource.name.is_empty();
+            is_per_broker && values.contains_key(MIN_ISR)
         });
         brokers.map(|(resource, _)| {
             let record = ConfigRecord {
@@ -215,7 +220,7 @@ impl Controller {
     fn reason_not_supported(&self, name: &str, level: i16, voters: &[i32]) -> Option<String> {
         let own = features::find(name).map(|feature: &Feature| feature.supported);
         let node = self.settings.node_id;
-        let here = reason(level, &format!("Local controller {node}"), own);
+        let local = reason(level, &format!("Local controller {node}"), own);
         let brokers = || {
             let mut brokers = self.image.brokers();
             brokers.find_map(|broker| {
@@ -225,12 +230,12 @@ impl Controller {
         };
         let controllers = || {
             let others = voters.iter().filter(|id| **id != node);
-            let mut others = others.filter(|_| self.image.knows_controllers());
+            let mut others = others.filter(|_| self.image.supports_controller_registration());
             others.find_map(|id| {
                 let known = self
                     .image
                     .controllers()
-                    .find(|one| one.controller_id == *id);
+                    .find(|controller| controller.controller_id == *id);
                 let Some(known) = known else {
                     return Some(format!(
                         "controller {id} has not registered, and may not support this feature"
@@ -244,14 +249,14 @@ impl Controller {
                 reason(level, &format!("Controller {id}"), versions)
             })
         };
-        here.or_else(brokers).or_else(controllers)
+        local.or_else(brokers).or_else(controllers)
     }
 }
 
-fn reason(level: i16, who: &str, versions: Option<SupportedVersions>) -> Option<String> {
+fn reason(level: i16, node_label: &str, versions: Option<SupportedVersions>) -> Option<String> {
     match versions {
         Some(SupportedVersions { max: 0, .. }) | None if level != 0 => {
-            Some(format!("{who} does not support this feature."))
+            Some(format!("{node_label} does not support this feature."))
         }
         Some(SupportedVersions { min, max }) if !(min..=max).contains(&level) => {
             let range = if min == max {
@@ -259,18 +264,22 @@ fn reason(level: i16, who: &str, versions: Option<SupportedVersions>) -> Option<
             } else {
                 format!("{min}-{max}")
             };
-            Some(format!("{who} only supports versions {range}"))
+            Some(format!("{node_label} only supports versions {range}"))
         }
         _ => None,
     }
 }
 
-fn check_metadata_version(current: i16, level: i16, how: UpgradeType) -> Result<(), ApiError> {
-    let loses = LEVELS_WITH_NEW_RECORDS
+fn check_metadata_version(
+    current: i16,
+    level: i16,
+    upgrade_type: UpgradeType,
+) -> Result<(), ApiError> {
+    let loses_records = LEVELS_WITH_NEW_RECORDS
         .iter()
         .any(|l| (level + 1..=current).contains(l));
-    let why = match how {
-        _ if !loses => return Ok(()),
+    let why = match upgrade_type {
+        _ if !loses_records => return Ok(()),
         UpgradeType::UnsafeDowngrade => {
             "Unsafe metadata downgrade is not supported in this version."
         }

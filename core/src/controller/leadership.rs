@@ -1,10 +1,10 @@
-//! Who leads a partition, and who may lead it next, after something about it has changed.
+//! Computes a partition's leader, ISR and ELR after a change.
 //!
-//! A leader is chosen among the replicas in sync. With eligible leader replicas (KIP-966) the set in sync may become
-//! empty: records are settled only while `min.insync.replicas` are in it, so whoever left it when it was smaller than
-//! that still has all of them, and may lead too. The last leader of a partition that has lost even those is
-//! remembered, and leads when it comes back. A replica without all settled records leads only where
-//! `unclean.leader.election.enable` says so.
+//! The leader is elected from the ISR. With eligible leader replicas (ELR, KIP-966) the ISR may
+//! become empty. Records are committed only while the ISR has `min.insync.replicas` members, so a
+//! replica that left as it shrank below that size has all of them, and may be elected too. If the
+//! ELR is also empty, the last known leader is elected when it returns. Any other replica is
+//! elected only with `unclean.leader.election.enable`.
 
 use alloc::vec::Vec;
 
@@ -12,54 +12,54 @@ use ottla_wire::{Uuid, metadata::PartitionChangeRecord};
 
 use crate::metadata::PartitionImage;
 
-/// The leader of a partition that has none.
+/// The `leader` value of a leaderless partition.
 const NO_LEADER: i32 = -1;
-/// `LeaderRecoveryState`: the leader was chosen uncleanly, and has yet to put its log in order.
+/// `LeaderRecoveryState`: the leader was elected uncleanly and has not finished recovery.
 const RECOVERING: i8 = 1;
 const RECOVERED: i8 = 0;
 
-/// What kind of leader is sought.
+/// The type of election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Election {
-    /// The one there is, if it may stay; else the first replica that may lead.
+    /// Keep the current leader if possible, otherwise elect the first eligible replica.
     Online,
-    /// The first replica, if it may lead.
+    /// Elect the first replica if it is eligible.
     Preferred,
-    /// As `Online`, and rather one that lacks records than none.
+    /// Like `Online`, but fall back to a replica that may lack committed records.
     Unclean,
-    /// As `Unclean`, and rather one that may have nothing at all: somebody has looked, and asks for it.
-    Ordered,
+    /// Like `Unclean`, but fall back even to a lost replica. Used only on an operator's request.
+    Forced,
 }
 
-/// A partition as it is to become; who leads it follows.
+/// The intended state of a partition, from which its leader is derived.
 #[derive(Clone, Debug)]
 pub(crate) struct Target<'a> {
     partition: &'a PartitionImage,
-    /// Who holds it, the preferred leader first.
+    /// The replicas, preferred leader first.
     pub(crate) replicas: Vec<i32>,
-    /// Who is to hold it and does not have all of it yet.
+    /// The replicas that a reassignment adds.
     pub(crate) adding: Vec<i32>,
-    /// Who holds it until then.
+    /// The replicas that a reassignment removes when it completes.
     pub(crate) removing: Vec<i32>,
-    /// Who is in sync.
+    /// The proposed ISR.
     pub(crate) isr: Vec<i32>,
-    /// A broker that may have lost records that were settled.
-    pub(crate) unsound: Option<i32>,
-    /// A broker that has its replica in another directory now.
+    /// A broker that may have lost committed records, and must not be in the ELR.
+    pub(crate) unclean_broker: Option<i32>,
+    /// A broker whose replica has a new directory assignment.
     pub(crate) moved: Option<(i32, Uuid)>,
-    /// Whether its leader has yet to put its log in order.
+    /// Whether the leader is recovering from an unclean election.
     pub(crate) recovering: bool,
     pub(crate) election: Election,
 }
 
-/// Who was found to lead, and whether it may lack settled records.
+/// The elected leader, and whether it may lack committed records.
 struct Elected {
     leader: i32,
     unclean: bool,
 }
 
 impl<'a> Target<'a> {
-    /// As it is.
+    /// A target equal to the partition's current state.
     pub(crate) fn of(partition: &'a PartitionImage) -> Self {
         Self {
             partition,
@@ -67,42 +67,43 @@ impl<'a> Target<'a> {
             adding: partition.adding_replicas.to_vec(),
             removing: partition.removing_replicas.to_vec(),
             isr: partition.isr.to_vec(),
-            unsound: None,
+            unclean_broker: None,
             moved: None,
             recovering: partition.recovering,
             election: Election::Online,
         }
     }
 
-    /// A broker is not in sync any more.
+    /// Removes a broker from the ISR.
     pub(crate) fn without(mut self, broker: i32) -> Self {
         self.isr.retain(|member| *member != broker);
         self
     }
 
-    /// Where a broker has its replica, if it had one before.
+    /// The directory of a broker's replica, or `None` for a new replica.
     fn directory(&self, id: i32) -> Option<Uuid> {
         let moved = self.moved.filter(|(broker, _)| *broker == id);
         moved.map_or_else(|| self.partition.directory(id), |(_, to)| Some(to))
     }
 
-    /// The record that makes it so; none if nothing changes. `min_isr` is the least number in sync with which records are
-    /// settled, where eligible leader replicas are kept. `may_lead` says which brokers are up, `directory` where one puts a new
-    /// replica.
+    /// The record that applies this target, or `None` if nothing changes. `min_isr` is the
+    /// effective `min.insync.replicas` if ELR is enabled. `may_lead` returns whether a broker is
+    /// active, and `directory` where it puts a new replica.
     pub(crate) fn change(
         mut self,
         min_isr: Option<usize>,
         may_lead: impl Fn(i32) -> bool,
         directory: impl Fn(i32) -> Uuid,
     ) -> Option<PartitionChangeRecord> {
-        let was = self.partition;
+        let current = self.partition;
         self.complete_reassignment();
-        // Nobody is in sync only where eligible replicas were kept: they may lead until one does, even if they are kept no more.
-        let least = min_isr.or_else(|| was.isr.is_empty().then_some(1));
-        let mut eligible = self.eligible(least);
-        let elected = self.elect(least.is_some(), &eligible, may_lead);
+        // An empty ISR means that ELR was enabled. The ELR stays valid until a leader is elected,
+        // even if the feature has been disabled since.
+        let elr_min_isr = min_isr.or_else(|| current.isr.is_empty().then_some(1));
+        let mut eligible = self.eligible(elr_min_isr);
+        let elected = self.elect(elr_min_isr.is_some(), &eligible, may_lead);
         let mut change = PartitionChangeRecord::default();
-        if elected.leader != was.leader {
+        if elected.leader != current.leader {
             change.leader = elected.leader;
             if elected.unclean || eligible.contains(&elected.leader) {
                 self.isr = Vec::from([elected.leader]);
@@ -112,31 +113,32 @@ impl<'a> Target<'a> {
                 eligible.clear();
                 self.recovering = true;
             }
-        } else if was.replicas.iter().any(|r| !self.replicas.contains(r)) {
-            // One that holds it no more is to notice that its epoch is over.
-            change.leader = was.leader;
+        } else if current.replicas.iter().any(|r| !self.replicas.contains(r)) {
+            // Bump the leader epoch, so that a removed replica notices its removal.
+            change.leader = current.leader;
         }
         if self.isr.len() >= min_isr.unwrap_or(1) {
-            // Records are settled without them from now on.
+            // Records can now be committed without the ELR members.
             eligible.clear();
         }
         if min_isr.is_none() && self.isr.is_empty() {
-            // Whoever was last in sync is the only one that is known to have everything.
-            self.isr = was.isr.to_vec();
+            // Keep the last ISR, whose members are the only ones known to have all committed
+            // records.
+            self.isr = current.isr.to_vec();
         }
-        let last_known = self.last_known(least.is_some(), &change);
+        let last_known = self.last_known(elr_min_isr.is_some(), &change);
         let directories = self.replicas.iter();
         let directories =
             directories.map(|&id| self.directory(id).unwrap_or_else(|| directory(id)));
         let directories: Vec<Uuid> = directories.collect();
-        change.isr = changed(self.isr, &was.isr);
-        change.eligible_leader_replicas = changed(eligible, &was.eligible_leader_replicas);
-        change.last_known_elr = changed(last_known, &was.last_known_elr);
-        change.directories = changed(directories, &was.directories);
-        change.replicas = changed(self.replicas, &was.replicas);
-        change.adding_replicas = changed(self.adding, &was.adding_replicas);
-        change.removing_replicas = changed(self.removing, &was.removing_replicas);
-        if self.recovering != was.recovering {
+        change.isr = changed(self.isr, &current.isr);
+        change.eligible_leader_replicas = changed(eligible, &current.eligible_leader_replicas);
+        change.last_known_elr = changed(last_known, &current.last_known_elr);
+        change.directories = changed(directories, &current.directories);
+        change.replicas = changed(self.replicas, &current.replicas);
+        change.adding_replicas = changed(self.adding, &current.adding_replicas);
+        change.removing_replicas = changed(self.removing, &current.removing_replicas);
+        if self.recovering != current.recovering {
             change.leader_recovery_state = if self.recovering {
                 RECOVERING
             } else {
@@ -146,15 +148,16 @@ impl<'a> Target<'a> {
         (change != PartitionChangeRecord::default()).then_some(change)
     }
 
-    /// A reassignment is complete when all that were added are in sync, and one that stays. If fewer are to hold the partition from
-    /// now on, all of them are to be in sync: whoever goes may have what they lack (KAFKA-19975).
+    /// Completes a reassignment once all adding replicas are in the ISR and the resulting ISR is
+    /// not empty. If the replication factor shrinks, all target replicas must be in the ISR,
+    /// because a removed replica may have records that they lack (KAFKA-19975).
     fn complete_reassignment(&mut self) {
         if self.adding.is_empty() && self.removing.is_empty() {
             return;
         }
-        let stays = |id: &i32| !self.removing.contains(id);
-        let isr: Vec<i32> = self.isr.iter().copied().filter(stays).collect();
-        let replicas: Vec<i32> = self.replicas.iter().copied().filter(stays).collect();
+        let retained = |id: &i32| !self.removing.contains(id);
+        let isr: Vec<i32> = self.isr.iter().copied().filter(retained).collect();
+        let replicas: Vec<i32> = self.replicas.iter().copied().filter(retained).collect();
         let is_smaller = self.adding.len() < self.removing.len();
         let waits_for = if is_smaller { &replicas } else { &self.adding };
         if isr.is_empty() || waits_for.iter().any(|id| !isr.contains(id)) {
@@ -166,107 +169,116 @@ impl<'a> Target<'a> {
         self.removing.clear();
     }
 
-    /// Those out of sync that still have all that is settled.
+    /// The new ELR: the replicas outside the ISR that have all committed records.
     fn eligible(&self, min_isr: Option<usize>) -> Vec<i32> {
         if min_isr.is_none_or(|min| self.isr.len() >= min) {
             return Vec::new();
         }
-        let was = self.partition;
-        let had_all = |id: &&i32| was.is_in_sync(**id) || was.eligible_leader_replicas.contains(id);
-        let replicas = self.replicas.iter().filter(had_all).copied();
+        let current = self.partition;
+        let was_complete =
+            |id: &&i32| current.is_in_sync(**id) || current.eligible_leader_replicas.contains(id);
+        let replicas = self.replicas.iter().filter(was_complete).copied();
         replicas
-            .filter(|id| !self.isr.contains(id) && self.unsound != Some(*id))
+            .filter(|id| !self.isr.contains(id) && self.unclean_broker != Some(*id))
             .collect()
     }
 
     fn elect(
         &self,
-        keeps_eligible: bool,
+        elr_enabled: bool,
         eligible: &[i32],
         may_lead: impl Fn(i32) -> bool,
     ) -> Elected {
-        let was = self.partition;
+        let current = self.partition;
         let is_up = may_lead;
         let may_lead = |id: i32| is_up(id) && self.directory(id) != Some(Uuid::LOST_DIR);
         let preferred = self
             .replicas
             .first()
             .filter(|_| self.election == Election::Preferred);
-        let in_turn = preferred
+        let candidates = preferred
             .into_iter()
-            .chain([&was.leader])
+            .chain([&current.leader])
             .chain(&self.replicas);
-        // Those in sync may all be away, and one that is eligible there: it has all that is settled too.
-        let sound = [&self.isr[..], eligible].into_iter().find_map(|sound| {
-            let mut in_turn = in_turn.clone().copied();
-            in_turn.find(|id| sound.contains(id) && may_lead(*id))
+        // If no ISR member is available, an ELR member also has all committed records.
+        let clean = [&self.isr[..], eligible].into_iter().find_map(|clean| {
+            let mut candidates = candidates.clone().copied();
+            candidates.find(|id| clean.contains(id) && may_lead(*id))
         });
-        if let Some(leader) = sound {
+        if let Some(leader) = clean {
             return Elected {
                 leader,
                 unclean: false,
             };
         }
-        let lost_all = keeps_eligible && self.isr.is_empty() && eligible.is_empty();
-        let last_known = match *was.last_known_elr {
-            [one] if lost_all && self.replicas.contains(&one) && may_lead(one) => Some(one),
+        let has_no_candidates = elr_enabled && self.isr.is_empty() && eligible.is_empty();
+        let last_known = match *current.last_known_elr {
+            [replica]
+                if has_no_candidates && self.replicas.contains(&replica) && may_lead(replica) =>
+            {
+                Some(replica)
+            }
             _ => None,
         };
         let first = |may_lead: &dyn Fn(i32) -> bool| {
             let mut replicas = self.replicas.iter().copied();
             replicas.find(|id| may_lead(*id))
         };
-        let anyone = match self.election {
+        let fallback = match self.election {
             Election::Online | Election::Preferred => None,
             Election::Unclean => first(&may_lead),
-            Election::Ordered => first(&may_lead).or_else(|| first(&is_up)),
+            Election::Forced => first(&may_lead).or_else(|| first(&is_up)),
         };
-        let unclean = last_known.or(anyone);
+        let unclean = last_known.or(fallback);
         Elected {
             leader: unclean.unwrap_or(NO_LEADER),
             unclean: unclean.is_some(),
         }
     }
 
-    /// Who led last, while nobody does.
-    fn last_known(&self, keeps_eligible: bool, change: &PartitionChangeRecord) -> Vec<i32> {
-        let was = self.partition;
+    /// The new `last_known_elr`: the last leader, while the partition is leaderless.
+    fn last_known(&self, elr_enabled: bool, change: &PartitionChangeRecord) -> Vec<i32> {
+        let current = self.partition;
         match change.leader {
-            _ if !keeps_eligible => Vec::new(),
-            NO_LEADER if was.last_known_elr.is_empty() => was.leader().into_iter().collect(),
+            _ if !elr_enabled => Vec::new(),
+            NO_LEADER if current.last_known_elr.is_empty() => {
+                current.leader().into_iter().collect()
+            }
             leader if leader >= 0 => Vec::new(),
-            _ => was.last_known_elr.to_vec(),
+            _ => current.last_known_elr.to_vec(),
         }
     }
 }
 
-/// What stays of those who may lead a partition when another `min.insync.replicas` makes everybody forget them.
+/// The change that restores part of the ELR after a new `min.insync.replicas` has cleared it.
 ///
-/// Where somebody leads, that is nothing: records may be settled without them by the new number. Where nobody does, none were
-/// settled since, and they alone have all of them. But only one stays: it may settle records alone next, and Apache Kafka's
-/// controllers would trust the others still.
-pub(crate) fn stays_eligible(partition: &PartitionImage) -> Option<PartitionChangeRecord> {
+/// A partition with a leader keeps none, because the new value may allow commits without those
+/// replicas. A leaderless partition has committed nothing since, so only its ELR members have all
+/// records. Only one of them is kept: it may go on to commit records alone, and Apache Kafka's
+/// controllers would still trust the others.
+pub(crate) fn retained_elr(partition: &PartitionImage) -> Option<PartitionChangeRecord> {
     let eligible = &partition.eligible_leader_replicas;
     let last = &partition.last_known_elr;
     if partition.leader().is_some() || eligible.is_empty() && last.is_empty() {
         return None;
     }
-    let mut in_turn = last.iter().chain(eligible).copied();
-    let one = in_turn.find(|id| eligible.contains(id));
-    // Whoever led last leads without being eligible only where no other is, and now one may be missing.
+    let mut candidates = last.iter().chain(eligible).copied();
+    let replica = candidates.find(|id| eligible.contains(id));
+    // The last known leader may be elected only if there is no other candidate, so drop it when an
+    // ELR member is dropped.
     let last = match eligible.len() {
         0 | 1 => last.to_vec(),
         _ => Vec::new(),
     };
     Some(PartitionChangeRecord {
-        eligible_leader_replicas: Some(one.into_iter().collect()),
+        eligible_leader_replicas: Some(replica.into_iter().collect()),
         last_known_elr: Some(last),
         ..Default::default()
     })
 }
 
-fn changed<T: PartialEq>(now: Vec<T>, before: &[T]) -> Option<Vec<T>> {
-    (now != before).then_some(now)
+fn changed<T: PartialEq>(after: Vec<T>, before: &[T]) -> Option<Vec<T>> {
+    (after != before).then_some(after)
 }
 
 #[cfg(test)]
@@ -282,9 +294,9 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_goes_is_followed_by_the_next_in_sync() {
-        let there = PartitionImage::held_by(&[1, 2, 3]);
-        let change = Target::of(&there)
+    fn next_isr_member_replaces_a_fenced_leader() {
+        let partition = PartitionImage::held_by(&[1, 2, 3]);
+        let change = Target::of(&partition)
             .without(1)
             .change(None, |id| id != 1, directory);
         let change = change.unwrap();
@@ -292,10 +304,10 @@ mod tests {
     }
 
     #[test]
-    fn without_eligible_replicas_the_last_in_sync_stays_there_and_leads_nobody() {
-        let mut there = PartitionImage::held_by(&[1, 2]);
-        there.isr = Box::new([1]);
-        let change = Target::of(&there)
+    fn without_elr_the_last_isr_member_stays_and_the_partition_is_leaderless() {
+        let mut partition = PartitionImage::held_by(&[1, 2]);
+        partition.isr = Box::new([1]);
+        let change = Target::of(&partition)
             .without(1)
             .change(None, |id| id != 1, directory);
         let change = change.unwrap();
@@ -303,12 +315,12 @@ mod tests {
     }
 
     #[test]
-    fn who_leads_and_may_settle_records_alone_leaves_nobody_eligible() {
-        let mut there = PartitionImage::held_by(&[1, 2, 3]);
-        (there.leader, there.isr) = (NO_LEADER, Box::new([]));
-        there.eligible_leader_replicas = Box::new([2, 3]);
+    fn elr_is_cleared_once_the_new_leader_can_commit_alone() {
+        let mut partition = PartitionImage::held_by(&[1, 2, 3]);
+        (partition.leader, partition.isr) = (NO_LEADER, Box::new([]));
+        partition.eligible_leader_replicas = Box::new([2, 3]);
         for (min_isr, eligible) in [(None, vec![]), (Some(1), vec![]), (Some(2), vec![3])] {
-            let change = Target::of(&there).change(min_isr, |_| true, directory);
+            let change = Target::of(&partition).change(min_isr, |_| true, directory);
             let change = change.unwrap();
             assert_eq!((change.leader, change.isr), (2, Some(vec![2])));
             assert_eq!(change.eligible_leader_replicas, Some(eligible));
@@ -316,21 +328,21 @@ mod tests {
     }
 
     #[test]
-    fn an_eligible_replica_leads_while_the_only_one_in_sync_is_away() {
-        let mut there = PartitionImage::held_by(&[1, 2, 3]);
-        (there.leader, there.isr) = (NO_LEADER, Box::new([1]));
-        there.eligible_leader_replicas = Box::new([2]);
-        let change = Target::of(&there).change(Some(2), |id| id != 1, directory);
+    fn elr_member_is_elected_while_the_only_isr_member_is_down() {
+        let mut partition = PartitionImage::held_by(&[1, 2, 3]);
+        (partition.leader, partition.isr) = (NO_LEADER, Box::new([1]));
+        partition.eligible_leader_replicas = Box::new([2]);
+        let change = Target::of(&partition).change(Some(2), |id| id != 1, directory);
         let change = change.unwrap();
         assert_eq!((change.leader, change.isr), (2, Some(vec![2])));
-        assert_eq!(change.leader_recovery_state, -1, "it has all");
+        assert_eq!(change.leader_recovery_state, -1, "the election is clean");
     }
 
     #[test]
-    fn only_where_it_is_allowed_one_leads_that_lacks_records_and_says_so() {
-        let mut there = PartitionImage::held_by(&[1, 2]);
-        there.isr = Box::new([1]);
-        let mut target = Target::of(&there).without(1);
+    fn unclean_election_marks_the_leader_as_recovering() {
+        let mut partition = PartitionImage::held_by(&[1, 2]);
+        partition.isr = Box::new([1]);
+        let mut target = Target::of(&partition).without(1);
         target.election = Election::Unclean;
         let change = target.change(None, |id| id != 1, directory).unwrap();
         assert_eq!((change.leader, change.isr), (2, Some(vec![2])));
@@ -338,12 +350,12 @@ mod tests {
     }
 
     #[test]
-    fn a_reassignment_ends_when_those_that_come_are_in_sync_and_its_epoch_with_it() {
-        let mut there = PartitionImage::held_by(&[1, 2, 3]);
-        there.isr = Box::new([1, 2]);
-        there.adding_replicas = Box::new([3]);
-        there.removing_replicas = Box::new([1]);
-        let mut target = Target::of(&there);
+    fn reassignment_completes_when_the_adding_replicas_are_in_the_isr() {
+        let mut partition = PartitionImage::held_by(&[1, 2, 3]);
+        partition.isr = Box::new([1, 2]);
+        partition.adding_replicas = Box::new([3]);
+        partition.removing_replicas = Box::new([1]);
+        let mut target = Target::of(&partition);
         assert_eq!(target.clone().change(None, |_| true, directory), None);
         target.isr = vec![1, 2, 3];
         let change = target.change(None, |_| true, directory).unwrap();
@@ -354,10 +366,10 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_has_all_goes_only_when_those_that_stay_are_in_sync() {
-        let mut there = PartitionImage::held_by(&[1, 2, 3]);
-        there.isr = Box::new([1, 3]);
-        let mut target = Target::of(&there);
+    fn shrinking_reassignment_waits_for_all_target_replicas() {
+        let mut partition = PartitionImage::held_by(&[1, 2, 3]);
+        partition.isr = Box::new([1, 3]);
+        let mut target = Target::of(&partition);
         target.removing = vec![3];
         let waits = target.clone().change(None, |_| true, directory).unwrap();
         assert_eq!((waits.replicas, waits.isr), (None, None));
@@ -370,14 +382,14 @@ mod tests {
     #[derive(Clone, Debug)]
     enum Step {
         Down(i32),
-        /// It comes back; whether it may have lost what was settled.
+        /// The broker returns. The flag is whether it may have lost committed records.
         Up(i32, bool),
-        /// The leader takes one out of the set, or one into it that has caught up.
+        /// The leader removes a replica from the ISR. `Join` adds one that has caught up.
         Shrink(i32),
         Join(i32),
-        Settle,
-        /// Somebody sets `min.insync.replicas`.
-        Least(usize),
+        Commit,
+        /// An operator sets `min.insync.replicas`.
+        SetMinIsr(usize),
     }
 
     fn step() -> impl Strategy<Value = Step> {
@@ -387,36 +399,37 @@ mod tests {
             3 => (id(), prop::bool::weighted(0.2)).prop_map(|(id, lost)| Step::Up(id, lost)),
             1 => id().prop_map(Step::Shrink),
             3 => id().prop_map(Step::Join),
-            3 => Just(Step::Settle),
-            1 => (1..=3_usize).prop_map(Step::Least),
+            3 => Just(Step::Commit),
+            1 => (1..=3_usize).prop_map(Step::SetMinIsr),
         ]
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(2000))]
 
-        /// Each replica is what it knows: how many records were settled when it last had all of them.
+        /// Each replica is modelled by the number of committed records that it has.
         #[test]
-        fn whoever_leads_has_all_that_was_settled(
+        fn leader_always_has_all_committed_records(
             steps in proptest::collection::vec(step(), 1..60),
             mut min_isr in 1..=3_usize,
         ) {
-            let mut there = PartitionImage::held_by(&[1, 2, 3, 4]);
-            let (mut has, mut up) = ([0; 5], [true; 5]);
-            let mut settled = 0;
-            // The last known leader may have lost records: nobody can tell.
-            let mut certain = true;
+            let mut partition = PartitionImage::held_by(&[1, 2, 3, 4]);
+            let (mut records, mut up) = ([0; 5], [true; 5]);
+            let mut committed = 0;
+            // Stop checking after an unclean election, since the last known leader may have lost
+            // records.
+            let mut is_clean = true;
             for step in steps {
-                if let Step::Least(number) = step {
-                    let stays = stays_eligible(&there);
-                    there.eligible_leader_replicas = Box::new([]);
-                    there.last_known_elr = Box::new([]);
-                    stays.iter().for_each(|change| there.merge(change));
+                if let Step::SetMinIsr(number) = step {
+                    let retained = retained_elr(&partition);
+                    partition.eligible_leader_replicas = Box::new([]);
+                    partition.last_known_elr = Box::new([]);
+                    retained.iter().for_each(|change| partition.merge(change));
                     min_isr = number;
                     continue;
                 }
-                let mut target = Target::of(&there);
-                let leader = there.leader();
+                let mut target = Target::of(&partition);
+                let leader = partition.leader();
                 match step {
                     Step::Down(id) => {
                         up[id as usize] = false;
@@ -425,46 +438,46 @@ mod tests {
                     Step::Up(id, lost) if !up[id as usize] => {
                         up[id as usize] = true;
                         if lost {
-                            has[id as usize] = -1;
+                            records[id as usize] = -1;
                             target = target.without(id);
-                            target.unsound = Some(id);
-                            let may_lead = |one| one != id && up[one as usize];
+                            target.unclean_broker = Some(id);
+                            let may_lead = |replica| replica != id && up[replica as usize];
                             if let Some(change) = target.change(Some(min_isr), may_lead, directory) {
-                                certain &= change.leader_recovery_state != RECOVERING;
-                                there.merge(&change);
+                                is_clean &= change.leader_recovery_state != RECOVERING;
+                                partition.merge(&change);
                             }
-                            target = Target::of(&there);
+                            target = Target::of(&partition);
                         }
                     }
                     Step::Shrink(id) if leader.is_some_and(|leader| leader != id) => {
                         target = target.without(id);
                     }
-                    Step::Join(id) if leader.is_some() && up[id as usize] && !there.is_in_sync(id) => {
-                        has[id as usize] = settled;
+                    Step::Join(id) if leader.is_some() && up[id as usize] && !partition.is_in_sync(id) => {
+                        records[id as usize] = committed;
                         target.isr.push(id);
                     }
-                    Step::Settle if leader.is_some() && there.isr.len() >= min_isr => {
-                        settled += 1;
-                        there.isr.iter().for_each(|id| has[*id as usize] = settled);
+                    Step::Commit if leader.is_some() && partition.isr.len() >= min_isr => {
+                        committed += 1;
+                        partition.isr.iter().for_each(|id| records[*id as usize] = committed);
                     }
                     _ => continue,
                 }
                 let change = target.change(Some(min_isr), |id| up[id as usize], directory);
                 if let Some(change) = change {
-                    certain &= change.leader_recovery_state != RECOVERING;
-                    there.merge(&change);
+                    is_clean &= change.leader_recovery_state != RECOVERING;
+                    partition.merge(&change);
                 }
-                if !certain {
+                if !is_clean {
                     break;
                 }
-                if let Some(leader) = there.leader() {
-                    prop_assert!(up[leader as usize] && there.is_in_sync(leader));
-                    prop_assert_eq!(has[leader as usize], settled);
+                if let Some(leader) = partition.leader() {
+                    prop_assert!(up[leader as usize] && partition.is_in_sync(leader));
+                    prop_assert_eq!(records[leader as usize], committed);
                 }
-                prop_assert!(there.isr.iter().all(|id| has[*id as usize] == settled));
-                let anybody = there.isr.iter().chain(&there.eligible_leader_replicas);
-                let waits = anybody.copied().any(|id| up[id as usize]);
-                prop_assert!(there.leader().is_some() || !waits, "one could lead: {there:?}");
+                prop_assert!(partition.isr.iter().all(|id| records[*id as usize] == committed));
+                let candidates = partition.isr.iter().chain(&partition.eligible_leader_replicas);
+                let waits = candidates.copied().any(|id| up[id as usize]);
+                prop_assert!(partition.leader().is_some() || !waits, "a replica could be elected: {partition:?}");
             }
         }
     }

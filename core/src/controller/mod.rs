@@ -1,18 +1,20 @@
-//! The controller: the one place where the cluster's metadata is decided (KIP-500, KIP-631).
+//! The controller state machine, which makes every change to the cluster metadata (KIP-500,
+//! KIP-631).
 //!
-//! A request is checked against the image as it will be once everything that was appended before
-//! it is committed; its records are replayed onto that image at once, and appended. The answer, and
-//! the publication of the records to the broker, follow when the append is durable. If an append
-//! fails, the records of it and of all after it are taken back, newest first, every requester is
-//! told that this is not the controller, and the controller stays idle until it is made leader
-//! again: no decision is ever answered that is not in the log. If the log takes nothing of an append
-//! (the disk is full), all that is pending is taken back and refused alike, and the controller goes
-//! on from what is durable.
+//! A request is validated against an image that includes all uncommitted records. Its records are
+//! applied to that image immediately, and appended. Once the append is committed, the records are
+//! published to the broker and the response is sent. A response therefore never reports a change
+//! that is not in the log.
+//!
+//! If an append fails, all uncommitted records are reverted, newest first. Their requests fail with
+//! NOT_CONTROLLER, and the controller is a standby until it is elected again. If the log rejects an
+//! append without writing anything (a full disk), the records are reverted and the requests fail
+//! too, but the controller stays active.
 //!
 //! | role | request | `Committed` | `AppendRefused` | `AppendFailed` |
 //! | --- | --- | --- | --- | --- |
-//! | standby | refused: not the controller | counted for the next snapshot | ignored | ignored |
-//! | active | decided; appended | published, answered | all pending taken back; active | all pending taken back; standby |
+//! | standby | rejected with NOT_CONTROLLER | counted towards the next snapshot | ignored | ignored |
+//! | active | validated and appended | published, response sent | uncommitted records reverted; active | uncommitted records reverted; standby |
 
 mod activation;
 mod alter_partition;
@@ -31,7 +33,7 @@ mod random;
 mod reachability;
 mod reassign;
 mod request;
-mod small_tables;
+mod resource_configs;
 mod topics;
 
 #[cfg(test)]
@@ -46,13 +48,15 @@ use ottla_wire::metadata::MetadataRecord;
 
 pub use activation::{SelfRegistration, broker_features};
 pub use clocks::clock_field;
-pub use directories::{LAST_IN_SYNC, has_all_field};
+pub use directories::{LAST_IN_SYNC, intact_replica_field};
 pub use names::{InvalidTopicName, is_internal, validate_topic_name};
 pub use random::Seed;
 pub use reachability::Reachability;
-pub use request::{AnswerError, ApiError, ProducerIdBlock, Request, Response};
-pub use small_tables::{CLIENT_METRICS_KEYS, GROUP_KEYS, SmallKey};
+pub use request::{ApiError, ProducerIdBlock, Request, RequestError, Response};
+pub use resource_configs::{CLIENT_METRICS_KEYS, GROUP_KEYS, ResourceConfigKey};
 
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::controller::*;
 use crate::config::{Entries, Layers};
 use crate::limits;
 use crate::marks;
@@ -63,17 +67,17 @@ use crate::metadata::{
 use crate::partition::Ticket;
 use crate::time::{Instant, Now};
 
-/// How many producer ids a broker gets at once.
+/// The number of producer ids allocated to a broker at a time.
 pub const PRODUCER_ID_BLOCK_SIZE: i64 = 1000;
 
-/// What the controller is told when it is made.
+/// The controller's static configuration.
 #[derive(Clone, Debug)]
 pub struct ControllerSettings {
     /// `node.id`.
     pub node_id: i32,
-    /// Whether this node is all of its cluster: it sends itself no heartbeats.
+    /// Whether this is a single-node cluster, whose broker sends no heartbeats.
     pub is_alone: bool,
-    /// The properties file and its overrides: defaults for topics.
+    /// The properties file with its overrides, which supplies topic defaults.
     pub file: Entries,
     /// `metadata.log.max.record.bytes.between.snapshots`.
     pub max_bytes_between_snapshots: u64,
@@ -81,17 +85,17 @@ pub struct ControllerSettings {
     pub max_snapshot_interval: Option<Duration>,
 }
 
-/// What a controller may know.
+/// An event for [`Controller::step`].
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// A record of the newest snapshot (with the offset before its end) or of the log after it.
+    /// A record from the latest snapshot or from the log after it.
     Replay {
-        /// The record's offset.
+        /// The record's offset. For a snapshot record, the last offset in the snapshot.
         offset: i64,
-        /// The record.
+        /// The decoded record.
         record: MetadataRecord,
     },
-    /// This node leads the quorum, and everything in its log was replayed.
+    /// This node has become quorum leader, and its whole log has been replayed.
     BecameLeader {
         /// The leader's epoch.
         epoch: i32,
@@ -100,79 +104,80 @@ pub enum Input {
         /// The records of `bootstrap.checkpoint`, for a log that has no metadata yet.
         bootstrap: Vec<MetadataRecord>,
     },
-    /// Somebody asks for something.
+    /// A request from a client, a broker or the local node.
     Request {
-        /// Who.
+        /// Identifies the request in the [`Output::Reply`].
         ticket: Ticket,
-        /// What.
+        /// The decoded request.
         request: Request,
-        /// Chance to decide with.
+        /// The source of randomness for topic ids and replica placement.
         seed: Seed,
     },
-    /// The log is durable up to here.
+    /// The log's high watermark has advanced.
     Committed {
-        /// The offset of the last durable record.
+        /// The offset of the last committed record.
         last_offset: i64,
-        /// How many bytes that were since the last time.
+        /// The bytes committed since the previous `Committed`.
         bytes: u64,
     },
-    /// The log took nothing of an append and goes on; what was appended after it was not passed on
-    /// to the log, or refused like it.
+    /// The log rejected an append without writing anything, and is still usable. Later appends were
+    /// dropped or rejected too.
     AppendRefused {
-        /// Why.
-        why: Refusal,
+        /// Determines the error for the pending requests.
+        why: AppendRejection,
     },
-    /// An append failed, or this node leads no more.
+    /// An append failed, or this node lost quorum leadership.
     AppendFailed,
-    /// A broker's connection ended.
+    /// A broker's connection has closed.
     BrokerLost {
-        /// Which.
+        /// The broker's node id.
         broker_id: i32,
-        /// Said once more with this when nothing listens any more where it was: its process has ended. One that only cannot
-        /// be reached may still answer others.
+        /// Set in a second input once the broker's address refuses connections, which means that
+        /// its process has exited. A broker that is only unreachable may still be serving clients.
         is_gone: bool,
     },
-    /// A snapshot is in place.
+    /// A snapshot has been written.
     SnapshotTaken {
         /// The offset after the last record in it.
         end_offset: i64,
     },
-    /// [`Controller::next_timer`] has come.
+    /// The deadline from [`Controller::next_timer`] has passed.
     Timer,
 }
 
-/// Why the log took nothing of an append.
+/// Why the log rejected an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
-    /// The disk has no room: the same request may succeed later.
+pub enum AppendRejection {
+    /// The disk is full. A retry may succeed.
     Full,
-    /// The log does not take such records.
+    /// The records are invalid for the log.
     Invalid,
 }
 
-/// What must happen, in this order.
+/// An action for the driver to perform, in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
     /// Append these records as one batch.
     Append {
         /// The offset that the first one must get.
         base_offset: i64,
-        /// The records.
+        /// The records, already applied to the controller's image.
         records: Arc<[MetadataRecord]>,
     },
-    /// These records count now: replay them onto the published image, and act on what they change.
+    /// These records are committed. Replay them onto the published image, and act on the changes.
     Publish {
         /// The offset of the last one.
         last_offset: i64,
-        /// The records.
+        /// The records of one [`Output::Append`].
         records: Arc<[MetadataRecord]>,
     },
-    /// Answer a requester. What its answer says is durable, and what it changed was published before.
+    /// Send a response. The state that it reports is committed, and the request's own changes have
+    /// been published.
     Reply {
-        /// Who.
+        /// The request's ticket.
         ticket: Ticket,
-        /// The answer.
-        answer: Result<Response, AnswerError>,
+        /// The response, or the error for the whole request.
+        answer: Result<Response, RequestError>,
     },
     /// Write a snapshot of the published image.
     Snapshot {
@@ -181,14 +186,14 @@ pub enum Output {
     },
 }
 
-/// Why the controller wants to be woken.
+/// The purpose of the controller's timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimerReason {
-    /// The last snapshot is old, and there is something new.
+    /// The snapshot interval has passed, and there are new records.
     Snapshot,
-    /// A broker is not heard of any more.
+    /// A broker's session expires.
     Session,
-    /// It is time for elections that nobody asks for.
+    /// A periodic leader election is due.
     Election,
 }
 
@@ -198,30 +203,31 @@ enum Role {
     Active { epoch: i32 },
 }
 
-/// An append that is not durable yet.
+/// An uncommitted append.
 #[derive(Debug)]
 struct InFlight {
     last_offset: i64,
     records: Arc<[MetadataRecord]>,
     undo: Vec<Undo>,
-    /// To whoever asked for it.
+    /// The response to the request that produced the records.
     reply: Option<(Ticket, Response)>,
-    /// To those who asked later and changed nothing: what they are told rests on its being durable, and on no more.
-    riders: Vec<(Ticket, Response)>,
+    /// Responses to later requests that wrote nothing. They depend only on this append being
+    /// committed.
+    read_only_replies: Vec<(Ticket, Response)>,
 }
 
-/// The records and the answer that a request comes to.
+/// The records and the response that result from a request.
 struct Decision {
     records: Vec<MetadataRecord>,
     response: Response,
 }
 
-/// The controller. See the module.
+/// The controller state machine. The module documentation describes its contract.
 #[derive(Debug)]
 pub struct Controller {
     settings: ControllerSettings,
     role: Role,
-    /// With everything that is appended, durable or not.
+    /// Includes uncommitted records.
     image: MetadataImage,
     transactions: TransactionBuffer,
     next_offset: i64,
@@ -231,12 +237,12 @@ pub struct Controller {
     snapshot_end: i64,
     snapshot_due: Option<Instant>,
     sessions: brokers::Sessions,
-    elections: balance::Elections,
+    elections: balance::PeriodicElections,
     activation: activation::Activation,
 }
 
 impl Controller {
-    /// A controller that knows nothing yet.
+    /// Creates a standby controller with an empty image.
     #[must_use]
     pub fn new(settings: ControllerSettings) -> Self {
         Self {
@@ -251,24 +257,24 @@ impl Controller {
             snapshot_end: 0,
             snapshot_due: None,
             sessions: brokers::Sessions::default(),
-            elections: balance::Elections::default(),
+            elections: balance::PeriodicElections::default(),
             activation: activation::Activation::default(),
         }
     }
 
-    /// What it was told when it was made.
+    /// The settings passed to [`Controller::new`].
     #[must_use]
     pub const fn settings(&self) -> &ControllerSettings {
         &self.settings
     }
 
-    /// The image with everything that is appended, durable or not.
+    /// The image, including uncommitted records.
     #[must_use]
     pub const fn image(&self) -> &MetadataImage {
         &self.image
     }
 
-    /// The epoch in which this is the active controller.
+    /// The quorum epoch if this controller is active, or `None` on a standby.
     #[must_use]
     pub const fn active_epoch(&self) -> Option<i32> {
         match self.role {
@@ -277,20 +283,21 @@ impl Controller {
         }
     }
 
-    /// When [`Input::Timer`] is next wanted, and why.
+    /// When the driver must next pass [`Input::Timer`], and why.
     #[must_use]
     pub fn next_timer(&self) -> Option<(Instant, TimerReason)> {
         let snapshot = self.snapshot_due.map(|at| (at, TimerReason::Snapshot));
         let session = self.session_due().map(|at| (at, TimerReason::Session));
         let election = self.election_due().map(|at| (at, TimerReason::Election));
-        let of_active = [session, election].into_iter().flatten();
-        of_active
+        let active_only = [session, election].into_iter().flatten();
+        active_only
             .filter(|_| self.active_epoch().is_some())
             .chain(snapshot)
             .min_by_key(|due| due.0)
     }
 
-    /// Takes one input. An error means that the log holds what cannot be: the node must stop.
+    /// Handles one input and appends the resulting outputs to `out`. An error means that the log is
+    /// inconsistent, and the node must stop.
     pub fn step(
         &mut self,
         now: Now,
@@ -306,7 +313,7 @@ impl Controller {
             } => {
                 self.activate(epoch, log_end, &bootstrap, out)?;
                 self.open_sessions(now);
-                self.elections = balance::Elections::held_at(now.monotonic);
+                self.elections = balance::PeriodicElections::starting_at(now.monotonic);
             }
             Input::Request {
                 ticket,
@@ -316,12 +323,16 @@ impl Controller {
             Input::Committed { last_offset, bytes } => {
                 self.commit(now, last_offset, bytes, out);
             }
-            Input::AppendRefused { why } => self.take_back(AnswerError::refused(why), out),
+            Input::AppendRefused { why } => {
+                self.revert_uncommitted(RequestError::append_rejected(why), out)
+            }
             Input::AppendFailed => {
                 self.role = Role::Standby;
-                self.take_back(AnswerError::not_controller(), out);
+                self.revert_uncommitted(RequestError::not_controller(), out);
             }
-            Input::BrokerLost { broker_id, is_gone } => self.broker_lost(now, broker_id, is_gone),
+            Input::BrokerLost { broker_id, is_gone } => {
+                self.on_broker_disconnected(now, broker_id, is_gone)
+            }
             Input::SnapshotTaken { end_offset } => {
                 self.snapshot_end = self.snapshot_end.max(end_offset);
             }
@@ -330,12 +341,12 @@ impl Controller {
                     self.snapshot(out);
                 }
                 if self.active_epoch().is_some() {
-                    self.begin(out)?;
-                    let records = self.fence_lost(now);
+                    self.append_activation_records(out)?;
+                    let records = self.fence_expired(now);
                     self.append_in_parts(records, None, out)?;
                     let records = self.elect_preferred(now);
                     self.append_in_parts(records, None, out)?;
-                    let records = self.elect_missing(now);
+                    let records = self.elect_leaderless(now);
                     self.append_in_parts(records, None, out)?;
                 }
             }
@@ -343,7 +354,7 @@ impl Controller {
         Ok(())
     }
 
-    /// The offset of the next record, which goes to a record of the quorum's own.
+    /// Reserves the next offset for a quorum control record, and returns it.
     pub fn reserve(&mut self) -> i64 {
         let last_offset = self.next_offset;
         self.next_offset += 1;
@@ -352,7 +363,7 @@ impl Controller {
             records: Arc::new([]),
             undo: Vec::new(),
             reply: None,
-            riders: Vec::new(),
+            read_only_replies: Vec::new(),
         });
         last_offset
     }
@@ -368,8 +379,8 @@ impl Controller {
         Ok(())
     }
 
-    /// Takes up the leadership: an empty log gets the bootstrap records (KIP-778) in a transaction
-    /// (KIP-868), a transaction that the last leader left open is aborted.
+    /// Becomes active. An empty log gets the bootstrap records (KIP-778) in a transaction
+    /// (KIP-868). A transaction that the previous leader left open is aborted.
     fn activate(
         &mut self,
         epoch: i32,
@@ -384,7 +395,7 @@ impl Controller {
         let left_open = self.transactions.open_since().is_some();
         self.transactions = TransactionBuffer::default();
         let records = self.activation_records(is_empty, left_open, bootstrap);
-        self.begin_with(records, out)
+        self.start_activation(records, out)
     }
 
     fn request(
@@ -396,20 +407,20 @@ impl Controller {
         out: &mut Vec<Output>,
     ) -> Result<(), ReplayError> {
         let Role::Active { .. } = self.role else {
-            let answer = Err(AnswerError::not_controller());
+            let answer = Err(RequestError::not_controller());
             out.push(Output::Reply { ticket, answer });
             return Ok(());
         };
-        self.begin(out)?;
+        self.append_activation_records(out)?;
         let is_bounded = request.is_bounded();
         let decided = self.decide(now, request, seed);
-        let fitting = decided.and_then(|decision| {
+        let checked = decided.and_then(|decision| {
             if is_bounded {
                 self.check_size(&decision.records)?;
             }
             Ok(decision)
         });
-        match fitting {
+        match checked {
             Ok(Decision { records, response }) => {
                 self.append_in_parts(records, Some((ticket, response)), out)
             }
@@ -423,25 +434,25 @@ impl Controller {
         }
     }
 
-    /// Whether the log can take the records as one batch. What it cannot take must not get as far as
-    /// the log: one request would end the controller for all.
-    fn check_size(&self, records: &[MetadataRecord]) -> Result<(), AnswerError> {
+    /// Checks that the records fit one batch. An oversized append would fail in the log, so a
+    /// single request could stop the controller.
+    fn check_size(&self, records: &[MetadataRecord]) -> Result<(), RequestError> {
         check_count(records)?;
         let version = self.image.metadata_version();
         let mut bytes = limits::BATCH_HEADER_BYTES;
         for record in records {
             let value = record
                 .to_bytes(record_version(record, version))
-                .map_err(|_| AnswerError::unwritable())?;
+                .map_err(|_| RequestError::unwritable())?;
             bytes += value.len() + limits::METADATA_RECORD_OVERHEAD_BYTES;
             if bytes > limits::METADATA_BATCH_BYTES_MAX {
-                return Err(AnswerError::too_large());
+                return Err(RequestError::too_large());
             }
         }
         Ok(())
     }
 
-    fn decide(&mut self, now: Now, request: Request, seed: Seed) -> Result<Decision, AnswerError> {
+    fn decide(&mut self, now: Now, request: Request, seed: Seed) -> Result<Decision, RequestError> {
         Ok(match request {
             Request::CreateTopics(request) => self.create_topics(&request, seed)?,
             Request::DeleteTopics(request) => self.delete_topics(&request),
@@ -466,7 +477,7 @@ impl Controller {
             Request::ElectAfterRestart { broker_id, from } => {
                 self.elect_after_restart(broker_id, from.as_ref())
             }
-            Request::TakeIn(request) => self.take_in(now, *request)?,
+            Request::TakeIn(request) => self.on_broker_registration(now, *request)?,
             Request::Heartbeat(request) => self.heartbeat(now, &request)?,
             Request::AlterPartition {
                 request,
@@ -484,7 +495,7 @@ impl Controller {
         &self,
         broker_id: i32,
         broker_epoch: Option<i64>,
-    ) -> Result<Decision, AnswerError> {
+    ) -> Result<Decision, RequestError> {
         let registered = self.image.broker(broker_id).map(|broker| broker.epoch);
         if broker_epoch.is_some() && broker_epoch != registered {
             return Err(brokers::STALE_EPOCH);
@@ -505,7 +516,7 @@ impl Controller {
         })
     }
 
-    /// Appends records in as many batches as they need. What one request of a client makes is one.
+    /// Appends the records in as many batches as needed. A client request always fits one batch.
     fn append_in_parts(
         &mut self,
         mut records: Vec<MetadataRecord>,
@@ -519,8 +530,8 @@ impl Controller {
         self.append(records, reply, out)
     }
 
-    /// Replays the records and appends them. An answer without records waits for all that is
-    /// pending, as it may rest on it.
+    /// Applies and appends the records. A response without records waits for all pending appends,
+    /// because it may depend on them.
     fn append(
         &mut self,
         records: Vec<MetadataRecord>,
@@ -529,7 +540,7 @@ impl Controller {
     ) -> Result<(), ReplayError> {
         if records.is_empty() {
             match (reply, self.in_flight.back_mut()) {
-                (Some(reply), Some(last)) => last.riders.push(reply),
+                (Some(reply), Some(last)) => last.read_only_replies.push(reply),
                 (Some((ticket, response)), None) => out.push(Output::Reply {
                     ticket,
                     answer: Ok(response),
@@ -560,7 +571,7 @@ impl Controller {
             records: Arc::clone(&records),
             undo,
             reply,
-            riders: Vec::new(),
+            read_only_replies: Vec::new(),
         });
         out.push(Output::Append {
             base_offset,
@@ -577,15 +588,15 @@ impl Controller {
         };
         while let Some(batch) = self.in_flight.pop_front_if(done) {
             self.committed = batch.last_offset;
-            out.extend(batch.riders.into_iter().map(reply));
+            out.extend(batch.read_only_replies.into_iter().map(reply));
             out.push(Output::Publish {
                 last_offset: batch.last_offset,
                 records: batch.records,
             });
             out.extend(batch.reply.map(reply));
         }
-        self.begun(last_offset);
-        // Of what another node decided, all that was replayed is durable.
+        self.on_activation_committed(last_offset);
+        // On a standby, every replayed record is committed.
         self.committed = self.committed.max(last_offset);
         self.bytes_since_snapshot = self.bytes_since_snapshot.saturating_add(bytes);
         if self.bytes_since_snapshot >= self.settings.max_bytes_between_snapshots {
@@ -596,19 +607,19 @@ impl Controller {
         }
     }
 
-    /// Takes back all that is appended and not durable, and refuses those who wait for it.
-    fn take_back(&mut self, error: AnswerError, out: &mut Vec<Output>) {
+    /// Reverts all uncommitted records, and fails the requests that wait for them.
+    fn revert_uncommitted(&mut self, error: RequestError, out: &mut Vec<Output>) {
         marks::METADATA_TAKEN_BACK.reach();
         let mut tickets = Vec::new();
         while let Some(batch) = self.in_flight.pop_back() {
             for step in batch.undo.into_iter().rev() {
                 self.image.undo(step);
             }
-            let replies = batch.riders.into_iter().rev().chain(batch.reply);
+            let replies = batch.read_only_replies.into_iter().rev().chain(batch.reply);
             tickets.extend(replies.map(|(ticket, _)| ticket));
         }
         self.next_offset = self.committed + 1;
-        self.not_begun();
+        self.on_activation_reverted();
         let replies = tickets.into_iter().rev();
         out.extend(replies.map(|ticket| Output::Reply {
             ticket,
@@ -625,9 +636,9 @@ impl Controller {
         }
     }
 
-    /// Where the broker's own configuration stands, for the defaults of topics.
-    fn with_layers<T>(&self, ask: impl FnOnce(&Layers<'_>) -> T) -> T {
-        ask(&Layers {
+    /// Calls `read` with this node's configuration layers, which supply the topic defaults.
+    fn with_layers<T>(&self, read: impl FnOnce(&Layers<'_>) -> T) -> T {
+        read(&Layers {
             broker: self
                 .image
                 .configs(&ConfigResource::broker(self.settings.node_id)),
@@ -637,11 +648,11 @@ impl Controller {
     }
 }
 
-/// Whether one request may make so many records. Asked as they are made, so that a small request
-/// for much is given up early.
-fn check_count(records: &[MetadataRecord]) -> Result<(), AnswerError> {
+/// Checks the per-request record limit. Callers check while they generate records, so that a small
+/// request for many partitions fails early.
+fn check_count(records: &[MetadataRecord]) -> Result<(), RequestError> {
     if records.len() > limits::RECORDS_PER_METADATA_REQUEST_MAX {
-        return Err(AnswerError::too_large());
+        return Err(RequestError::too_large());
     }
     Ok(())
 }

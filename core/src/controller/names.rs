@@ -1,25 +1,25 @@
-//! What a topic may be called.
+//! Topic name validation.
 
 use alloc::string::String;
 
 use crate::limits::TOPIC_NAME_LENGTH_MAX;
 
-/// Why a topic may not be called that. The words are those that Kafka's clients know.
+/// Why a topic name is invalid. The messages are Kafka's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidTopicName {
-    /// It has no characters.
+    /// The name is the empty string.
     #[error("Topic name is invalid: the empty string is not allowed")]
     Empty,
-    /// It means a directory.
+    /// The name is `.` or `..`.
     #[error("Topic name is invalid: '{0}' is not allowed")]
     Dots(String),
-    /// It is too long.
+    /// The name exceeds 249 characters.
     #[error(
         "Topic name is invalid: the length of '{0}' is longer than the max allowed length \
          {TOPIC_NAME_LENGTH_MAX}"
     )]
     TooLong(String),
-    /// It has a character that is not allowed.
+    /// The name contains an illegal character.
     #[error(
         "Topic name is invalid: '{0}' contains one or more characters other than ASCII \
          alphanumerics, '.', '_' and '-'"
@@ -27,7 +27,7 @@ pub enum InvalidTopicName {
     Characters(String),
 }
 
-/// Whether a topic may be called `name`.
+/// Checks a topic name against Kafka's rules.
 pub fn validate_topic_name(name: &str) -> Result<(), InvalidTopicName> {
     let legal = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'.' | b'_' | b'-');
     if name.is_empty() {
@@ -43,17 +43,17 @@ pub fn validate_topic_name(name: &str) -> Result<(), InvalidTopicName> {
     }
 }
 
-/// Whether a name has one of the two characters that metrics cannot tell apart.
+/// Whether the name contains `.` or `_`, which collide in metric names.
 pub(super) fn has_collision_chars(name: &str) -> bool {
     name.contains(['.', '_'])
 }
 
-/// The name with `.` as `_`.
+/// The name with each `.` replaced by `_`.
 pub(super) fn unified(name: &str) -> String {
     name.replace('.', "_")
 }
 
-/// Whether the topic is the brokers' own.
+/// Whether this is one of Kafka's internal coordinator topics.
 #[must_use]
 pub fn is_internal(name: &str) -> bool {
     matches!(

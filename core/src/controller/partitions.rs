@@ -1,4 +1,4 @@
-//! Giving topics more partitions, and checking assignments that a client made.
+//! CreatePartitions, and the validation of manual replica assignments.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -13,7 +13,7 @@ use ottla_wire::{ErrorCode, Str};
 use super::placement::{new_partition, place};
 use super::random::Seed;
 use super::request::{ApiError, Response, fields};
-use super::{AnswerError, Controller, Decision, check_count};
+use super::{Controller, Decision, RequestError, check_count};
 use crate::metadata::{MetadataImage, PartitionImage};
 
 impl Controller {
@@ -21,23 +21,23 @@ impl Controller {
         &self,
         request: &CreatePartitionsRequest,
         mut seed: Seed,
-    ) -> Result<Decision, AnswerError> {
-        let (mut seen, mut twice) = (BTreeSet::new(), BTreeSet::new());
+    ) -> Result<Decision, RequestError> {
+        let (mut seen, mut duplicates) = (BTreeSet::new(), BTreeSet::new());
         for topic in &request.topics {
             if !seen.insert(topic.name.as_str()) {
-                twice.insert(topic.name.as_str());
+                duplicates.insert(topic.name.as_str());
             }
         }
         let mut records = Vec::new();
         let mut results: Vec<CreatePartitionsTopicResult> = Vec::new();
-        for name in &twice {
+        for name in &duplicates {
             let error = ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name.");
             results.push(result(&(*name).into(), Err(error)));
         }
         for topic in request
             .topics
             .iter()
-            .filter(|t| !twice.contains(t.name.as_str()))
+            .filter(|t| !duplicates.contains(t.name.as_str()))
         {
             let outcome = self.add_partitions(topic, &mut seed);
             results.push(result(&topic.name, outcome.map(|new| records.extend(new))));
@@ -67,18 +67,18 @@ impl Controller {
                 message: None,
             });
         };
-        let there = topic.partition_count();
+        let current = topic.partition_count();
         let invalid = |why| Err(ApiError::new(ErrorCode::InvalidPartitions, why));
-        if request.count == there {
-            return invalid(format!("Topic already has {there} partition(s)."));
+        if request.count == current {
+            return invalid(format!("Topic already has {current} partition(s)."));
         }
-        if request.count < there {
+        if request.count < current {
             return invalid(format!(
-                "The topic {} currently has {there} partition(s); {} would not be an increase.",
+                "The topic {} currently has {current} partition(s); {} would not be an increase.",
                 request.name, request.count
             ));
         }
-        let additional = usize::try_from(request.count - there).unwrap_or(0);
+        let additional = usize::try_from(request.count - current).unwrap_or(0);
         if additional > crate::limits::RECORDS_PER_METADATA_REQUEST_MAX {
             return Err(ApiError::new(
                 ErrorCode::PolicyViolation,
@@ -97,7 +97,7 @@ impl Controller {
                     ),
                 ));
             }
-            Some(assignments) => (there..)
+            Some(assignments) => (current..)
                 .zip(assignments)
                 .map(|(index, a)| {
                     let factor = usize::try_from(factor).ok();
@@ -107,7 +107,7 @@ impl Controller {
             None => self.placed_partitions(additional, factor, seed)?,
         };
         let version = self.image.metadata_version();
-        let records = (there..).zip(&partitions);
+        let records = (current..).zip(&partitions);
         Ok(records
             .map(|(index, p)| p.to_record(topic.id, index, version).into())
             .collect())
@@ -119,42 +119,42 @@ impl Controller {
         factor: i16,
         seed: &mut Seed,
     ) -> Result<Vec<PartitionImage>, ApiError> {
-        let refuse = |why| ApiError::new(ErrorCode::InvalidReplicationFactor, why);
-        let dark = || {
-            refuse(format!(
+        let reject = |why| ApiError::new(ErrorCode::InvalidReplicationFactor, why);
+        let no_active_broker = || {
+            reject(format!(
                 "Unable to replicate the partition {factor} time(s): All brokers are currently \
                  fenced or in controlled shutdown."
             ))
         };
-        let placed = place(&self.image, count, factor, seed).map_err(refuse)?;
+        let placed = place(&self.image, count, factor, seed).map_err(reject)?;
         placed
             .iter()
-            .map(|r| new_partition(&self.image, r).ok_or_else(dark))
+            .map(|r| new_partition(&self.image, r).ok_or_else(no_active_broker))
             .collect()
     }
 }
 
-/// Whether a client may assign a partition to `replicas`.
+/// Validates the replica list of a manual assignment.
 pub(super) fn check_replicas(
     image: &MetadataImage,
     replicas: &[i32],
     factor: Option<usize>,
 ) -> Result<(), ApiError> {
-    let refuse = |why| Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, why));
+    let reject = |why| Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, why));
     if replicas.is_empty() {
-        return refuse("The manual partition assignment includes an empty replica list.".into());
+        return reject("The manual partition assignment includes an empty replica list.".into());
     }
     let mut sorted = replicas.to_vec();
     sorted.sort_unstable();
     for (at, broker) in sorted.iter().enumerate() {
         if image.broker(*broker).is_none() {
-            return refuse(format!(
+            return reject(format!(
                 "The manual partition assignment includes broker {broker}, but no such broker is \
                  registered."
             ));
         }
         if at > 0 && sorted.get(at - 1) == Some(broker) {
-            return refuse(format!(
+            return reject(format!(
                 "The manual partition assignment includes the broker {broker} more than once."
             ));
         }
@@ -162,7 +162,7 @@ pub(super) fn check_replicas(
     if let Some(factor) = factor
         && factor != replicas.len()
     {
-        return refuse(format!(
+        return reject(format!(
             "The manual partition assignment includes a partition with {} replica(s), but this is \
              not consistent with previous partitions, which have {factor} replica(s).",
             replicas.len()
@@ -171,7 +171,7 @@ pub(super) fn check_replicas(
     Ok(())
 }
 
-/// A partition that a client assigned to `replicas`, checked.
+/// Builds a partition from a manual assignment, after validating it.
 pub(super) fn manual_assignment(
     image: &MetadataImage,
     replicas: &[i32],

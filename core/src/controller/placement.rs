@@ -1,7 +1,8 @@
-//! Which brokers hold a new partition.
+//! Replica placement for new partitions.
 //!
-//! Its replicas go to as many racks as there are (KIP-36). Racks take their turn at the first replica, which leads, and so do
-//! the brokers within a rack, from a start that the request's seed gives. Active brokers come before fenced ones.
+//! Replicas are spread over as many racks as possible (KIP-36). The first replica, which is the
+//! leader, rotates over the racks and over the brokers within each rack. The request's seed picks
+//! the start. Active brokers are used before fenced ones.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -12,7 +13,7 @@ use ottla_wire::{Str, Uuid};
 use super::random::Seed;
 use crate::metadata::{MetadataImage, PartitionImage};
 
-/// Brokers by rack; those without one are in a rack together.
+/// Broker ids by rack. Brokers without a rack form one rack together.
 struct Racks(Vec<Vec<i32>>);
 
 impl Racks {
@@ -20,7 +21,7 @@ impl Racks {
         let mut racks: BTreeMap<Option<&Str>, Vec<i32>> = BTreeMap::new();
         for broker in image
             .brokers()
-            .filter(|broker| broker.is_active() == active && broker.gets_replicas())
+            .filter(|broker| broker.is_active() == active && broker.accepts_new_replicas())
         {
             racks
                 .entry(broker.rack.as_ref())
@@ -34,20 +35,22 @@ impl Racks {
         self.0.iter().map(Vec::len).sum()
     }
 
-    /// The brokers for the replicas of the partition whose turn it is: one of each rack, then a second one of each, and so on.
-    fn turn(&self, turn: usize) -> impl Iterator<Item = i32> {
+    /// The candidate brokers for the partition at `rotation`: one from each rack, then a second
+    /// from each, and so on.
+    fn candidates(&self, rotation: usize) -> impl Iterator<Item = i32> {
         let racks = self.0.len().max(1);
         let rounds = self.0.iter().map(Vec::len).max().unwrap_or(0);
         (0..rounds).flat_map(move |round| {
             (0..racks).filter_map(move |at| {
-                let rack = self.0.get((turn + at) % racks)?;
-                (round < rack.len()).then(|| rack[(turn / racks + round) % rack.len()])
+                let rack = self.0.get((rotation + at) % racks)?;
+                (round < rack.len()).then(|| rack[(rotation / racks + round) % rack.len()])
             })
         })
     }
 }
 
-/// The replicas of `count` new partitions, or why there cannot be that many each.
+/// The replica lists for `count` new partitions, or the reason why the replication factor cannot be
+/// met.
 pub(super) fn place(
     image: &MetadataImage,
     count: usize,
@@ -68,14 +71,14 @@ pub(super) fn place(
         ));
     }
     let start = seed.below(active.brokers());
-    let turns = (0..count).map(|at| {
-        let brokers = active.turn(start + at).chain(fenced.turn(at));
+    let assignments = (0..count).map(|at| {
+        let brokers = active.candidates(start + at).chain(fenced.candidates(at));
         brokers.take(factor).collect()
     });
-    Ok(turns.collect())
+    Ok(assignments.collect())
 }
 
-/// A new partition held by `replicas`; `None` if none of them may lead.
+/// A new partition on `replicas`, or `None` if none of them is active.
 pub(super) fn new_partition(image: &MetadataImage, replicas: &[i32]) -> Option<PartitionImage> {
     let is_active = |id: &i32| image.broker(*id).is_some_and(|b| b.is_active());
     let isr: Vec<i32> = replicas.iter().copied().filter(is_active).collect();
@@ -98,7 +101,8 @@ pub(super) fn new_partition(image: &MetadataImage, replicas: &[i32]) -> Option<P
     })
 }
 
-/// Where a broker will put a new replica: known if it has one directory for that, its own choice otherwise.
+/// The directory for a new replica. It is unassigned unless the broker has exactly one uncordoned
+/// directory.
 pub(super) fn default_directory(image: &MetadataImage, broker: i32) -> Uuid {
     let known = image.broker(broker);
     let Some(broker) = known.filter(|broker| !broker.log_dirs.is_empty()) else {
@@ -123,7 +127,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn replicas_are_spread_over_racks_and_leaders_over_the_brokers_of_each(
+        fn replicas_spread_over_racks_and_leaders_over_brokers(
             racks in proptest::collection::vec(1..5_usize, 1..5),
             factor in 1..5_usize,
             seed in any::<[u64; 2]>(),
@@ -154,12 +158,12 @@ mod tests {
                 let in_racks: BTreeSet<_> = replicas.iter().map(|id| rack_of[id]).collect();
                 prop_assert_eq!(in_racks.len(), factor.min(racks.len()));
             }
-            prop_assert_eq!(leads.len(), rack_of.len(), "each leads some: {:?}", placed);
+            prop_assert_eq!(leads.len(), rack_of.len(), "every broker must lead a partition: {:?}", placed);
         }
     }
 
     #[test]
-    fn brokers_that_are_down_get_replicas_only_where_the_others_are_too_few_and_lead_none() {
+    fn fenced_brokers_get_replicas_last_and_never_lead() {
         let mut image = MetadataImage::new();
         for broker_id in 0..4 {
             let record = RegisterBrokerRecord {

@@ -1,11 +1,11 @@
-//! Chance, handed in with each request.
+//! The randomness that the driver passes with each request.
 
 use ottla_wire::Uuid;
 
 use crate::random::SplitMix;
 
-/// 128 random bits that a request brings. All that is drawn for the request comes from them, so
-/// the same input gives the same decision.
+/// A 128-bit random seed. All random choices for a request derive from it, so the same input
+/// produces the same decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seed(pub [u64; 2]);
 
@@ -20,7 +20,7 @@ impl Seed {
         })
     }
 
-    /// A random UUID that is none of Kafka's reserved ones (a version 4 UUID never is).
+    /// A random version 4 UUID, which is never one of Kafka's reserved ids.
     pub fn uuid(&mut self) -> Uuid {
         let [high, low] = self.next();
         let mut bytes = [0; 16];
@@ -29,7 +29,7 @@ impl Seed {
         Uuid::from_random(bytes)
     }
 
-    /// A number below `end`, which is not 0.
+    /// A random number in `0..end`, or 0 if `end` is 0.
     pub fn below(&mut self, end: usize) -> usize {
         let [high, _] = self.next();
         usize::try_from(high % (end.max(1) as u64)).unwrap_or(0)

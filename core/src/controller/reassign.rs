@@ -1,7 +1,8 @@
-//! Moving partitions to other brokers (`AlterPartitionReassignments`, `ListPartitionReassignments`, KIP-455).
+//! Partition reassignment (`AlterPartitionReassignments`, `ListPartitionReassignments`, KIP-455).
 //!
-//! A partition is first held by those that are to hold it and those that held it; when all that come are in sync, those that go
-//! are let go of ([`Target`] sees to that, whoever changes the partition).
+//! During a reassignment, the replica set is the union of the old and target replicas. Once the
+//! adding replicas are in the ISR, the removing replicas are dropped. [`Target`] does this as part
+//! of any change to the partition.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
@@ -21,7 +22,7 @@ use ottla_wire::{
 };
 
 use super::{
-    AnswerError, Controller, Decision, Response, check_count,
+    Controller, Decision, RequestError, Response, check_count,
     leadership::{Election, Target},
     partitions::check_replicas,
     request::{ApiError, fields},
@@ -32,7 +33,7 @@ impl Controller {
     pub(super) fn alter_reassignments(
         &self,
         request: &AlterPartitionReassignmentsRequest,
-    ) -> Result<Decision, AnswerError> {
+    ) -> Result<Decision, RequestError> {
         let (mut records, mut seen) = (Vec::new(), BTreeSet::new());
         let mut responses = Vec::new();
         for topic in &request.topics {
@@ -42,7 +43,7 @@ impl Controller {
                 let keeps_count = !request.allow_replication_factor_change;
                 let outcome = match seen.insert((&topic.name, index)) {
                     true => self.reassign(&topic.name, index, replicas, keeps_count),
-                    // The second would rest on what the first changes.
+                    // A second change would have to be computed from the result of the first.
                     false => Err(ApiError::plain(ErrorCode::InvalidRequest)),
                 };
                 let (error_code, error_message) =
@@ -72,7 +73,8 @@ impl Controller {
         })
     }
 
-    /// What is on its way: of the partitions that are named, or of all. One that is unknown is on no way.
+    /// Lists the ongoing reassignments of the requested partitions, or of all. Unknown partitions
+    /// are omitted.
     pub(super) fn list_reassignments(
         &self,
         request: &ListPartitionReassignmentsRequest,
@@ -102,7 +104,7 @@ impl Controller {
         }
     }
 
-    /// Moves one partition to `replicas`, or where there are none, takes the move that is under way back.
+    /// Reassigns one partition to `replicas`, or cancels its reassignment if that is `None`.
     fn reassign(
         &self,
         name: &str,
@@ -117,28 +119,28 @@ impl Controller {
             Some(replicas) => {
                 let count = keeps_count.then_some(partition.replication_factor());
                 check_replicas(&self.image, replicas, count)?;
-                toward(partition, replicas)
+                start_reassignment(partition, replicas)
             }
-            None => back(partition)?,
+            None => cancellation(partition)?,
         };
         if target.election == Election::Unclean && !self.is_unclean_allowed(topic) {
             return Err(ApiError::new(
                 ErrorCode::InvalidReplicaAssignment,
-                "The reassignment cannot be taken back: none of the former replicas has all records.",
+                "The reassignment cannot be cancelled: none of the original replicas has all committed records.",
             ));
         }
         Ok(self.change_partition(topic, index, target, |id| self.is_active(id)))
     }
 }
 
-/// The partitions of a topic, or those `of` it, that are on their way.
-fn ongoing(topic: &TopicImage, of: Option<&[i32]>) -> Option<OngoingTopicReassignment> {
-    let moves = |partition: &PartitionImage| {
+/// The topic's ongoing reassignments, limited to `indexes` if given.
+fn ongoing(topic: &TopicImage, indexes: Option<&[i32]>) -> Option<OngoingTopicReassignment> {
+    let is_reassigning = |partition: &PartitionImage| {
         !partition.adding_replicas.is_empty() || !partition.removing_replicas.is_empty()
     };
     let partitions = topic.partitions.iter();
     let partitions = partitions.filter(|(index, partition)| {
-        moves(partition) && of.is_none_or(|wanted| wanted.contains(index))
+        is_reassigning(partition) && indexes.is_none_or(|indexes| indexes.contains(index))
     });
     let partitions: Vec<_> = partitions
         .map(
@@ -158,37 +160,38 @@ fn ongoing(topic: &TopicImage, of: Option<&[i32]>) -> Option<OngoingTopicReassig
     })
 }
 
-/// The partition on its way to `replicas`.
-fn toward<'a>(partition: &'a PartitionImage, replicas: &[i32]) -> Target<'a> {
+/// The target that starts a reassignment to `replicas`.
+fn start_reassignment<'a>(partition: &'a PartitionImage, replicas: &[i32]) -> Target<'a> {
     let mut target = Target::of(partition);
-    // One that was on its way here and is not wanted any more goes at once, unless others rely on what it has.
+    // An adding replica that is not in the new target is dropped immediately, unless the partition
+    // may depend on its records.
     let is_needed = |id: &i32| {
         !partition.adding_replicas.contains(id)
             || partition.is_in_sync(*id)
             || partition.eligible_leader_replicas.contains(id)
             || partition.last_known_elr.contains(id)
     };
-    let goes = partition
+    let removing = partition
         .replicas
         .iter()
         .filter(|id| !replicas.contains(id) && is_needed(id));
-    target.removing = goes.copied().collect();
-    let comes = replicas
+    target.removing = removing.copied().collect();
+    let adding = replicas
         .iter()
         .filter(|id| !partition.replicas.contains(id));
-    target.adding = comes.copied().collect();
-    // One that was on its way here before still is: should this be taken back, it goes.
-    let waits = partition.adding_replicas.iter();
-    let waits = waits.filter(|id| replicas.contains(id));
-    target.adding.extend(waits);
+    target.adding = adding.copied().collect();
+    // A replica that was already being added stays so, and a cancellation removes it.
+    let still_adding = partition.adding_replicas.iter();
+    let still_adding = still_adding.filter(|id| replicas.contains(id));
+    target.adding.extend(still_adding);
     target.adding.sort_unstable();
     target.removing.sort_unstable();
     target.replicas = [replicas, &target.removing].concat();
     target
 }
 
-/// The partition as it was before it was moved.
-fn back(partition: &PartitionImage) -> Result<Target<'_>, ApiError> {
+/// The target that restores the replicas from before the reassignment.
+fn cancellation(partition: &PartitionImage) -> Result<Target<'_>, ApiError> {
     if partition.adding_replicas.is_empty() && partition.removing_replicas.is_empty() {
         return Err(ApiError::new(
             ErrorCode::NoReassignmentInProgress,
@@ -201,14 +204,16 @@ fn back(partition: &PartitionImage) -> Result<Target<'_>, ApiError> {
     target.isr.retain(stays);
     target.adding.clear();
     target.removing.clear();
-    // Whoever is known to have everything: those in sync, and only without any the others.
-    let has_all = [
+    // The replicas known to have all committed records: the first non-empty of these sets.
+    let complete_replicas = [
         &partition.isr,
         &partition.eligible_leader_replicas,
         &partition.last_known_elr,
     ];
-    let has_all = has_all.into_iter().find(|known| !known.is_empty());
-    if has_all.is_some_and(|known| !known.iter().any(stays)) {
+    let complete_replicas = complete_replicas
+        .into_iter()
+        .find(|known| !known.is_empty());
+    if complete_replicas.is_some_and(|known| !known.iter().any(stays)) {
         target.election = Election::Unclean;
     }
     Ok(target)
@@ -231,9 +236,9 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_is_held_by_old_and_new_until_the_new_ones_are_in_sync() {
+    fn old_replicas_stay_until_the_new_ones_are_in_the_isr() {
         let before = PartitionImage::held_by(&[1, 2, 3]);
-        let moving = after(&before, toward(&before, &[4, 2, 5]));
+        let moving = after(&before, start_reassignment(&before, &[4, 2, 5]));
         assert_eq!(*moving.replicas, [4, 2, 5, 1, 3]);
         assert_eq!((*moving.adding_replicas).to_vec(), [4, 5]);
         assert_eq!((*moving.removing_replicas).to_vec(), [1, 3]);
@@ -252,70 +257,74 @@ mod tests {
     }
 
     #[test]
-    fn who_was_on_the_way_of_one_move_is_waited_for_in_the_next() {
+    fn second_reassignment_still_waits_for_earlier_adding_replicas() {
         let before = PartitionImage::held_by(&[1, 2, 3]);
-        let moving = after(&before, toward(&before, &[4, 5, 6]));
-        let elsewhere = after(&moving, toward(&moving, &[4, 5, 7]));
-        assert_eq!((*elsewhere.adding_replicas).to_vec(), [4, 5, 7]);
-        assert!([1, 2, 3].iter().all(|id| elsewhere.has_replica(*id)));
+        let moving = after(&before, start_reassignment(&before, &[4, 5, 6]));
+        let redirected = after(&moving, start_reassignment(&moving, &[4, 5, 7]));
+        assert_eq!((*redirected.adding_replicas).to_vec(), [4, 5, 7]);
+        assert!([1, 2, 3].iter().all(|id| redirected.has_replica(*id)));
     }
 
     #[test]
-    fn a_move_that_is_sent_elsewhere_and_taken_back_leaves_those_who_were_there() {
+    fn cancelling_a_redirected_reassignment_restores_the_original_replicas() {
         let before = PartitionImage::held_by(&[1, 2, 3]);
-        let moving = after(&before, toward(&before, &[4, 5, 6]));
+        let moving = after(&before, start_reassignment(&before, &[4, 5, 6]));
         let mut target = Target::of(&moving);
         target.isr = vec![1, 2, 3, 4];
         let moving = after(&moving, target);
         assert_eq!(moving.replication_factor(), 3);
-        let elsewhere = after(&moving, toward(&moving, &[4, 5, 7]));
-        assert_eq!(elsewhere.replication_factor(), 3);
-        let back = after(&elsewhere, back(&elsewhere).unwrap());
+        let redirected = after(&moving, start_reassignment(&moving, &[4, 5, 7]));
+        assert_eq!(redirected.replication_factor(), 3);
+        let cancellation = after(&redirected, cancellation(&redirected).unwrap());
         assert_eq!(
-            (&*back.replicas, &*back.isr),
+            (&*cancellation.replicas, &*cancellation.isr),
             (&[1, 2, 3][..], &[1, 2, 3][..])
         );
-        // Whoever led last may alone have all records.
+        // The last known leader may have the only complete log.
         let mut lost = moving.clone();
         (lost.leader, lost.isr) = (-1, Box::new([]));
         lost.last_known_elr = Box::new([6]);
-        assert!(toward(&lost, &[4, 5, 7]).replicas.contains(&6));
+        assert!(start_reassignment(&lost, &[4, 5, 7]).replicas.contains(&6));
     }
 
     #[test]
-    fn a_move_is_taken_back_and_one_of_another_order_alone_is_done_at_once() {
+    fn cancel_restores_the_replicas_and_reordering_completes_immediately() {
         let before = PartitionImage::held_by(&[1, 2, 3]);
-        let moving = after(&before, toward(&before, &[4, 5, 6]));
+        let moving = after(&before, start_reassignment(&before, &[4, 5, 6]));
         let mut target = Target::of(&moving);
         target.isr = vec![1, 2, 3, 4];
         for moving in [&moving, &after(&moving, target)] {
-            let back = after(moving, back(moving).unwrap());
-            assert_eq!((&back.replicas, &back.isr), (&before.replicas, &before.isr));
+            let cancellation = after(moving, cancellation(moving).unwrap());
+            assert_eq!(
+                (&cancellation.replicas, &cancellation.isr),
+                (&before.replicas, &before.isr)
+            );
         }
-        let turned = after(&before, toward(&before, &[3, 2, 1]));
-        assert_eq!((*turned.replicas).to_vec(), [3, 2, 1]);
+        let reordered = after(&before, start_reassignment(&before, &[3, 2, 1]));
+        assert_eq!((*reordered.replicas).to_vec(), [3, 2, 1]);
         assert_eq!(
-            turned.leader, 1,
-            "the leader stays until somebody asks for the preferred one"
+            reordered.leader, 1,
+            "the leader stays until a preferred election"
         );
     }
     #[test]
-    fn a_move_that_is_taken_back_while_nobody_leads_makes_no_replica_lead_that_lacks_records() {
+    fn cancelling_while_leaderless_does_not_elect_an_incomplete_replica() {
         let mut moving = PartitionImage::held_by(&[1, 2, 3]);
         moving.adding_replicas = Box::new([3]);
         moving.leader = -1;
         moving.isr = Box::new([]);
         moving.eligible_leader_replicas = Box::new([1]);
-        let target = back(&moving).unwrap();
+        let target = cancellation(&moving).unwrap();
         let change = target.change(Some(1), |id| id != 1, |_| Uuid::UNASSIGNED_DIR);
         moving.merge(&change.unwrap());
         assert_eq!((moving.leader, &*moving.replicas), (-1, &[1, 2][..]));
         assert_eq!((*moving.eligible_leader_replicas).to_vec(), [1]);
-        // Where only one that was to come has all of them, or leads, somebody must allow their loss.
+        // If only an adding replica has all records, or leads, cancelling needs an unclean
+        // election.
         moving.adding_replicas = Box::new([1]);
-        assert_eq!(back(&moving).unwrap().election, Election::Unclean);
+        assert_eq!(cancellation(&moving).unwrap().election, Election::Unclean);
         moving.adding_replicas = Box::new([3]);
         (moving.isr, moving.leader) = (Box::new([3]), 3);
-        assert_eq!(back(&moving).unwrap().election, Election::Unclean);
+        assert_eq!(cancellation(&moving).unwrap().election, Election::Unclean);
     }
 }

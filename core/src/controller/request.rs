@@ -1,4 +1,4 @@
-//! What the controller is asked and what it answers.
+//! The controller's requests, responses and errors.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -17,16 +17,16 @@ use ottla_wire::messages::{
 };
 use ottla_wire::{ErrorCode, Str};
 
-use super::{Refusal, activation::SelfRegistration};
+use super::{AppendRejection, activation::SelfRegistration};
 
-/// What the controller is asked. Clients' requests are taken as they came.
+/// A request to the controller. Client requests are passed as decoded.
 #[derive(Clone, Debug)]
 pub enum Request {
-    /// Make topics.
+    /// Create topics, or only validate them.
     CreateTopics(CreateTopicsRequest),
     /// Delete topics, by name or id.
     DeleteTopics(DeleteTopicsRequest),
-    /// Give topics more partitions.
+    /// Add partitions to existing topics.
     CreatePartitions(CreatePartitionsRequest),
     /// Replace all configured values of resources.
     AlterConfigs(AlterConfigsRequest),
@@ -34,68 +34,69 @@ pub enum Request {
     IncrementalAlterConfigs(IncrementalAlterConfigsRequest),
     /// Change the finalized levels of features (KIP-584).
     UpdateFeatures {
-        /// The request.
+        /// The decoded request.
         request: UpdateFeaturesRequest,
-        /// Its version: what an upgrade is was said in two ways.
+        /// The request version. Version 0 uses `allow_downgrade`, and later ones `upgrade_type`.
         version: i16,
-        /// The nodes that vote in the quorum: each may lead it next.
+        /// The quorum's voters. All must support the new level, since any may become leader.
         voters: Vec<i32>,
-        /// The level of `kraft.version`: the quorum's own feature is in none of its records.
+        /// The current `kraft.version`, which is not in the image.
         quorum_level: i16,
     },
-    /// Give a broker a block of producer ids.
+    /// Allocate a block of producer ids to a broker.
     AllocateProducerIds {
-        /// The broker.
+        /// The requesting broker.
         broker_id: i32,
-        /// The epoch of its registration; none if it asks where it is the controller itself.
+        /// The broker epoch, or `None` if the broker is in the controller's own process.
         broker_epoch: Option<i64>,
     },
-    /// Take in a controller's registration (KIP-919).
+    /// Register a controller (KIP-919).
     RegisterController(ControllerRegistrationRequest),
-    /// Take in this broker's registration, fenced.
+    /// Register the local broker, initially fenced.
     RegisterBroker(Box<SelfRegistration>),
-    /// Let a registered broker lead and be talked to.
+    /// Unfence a registered broker, so that it may lead and serve clients.
     UnfenceBroker {
-        /// The broker.
+        /// The broker to unfence.
         broker_id: i32,
     },
-    /// Make a restarted broker the leader of the partitions that it may lead, each under a new
-    /// epoch. One batch of them at a time: [`Response::Elected`] says where to go on.
+    /// Elect a restarted broker, in a new leader epoch, for each partition that it may lead.
+    /// Handles one batch, and [`Response::Elected`] returns where to continue.
     ElectAfterRestart {
-        /// The broker.
+        /// The restarted broker.
         broker_id: i32,
-        /// The first topic and partition; `None` for the very first.
+        /// The topic and partition to start at, or `None` for the beginning.
         from: Option<(Str, i32)>,
     },
-    /// Take in another broker, fenced.
+    /// `BrokerRegistration`: register a broker, initially fenced.
     TakeIn(Box<BrokerRegistrationRequest>),
-    /// A broker says that it is there.
+    /// `BrokerHeartbeat`: renew a broker's session and update its state.
     Heartbeat(BrokerHeartbeatRequest),
-    /// A leader says which replicas are in sync.
+    /// A leader proposes a new ISR.
     AlterPartition {
-        /// The request.
+        /// The decoded request.
         request: AlterPartitionRequest,
-        /// Whether its version names the brokers' epochs (KIP-903).
+        /// Whether the request version carries broker epochs (KIP-903).
         with_epochs: bool,
     },
-    /// A broker says in which directories its replicas lie, and which it cannot use.
+    /// `AssignReplicasToDirs`: a broker reports the directories of its replicas, and which replicas
+    /// are lost.
     AssignReplicas(AssignReplicasToDirsRequest),
-    /// Elect leaders.
+    /// Run preferred or unclean leader elections.
     ElectLeaders(ElectLeadersRequest),
-    /// Move partitions to other brokers.
+    /// Start or cancel partition reassignments.
     AlterReassignments(AlterPartitionReassignmentsRequest),
-    /// Say which partitions are on their way to other brokers.
+    /// List the ongoing reassignments.
     ListReassignments(ListPartitionReassignmentsRequest),
-    /// Forget a broker.
+    /// Remove a broker's registration.
     UnregisterBroker {
-        /// The broker.
+        /// The broker to unregister.
         broker_id: i32,
     },
 }
 
 impl Request {
-    /// Whether it is refused if it makes more records than fit a batch. What follows from the coming and going of brokers is as much as
-    /// it is.
+    /// Whether the request is rejected if its records exceed one batch. Requests for broker state,
+    /// ISR and directory changes are never rejected for size.
     pub(super) fn is_bounded(&self) -> bool {
         !matches!(
             self,
@@ -108,70 +109,70 @@ impl Request {
     }
 }
 
-/// What the controller answers; each stands for one [`Request`].
+/// The response to a [`Request`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Response {
-    /// To `CreateTopics`.
+    /// A result for each topic, with its id and configuration.
     CreateTopics(CreateTopicsResponse),
-    /// To `DeleteTopics`.
+    /// A result for each topic.
     DeleteTopics(DeleteTopicsResponse),
-    /// To `CreatePartitions`.
+    /// A result for each topic.
     CreatePartitions(CreatePartitionsResponse),
-    /// To `AlterConfigs`.
+    /// A result for each resource.
     AlterConfigs(AlterConfigsResponse),
-    /// To `IncrementalAlterConfigs`.
+    /// A result for each resource.
     IncrementalAlterConfigs(IncrementalAlterConfigsResponse),
-    /// To `UpdateFeatures`.
+    /// One result for all features.
     UpdateFeatures(UpdateFeaturesResponse),
-    /// To `AllocateProducerIds`.
+    /// The block from [`Request::AllocateProducerIds`].
     ProducerIds(ProducerIdBlock),
-    /// To `Heartbeat`.
+    /// Whether the broker is caught up, is fenced, and may shut down.
     Heartbeat(BrokerHeartbeatResponse),
-    /// To `AlterPartition`.
+    /// The new state or an error for each partition.
     AlterPartition(AlterPartitionResponse),
-    /// To `AssignReplicas`.
+    /// A result for each replica.
     AssignReplicas(AssignReplicasToDirsResponse),
-    /// To `ElectLeaders`.
+    /// A result for each partition.
     ElectLeaders(ElectLeadersResponse),
-    /// To `AlterReassignments`.
+    /// A result for each partition.
     AlterReassignments(AlterPartitionReassignmentsResponse),
-    /// To `ListReassignments`.
+    /// The partitions that are being reassigned.
     ListReassignments(ListPartitionReassignmentsResponse),
-    /// To `RegisterBroker` and `TakeIn`: the broker's epoch.
+    /// The response to [`Request::RegisterBroker`] and [`Request::TakeIn`].
     Registered {
-        /// The epoch.
+        /// The epoch that the broker must send in later requests.
         broker_epoch: i64,
     },
-    /// To `ElectAfterRestart`.
+    /// The response to [`Request::ElectAfterRestart`].
     Elected {
-        /// Where to go on; `None` if all is done.
+        /// Where the next request must start, or `None` if all partitions are done.
         next: Option<(Str, i32)>,
     },
-    /// To the others: it is done.
+    /// Success, for requests that return no data.
     Done,
 }
 
-/// Producer ids for one broker to hand out.
+/// A range of producer ids that one broker may assign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerIdBlock {
-    /// The first.
+    /// The first id of the block.
     pub first: i64,
-    /// How many.
+    /// The number of ids in the block.
     pub length: i64,
 }
 
-/// A whole request is refused.
+/// An error that fails a whole request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub struct AnswerError {
-    /// Kafka's code.
+pub struct RequestError {
+    /// The response's `error_code`.
     pub code: ErrorCode,
-    /// Kafka's words.
+    /// The response's `error_message`.
     pub message: &'static str,
 }
 
-impl AnswerError {
-    /// This node is not the active controller: try again, there or here.
+impl RequestError {
+    /// NOT_CONTROLLER: the sender must find the active controller and retry.
     #[must_use]
     pub const fn not_controller() -> Self {
         Self {
@@ -194,34 +195,34 @@ impl AnswerError {
         }
     }
 
-    /// The metadata log does not take what was asked for.
+    /// The error for a request whose append the metadata log rejected.
     #[must_use]
-    pub const fn refused(why: Refusal) -> Self {
+    pub const fn append_rejected(why: AppendRejection) -> Self {
         match why {
-            Refusal::Full => Self {
+            AppendRejection::Full => Self {
                 code: ErrorCode::KafkaStorageError,
                 message: "The disk of the metadata log is full; nothing was changed. Try again \
-                          when there is room.",
+                          after freeing disk space.",
             },
-            Refusal::Invalid => Self {
+            AppendRejection::Invalid => Self {
                 code: ErrorCode::UnknownServerError,
-                message: "The metadata log does not take the change; nothing was changed.",
+                message: "The metadata log rejected the change; nothing was changed.",
             },
         }
     }
 }
 
-/// A part of a request is refused: the code and the words that go to the client.
+/// An error for one part of a request, such as a topic or a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiError {
-    /// Kafka's code.
+    /// The result's `error_code`.
     pub code: ErrorCode,
-    /// In words.
+    /// The result's `error_message`.
     pub message: Option<String>,
 }
 
 impl ApiError {
-    /// With words.
+    /// An error with a specific message.
     #[must_use]
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self {
@@ -230,10 +231,10 @@ impl ApiError {
         }
     }
 
-    /// With Kafka's standing words for the code.
+    /// An error with Kafka's default message for the code, or none if that is not listed here.
     #[must_use]
     pub fn plain(code: ErrorCode) -> Self {
-        let words = match code {
+        let message = match code {
             ErrorCode::UnknownTopicOrPartition => "This server does not host this topic-partition.",
             ErrorCode::UnknownTopicId => "This server does not host this topic ID.",
             ErrorCode::NotController => "This is not the correct controller for this cluster.",
@@ -244,17 +245,17 @@ impl ApiError {
                 };
             }
         };
-        Self::new(code, words)
+        Self::new(code, message)
     }
 
-    /// The two fields that responses have for it.
+    /// The `error_code` and `error_message` fields of a response.
     #[must_use]
     pub fn into_fields(self) -> (i16, Option<Str>) {
         (self.code as i16, self.message.map(Str::from))
     }
 }
 
-/// The fields of a result that may be an error; success has no words.
+/// The `error_code` and `error_message` for a result. Success has no message.
 pub(super) fn fields<T>(result: Result<T, ApiError>) -> (i16, Option<Str>) {
     match result {
         Ok(_) => (ErrorCode::None as i16, None),

@@ -1,4 +1,4 @@
-//! The controller by itself: a log whose records are durable when a test says so, and what it writes and gives.
+//! A test fixture: a controller whose appends are committed when the test chooses.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::{String, ToString};
@@ -23,34 +23,34 @@ use ottla_wire::{ErrorCode, Str, Uuid};
 use super::*;
 use crate::metadata::{Endpoint, ResourceType, features};
 
-mod alterations;
+mod alter_partition;
 mod clocks;
 mod cluster;
 mod configs;
 mod controllers;
 mod directories;
+mod duplicates;
 mod durable;
 mod eligible;
 mod random;
 mod registration;
-mod repeated;
 mod stored_configs;
 mod topics;
 mod upgrades;
 
-/// A controller with its log: what is appended, and what of it is durable and published.
+/// A controller with its log, pending appends and published image.
 struct Fixture {
     controller: Controller,
     published: MetadataImage,
     transactions: TransactionBuffer,
     appended: VecDeque<i64>,
     log: Vec<MetadataRecord>,
-    answers: BTreeMap<Ticket, Result<Response, AnswerError>>,
+    responses: BTreeMap<Ticket, Result<Response, RequestError>>,
     tickets: u64,
     now: Now,
 }
 
-/// As a node asks itself.
+/// The request of a broker in the controller's own process.
 const PRODUCER_IDS: Request = Request::AllocateProducerIds {
     broker_id: 1,
     broker_epoch: None,
@@ -86,13 +86,13 @@ impl Fixture {
             transactions: TransactionBuffer::default(),
             appended: VecDeque::new(),
             log: Vec::new(),
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
             tickets: 0,
             now: Now::default(),
         }
     }
 
-    /// A controller that leads, with the broker 1 registered and active.
+    /// An active controller, with broker 1 registered and unfenced.
     fn leading() -> Self {
         let mut fixture = Self::new();
         fixture.become_leader();
@@ -115,9 +115,9 @@ impl Fixture {
             log_dirs: vec![Uuid::from_parts(5, 5)],
             cordoned_log_dirs: vec![],
         };
-        self.ask(Request::RegisterBroker(registration.into()))
+        self.call(Request::RegisterBroker(registration.into()))
             .unwrap();
-        self.ask(Request::UnfenceBroker { broker_id: 1 }).unwrap();
+        self.call(Request::UnfenceBroker { broker_id: 1 }).unwrap();
     }
 
     fn become_leader(&mut self) {
@@ -165,8 +165,8 @@ impl Fixture {
                 }
                 Output::Reply { ticket, answer } => {
                     assert!(
-                        self.answers.insert(ticket, answer).is_none(),
-                        "answered twice"
+                        self.responses.insert(ticket, answer).is_none(),
+                        "a request got two responses"
                     );
                 }
                 Output::Snapshot { .. } => {}
@@ -194,12 +194,12 @@ impl Fixture {
         }
     }
 
-    fn ask(&mut self, request: Request) -> Result<Response, AnswerError> {
+    fn call(&mut self, request: Request) -> Result<Response, RequestError> {
         let ticket = self.start(request);
         self.commit_all();
-        self.answers
+        self.responses
             .remove(&ticket)
-            .expect("answered once all is committed")
+            .expect("a response once everything is committed")
     }
 
     fn create(&mut self, topic: CreatableTopic) -> (i16, Option<String>) {
@@ -207,7 +207,7 @@ impl Fixture {
             topics: vec![topic],
             ..Default::default()
         };
-        match self.ask(Request::CreateTopics(request)).unwrap() {
+        match self.call(Request::CreateTopics(request)).unwrap() {
             Response::CreateTopics(mut response) => {
                 assert_eq!(response.topics.len(), 1);
                 let result = response.topics.remove(0);
@@ -225,7 +225,7 @@ impl Fixture {
             topics: vec![topic],
             ..Default::default()
         };
-        match self.ask(Request::CreatePartitions(request)).unwrap() {
+        match self.call(Request::CreatePartitions(request)).unwrap() {
             Response::CreatePartitions(response) => {
                 let result = response.results[0].clone();
                 (
@@ -261,7 +261,10 @@ impl Fixture {
             resources: vec![resource],
             ..Default::default()
         };
-        match self.ask(Request::IncrementalAlterConfigs(request)).unwrap() {
+        match self
+            .call(Request::IncrementalAlterConfigs(request))
+            .unwrap()
+        {
             Response::IncrementalAlterConfigs(response) => {
                 let result = response.responses[0].clone();
                 (
@@ -330,7 +333,7 @@ fn an_empty_log_gets_the_bootstrap_records_in_a_transaction() {
 }
 
 #[test]
-fn features_move_only_where_every_node_can_follow() {
+fn feature_update_is_validated_against_supported_levels_and_upgrade_type() {
     let mut fixture = Fixture::leading();
     let mut update = |feature: &str, level, upgrade_type| {
         let update = FeatureUpdateKey {
@@ -344,7 +347,7 @@ fn features_move_only_where_every_node_can_follow() {
             ..Default::default()
         };
         match fixture
-            .ask(Request::UpdateFeatures {
+            .call(Request::UpdateFeatures {
                 request,
                 version: 1,
                 voters: Vec::new(),
@@ -359,8 +362,8 @@ fn features_move_only_where_every_node_can_follow() {
             other => panic!("{other:?}"),
         }
     };
-    let refused = ErrorCode::InvalidUpdateVersion;
-    for (feature, level, how, words) in [
+    let expected_code = ErrorCode::InvalidUpdateVersion;
+    for (feature, level, upgrade_type, expected_text) in [
         (
             "metadata.version",
             31,
@@ -411,9 +414,12 @@ fn features_move_only_where_every_node_can_follow() {
         ),
         ("nonsense", 0, 2, "There is no such feature."),
     ] {
-        let (code, message) = update(feature, level, how);
-        assert_eq!(code, refused, "{feature} {level}: {message}");
-        assert!(message.contains(words), "{feature} {level}: {message}");
+        let (code, message) = update(feature, level, upgrade_type);
+        assert_eq!(code, expected_code, "{feature} {level}: {message}");
+        assert!(
+            message.contains(expected_text),
+            "{feature} {level}: {message}"
+        );
     }
     assert_eq!(update("transaction.version", 1, 2).0, ErrorCode::None);
     assert_eq!(update("transaction.version", 2, 1).0, ErrorCode::None);
@@ -421,10 +427,10 @@ fn features_move_only_where_every_node_can_follow() {
 }
 
 #[test]
-fn producer_ids_are_given_in_blocks_that_never_overlap() {
+fn producer_id_blocks_do_not_overlap() {
     let mut fixture = Fixture::leading();
     for block in 0..3 {
-        match fixture.ask(PRODUCER_IDS).unwrap() {
+        match fixture.call(PRODUCER_IDS).unwrap() {
             Response::ProducerIds(got) => {
                 assert_eq!((got.first, got.length), (block * 1000, 1000));
             }

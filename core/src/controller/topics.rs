@@ -1,4 +1,4 @@
-//! Making and deleting topics.
+//! CreateTopics and DeleteTopics.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -19,14 +19,14 @@ use super::partitions::manual_assignment;
 use super::placement::{new_partition, place};
 use super::random::Seed;
 use super::request::{ApiError, Response};
-use super::{AnswerError, Controller, Decision, check_count};
+use super::{Controller, Decision, RequestError, check_count};
 use crate::config::{Entries, TOPIC_KEYS, Update};
 use crate::metadata::{PartitionImage, ResourceType};
 
 /// The topic that only the controller writes.
 const CLUSTER_METADATA: &str = "__cluster_metadata";
 
-/// What one topic comes to: its records and its part of the answer.
+/// The records and the result for one new topic.
 struct NewTopic {
     records: Vec<MetadataRecord>,
     result: CreatableTopicResult,
@@ -37,16 +37,16 @@ impl Controller {
         &self,
         request: &CreateTopicsRequest,
         mut seed: Seed,
-    ) -> Result<Decision, AnswerError> {
-        let mut times: BTreeMap<&str, usize> = BTreeMap::new();
+    ) -> Result<Decision, RequestError> {
+        let mut occurrences: BTreeMap<&str, usize> = BTreeMap::new();
         for topic in &request.topics {
-            *times.entry(&topic.name).or_default() += 1;
+            *occurrences.entry(&topic.name).or_default() += 1;
         }
         let (mut records, mut results) = (Vec::new(), Vec::new());
         for topic in request
             .topics
             .iter()
-            .filter(|t| times.get(t.name.as_str()) == Some(&1))
+            .filter(|t| occurrences.get(t.name.as_str()) == Some(&1))
         {
             match self.create_topic(topic, &mut seed) {
                 Ok(new) => {
@@ -54,12 +54,15 @@ impl Controller {
                     check_count(&records)?;
                     results.push(new.result);
                 }
-                Err(error) => results.push(refused(&topic.name, error)),
+                Err(error) => results.push(error_result(&topic.name, error)),
             }
         }
-        for (name, _) in times.into_iter().filter(|(_, times)| *times > 1) {
+        for (name, _) in occurrences
+            .into_iter()
+            .filter(|(_, occurrences)| *occurrences > 1)
+        {
             let error = ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name.");
-            results.push(refused(&name.into(), error));
+            results.push(error_result(&name.into(), error));
         }
         if request.validate_only {
             records.clear();
@@ -87,8 +90,7 @@ impl Controller {
             }
             .into(),
         ];
-        // Configurations stand between the topic and its partitions, so that whoever opens a
-        // partition knows how.
+        // The configuration precedes the partitions, so that a broker has it when it opens them.
         records.extend(configs.iter().map(|(key, value)| {
             MetadataRecord::from(ConfigRecord {
                 resource_type: ResourceType::Topic as i8,
@@ -138,18 +140,18 @@ impl Controller {
             .map_err(|why| ApiError::new(ErrorCode::InvalidTopicException, why.to_string()))
     }
 
-    /// A topic whose name differs from `name` in `.` and `_` only. All such names begin alike, so
-    /// only those are looked at.
+    /// An existing topic whose name differs from `name` only in `.` and `_`. Only names with the
+    /// same prefix are scanned.
     fn colliding_topic(&self, name: &str) -> Option<Str> {
         if !has_collision_chars(name) {
             return None;
         }
         let head = name.split(['.', '_']).next().unwrap_or_default();
-        let wanted = unified(name);
+        let normalized = unified(name);
         self.image
             .topics_from(head)
             .take_while(|t| t.name.starts_with(head))
-            .find(|t| t.name.len() == name.len() && unified(&t.name) == wanted)
+            .find(|t| t.name.len() == name.len() && unified(&t.name) == normalized)
             .map(|t| t.name.clone())
     }
 
@@ -215,29 +217,30 @@ impl Controller {
                 "Unable to perform excessively large batch operation.",
             ));
         }
-        let refuse = |why: &str| {
+        let reject = |why: &str| {
             ApiError::new(
                 ErrorCode::InvalidReplicationFactor,
                 format!("Unable to replicate the partition {factor} time(s): {why}"),
             )
         };
-        let placed = place(&self.image, count, factor, seed).map_err(|why| refuse(&why))?;
-        let dark = "All brokers are currently fenced or in controlled shutdown.";
-        let partition = |r: &Vec<i32>| new_partition(&self.image, r).ok_or_else(|| refuse(dark));
+        let placed = place(&self.image, count, factor, seed).map_err(|why| reject(&why))?;
+        let no_active_broker = "All brokers are currently fenced or in controlled shutdown.";
+        let partition =
+            |r: &Vec<i32>| new_partition(&self.image, r).ok_or_else(|| reject(no_active_broker));
         placed.iter().map(partition).collect()
     }
 
     fn assigned_partitions(&self, topic: &CreatableTopic) -> Result<Vec<PartitionImage>, ApiError> {
-        let refuse = |code, why: &str| Err(ApiError::new(code, why));
+        let reject = |code, why: &str| Err(ApiError::new(code, why));
         if topic.replication_factor != -1 {
-            return refuse(
+            return reject(
                 ErrorCode::InvalidRequest,
                 "A manual partition assignment was specified, but replication factor was not set \
                  to -1.",
             );
         }
         if topic.num_partitions != -1 {
-            return refuse(
+            return reject(
                 ErrorCode::InvalidRequest,
                 "A manual partition assignment was specified, but numPartitions was not set to -1.",
             );
@@ -249,7 +252,7 @@ impl Controller {
             if partitions.contains_key(&index) {
                 let why =
                     format!("Found multiple manual partition assignments for partition {index}");
-                return refuse(ErrorCode::InvalidReplicaAssignment, &why);
+                return reject(ErrorCode::InvalidReplicaAssignment, &why);
             }
             let partition = manual_assignment(&self.image, replicas, factor, index)?;
             factor = Some(replicas.len());
@@ -262,7 +265,7 @@ impl Controller {
             .all(|(index, at)| index == at)
         {
             let why = "partitions should be a consecutive 0-based integer sequence";
-            return refuse(ErrorCode::InvalidReplicaAssignment, why);
+            return reject(ErrorCode::InvalidReplicaAssignment, why);
         }
         Ok(partitions.into_values().collect())
     }
@@ -274,7 +277,8 @@ impl Controller {
         })
     }
 
-    /// All configurations of a topic with these overrides, as its creator is told (KIP-525).
+    /// The effective configuration of a topic with these overrides, for the CreateTopics response
+    /// (KIP-525).
     fn effective_configs(&self, overrides: &Entries) -> Vec<CreatableTopicConfigs> {
         self.with_layers(|layers| {
             let shown = TOPIC_KEYS
@@ -295,22 +299,22 @@ impl Controller {
     }
 
     pub(super) fn delete_topics(&self, request: &DeleteTopicsRequest) -> Decision {
-        let mut chosen = Chosen::default();
+        let mut counts = DeleteCounts::default();
         let named = request
             .topic_names
             .iter()
             .map(|name| (Some(name), Uuid::ZERO));
         let stated = request.topics.iter().map(|t| (t.name.as_ref(), t.topic_id));
-        let asked: Vec<(Option<&Str>, Uuid)> = named.chain(stated).collect();
-        for (name, id) in &asked {
-            chosen.count(*name, *id);
+        let requested: Vec<(Option<&Str>, Uuid)> = named.chain(stated).collect();
+        for (name, id) in &requested {
+            counts.count(*name, *id);
         }
         let (mut records, mut responses) = (Vec::new(), Vec::new());
-        for (name, id) in asked {
-            let Some(verdict) = self.delete_topic(name, id, &mut chosen) else {
+        for (name, id) in requested {
+            let Some(outcome) = self.delete_topic(name, id, &mut counts) else {
                 continue;
             };
-            let (name, id, result) = verdict;
+            let (name, id, result) = outcome;
             if result.is_ok() {
                 records.push(MetadataRecord::from(RemoveTopicRecord {
                     topic_id: id,
@@ -336,16 +340,16 @@ impl Controller {
         }
     }
 
-    /// What becomes of one topic of a request; `None` for the repetition of a duplicate, which is
-    /// answered once.
+    /// The result for one entry of the request. `None` for a repeated duplicate, which is reported
+    /// once.
     fn delete_topic(
         &self,
         name: Option<&Str>,
         id: Uuid,
-        chosen: &mut Chosen,
+        counts: &mut DeleteCounts,
     ) -> Option<(Option<Str>, Uuid, Result<(), ApiError>)> {
         let invalid = |why: &str| Err(ApiError::new(ErrorCode::InvalidRequest, why));
-        let taken = "The provided topic name maps to an ID that was already supplied.";
+        let already_supplied = "The provided topic name maps to an ID that was already supplied.";
         Some(match (name, id.is_zero()) {
             (None, true) => (
                 None,
@@ -356,44 +360,45 @@ impl Controller {
                 let why = "You may not specify both topic name and topic id.";
                 (Some(name.clone()), id, invalid(why))
             }
-            (Some(name), true) => match chosen.names.get(name.as_str()) {
+            (Some(name), true) => match counts.names.get(name.as_str()) {
                 Some(1) => match self.image.topic_id(name) {
                     None => {
                         let error = ApiError::plain(ErrorCode::UnknownTopicOrPartition);
                         (Some(name.clone()), Uuid::ZERO, Err(error))
                     }
-                    Some(id) if chosen.ids.contains_key(&id) => {
-                        (Some(name.clone()), id, invalid(taken))
+                    Some(id) if counts.ids.contains_key(&id) => {
+                        (Some(name.clone()), id, invalid(already_supplied))
                     }
                     Some(id) => (Some(name.clone()), id, Ok(())),
                 },
-                _ if !chosen.told_names.insert(name.to_string()) => return None,
+                _ if !counts.reported_names.insert(name.to_string()) => return None,
                 _ => (Some(name.clone()), id, invalid("Duplicate topic name.")),
             },
-            (None, false) => match chosen.ids.get(&id) {
-                // The same topic by id and by name: neither is deleted, the name is told why.
+            (None, false) => match counts.ids.get(&id) {
+                // A topic given by both id and name is not deleted. The entry with the name reports
+                // the error.
                 Some(1) => match self.image.topic_name(id) {
                     None => (None, id, Err(ApiError::plain(ErrorCode::UnknownTopicId))),
-                    Some(name) if chosen.names.get(name.as_str()) == Some(&1) => return None,
+                    Some(name) if counts.names.get(name.as_str()) == Some(&1) => return None,
                     Some(name) => (Some(name.clone()), id, Ok(())),
                 },
-                _ if !chosen.told_ids.insert(id) => return None,
+                _ if !counts.reported_ids.insert(id) => return None,
                 _ => (None, id, invalid("Duplicate topic id.")),
             },
         })
     }
 }
 
-/// How often each topic of a delete request is named.
+/// How often each name and id occurs in a DeleteTopics request.
 #[derive(Default)]
-struct Chosen {
+struct DeleteCounts {
     names: BTreeMap<String, usize>,
     ids: BTreeMap<Uuid, usize>,
-    told_names: BTreeSet<String>,
-    told_ids: BTreeSet<Uuid>,
+    reported_names: BTreeSet<String>,
+    reported_ids: BTreeSet<Uuid>,
 }
 
-impl Chosen {
+impl DeleteCounts {
     fn count(&mut self, name: Option<&Str>, id: Uuid) {
         match name {
             Some(name) if id.is_zero() => *self.names.entry(name.to_string()).or_default() += 1,
@@ -403,7 +408,7 @@ impl Chosen {
     }
 }
 
-fn refused(name: &Str, error: ApiError) -> CreatableTopicResult {
+fn error_result(name: &Str, error: ApiError) -> CreatableTopicResult {
     let (error_code, error_message) = error.into_fields();
     CreatableTopicResult {
         name: name.clone(),

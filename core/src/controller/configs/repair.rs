@@ -1,8 +1,9 @@
 //! Repairs stored configuration that Kafka cannot load, or that locks clients out. Earlier versions
 //! of Ottla stored such values. A controller writes the repair when it becomes active.
 //!
-//! A value that Ottla understands is respelled, and any other is deleted. Everything that Kafka loads
-//! or ignores stays as it is: unknown keys, read-only keys, and references to config providers.
+//! A value that Ottla understands is respelled, and any other is deleted. Everything that Kafka
+//! loads or ignores stays as it is: unknown keys, read-only keys, and references to config
+//! providers.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -10,7 +11,7 @@ use alloc::vec::Vec;
 
 use ottla_wire::metadata::MetadataRecord;
 
-use super::{Controller, REMOTE_STORAGE, config_record, small_tables};
+use super::{Controller, REMOTE_STORAGE, config_record, resource_configs};
 use crate::config::{
     self, Entries, Layers, Update, Valid, Value, connections::valid_overrides, rules::RULES,
 };
@@ -115,7 +116,7 @@ fn repair(kind: ResourceType, name: &str, text: &str) -> Option<String> {
         ResourceType::Broker if is_reference(text) => None,
         ResourceType::Broker => config::dynamic_broker_key(name)
             .filter(|key| matches!(key.update, Update::Broker | Update::Cluster)),
-        _ => match small_tables::key(kind, name) {
+        _ => match resource_configs::key(kind, name) {
             Some(key) => return key.stored_form(text).ok(),
             None => None,
         },

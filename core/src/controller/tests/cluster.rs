@@ -1,8 +1,10 @@
-//! Brokers that die, restart, are cut off and shut down in good order, under one controller.
+//! Brokers that crash, restart, become isolated and shut down cleanly, under one controller.
 //!
-//! Invariants, after each step: a partition's leader is a broker that is up, as far as the controller can know, and in sync; one that
-//! could have such a leader has one; nobody is fenced who is heard of in time, and everybody is who is not; and when
-//! a broker is told that it may go, the others know that it leads nothing.
+//! Invariants after each step:
+//! * A partition's leader is active and in the ISR.
+//! * A partition that has an electable replica has a leader.
+//! * A broker is fenced once its session has expired, and not while it sends heartbeats.
+//! * A broker may shut down only after the others know that it leads nothing.
 
 use alloc::collections::BTreeMap;
 
@@ -12,7 +14,7 @@ use ottla_wire::{
         AlterPartitionRequest, AssignReplicasToDirsRequest, BrokerHeartbeatRequest,
         BrokerHeartbeatResponse, BrokerRegistrationRequest, ElectLeadersRequest,
         alter_partition_request::{BrokerState, PartitionData, TopicData},
-        assign_replicas_to_dirs_request as places,
+        assign_replicas_to_dirs_request as assign_request,
         broker_registration_request::Feature,
     },
     metadata::ConfigRecord,
@@ -30,10 +32,10 @@ pub(super) const LAST: i32 = 1 + BROKERS;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Broker {
     pub(super) epoch: i64,
-    run: u64,
+    incarnation: u64,
     up: bool,
-    heard: Instant,
-    wants_to_go: bool,
+    last_heartbeat: Instant,
+    wants_shutdown: bool,
 }
 
 pub(super) struct Cluster {
@@ -75,12 +77,12 @@ impl Cluster {
             cluster.brokers.insert(id, Broker::default());
             cluster.start(id, true);
         }
-        let (error, words) = cluster.fixture.create(topic_of(3));
-        assert_eq!(error, 0, "{words:?}");
+        let (error, message) = cluster.fixture.create(topic_of(3));
+        assert_eq!(error, 0, "{message:?}");
         cluster
     }
 
-    /// As if somebody had configured it.
+    /// Appends a configuration record without validation.
     fn configure(&mut self, of: ResourceType, resource: &str, key: &str, value: &str) {
         let config = ConfigRecord {
             resource_type: of as i8,
@@ -98,8 +100,8 @@ impl Cluster {
         self.fixture.commit_all();
     }
 
-    /// A broker's process has ended, and the controller finds that out.
-    fn is_gone(&mut self, broker_id: i32) {
+    /// Reports to the controller that a broker's process has exited.
+    fn report_exit(&mut self, broker_id: i32) {
         for is_gone in [false, true] {
             self.fixture.step(Input::BrokerLost { broker_id, is_gone });
         }
@@ -109,41 +111,42 @@ impl Cluster {
         self.fixture.now.monotonic
     }
 
-    /// Starts a broker again; `sound`: it has lost nothing.
-    pub(super) fn start(&mut self, id: i32, sound: bool) {
-        self.start_on(id, sound, directory_of(id));
+    /// Starts a broker. `clean` is whether its last shutdown was clean.
+    pub(super) fn start(&mut self, id: i32, clean: bool) {
+        self.start_on(id, clean, directory_of(id));
     }
 
-    /// As that, with this log directory.
-    pub(super) fn start_on(&mut self, id: i32, sound: bool, directory: Uuid) {
+    /// Like `start`, with this log directory.
+    pub(super) fn start_on(&mut self, id: i32, clean: bool, directory: Uuid) {
         let now = self.now();
         let broker = self.brokers.get_mut(&id).unwrap();
-        broker.run += 1;
+        broker.incarnation += 1;
         let request = BrokerRegistrationRequest {
             broker_id: id,
-            incarnation_id: Uuid::from_parts(id as u64, broker.run),
+            incarnation_id: Uuid::from_parts(id as u64, broker.incarnation),
             features: features(),
-            previous_broker_epoch: if sound { broker.epoch } else { -1 },
+            previous_broker_epoch: if clean { broker.epoch } else { -1 },
             log_dirs: vec![directory],
             ..Default::default()
         };
-        let answer = self.fixture.ask(Request::TakeIn(request.into()));
+        let result = self.fixture.call(Request::TakeIn(request.into()));
         let broker = self.brokers.get_mut(&id).unwrap();
-        match answer {
+        match result {
             Ok(Response::Registered { broker_epoch }) => {
                 *broker = Broker {
                     epoch: broker_epoch,
                     up: true,
-                    heard: now,
-                    wants_to_go: false,
+                    last_heartbeat: now,
+                    wants_shutdown: false,
                     ..*broker
                 };
-                if !sound && let Some(topic) = self.fixture.controller.image().topic("t") {
+                if !clean && let Some(topic) = self.fixture.controller.image().topic("t") {
                     let mut partitions = topic.partitions.values();
-                    let trusts = |one: &PartitionImage| one.eligible_leader_replicas.contains(&id);
+                    let is_in_elr =
+                        |entry: &PartitionImage| entry.eligible_leader_replicas.contains(&id);
                     assert!(
-                        !partitions.any(trusts),
-                        "{id} may have lost what was settled"
+                        !partitions.any(is_in_elr),
+                        "{id} may have lost committed records"
                     );
                 }
                 self.heartbeat(id);
@@ -159,42 +162,42 @@ impl Cluster {
         if !broker.up {
             return None;
         }
-        broker.heard = now;
+        broker.last_heartbeat = now;
         let request = BrokerHeartbeatRequest {
             broker_id: id,
             broker_epoch: broker.epoch,
             current_metadata_offset: self.fixture.log.len() as i64 - 1,
-            want_shut_down: broker.wants_to_go,
+            want_shut_down: broker.wants_shutdown,
             ..Default::default()
         };
-        match self.fixture.ask(Request::Heartbeat(request)).unwrap() {
+        match self.fixture.call(Request::Heartbeat(request)).unwrap() {
             Response::Heartbeat(response) => Some(response),
             other => panic!("{other:?}"),
         }
     }
 
-    /// The leader of a partition takes a broker into the replicas in sync, or out of them.
+    /// The partition's leader adds a broker to the ISR, or removes it if it is a member.
     pub(super) fn alter(&mut self, index: i32, id: i32) -> Option<ErrorCode> {
         let topic = self.fixture.controller.image().topic("t").unwrap();
-        let known = topic.partition(index).unwrap();
-        if id == known.leader || !known.has_replica(id) {
+        let current = topic.partition(index).unwrap();
+        if id == current.leader || !current.has_replica(id) {
             return None;
         }
-        let mut isr = known.isr.to_vec();
-        match known.is_in_sync(id) {
+        let mut isr = current.isr.to_vec();
+        match current.is_in_sync(id) {
             true => isr.retain(|member| *member != id),
             false => isr.push(id),
         }
         self.propose(index, &isr)
     }
 
-    /// The leader of a partition says who is to be in sync.
+    /// The partition's leader proposes this ISR.
     fn propose(&mut self, index: i32, isr: &[i32]) -> Option<ErrorCode> {
         let topic = self.fixture.controller.image().topic("t").unwrap();
-        let (topic_id, known) = (topic.id, topic.partition(index).unwrap().clone());
-        let leader = self.brokers.get(&known.leader).copied();
+        let (topic_id, current) = (topic.id, topic.partition(index).unwrap().clone());
+        let leader = self.brokers.get(&current.leader).copied();
         let leader = leader.filter(|leader| leader.up)?;
-        let epoch = |id: &i32| self.brokers.get(id).map_or(-1, |one| one.epoch);
+        let epoch = |id: &i32| self.brokers.get(id).map_or(-1, |entry| entry.epoch);
         let member = |broker_id: &i32| BrokerState {
             broker_id: *broker_id,
             broker_epoch: epoch(broker_id),
@@ -202,13 +205,13 @@ impl Cluster {
         };
         let partition = PartitionData {
             partition_index: index,
-            leader_epoch: known.leader_epoch,
+            leader_epoch: current.leader_epoch,
             new_isr_with_epochs: isr.iter().map(member).collect(),
-            partition_epoch: known.partition_epoch,
+            partition_epoch: current.partition_epoch,
             ..Default::default()
         };
         let request = AlterPartitionRequest {
-            broker_id: known.leader,
+            broker_id: current.leader,
             broker_epoch: leader.epoch,
             topics: vec![TopicData {
                 topic_id,
@@ -222,7 +225,7 @@ impl Cluster {
             request,
             with_epochs,
         };
-        match self.fixture.ask(request).unwrap() {
+        match self.fixture.call(request).unwrap() {
             Response::AlterPartition(response) => {
                 Some(response.topics[0].partitions[0].error_code.into())
             }
@@ -230,13 +233,18 @@ impl Cluster {
         }
     }
 
-    /// A broker says that its replica is lost, or that it can be used again.
-    pub(super) fn place(&mut self, index: i32, id: i32, is_lost: bool) -> Option<ErrorCode> {
-        self.place_with(index, id, is_lost, Vec::new())
+    /// A broker reports its replica as lost, or as usable again.
+    pub(super) fn assign_directory(
+        &mut self,
+        index: i32,
+        id: i32,
+        is_lost: bool,
+    ) -> Option<ErrorCode> {
+        self.assign_directory_with(index, id, is_lost, Vec::new())
     }
 
-    /// As that, with these fields of our own.
-    pub(super) fn place_with(
+    /// Like `assign_directory`, with Ottla's tagged fields.
+    pub(super) fn assign_directory_with(
         &mut self,
         index: i32,
         id: i32,
@@ -245,15 +253,15 @@ impl Cluster {
     ) -> Option<ErrorCode> {
         let broker = self.brokers.get(&id).copied().filter(|broker| broker.up)?;
         let topic_id = self.fixture.controller.image().topic("t").unwrap().id;
-        let topic = places::TopicData {
+        let topic = assign_request::TopicData {
             topic_id,
-            partitions: vec![places::PartitionData {
+            partitions: vec![assign_request::PartitionData {
                 partition_index: index,
                 unknown_tagged_fields,
             }],
             ..Default::default()
         };
-        let directory = places::DirectoryData {
+        let directory = assign_request::DirectoryData {
             id: match is_lost {
                 true => Uuid::LOST_DIR,
                 false => directory_of(id),
@@ -267,7 +275,7 @@ impl Cluster {
             directories: vec![directory],
             ..Default::default()
         };
-        match self.fixture.ask(Request::AssignReplicas(request)) {
+        match self.fixture.call(Request::AssignReplicas(request)) {
             Ok(Response::AssignReplicas(response)) => {
                 let topic = &response.directories[0].topics[0];
                 Some(topic.partitions[0].error_code.into())
@@ -277,8 +285,8 @@ impl Cluster {
         }
     }
 
-    /// Time goes by; those that are up are heard of, but for `silent`.
-    pub(super) fn pass(&mut self, time: Duration, silent: i32) {
+    /// Advances the clock. All running brokers except `silent` send heartbeats.
+    pub(super) fn advance(&mut self, time: Duration, silent: i32) {
         let end = self.now().after(time);
         while self.now() < end {
             self.fixture.now.monotonic = self.now().after(Duration::from_secs(1));
@@ -294,24 +302,24 @@ impl Cluster {
         }
     }
 
-    /// One after the other they die. Gives the last one.
-    pub(super) fn die_in_turn(&mut self) -> i32 {
+    /// Stops all brokers one after another, and returns the last.
+    pub(super) fn stop_all_in_order(&mut self) -> i32 {
         (2..=LAST).for_each(|id| self.stop(id));
         LAST
     }
 
-    /// A broker dies, and is not heard of for long.
+    /// Crashes a broker and lets its session expire.
     pub(super) fn stop(&mut self, id: i32) {
         self.brokers.get_mut(&id).unwrap().up = false;
-        self.pass(TIMEOUT * 2, id);
+        self.advance(TIMEOUT * 2, id);
     }
 
     pub(super) fn check(&self) {
         let image = self.fixture.controller.image();
         for (id, broker) in &self.brokers {
-            let known = image.broker(*id).unwrap();
-            let silence = self.now().since(broker.heard);
-            assert!(known.fenced || silence <= TIMEOUT, "{id} is not fenced");
+            let current = image.broker(*id).unwrap();
+            let silence = self.now().since(broker.last_heartbeat);
+            assert!(current.fenced || silence <= TIMEOUT, "{id} is not fenced");
         }
         let topic = image.topic("t").unwrap();
         for (index, partition) in &topic.partitions {
@@ -325,15 +333,18 @@ impl Cluster {
                 Some(leader) => {
                     assert!(
                         active(&&leader),
-                        "{index} is led by one that is away: {partition:?}"
+                        "{index} has an inactive leader: {partition:?}"
                     );
                     assert!(partition.is_in_sync(leader), "{index}: {partition:?}");
                     assert!(!partition.is_lost(leader), "{index}: {partition:?}");
                 }
                 None => {
-                    let mut sound = isr.iter().chain(eligible);
-                    let could = sound.find(|id| active(id) && !partition.is_lost(**id));
-                    assert_eq!(could, None, "{index} could be led: {partition:?}");
+                    let mut clean = isr.iter().chain(eligible);
+                    let electable = clean.find(|id| active(id) && !partition.is_lost(**id));
+                    assert_eq!(
+                        electable, None,
+                        "{index} has an electable replica: {partition:?}"
+                    );
                 }
             }
         }
@@ -341,18 +352,18 @@ impl Cluster {
 }
 
 #[test]
-fn after_power_failed_everywhere_the_last_to_come_back_does_not_lead_with_an_empty_disk() {
+fn after_a_full_power_loss_the_last_broker_to_return_does_not_lead_with_an_empty_disk() {
     let mut cluster = Cluster::new("1");
     for broker in cluster.brokers.values_mut() {
         broker.up = false;
     }
-    // This one has heard of nobody.
+    // The new controller has received no heartbeats.
     cluster.fixture.become_leader();
     let last = LAST;
     for id in 2..last {
         cluster.start(id, false);
     }
-    // Nothing listened where it was.
+    // The broker's address refuses connections.
     cluster.fixture.step(Input::BrokerLost {
         broker_id: last,
         is_gone: true,
@@ -368,16 +379,16 @@ fn after_power_failed_everywhere_the_last_to_come_back_does_not_lead_with_an_emp
 }
 
 #[test]
-fn with_an_empty_disk_nobody_leads_what_others_have_not_even_where_somebody_asks_for_any_leader() {
+fn unclean_election_prefers_a_replica_with_data_to_an_empty_disk() {
     let mut cluster = Cluster::new("1");
-    let last = cluster.die_in_turn();
+    let last = cluster.stop_all_in_order();
     let leaders = |cluster: &Cluster, others: [i32; 2]| -> Vec<i32> {
         let topic = cluster.fixture.controller.image().topic("t").unwrap();
         let held = topic.partitions.values();
-        let held = held.filter(|one| others.iter().all(|id| one.has_replica(*id)));
+        let held = held.filter(|entry| others.iter().all(|id| entry.has_replica(*id)));
         held.map(|partition| partition.leader).collect()
     };
-    // The last in sync, and one that was not for long.
+    // Restart the last ISR member and a broker that left the ISR early.
     cluster.start_on(last, false, Uuid::from_parts(8000, 1));
     cluster.start_on(2, false, Uuid::from_parts(8000, 2));
     cluster.check();
@@ -389,7 +400,10 @@ fn with_an_empty_disk_nobody_leads_what_others_have_not_even_where_somebody_asks
         topic_partitions: None,
         ..Default::default()
     };
-    cluster.fixture.ask(Request::ElectLeaders(request)).unwrap();
+    cluster
+        .fixture
+        .call(Request::ElectLeaders(request))
+        .unwrap();
     let after = leaders(&cluster, [2, 3]);
     assert!(
         !after.is_empty() && after.iter().all(|leader| *leader == 3),
@@ -398,57 +412,60 @@ fn with_an_empty_disk_nobody_leads_what_others_have_not_even_where_somebody_asks
 }
 
 #[test]
-fn a_directory_that_is_gone_after_a_clean_stop_leads_nobody() {
+fn replica_in_a_missing_directory_is_not_elected_after_a_clean_shutdown() {
     let mut cluster = Cluster::new("1");
-    let last = cluster.die_in_turn();
+    let last = cluster.stop_all_in_order();
     cluster.start_on(last, true, Uuid::from_parts(8000, 1));
     cluster.check();
     let topic = cluster.fixture.controller.image().topic("t").unwrap();
-    assert!(topic.partitions.values().all(|one| one.leader != last));
+    assert!(topic.partitions.values().all(|entry| entry.leader != last));
 }
 
 #[test]
-fn whoever_lacks_records_leads_some_time_after_that_is_allowed() {
+fn periodic_unclean_election_runs_once_enabled() {
     let mut cluster = Cluster::new("1");
-    let last = cluster.die_in_turn();
+    let last = cluster.stop_all_in_order();
     cluster.start(2, false);
     let led = |cluster: &Cluster| {
         let topic = cluster.fixture.controller.image().topic("t").unwrap();
-        let held = topic.partitions.values().filter(|one| one.has_replica(2));
-        held.map(|one| one.leader == 2).collect::<Vec<_>>()
+        let held = topic
+            .partitions
+            .values()
+            .filter(|entry| entry.has_replica(2));
+        held.map(|entry| entry.leader == 2).collect::<Vec<_>>()
     };
-    cluster.pass(Duration::from_secs(600), last);
+    cluster.advance(Duration::from_secs(600), last);
     assert!(led(&cluster).contains(&false));
     let key = "unclean.leader.election.enable";
     cluster.configure(ResourceType::Topic, "t", key, "true");
-    cluster.pass(Duration::from_secs(301), last);
+    cluster.advance(Duration::from_secs(301), last);
     assert!(!led(&cluster).contains(&false));
 }
 
 #[derive(Clone, Debug)]
 enum Event {
-    Dies(i32),
+    Crashes(i32),
     IsLost(i32),
     Starts(i32, bool),
-    WantsToGo(i32),
+    RequestsShutdown(i32),
     Alters(i32, i32),
-    Silence(i32, u64),
+    MissesHeartbeats(i32, u64),
     Elects,
-    Places(i32, i32, bool),
+    AssignsDirectory(i32, i32, bool),
     SetsMinIsr(&'static str),
 }
 
 fn event() -> impl Strategy<Value = Event> {
     let id = || 2..2 + BROKERS;
     prop_oneof![
-        2 => id().prop_map(Event::Dies),
+        2 => id().prop_map(Event::Crashes),
         1 => id().prop_map(Event::IsLost),
-        4 => (id(), prop::bool::weighted(0.7)).prop_map(|(id, sound)| Event::Starts(id, sound)),
-        1 => id().prop_map(Event::WantsToGo),
+        4 => (id(), prop::bool::weighted(0.7)).prop_map(|(id, clean)| Event::Starts(id, clean)),
+        1 => id().prop_map(Event::RequestsShutdown),
         6 => (0..6, id()).prop_map(|(index, id)| Event::Alters(index, id)),
-        4 => (0..8, 1..12_u64).prop_map(|(id, seconds)| Event::Silence(id, seconds)),
+        4 => (0..8, 1..12_u64).prop_map(|(id, seconds)| Event::MissesHeartbeats(id, seconds)),
         1 => Just(Event::Elects),
-        4 => (0..6, id(), any::<bool>()).prop_map(|(at, id, lost)| Event::Places(at, id, lost)),
+        4 => (0..6, id(), any::<bool>()).prop_map(|(at, id, lost)| Event::AssignsDirectory(at, id, lost)),
         1 => prop_oneof![Just("1"), Just("2"), Just("3")].prop_map(Event::SetsMinIsr),
     ]
 }
@@ -457,29 +474,29 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn every_partition_is_led_by_one_that_may_lead_it_if_there_is_one(
+    fn every_partition_with_an_electable_replica_has_a_valid_leader(
         events in proptest::collection::vec(event(), 1..60),
         min_isr in prop_oneof![Just("1"), Just("2"), Just("3")],
     ) {
         let mut cluster = Cluster::new(min_isr);
         for event in events {
             match event {
-                Event::Dies(id) => cluster.brokers.get_mut(&id).unwrap().up = false,
-                Event::IsLost(id) => cluster.is_gone(id),
-                Event::Starts(id, sound) if !cluster.brokers[&id].up => cluster.start(id, sound),
+                Event::Crashes(id) => cluster.brokers.get_mut(&id).unwrap().up = false,
+                Event::IsLost(id) => cluster.report_exit(id),
+                Event::Starts(id, clean) if !cluster.brokers[&id].up => cluster.start(id, clean),
                 Event::Starts(..) => {}
-                Event::WantsToGo(id) => {
-                    cluster.brokers.get_mut(&id).unwrap().wants_to_go = true;
-                    if cluster.heartbeat(id).is_some_and(|answer| answer.should_shut_down) {
+                Event::RequestsShutdown(id) => {
+                    cluster.brokers.get_mut(&id).unwrap().wants_shutdown = true;
+                    if cluster.heartbeat(id).is_some_and(|result| result.should_shut_down) {
                         cluster.brokers.get_mut(&id).unwrap().up = false;
                     }
                 }
                 Event::Alters(index, id) => {
                     let _ = cluster.alter(index, id);
                 }
-                Event::Silence(id, seconds) => cluster.pass(Duration::from_secs(seconds), id),
-                Event::Places(index, id, is_lost) => {
-                    let _ = cluster.place(index, id, is_lost);
+                Event::MissesHeartbeats(id, seconds) => cluster.advance(Duration::from_secs(seconds), id),
+                Event::AssignsDirectory(index, id, is_lost) => {
+                    let _ = cluster.assign_directory(index, id, is_lost);
                 }
                 Event::SetsMinIsr(value) => {
                     let change = [("min.insync.replicas", 0, Some(value))];
@@ -487,7 +504,7 @@ proptest! {
                 }
                 Event::Elects => {
                     let request = ElectLeadersRequest::default();
-                    cluster.fixture.ask(Request::ElectLeaders(request)).unwrap();
+                    cluster.fixture.call(Request::ElectLeaders(request)).unwrap();
                 }
             }
             cluster.check();
@@ -497,7 +514,7 @@ proptest! {
 }
 
 #[test]
-fn a_broker_whose_connection_closes_is_replaced_at_once_and_one_that_is_heard_of_again_is_not() {
+fn exited_broker_is_fenced_after_the_grace_period_unless_it_heartbeats() {
     let mut cluster = Cluster::new("1");
     let led = |cluster: &Cluster, id: i32| {
         let topic = cluster.fixture.controller.image().topic("t").unwrap();
@@ -509,7 +526,7 @@ fn a_broker_whose_connection_closes_is_replaced_at_once_and_one_that_is_heard_of
     };
     for broker_id in [2, 3] {
         assert!(led(&cluster, broker_id) > 0);
-        cluster.is_gone(broker_id);
+        cluster.report_exit(broker_id);
     }
     cluster.heartbeat(3);
     let due = cluster.fixture.controller.next_timer().unwrap();
@@ -528,23 +545,23 @@ fn a_broker_whose_connection_closes_is_replaced_at_once_and_one_that_is_heard_of
 }
 
 #[test]
-fn a_broker_that_shuts_down_hands_its_partitions_over_before_it_goes() {
+fn controlled_shutdown_moves_leadership_before_the_broker_stops() {
     let mut cluster = Cluster::new("1");
-    cluster.brokers.get_mut(&2).unwrap().wants_to_go = true;
+    cluster.brokers.get_mut(&2).unwrap().wants_shutdown = true;
     let first = cluster.heartbeat(2).unwrap();
     assert!(!first.should_shut_down && !first.is_fenced);
     cluster.check();
     assert!(
         !cluster.heartbeat(2).unwrap().should_shut_down,
-        "the others do not know it yet"
+        "the other brokers have not seen the new leaders yet"
     );
-    cluster.pass(Duration::from_secs(1), 2);
+    cluster.advance(Duration::from_secs(1), 2);
     let last = cluster.heartbeat(2).unwrap();
     assert!(last.should_shut_down && last.is_fenced);
 }
 
 #[test]
-fn what_a_leader_says_of_replicas_that_have_started_anew_since_is_refused() {
+fn alter_partition_with_a_restarted_replica_is_rejected() {
     let mut cluster = Cluster::new("1");
     let topic = cluster.fixture.controller.image().topic("t").unwrap();
     let partition = topic.partition(0).unwrap().clone();
@@ -559,24 +576,24 @@ fn what_a_leader_says_of_replicas_that_have_started_anew_since_is_refused() {
 }
 
 #[test]
-fn a_leader_that_names_one_replica_twice_or_more_than_can_be_compared_is_refused() {
+fn alter_partition_with_duplicate_or_very_many_replicas_is_rejected() {
     let mut cluster = Cluster::new("1");
     let topic = cluster.fixture.controller.image().topic("t").unwrap();
     let isr = topic.partition(0).unwrap().isr.to_vec();
     let twice = [&isr[..], &isr[1..2]].concat();
-    // To look for each among all others would take hours.
+    // A pairwise comparison would take hours.
     let many: Vec<i32> = (0..1 << 19).collect();
     for named in [twice, many] {
-        let refused = cluster.propose(0, &named);
-        assert_eq!(refused, Some(ErrorCode::InvalidRequest));
+        let result = cluster.propose(0, &named);
+        assert_eq!(result, Some(ErrorCode::InvalidRequest));
     }
     assert_eq!(cluster.propose(0, &isr), Some(ErrorCode::None));
 }
 
 #[test]
-fn preferred_replicas_lead_again_some_minutes_after_they_came_back() {
+fn preferred_leaders_are_restored_by_the_periodic_election() {
     let mut cluster = Cluster::new("1");
-    cluster.pass(TIMEOUT + Duration::from_secs(1), 2);
+    cluster.advance(TIMEOUT + Duration::from_secs(1), 2);
     cluster.heartbeat(2);
     for index in 0..6 {
         cluster.alter(index, 2);
@@ -584,20 +601,20 @@ fn preferred_replicas_lead_again_some_minutes_after_they_came_back() {
     let not_preferred = |cluster: &Cluster| {
         let topic = cluster.fixture.controller.image().topic("t").unwrap();
         let partitions = topic.partitions.values();
-        let others = partitions.filter(|one| one.replicas.first() != Some(&one.leader));
+        let others = partitions.filter(|entry| entry.replicas.first() != Some(&entry.leader));
         others.count()
     };
     assert!(not_preferred(&cluster) > 0);
-    cluster.pass(Duration::from_secs(300), 0);
+    cluster.advance(Duration::from_secs(300), 0);
     assert_eq!(not_preferred(&cluster), 0);
 }
 
 #[test]
-fn of_a_broker_that_was_forgotten_nobody_expects_settled_records_and_it_leads_nothing() {
-    // Two in sync are too few: who went in good order could still lead.
+fn unregistered_broker_leaves_the_isr_and_elr_and_leads_nothing() {
+    // An ISR of two is below the minimum, so a broker that shut down cleanly would join the ELR.
     let mut cluster = Cluster::new("3");
     let request = Request::UnregisterBroker { broker_id: 2 };
-    assert_eq!(cluster.fixture.ask(request.clone()), Ok(Response::Done));
+    assert_eq!(cluster.fixture.call(request.clone()), Ok(Response::Done));
     let image = cluster.fixture.controller.image();
     for partition in image.topic("t").unwrap().partitions.values() {
         assert!(
@@ -606,20 +623,20 @@ fn of_a_broker_that_was_forgotten_nobody_expects_settled_records_and_it_leads_no
         );
         assert!(!partition.is_in_sync(2) && !partition.eligible_leader_replicas.contains(&2));
     }
-    let again = cluster.fixture.ask(request).unwrap_err();
+    let again = cluster.fixture.call(request).unwrap_err();
     assert_eq!(again.code, ErrorCode::BrokerIdNotRegistered);
 }
 
 #[test]
-fn what_an_older_kafka_has_left_configured_does_not_keep_the_rest_from_being_altered() {
+fn keys_stored_by_an_older_kafka_do_not_block_other_changes() {
     let mut cluster = Cluster::new("1");
     let old = ("message.format.version", "2.8");
     cluster.configure(ResourceType::Topic, "t", old.0, old.1);
     cluster.configure(ResourceType::Broker, "1", "listeners", "PLAINTEXT://:1");
     for (kind, name, key) in [(2, "t", "retention.ms"), (4, "1", "log.retention.ms")] {
         let change = [(key, 0, Some("100000"))];
-        let (error, words) = cluster.fixture.alter(kind, name, &change);
-        assert_eq!(error, 0, "{words}");
+        let (error, message) = cluster.fixture.alter(kind, name, &change);
+        assert_eq!(error, 0, "{message}");
     }
     let again = [(old.0, 0, Some("3.0"))];
     assert_ne!(cluster.fixture.alter(2, "t", &again).0, 0);

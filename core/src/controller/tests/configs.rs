@@ -1,11 +1,11 @@
-//! Configurations, key by key and all at once.
+//! IncrementalAlterConfigs and AlterConfigs.
 
 use ottla_wire::messages::alter_configs_request;
 
 use super::*;
 
 #[test]
-fn configurations_are_changed_key_by_key_and_wrong_ones_are_told() {
+fn incremental_alter_applies_valid_changes_and_reports_invalid_ones() {
     let mut fixture = Fixture::leading();
     fixture.create(topic("t", 1));
     let (set, delete, append, subtract) = (0, 1, 2, 3);
@@ -184,10 +184,10 @@ fn configurations_are_changed_key_by_key_and_wrong_ones_are_told() {
         ),
     ];
     let before = fixture.published.clone();
-    for (kind, name, change, code, words) in rows {
+    for (kind, name, change, code, expected_text) in rows {
         let (got, message) = fixture.alter(kind, name, &[change]);
         assert_eq!(got, code as i16, "{change:?}: {message}");
-        assert!(message.contains(words), "{change:?}: {message}");
+        assert!(message.contains(expected_text), "{change:?}: {message}");
     }
     let twice = [
         ("retention.ms", set, Some("1")),
@@ -201,7 +201,7 @@ fn configurations_are_changed_key_by_key_and_wrong_ones_are_told() {
 }
 
 #[test]
-fn the_old_request_replaces_all_that_is_configured() {
+fn alter_configs_replaces_the_whole_configuration() {
     let mut fixture = Fixture::leading();
     fixture.create(topic("t", 1));
     fixture.alter(2, "t", &[("retention.ms", 0, Some("5"))]);
@@ -219,7 +219,7 @@ fn the_old_request_replaces_all_that_is_configured() {
         resources: vec![resource],
         ..Default::default()
     };
-    fixture.ask(Request::AlterConfigs(request)).unwrap();
+    fixture.call(Request::AlterConfigs(request)).unwrap();
     let configs = fixture.published.topic_configs("t");
     assert_eq!(
         configs,

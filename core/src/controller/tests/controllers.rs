@@ -1,4 +1,4 @@
-//! Controllers that register, and what all of them must be able to run (KIP-919).
+//! Controller registration and its effect on feature upgrades (KIP-919).
 
 use ottla_wire::messages::{
     ControllerRegistrationRequest, controller_registration_request::Feature,
@@ -6,7 +6,7 @@ use ottla_wire::messages::{
 
 use super::*;
 
-/// A controller that leads a cluster at this `metadata.version`.
+/// An active controller at this `metadata.version`.
 pub(super) fn leading_at(level: i16) -> Fixture {
     let mut fixture = Fixture::new();
     let record = FeatureLevelRecord {
@@ -23,11 +23,15 @@ pub(super) fn leading_at(level: i16) -> Fixture {
     fixture
 }
 
-/// The `run`th life of controller 2 registers; it can run this `metadata.version`.
-fn register(fixture: &mut Fixture, run: u64, newest: i16) -> Result<Response, AnswerError> {
-    fixture.ask(Request::RegisterController(ControllerRegistrationRequest {
+/// Registers an incarnation of controller 2 that supports `metadata.version` up to `newest`.
+fn register(
+    fixture: &mut Fixture,
+    incarnation: u64,
+    newest: i16,
+) -> Result<Response, RequestError> {
+    fixture.call(Request::RegisterController(ControllerRegistrationRequest {
         controller_id: 2,
-        incarnation_id: Uuid::from_parts(2, run),
+        incarnation_id: Uuid::from_parts(2, incarnation),
         features: vec![Feature {
             name: features::METADATA_VERSION.into(),
             min_supported_version: features::METADATA_VERSION_MIN,
@@ -39,22 +43,22 @@ fn register(fixture: &mut Fixture, run: u64, newest: i16) -> Result<Response, An
 }
 
 #[test]
-fn each_life_of_a_controller_is_written_down_once_and_none_before_3_7() {
+fn each_incarnation_is_recorded_once_and_registration_requires_3_7() {
     let mut fixture = leading_at(features::CONTROLLERS_METADATA_VERSION_MIN);
     let before = fixture.log.len();
-    for (run, written) in [(1, 1), (1, 1), (2, 2), (2, 2)] {
-        assert_eq!(register(&mut fixture, run, 30), Ok(Response::Done));
+    for (incarnation, written) in [(1, 1), (1, 1), (2, 2), (2, 2)] {
+        assert_eq!(register(&mut fixture, incarnation, 30), Ok(Response::Done));
         assert_eq!(fixture.log.len(), before + written);
     }
     let mut fixture = leading_at(features::CONTROLLERS_METADATA_VERSION_MIN - 1);
     let before = fixture.log.len();
-    let refused = register(&mut fixture, 1, 30).unwrap_err();
-    assert_eq!(refused.code, ErrorCode::UnsupportedVersion);
+    let error = register(&mut fixture, 1, 30).unwrap_err();
+    assert_eq!(error.code, ErrorCode::UnsupportedVersion);
     assert_eq!(fixture.log.len(), before);
 }
 
 #[test]
-fn a_feature_is_taken_up_when_every_controller_that_votes_can_run_it() {
+fn feature_upgrade_requires_support_from_every_voter() {
     let newest = features::METADATA_VERSION_LATEST;
     let mut fixture = leading_at(newest - 1);
     let upgrade = |fixture: &mut Fixture, voters: &[i32]| {
@@ -73,16 +77,19 @@ fn a_feature_is_taken_up_when_every_controller_that_votes_can_run_it() {
             voters: voters.to_vec(),
             quorum_level: 1,
         };
-        match fixture.ask(request).unwrap() {
-            Response::UpdateFeatures(answer) => answer.error_message.unwrap_or_default(),
+        match fixture.call(request).unwrap() {
+            Response::UpdateFeatures(response) => response.error_message.unwrap_or_default(),
             other => panic!("{other:?}"),
         }
     };
-    let words = upgrade(&mut fixture, &[1, 2]);
-    assert!(words.contains("controller 2 has not registered"), "{words}");
+    let message = upgrade(&mut fixture, &[1, 2]);
+    assert!(
+        message.contains("controller 2 has not registered"),
+        "{message}"
+    );
     register(&mut fixture, 1, newest - 1).unwrap();
-    let words = upgrade(&mut fixture, &[1, 2]);
-    assert!(words.contains("Controller 2 only supports"), "{words}");
-    // One that was taken out of the quorum holds nobody up.
+    let message = upgrade(&mut fixture, &[1, 2]);
+    assert!(message.contains("Controller 2 only supports"), "{message}");
+    // A controller that was removed from the quorum does not block the upgrade.
     assert_eq!(&*upgrade(&mut fixture, &[1]), "");
 }

@@ -1,9 +1,9 @@
-//! What is answered when, and what becomes of a log that takes no more, or was left in the middle.
+//! Response timing, failed and rejected appends, and activation.
 
 use super::*;
 
 #[test]
-fn nothing_is_answered_before_it_is_durable_and_a_failed_append_takes_all_back() {
+fn responses_wait_for_the_commit_and_a_failed_append_reverts_everything() {
     let mut fixture = Fixture::leading();
     let before = fixture.published.clone();
     let create = |name| {
@@ -13,33 +13,33 @@ fn nothing_is_answered_before_it_is_durable_and_a_failed_append_takes_all_back()
         })
     };
     let first = fixture.start(create("t"));
-    // It rests on the first, which may yet fail: it waits, though it has nothing to append.
+    // This request writes nothing, but must wait because it depends on the first.
     let second = fixture.start(create("t"));
-    assert!(fixture.answers.is_empty());
+    assert!(fixture.responses.is_empty());
     assert!(fixture.controller.image().topic("t").is_some());
     fixture.step(Input::AppendFailed);
     for ticket in [first, second] {
-        let answer = fixture.answers.remove(&ticket).unwrap();
-        assert_eq!(answer.unwrap_err().code, ErrorCode::NotController);
+        let result = fixture.responses.remove(&ticket).unwrap();
+        assert_eq!(result.unwrap_err().code, ErrorCode::NotController);
     }
     assert_eq!(*fixture.controller.image(), before);
     fixture.appended.clear();
-    let refused = fixture.ask(create("t"));
-    assert_eq!(refused.unwrap_err().code, ErrorCode::NotController);
+    let rejected = fixture.call(create("t"));
+    assert_eq!(rejected.unwrap_err().code, ErrorCode::NotController);
     fixture.become_leader();
-    assert!(fixture.ask(create("t")).is_ok());
+    assert!(fixture.call(create("t")).is_ok());
 }
 
 #[test]
-fn what_this_broker_does_not_have_is_refused_and_not_taken_without_effect() {
+fn unsupported_config_changes_are_rejected() {
     let mut fixture = Fixture::leading();
-    let (code, words) = fixture.alter(8, "1", &[("root", 0, Some("DEBUG"))]);
+    let (code, message) = fixture.alter(8, "1", &[("root", 0, Some("DEBUG"))]);
     assert_eq!(code, ErrorCode::InvalidRequest as i16);
-    assert!(words.starts_with("The loggers of a broker"), "{words}");
+    assert!(message.starts_with("The loggers of a broker"), "{message}");
     for key in ["listeners", "connections.max.idle.ms"] {
-        let (code, words) = fixture.alter(4, "1", &[(key, 0, Some("1"))]);
+        let (code, message) = fixture.alter(4, "1", &[(key, 0, Some("1"))]);
         assert_eq!(code, ErrorCode::InvalidRequest as i16);
-        assert!(words.starts_with("Cannot update these configs dynamically"));
+        assert!(message.starts_with("Cannot update these configs dynamically"));
     }
     let of_group = [("consumer.session.timeout.ms", 0, Some("1000"))];
     let (code, _) = fixture.alter(32, "g", &of_group);
@@ -47,7 +47,7 @@ fn what_this_broker_does_not_have_is_refused_and_not_taken_without_effect() {
 }
 
 #[test]
-fn an_append_that_finds_no_room_takes_back_what_is_pending_and_the_controller_goes_on() {
+fn full_disk_reverts_pending_records_and_the_controller_stays_active() {
     let mut fixture = Fixture::leading();
     let before = fixture.published.clone();
     let create = |name| {
@@ -61,20 +61,22 @@ fn an_append_that_finds_no_room_takes_back_what_is_pending_and_the_controller_go
         fixture.start(create("b")),
         fixture.start(PRODUCER_IDS),
     ];
-    fixture.step(Input::AppendRefused { why: Refusal::Full });
+    fixture.step(Input::AppendRefused {
+        why: AppendRejection::Full,
+    });
     fixture.appended.clear();
     for ticket in waiting {
-        let answer = fixture.answers.remove(&ticket).unwrap();
-        assert_eq!(answer.unwrap_err().code, ErrorCode::KafkaStorageError);
+        let result = fixture.responses.remove(&ticket).unwrap();
+        assert_eq!(result.unwrap_err().code, ErrorCode::KafkaStorageError);
     }
     assert_eq!(*fixture.controller.image(), before);
     assert_eq!(fixture.published, before);
-    assert!(fixture.ask(create("b")).is_ok());
+    assert!(fixture.call(create("b")).is_ok());
     assert!(fixture.published.topic("b").is_some());
 }
 
 #[test]
-fn what_a_new_leader_writes_first_is_written_when_there_is_room_for_it() {
+fn activation_records_are_retried_after_a_full_disk() {
     let mut fixture = Fixture::new();
     let bootstrap = bootstrap();
     fixture.step(Input::BecameLeader {
@@ -82,16 +84,18 @@ fn what_a_new_leader_writes_first_is_written_when_there_is_room_for_it() {
         log_end: 0,
         bootstrap,
     });
-    fixture.step(Input::AppendRefused { why: Refusal::Full });
+    fixture.step(Input::AppendRefused {
+        why: AppendRejection::Full,
+    });
     fixture.appended.clear();
-    assert!(fixture.ask(PRODUCER_IDS).is_ok());
+    assert!(fixture.call(PRODUCER_IDS).is_ok());
     let all = Fixture::leading().published;
     assert_eq!(fixture.published.features(), all.features());
-    assert!(fixture.ask(PRODUCER_IDS).is_ok());
+    assert!(fixture.call(PRODUCER_IDS).is_ok());
 }
 
 #[test]
-fn a_request_whose_records_do_not_fit_a_batch_or_cannot_be_written_is_refused_alone() {
+fn oversized_or_unencodable_request_fails_without_affecting_others() {
     let mut fixture = Fixture::leading();
     let before = fixture.published.clone();
     let alter = |count: usize, bytes: usize| {
@@ -109,16 +113,16 @@ fn a_request_whose_records_do_not_fit_a_batch_or_cannot_be_written_is_refused_al
             ..Default::default()
         })
     };
-    let too_much = fixture.ask(alter(600, 32_000)).unwrap_err();
+    let too_much = fixture.call(alter(600, 32_000)).unwrap_err();
     assert_eq!(too_much.code, ErrorCode::PolicyViolation);
-    let too_long = fixture.ask(alter(1, 32_768)).unwrap_err();
+    let too_long = fixture.call(alter(1, 32_768)).unwrap_err();
     assert_eq!(too_long.code, ErrorCode::InvalidRequest);
     assert_eq!(*fixture.controller.image(), before);
-    assert!(fixture.ask(alter(200, 32_000)).is_ok());
+    assert!(fixture.call(alter(200, 32_000)).is_ok());
 }
 
 #[test]
-fn a_request_for_too_many_partitions_is_given_up_before_they_are_made() {
+fn request_for_too_many_partitions_fails_early() {
     let mut fixture = Fixture::leading();
     // All of them would be ten million records.
     let topics: Vec<_> = (0..1000).map(|n| topic(&format!("t{n}"), 10_000)).collect();
@@ -128,8 +132,8 @@ fn a_request_for_too_many_partitions_is_given_up_before_they_are_made() {
             validate_only,
             ..Default::default()
         });
-        let refused = fixture.ask(request).unwrap_err();
-        assert_eq!(refused.code, ErrorCode::PolicyViolation);
+        let rejected = fixture.call(request).unwrap_err();
+        assert_eq!(rejected.code, ErrorCode::PolicyViolation);
     }
     for name in ["a", "b"] {
         assert_eq!(fixture.create(topic(name, 1)).0, 0);
@@ -145,12 +149,12 @@ fn a_request_for_too_many_partitions_is_given_up_before_they_are_made() {
         validate_only: true,
         ..Default::default()
     });
-    let refused = fixture.ask(request).unwrap_err();
-    assert_eq!(refused.code, ErrorCode::PolicyViolation);
+    let rejected = fixture.call(request).unwrap_err();
+    assert_eq!(rejected.code, ErrorCode::PolicyViolation);
 }
 
 #[test]
-fn a_transaction_that_was_left_open_is_aborted_and_none_of_it_counts() {
+fn open_transaction_is_aborted_on_activation() {
     let mut controller = Controller::new(settings());
     let records = [
         ottla_wire::metadata::BeginTransactionRecord::default().into(),
@@ -182,11 +186,11 @@ fn a_transaction_that_was_left_open_is_aborted_and_none_of_it_counts() {
 }
 
 #[test]
-fn a_restarted_broker_leads_what_it_was_in_sync_with_under_new_epochs() {
+fn restarted_broker_is_elected_in_new_leader_epochs() {
     let mut fixture = Fixture::leading();
     fixture.create(topic("t", 3));
     fixture
-        .ask(Request::ElectAfterRestart {
+        .call(Request::ElectAfterRestart {
             broker_id: 1,
             from: None,
         })

@@ -1,4 +1,5 @@
-//! Replicas that may lead though they are not in sync (KIP-966), when what decides on them changes while nobody leads.
+//! Eligible leader replicas (KIP-966), including configuration changes while a partition is
+//! leaderless.
 
 use ottla_wire::messages::{
     AlterPartitionReassignmentsRequest, ElectLeadersRequest,
@@ -11,11 +12,11 @@ use super::{
 };
 use crate::metadata::PartitionImage;
 
-/// Somebody sets the cluster's `min.insync.replicas`.
+/// Sets the cluster-level `min.insync.replicas`.
 fn set_min_isr(cluster: &mut Cluster, value: &str) {
     let change = [("min.insync.replicas", 0, Some(value))];
-    let (error, words) = cluster.fixture.alter(4, "", &change);
-    assert_eq!(error, 0, "{words}");
+    let (error, message) = cluster.fixture.alter(4, "", &change);
+    assert_eq!(error, 0, "{message}");
 }
 
 fn set_elr_level(cluster: &mut Cluster, level: i16) {
@@ -34,73 +35,74 @@ fn set_elr_level(cluster: &mut Cluster, level: i16) {
         voters: vec![1],
         quorum_level: 1,
     };
-    cluster.fixture.ask(request).unwrap();
+    cluster.fixture.call(request).unwrap();
     let now = cluster.fixture.published.feature(features::ELR_VERSION);
     assert_eq!(now, level);
 }
 
-/// The partitions that a broker holds, with their indices.
-fn held_by(cluster: &Cluster, id: i32) -> Vec<(i32, PartitionImage)> {
+/// The partitions with a replica on the broker, with their indexes.
+fn partitions_on(cluster: &Cluster, id: i32) -> Vec<(i32, PartitionImage)> {
     let topic = cluster.fixture.controller.image().topic("t").unwrap();
     let partitions = topic.partitions.iter();
-    let held = partitions.filter(|(_, one)| one.has_replica(id));
-    held.map(|(index, one)| (*index, one.clone())).collect()
+    let held = partitions.filter(|(_, entry)| entry.has_replica(id));
+    held.map(|(index, entry)| (*index, entry.clone())).collect()
 }
 
-/// Leaves the leader of each partition alone in sync; gives what the broker leads.
-fn leave_leaders_alone(cluster: &mut Cluster, id: i32) -> Vec<i32> {
-    for (index, partition) in held_by(cluster, id) {
+/// Shrinks the ISR of each of the broker's partitions to its leader. Returns the partitions that
+/// the broker leads.
+fn shrink_isrs_to_leader(cluster: &mut Cluster, id: i32) -> Vec<i32> {
+    for (index, partition) in partitions_on(cluster, id) {
         for member in partition.isr {
             let _ = cluster.alter(index, member);
         }
     }
-    let held = held_by(cluster, id).into_iter();
-    let led: Vec<_> = held.filter(|(_, one)| one.leader == id).collect();
-    assert!(!led.is_empty() && led.iter().all(|(_, one)| *one.isr == [id]));
+    let held = partitions_on(cluster, id).into_iter();
+    let led: Vec<_> = held.filter(|(_, entry)| entry.leader == id).collect();
+    assert!(!led.is_empty() && led.iter().all(|(_, entry)| *entry.isr == [id]));
     led.into_iter().map(|(index, _)| index).collect()
 }
 
 #[test]
-fn the_last_one_leads_again_although_min_insync_replicas_was_set_while_it_was_away() {
+fn last_leader_is_elected_after_min_isr_changed_while_it_was_down() {
     for value in ["1", "2"] {
         let mut cluster = Cluster::new("1");
-        cluster.die_in_turn();
+        cluster.stop_all_in_order();
         set_min_isr(&mut cluster, value);
         cluster.start(LAST, true);
-        for (index, partition) in held_by(&cluster, LAST) {
+        for (index, partition) in partitions_on(&cluster, LAST) {
             assert_eq!(partition.leader, LAST, "{value}, {index}: {partition:?}");
         }
     }
 }
 
 #[test]
-fn of_several_that_may_lead_one_stays_when_it_may_then_settle_records_alone() {
+fn lowering_min_isr_keeps_only_one_elr_member() {
     let mut cluster = Cluster::new("2");
-    cluster.die_in_turn();
-    let both = |one: &PartitionImage| one.has_replica(LAST) && one.has_replica(LAST - 1);
-    let held = held_by(&cluster, LAST);
-    assert!(held.iter().any(|(_, one)| both(one)));
+    cluster.stop_all_in_order();
+    let both = |entry: &PartitionImage| entry.has_replica(LAST) && entry.has_replica(LAST - 1);
+    let held = partitions_on(&cluster, LAST);
+    assert!(held.iter().any(|(_, entry)| both(entry)));
     set_min_isr(&mut cluster, "1");
-    for (index, partition) in held_by(&cluster, LAST) {
+    for (index, partition) in partitions_on(&cluster, LAST) {
         let eligible = &*partition.eligible_leader_replicas;
         assert_eq!(eligible, [LAST], "{index}: {partition:?}");
     }
     cluster.start(LAST, true);
-    // What it settles now the other has not.
+    // The other broker lacks the records that this one commits now.
     cluster.stop(LAST);
     cluster.start(LAST - 1, true);
-    for (index, partition) in held_by(&cluster, LAST) {
+    for (index, partition) in partitions_on(&cluster, LAST) {
         assert_eq!(partition.leader, -1, "{index}: {partition:?}");
     }
 }
 
 #[test]
-fn the_last_one_leads_again_although_eligible_replicas_were_given_up_while_it_was_away() {
+fn last_leader_is_elected_after_elr_was_disabled_while_it_was_down() {
     let mut cluster = Cluster::new("2");
-    cluster.die_in_turn();
+    cluster.stop_all_in_order();
     set_elr_level(&mut cluster, 0);
     cluster.start(LAST, true);
-    for (index, partition) in held_by(&cluster, LAST) {
+    for (index, partition) in partitions_on(&cluster, LAST) {
         assert_eq!(partition.leader, LAST, "{index}: {partition:?}");
         assert!(partition.eligible_leader_replicas.is_empty());
         assert!(partition.last_known_elr.is_empty());
@@ -108,15 +110,15 @@ fn the_last_one_leads_again_although_eligible_replicas_were_given_up_while_it_wa
 }
 
 #[test]
-fn whoever_was_eligible_before_that_was_given_up_is_not_when_it_is_taken_up_again() {
+fn re_enabling_elr_clears_old_members() {
     let mut cluster = Cluster::new("2");
-    let led = leave_leaders_alone(&mut cluster, 2);
+    let led = shrink_isrs_to_leader(&mut cluster, 2);
     set_elr_level(&mut cluster, 0);
-    // From now on the leader settles records alone.
+    // The leader can now commit records alone.
     set_min_isr(&mut cluster, "1");
     set_elr_level(&mut cluster, 1);
     cluster.stop(2);
-    for (index, partition) in held_by(&cluster, 2) {
+    for (index, partition) in partitions_on(&cluster, 2) {
         if led.contains(&index) {
             assert_eq!(partition.leader, -1, "{index}: {partition:?}");
         }
@@ -124,15 +126,15 @@ fn whoever_was_eligible_before_that_was_given_up_is_not_when_it_is_taken_up_agai
 }
 
 #[test]
-fn a_sole_leader_that_lost_power_is_followed_by_an_eligible_replica_that_is_up() {
+fn elr_member_replaces_a_sole_leader_after_its_unclean_shutdown() {
     let mut cluster = Cluster::new("2");
-    let led = leave_leaders_alone(&mut cluster, 2);
+    let led = shrink_isrs_to_leader(&mut cluster, 2);
     cluster.fixture.step(Input::BrokerLost {
         broker_id: 2,
         is_gone: false,
     });
     cluster.start(2, false);
-    for (index, partition) in held_by(&cluster, 2) {
+    for (index, partition) in partitions_on(&cluster, 2) {
         if led.contains(&index) {
             let leader = partition.leader();
             assert!(leader.is_some_and(|id| id != 2), "{index}: {partition:?}");
@@ -141,16 +143,16 @@ fn a_sole_leader_that_lost_power_is_followed_by_an_eligible_replica_that_is_up()
 }
 
 #[test]
-fn a_sole_leader_that_lost_power_leads_again_where_the_eligible_replicas_are_away() {
+fn sole_leader_is_re_elected_after_an_unclean_shutdown_if_the_elr_is_down() {
     let mut cluster = Cluster::new("2");
-    let led = leave_leaders_alone(&mut cluster, 2);
+    let led = shrink_isrs_to_leader(&mut cluster, 2);
     (3..=LAST).for_each(|id| cluster.stop(id));
     cluster.fixture.step(Input::BrokerLost {
         broker_id: 2,
         is_gone: false,
     });
     cluster.start(2, false);
-    for (index, partition) in held_by(&cluster, 2) {
+    for (index, partition) in partitions_on(&cluster, 2) {
         if led.contains(&index) {
             assert_eq!(partition.leader, 2, "{index}: {partition:?}");
         }
@@ -158,26 +160,32 @@ fn a_sole_leader_that_lost_power_leads_again_where_the_eligible_replicas_are_awa
 }
 
 #[test]
-fn a_leader_whose_disk_is_broken_is_replaced_when_somebody_asks_again_and_another_is_up() {
+fn leader_with_a_lost_replica_is_replaced_by_a_later_unclean_election() {
     let mut cluster = Cluster::new("1");
-    let (index, before) = held_by(&cluster, 2).remove(0);
+    let (index, before) = partitions_on(&cluster, 2).remove(0);
     let [broken, other, third] = *before.replicas else {
         panic!("{before:?}");
     };
     cluster.stop(other);
     cluster.stop(third);
-    assert_eq!(cluster.place(index, broken, true), Some(ErrorCode::None));
+    assert_eq!(
+        cluster.assign_directory(index, broken, true),
+        Some(ErrorCode::None)
+    );
     let elect = |cluster: &mut Cluster| {
         let request = ElectLeadersRequest {
             election_type: 1,
             topic_partitions: None,
             ..Default::default()
         };
-        cluster.fixture.ask(Request::ElectLeaders(request)).unwrap();
+        cluster
+            .fixture
+            .call(Request::ElectLeaders(request))
+            .unwrap();
         let topic = cluster.fixture.controller.image().topic("t").unwrap();
         topic.partition(index).unwrap().clone()
     };
-    // Nobody else is there, and it stays so while that is the case.
+    // With no other replica available, the lost one is elected and stays leader.
     let led = elect(&mut cluster);
     assert_eq!((led.leader, led.is_lost(broken)), (broken, true));
     assert_eq!(elect(&mut cluster), led);
@@ -188,7 +196,7 @@ fn a_leader_whose_disk_is_broken_is_replaced_when_somebody_asks_again_and_anothe
 }
 
 #[test]
-fn a_move_is_not_taken_back_where_only_those_that_come_have_all_records() {
+fn reassignment_is_not_cancelled_if_only_adding_replicas_have_all_records() {
     let mut cluster = Cluster::new("1");
     let move_to = |cluster: &mut Cluster, replicas: Option<&[i32]>| {
         let partition = ReassignablePartition {
@@ -205,9 +213,9 @@ fn a_move_is_not_taken_back_where_only_those_that_come_have_all_records() {
             topics: vec![topic],
             ..Default::default()
         };
-        match cluster.fixture.ask(Request::AlterReassignments(request)) {
-            Ok(Response::AlterReassignments(answer)) => {
-                ErrorCode::from(answer.responses[0].partitions[0].error_code)
+        match cluster.fixture.call(Request::AlterReassignments(request)) {
+            Ok(Response::AlterReassignments(response)) => {
+                ErrorCode::from(response.responses[0].partitions[0].error_code)
             }
             other => panic!("{other:?}"),
         }
@@ -217,21 +225,21 @@ fn a_move_is_not_taken_back_where_only_those_that_come_have_all_records() {
     assert_eq!(move_to(&mut cluster, Some(&[3, 4])), ErrorCode::None);
     cluster.alter(0, 3);
     cluster.stop(2);
-    let known = |cluster: &Cluster| held_by(cluster, 3).remove(0).1;
-    let moving = known(&cluster);
+    let current = |cluster: &Cluster| partitions_on(cluster, 3).remove(0).1;
+    let moving = current(&cluster);
     assert_eq!((moving.leader, &*moving.isr), (3, &[3][..]));
-    let refused = move_to(&mut cluster, None);
-    assert_eq!(refused, ErrorCode::InvalidReplicaAssignment);
-    assert_eq!(known(&cluster), moving);
+    let result = move_to(&mut cluster, None);
+    assert_eq!(result, ErrorCode::InvalidReplicaAssignment);
+    assert_eq!(current(&cluster), moving);
 }
 
 #[test]
-fn a_replica_whose_disk_was_full_is_not_eligible_once_its_broker_was_started_anew() {
+fn replica_with_a_full_disk_leaves_the_elr_when_its_broker_restarts() {
     let mut cluster = Cluster::new("2");
     let topic = cluster.fixture.controller.image().topic("t").unwrap();
     let isr = topic.partition(0).unwrap().isr.to_vec();
     for &id in &isr[..2] {
-        cluster.place_with(0, id, true, vec![has_all_field()]);
+        cluster.assign_directory_with(0, id, true, vec![intact_replica_field()]);
     }
     let eligible = |cluster: &Cluster| {
         let topic = cluster.fixture.controller.image().topic("t").unwrap();
@@ -242,30 +250,33 @@ fn a_replica_whose_disk_was_full_is_not_eligible_once_its_broker_was_started_ane
             .to_vec()
     };
     assert_eq!(eligible(&cluster), isr[1..2]);
-    // Its full disk may be another one now.
+    // The full disk may have been replaced.
     cluster.stop(isr[1]);
     cluster.start(isr[1], true);
     assert_eq!(eligible(&cluster), []);
 }
 
 #[test]
-fn of_those_whose_disks_are_full_the_first_that_has_room_again_leads() {
+fn elr_member_takes_over_once_its_full_disk_has_space() {
     let mut cluster = Cluster::new("2");
-    let known = |cluster: &Cluster| {
+    let current = |cluster: &Cluster| {
         let topic = cluster.fixture.controller.image().topic("t").unwrap();
         topic.partition(0).unwrap().clone()
     };
-    let isr = known(&cluster).isr.to_vec();
-    let is_full = |cluster: &mut Cluster, id| {
-        let fields = vec![has_all_field()];
-        cluster.place_with(0, id, true, fields).unwrap()
+    let isr = current(&cluster).isr.to_vec();
+    let report_full = |cluster: &mut Cluster, id| {
+        let fields = vec![intact_replica_field()];
+        cluster.assign_directory_with(0, id, true, fields).unwrap()
     };
-    let outcomes: Vec<_> = isr.iter().map(|id| is_full(&mut cluster, *id)).collect();
+    let outcomes: Vec<_> = isr
+        .iter()
+        .map(|id| report_full(&mut cluster, *id))
+        .collect();
     assert_eq!(outcomes, [ErrorCode::None, ErrorCode::None, LAST_IN_SYNC]);
-    // With one in sync nothing was settled without the second.
-    assert_eq!(*known(&cluster).eligible_leader_replicas, isr[1..2]);
-    cluster.place(0, isr[1], false);
-    assert_eq!(is_full(&mut cluster, isr[2]), ErrorCode::None);
-    let after = known(&cluster);
+    // With one ISR member left, nothing was committed without the second replica.
+    assert_eq!(*current(&cluster).eligible_leader_replicas, isr[1..2]);
+    cluster.assign_directory(0, isr[1], false);
+    assert_eq!(report_full(&mut cluster, isr[2]), ErrorCode::None);
+    let after = current(&cluster);
     assert_eq!((after.leader, &*after.isr), (isr[1], &isr[1..2]));
 }

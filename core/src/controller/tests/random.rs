@@ -25,7 +25,7 @@ enum Action {
     },
     ProducerIds,
     Commit,
-    Refuse,
+    Reject,
     Fail,
 }
 
@@ -40,12 +40,12 @@ fn action() -> impl Strategy<Value = Action> {
             .prop_map(|(name, retention)| Action::Configure { name, retention }),
         1 => Just(Action::ProducerIds),
         3 => Just(Action::Commit),
-        1 => Just(Action::Refuse),
+        1 => Just(Action::Reject),
         1 => Just(Action::Fail),
     ]
 }
 
-/// What the cluster should hold: topics with their partition counts and retentions.
+/// The expected state: each topic's partition count and retention.
 type Model = BTreeMap<String, (i32, Option<String>)>;
 
 fn model_of(image: &MetadataImage) -> Model {
@@ -56,7 +56,7 @@ fn model_of(image: &MetadataImage) -> Model {
     image.topics().map(topic).collect()
 }
 
-/// Does to the model what the action should do, and gives the request.
+/// Applies the action to the model, and returns the corresponding request.
 fn apply(action: &Action, model: &mut Model) -> Option<Request> {
     let name_of = |name: &usize| format!("topic-{name}");
     Some(match action {
@@ -128,13 +128,14 @@ fn apply(action: &Action, model: &mut Model) -> Option<Request> {
             })
         }
         Action::ProducerIds => PRODUCER_IDS,
-        Action::Commit | Action::Refuse | Action::Fail => return None,
+        Action::Commit | Action::Reject | Action::Fail => return None,
     })
 }
 
 proptest! {
-    /// Whatever is asked, committed and lost, in any order: the controller holds what a simple model
-    /// holds, what is published is what was committed, and the log gives the same image again.
+    /// For any sequence of requests, commits and failures: the controller's image matches the
+    /// model, exactly the committed records are published, and replaying the log reproduces the
+    /// image.
     #[test]
     fn the_controller_agrees_with_a_simple_model(actions in proptest::collection::vec(action(), 1..60)) {
         let mut fixture = Fixture::leading();
@@ -150,8 +151,8 @@ proptest! {
                     pending.clone_from(&committed);
                     fixture.become_leader();
                 }
-                None if matches!(action, Action::Refuse) => {
-                    fixture.step(Input::AppendRefused { why: Refusal::Full });
+                None if matches!(action, Action::Reject) => {
+                    fixture.step(Input::AppendRefused { why: AppendRejection::Full });
                     fixture.appended.clear();
                     pending.clone_from(&committed);
                 }
@@ -164,7 +165,7 @@ proptest! {
             prop_assert_eq!(model_of(&fixture.published), committed.clone());
         }
         fixture.commit_all();
-        prop_assert_eq!(fixture.answers.len() as u64, fixture.tickets - 2);
+        prop_assert_eq!(fixture.responses.len() as u64, fixture.tickets - 2);
         prop_assert_eq!(fixture.controller.image(), &fixture.published);
         let mut replayed = Controller::new(settings());
         for (offset, record) in (0..).zip(fixture.log) {
@@ -173,19 +174,19 @@ proptest! {
         prop_assert_eq!(replayed.image(), &fixture.published);
     }
 
-    /// A snapshot's records make the same image.
+    /// Replaying a snapshot's records reproduces the image.
     #[test]
-    fn an_image_and_its_records_are_the_same(actions in proptest::collection::vec(action(), 1..60)) {
+    fn snapshot_records_reproduce_the_image(actions in proptest::collection::vec(action(), 1..60)) {
         let mut fixture = Fixture::leading();
         let mut model = Model::new();
         for request in actions.iter().filter_map(|action| apply(action, &mut model)) {
-            let _ = fixture.ask(request);
+            let _ = fixture.call(request);
         }
         let mut image = MetadataImage::new();
         let mut delta = MetadataDelta::default();
         let version = fixture.published.metadata_version();
         for record in fixture.published.to_records() {
-            // Through the bytes that a snapshot has.
+            // Round-trip through the snapshot encoding.
             let bytes = record.to_bytes(crate::metadata::record_version(&record, version)).unwrap();
             let (record, _) = MetadataRecord::decode(bytes).unwrap();
             image.replay(&record, &mut delta).unwrap();

@@ -1,4 +1,4 @@
-//! Who is taken in as which broker, and serves again.
+//! Broker registration, sessions and unfencing.
 
 use ottla_wire::messages::BrokerHeartbeatRequest;
 
@@ -8,11 +8,14 @@ use super::{
 };
 
 #[test]
-fn a_broker_that_has_itself_fenced_is_taken_in_anew_at_once() {
+fn broker_that_requested_fencing_can_register_again_immediately() {
     let mut cluster = Cluster::new("1");
     let epoch = cluster.brokers[&2].epoch;
     cluster.start(2, false);
-    assert_eq!(cluster.brokers[&2].epoch, epoch, "it is still heard of");
+    assert_eq!(
+        cluster.brokers[&2].epoch, epoch,
+        "the old session is still live"
+    );
     let request = BrokerHeartbeatRequest {
         broker_id: 2,
         broker_epoch: epoch,
@@ -20,8 +23,8 @@ fn a_broker_that_has_itself_fenced_is_taken_in_anew_at_once() {
         want_fence: true,
         ..Default::default()
     };
-    let answer = cluster.fixture.ask(Request::Heartbeat(request));
-    assert!(matches!(answer, Ok(Response::Heartbeat(state)) if state.is_fenced));
+    let response = cluster.fixture.call(Request::Heartbeat(request));
+    assert!(matches!(response, Ok(Response::Heartbeat(state)) if state.is_fenced));
     cluster.check();
     cluster.start(2, false);
     assert_ne!(cluster.brokers[&2].epoch, epoch);
@@ -29,7 +32,7 @@ fn a_broker_that_has_itself_fenced_is_taken_in_anew_at_once() {
 }
 
 #[test]
-fn only_a_broker_that_is_heard_of_keeps_others_from_its_id() {
+fn only_a_connected_broker_blocks_a_new_registration() {
     let mut cluster = Cluster::new("1");
     let registers = |cluster: &mut Cluster, id: i32| {
         let before = cluster.brokers[&id].epoch;
@@ -42,70 +45,70 @@ fn only_a_broker_that_is_heard_of_keeps_others_from_its_id() {
         is_gone: false,
     });
     assert!(registers(&mut cluster, 2));
-    // All nodes were out of power: another controller has heard of none.
+    // After a cluster-wide power loss, the new controller has received no heartbeats.
     cluster.fixture.step(Input::AppendFailed);
     cluster.fixture.become_leader();
     assert!(registers(&mut cluster, 3));
 }
 
 #[test]
-fn a_silent_broker_that_could_not_be_unregistered_is_still_fenced() {
+fn broker_is_still_fenced_after_its_unregistration_was_rejected() {
     let mut cluster = Cluster::new("1");
     let unregister = cluster
         .fixture
         .start(Request::UnregisterBroker { broker_id: 2 });
-    // The log has no room for it.
-    cluster
-        .fixture
-        .step(Input::AppendRefused { why: Refusal::Full });
+    // The metadata disk is full.
+    cluster.fixture.step(Input::AppendRefused {
+        why: AppendRejection::Full,
+    });
     cluster.fixture.appended.clear();
-    assert!(cluster.fixture.answers[&unregister].is_err());
+    assert!(cluster.fixture.responses[&unregister].is_err());
     assert!(!cluster.fixture.controller.image().broker(2).unwrap().fenced);
-    cluster.pass(TIMEOUT + Duration::from_secs(1), 2);
+    cluster.advance(TIMEOUT + Duration::from_secs(1), 2);
     assert!(cluster.fixture.controller.image().broker(2).unwrap().fenced);
 }
 
 #[test]
-fn a_broker_that_was_unregistered_leads_again_from_its_own_disk_and_not_from_another() {
+fn unregistered_broker_is_elected_again_only_with_its_original_disk() {
     for (disk, leads) in [(directory_of(2), true), (Uuid::from_parts(8000, 1), false)] {
         let mut cluster = Cluster::new("1");
-        // Nobody else has all records of what it leads.
+        // Broker 2 ends up with the only complete replicas of its partitions.
         for id in 3..=LAST {
             cluster.stop(id);
         }
         cluster.stop(2);
         let unregister = Request::UnregisterBroker { broker_id: 2 };
-        cluster.fixture.ask(unregister).unwrap();
+        cluster.fixture.call(unregister).unwrap();
         (3..=LAST).for_each(|id| cluster.start(id, true));
         cluster.start_on(2, false, disk);
         cluster.heartbeat(2);
         let topic = cluster.fixture.controller.image().topic("t").unwrap();
         let mut partitions = topic.partitions.values();
-        assert_eq!(partitions.any(|one| one.leader == 2), leads);
+        assert_eq!(partitions.any(|entry| entry.leader == 2), leads);
     }
 }
 
 #[test]
-fn another_broker_with_the_id_of_one_that_a_new_controller_has_not_heard_of_yet_is_kept_out() {
+fn new_controller_rejects_a_duplicate_id_until_the_session_expires() {
     let mut cluster = Cluster::new("1");
     cluster.fixture.step(Input::AppendFailed);
     cluster.fixture.become_leader();
-    let (elsewhere, epoch) = (Uuid::from_parts(8000, 1), cluster.brokers[&2].epoch);
-    cluster.start_on(2, false, elsewhere);
+    let (other_disk, epoch) = (Uuid::from_parts(8000, 1), cluster.brokers[&2].epoch);
+    cluster.start_on(2, false, other_disk);
     assert_eq!(cluster.brokers[&2].epoch, epoch);
     assert!(!cluster.heartbeat(2).unwrap().is_fenced);
     cluster.check();
-    // Whoever was there is gone, and this is what took its place.
-    cluster.pass(TIMEOUT + Duration::from_secs(1), 2);
-    cluster.start_on(2, false, elsewhere);
+    // Once the old session expires, a broker with another disk may take the id.
+    cluster.advance(TIMEOUT + Duration::from_secs(1), 2);
+    cluster.start_on(2, false, other_disk);
     assert!(cluster.brokers[&2].epoch > epoch);
     cluster.check();
 }
 
 #[test]
-fn a_broker_that_was_fenced_serves_again_when_it_knows_who_leads_instead() {
+fn fenced_broker_is_unfenced_only_after_it_has_seen_its_fencing() {
     let mut cluster = Cluster::new("1");
-    cluster.pass(TIMEOUT + Duration::from_secs(1), 2);
+    cluster.advance(TIMEOUT + Duration::from_secs(1), 2);
     let broker_epoch = cluster.brokers[&2].epoch;
     let request = BrokerHeartbeatRequest {
         broker_id: 2,
@@ -113,20 +116,20 @@ fn a_broker_that_was_fenced_serves_again_when_it_knows_who_leads_instead() {
         current_metadata_offset: broker_epoch,
         ..Default::default()
     };
-    match cluster.fixture.ask(Request::Heartbeat(request)).unwrap() {
-        Response::Heartbeat(answer) => assert!(answer.is_fenced && !answer.is_caught_up),
+    match cluster.fixture.call(Request::Heartbeat(request)).unwrap() {
+        Response::Heartbeat(response) => assert!(response.is_fenced && !response.is_caught_up),
         other => panic!("{other:?}"),
     }
     assert!(!cluster.heartbeat(2).unwrap().is_fenced);
 }
 
 #[test]
-fn a_broker_that_a_new_controller_has_heard_of_is_not_given_up_for_a_port_that_refuses() {
+fn refused_connection_does_not_fence_a_broker_that_sends_heartbeats() {
     let mut cluster = Cluster::new("1");
     cluster.fixture.step(Input::AppendFailed);
     cluster.fixture.become_leader();
     (2..=LAST).for_each(|id| _ = cluster.heartbeat(id));
-    // Where brokers reach it, this controller may not.
+    // The controller may be unable to reach an address that works for brokers.
     cluster.fixture.step(Input::BrokerLost {
         broker_id: 2,
         is_gone: true,
@@ -139,7 +142,7 @@ fn a_broker_that_a_new_controller_has_heard_of_is_not_given_up_for_a_port_that_r
 }
 
 #[test]
-fn a_heartbeat_of_another_life_than_the_brokers_present_one_is_refused() {
+fn heartbeat_with_another_broker_epoch_is_rejected() {
     let mut cluster = Cluster::new("1");
     let epoch = cluster.brokers[&2].epoch;
     for broker_epoch in [epoch - 1, epoch + 1] {
@@ -149,32 +152,32 @@ fn a_heartbeat_of_another_life_than_the_brokers_present_one_is_refused() {
             want_fence: true,
             ..Default::default()
         };
-        let refused = cluster.fixture.ask(Request::Heartbeat(request));
-        assert_eq!(refused.unwrap_err().code, ErrorCode::StaleBrokerEpoch);
+        let result = cluster.fixture.call(Request::Heartbeat(request));
+        assert_eq!(result.unwrap_err().code, ErrorCode::StaleBrokerEpoch);
     }
     assert!(!cluster.heartbeat(2).unwrap().is_fenced);
 }
 
 #[test]
-fn producer_ids_are_for_the_brokers_present_life_alone() {
+fn producer_id_allocation_requires_the_current_broker_epoch() {
     let mut cluster = Cluster::new("1");
     let epoch = cluster.brokers[&2].epoch;
-    let mut ask = |broker_id, broker_epoch| {
+    let mut call = |broker_id, broker_epoch| {
         let request = Request::AllocateProducerIds {
             broker_id,
             broker_epoch: Some(broker_epoch),
         };
-        cluster.fixture.ask(request).map_err(|error| error.code)
+        cluster.fixture.call(request).map_err(|error| error.code)
     };
-    assert!(ask(2, epoch).is_ok());
+    assert!(call(2, epoch).is_ok());
     for (broker, epoch) in [(2, epoch - 1), (2, epoch + 1), (2, -1), (99, epoch)] {
-        let refused = ask(broker, epoch).unwrap_err();
-        assert_eq!(refused, ErrorCode::StaleBrokerEpoch);
+        let result = call(broker, epoch).unwrap_err();
+        assert_eq!(result, ErrorCode::StaleBrokerEpoch);
     }
 }
 
 #[test]
-fn a_controller_fences_the_broker_that_its_own_node_was_unless_it_is_alone() {
+fn controller_fences_its_own_former_broker_unless_it_is_the_only_node() {
     for is_alone in [true, false] {
         let mut fixture = Fixture::leading();
         fixture.controller.settings.is_alone = is_alone;

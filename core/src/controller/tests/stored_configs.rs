@@ -158,7 +158,9 @@ fn a_large_repair_is_split_and_resumes_after_a_rejected_batch() {
         last_offset,
         bytes: 1,
     });
-    fixture.step(Input::AppendRefused { why: Refusal::Full });
+    fixture.step(Input::AppendRefused {
+        why: AppendRejection::Full,
+    });
     fixture.step(Input::Timer);
     fixture.commit_all();
     assert_eq!(fixture.log.len(), length + count);

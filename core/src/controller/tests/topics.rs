@@ -1,4 +1,4 @@
-//! Topics that are made, grown and deleted, and each way in which they cannot be.
+//! Topic creation, expansion and deletion, with every error case.
 
 use alloc::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use ottla_wire::messages::{
 use super::*;
 
 #[test]
-fn every_way_in_which_a_topic_cannot_be_created_is_told_as_kafka_tells_it() {
+fn create_topics_errors_match_kafka() {
     let long = "x".repeat(250);
     let with = |configs: &[(&str, Option<&str>)]| CreatableTopic {
         configs: configs
@@ -159,18 +159,18 @@ fn every_way_in_which_a_topic_cannot_be_created_is_told_as_kafka_tells_it() {
     fixture.create(topic("there", 1));
     fixture.create(topic("a_b", 1));
     let before = fixture.published.clone();
-    for (topic, code, words) in rows {
+    for (topic, code, expected_text) in rows {
         let (got, message) = fixture.create(topic.clone());
         let message = message.unwrap_or_default();
         assert_eq!(got, code as i16, "{}: {message}", topic.name);
-        assert!(message.contains(words), "{}: {message}", topic.name);
+        assert!(message.contains(expected_text), "{}: {message}", topic.name);
     }
     assert_eq!(fixture.published, before);
     assert_eq!(*fixture.controller.image(), before);
 }
 
 #[test]
-fn topics_of_one_request_are_judged_one_by_one_and_duplicates_are_told_once() {
+fn topics_are_validated_independently_and_duplicates_are_reported_once() {
     let mut fixture = Fixture::leading();
     let topics = vec![
         topic("b", 1),
@@ -182,16 +182,16 @@ fn topics_of_one_request_are_judged_one_by_one_and_duplicates_are_told_once() {
         topics,
         ..Default::default()
     };
-    let Response::CreateTopics(response) = fixture.ask(Request::CreateTopics(request)).unwrap()
+    let Response::CreateTopics(response) = fixture.call(Request::CreateTopics(request)).unwrap()
     else {
-        panic!("another answer")
+        panic!("unexpected response type")
     };
-    let told: Vec<_> = response
+    let results: Vec<_> = response
         .topics
         .iter()
         .map(|t| (t.name.as_str(), t.error_code, t.num_partitions))
         .collect();
-    assert_eq!(told, [("b", 0, 1), ("a", 0, 3), ("twice", 42, -1)]);
+    assert_eq!(results, [("b", 0, 1), ("a", 0, 3), ("twice", 42, -1)]);
     let configs = response.topics[0].configs.as_ref().unwrap();
     let retention = configs.iter().find(|c| c.name == "retention.ms").unwrap();
     assert_eq!(retention.value.as_deref(), Some("604800000"));
@@ -209,13 +209,13 @@ fn validate_only_changes_nothing() {
         validate_only: true,
         ..Default::default()
     };
-    fixture.ask(Request::CreateTopics(request)).unwrap();
+    fixture.call(Request::CreateTopics(request)).unwrap();
     assert_eq!(fixture.published, before);
     assert_eq!(*fixture.controller.image(), before);
 }
 
 #[test]
-fn topics_are_deleted_by_name_or_id_and_each_wrong_way_is_told() {
+fn delete_topics_by_name_or_id_reports_each_error() {
     let mut fixture = Fixture::leading();
     for name in ["a", "b", "c", "d"] {
         fixture.create(topic(name, 1));
@@ -244,11 +244,11 @@ fn topics_are_deleted_by_name_or_id_and_each_wrong_way_is_told() {
         topics,
         ..Default::default()
     };
-    let Response::DeleteTopics(response) = fixture.ask(Request::DeleteTopics(request)).unwrap()
+    let Response::DeleteTopics(response) = fixture.call(Request::DeleteTopics(request)).unwrap()
     else {
-        panic!("another answer")
+        panic!("unexpected response type")
     };
-    let told: Vec<_> = response
+    let results: Vec<_> = response
         .responses
         .iter()
         .map(|r| {
@@ -268,7 +268,7 @@ fn topics_are_deleted_by_name_or_id_and_each_wrong_way_is_told() {
         ("d", ErrorCode::InvalidRequest),
         ("twice", ErrorCode::InvalidRequest),
     ];
-    assert_eq!(told, expected);
+    assert_eq!(results, expected);
     let left: Vec<_> = fixture
         .published
         .topics()
@@ -278,7 +278,7 @@ fn topics_are_deleted_by_name_or_id_and_each_wrong_way_is_told() {
 }
 
 #[test]
-fn a_topic_grows_only_to_more_partitions() {
+fn partition_count_can_only_increase() {
     let mut fixture = Fixture::leading();
     fixture.create(topic("t", 2));
     let to = |count, assignments: Option<Vec<Vec<i32>>>| CreatePartitionsTopic {
@@ -320,10 +320,10 @@ fn a_topic_grows_only_to_more_partitions() {
             "",
         ),
     ];
-    for (request, code, words) in rows {
+    for (request, code, expected_text) in rows {
         let (got, message) = fixture.grow(request);
         assert_eq!(got, code, "{message:?}");
-        assert!(message.unwrap_or_default().contains(words));
+        assert!(message.unwrap_or_default().contains(expected_text));
     }
     assert_eq!(fixture.grow(to(3, Some(vec![vec![1]]))).0, 0);
     assert_eq!(fixture.grow(to(5, None)).0, 0);

@@ -1,18 +1,18 @@
-//! A release of Kafka whose features are taken up in one request, as `kafka-features upgrade --release-version` sends it.
+//! Upgrades of all features in one request, as sent by `kafka-features upgrade --release-version`.
 
 use ottla_wire::messages::{
-    AssignReplicasToDirsRequest, assign_replicas_to_dirs_request as places,
+    AssignReplicasToDirsRequest, assign_replicas_to_dirs_request as assign_request,
 };
 
 use super::{controllers::leading_at, *};
 
-/// All features of 4.3, in an order in which one stands before what it needs.
+/// An upgrade of all features to 4.3, with dependent features before their dependencies.
 fn release_4_3(quorum_level: i16) -> Request {
     let finalized = features::FINALIZED.iter().rev();
     upgrade(finalized.chain([&features::KRAFT]), quorum_level)
 }
 
-/// Takes up the newest level of some features.
+/// A request that upgrades the features to their default levels.
 fn upgrade<'a>(named: impl Iterator<Item = &'a features::Feature>, quorum_level: i16) -> Request {
     let update = |feature: &features::Feature| FeatureUpdateKey {
         feature: feature.name.into(),
@@ -31,76 +31,77 @@ fn upgrade<'a>(named: impl Iterator<Item = &'a features::Feature>, quorum_level:
     }
 }
 
-fn words(answer: Result<Response, AnswerError>) -> String {
-    match answer.unwrap() {
-        Response::UpdateFeatures(answer) => answer.error_message.unwrap_or_default().to_string(),
+fn error_message(response: Result<Response, RequestError>) -> String {
+    match response.unwrap() {
+        Response::UpdateFeatures(response) => {
+            response.error_message.unwrap_or_default().to_string()
+        }
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn a_cluster_of_3_9_takes_up_all_features_of_4_3_in_one_request() {
+fn cluster_upgrades_from_3_9_to_4_3_in_one_request() {
     let mut fixture = leading_at(21);
-    assert_eq!(words(fixture.ask(release_4_3(1))), "");
+    assert_eq!(error_message(fixture.call(release_4_3(1))), "");
     for feature in &features::FINALIZED {
         let level = fixture.published.feature(feature.name);
         assert_eq!(level, feature.default_level, "{}", feature.name);
     }
-    // What is there already is no change.
+    // Repeating the upgrade writes nothing.
     let written = fixture.log.len();
-    assert_eq!(words(fixture.ask(release_4_3(1))), "");
+    assert_eq!(error_message(fixture.call(release_4_3(1))), "");
     assert_eq!(fixture.log.len(), written);
 }
 
 #[test]
-fn configured_voters_may_move_into_the_log_with_a_metadata_version_that_knows_them_there() {
+fn kraft_version_upgrade_requires_a_supporting_metadata_version() {
     let mut fixture = leading_at(20);
-    let refused = words(fixture.ask(upgrade([&features::KRAFT].into_iter(), 0)));
-    assert!(refused.contains("metadata.version"), "{refused}");
-    assert_eq!(words(fixture.ask(release_4_3(0))), "");
+    let error = error_message(fixture.call(upgrade([&features::KRAFT].into_iter(), 0)));
+    assert!(error.contains("metadata.version"), "{error}");
+    assert_eq!(error_message(fixture.call(release_4_3(0))), "");
     assert_eq!(fixture.published.metadata_version(), 30);
 }
 
 #[test]
-fn with_eligible_replicas_no_broker_keeps_a_min_insync_replicas_of_its_own() {
+fn enabling_elr_removes_per_broker_min_isr() {
     let mut fixture = leading_at(21);
     let key = "min.insync.replicas";
     for (broker, value) in [("", "2"), ("1", "1")] {
-        let (error, words) = fixture.alter(4, broker, &[(key, 0, Some(value))]);
-        assert_eq!(error, 0, "{words}");
+        let (error, message) = fixture.alter(4, broker, &[(key, 0, Some(value))]);
+        assert_eq!(error, 0, "{message}");
     }
-    assert_eq!(words(fixture.ask(release_4_3(1))), "");
+    assert_eq!(error_message(fixture.call(release_4_3(1))), "");
     let value = |resource| fixture.published.config(&resource, key);
     assert_eq!(value(ConfigResource::broker_default()), Some("2"));
     assert_eq!(value(ConfigResource::broker(1)), None);
 }
 
 #[test]
-fn a_broker_that_registered_before_there_were_directories_leads_when_it_says_where_its_replicas_are()
- {
+fn broker_registered_without_directories_stays_leader_after_assigning_them() {
     let mut fixture = leading_at(16);
     fixture.register();
     assert_eq!(fixture.create(topic("t", 1)).0, 0);
-    assert_eq!(words(fixture.ask(release_4_3(1))), "");
+    assert_eq!(error_message(fixture.call(release_4_3(1))), "");
     let broker = fixture.published.broker(1).unwrap();
     assert!(broker.log_dirs.is_empty());
     let directory = Uuid::from_parts(5, 5);
-    let topics = vec![places::TopicData {
+    let topics = vec![assign_request::TopicData {
         topic_id: fixture.published.topic("t").unwrap().id,
-        partitions: vec![places::PartitionData::default()],
+        partitions: vec![assign_request::PartitionData::default()],
         ..Default::default()
     }];
     let request = AssignReplicasToDirsRequest {
         broker_id: 1,
         broker_epoch: broker.epoch,
-        directories: vec![places::DirectoryData {
+        directories: vec![assign_request::DirectoryData {
             id: directory,
             topics,
             ..Default::default()
         }],
         ..Default::default()
     };
-    fixture.ask(Request::AssignReplicas(request)).unwrap();
+    fixture.call(Request::AssignReplicas(request)).unwrap();
     let partition = fixture.published.partition("t", 0).unwrap();
     assert_eq!(partition.directory(1), Some(directory));
     assert_eq!(partition.leader(), Some(1));

@@ -1,5 +1,4 @@
-//! The keys of groups and of client metrics subscriptions: two small tables, and what is checked of
-//! their values.
+//! Definitions and validation of the configuration keys of groups and client metrics subscriptions.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -14,24 +13,24 @@ use crate::metadata::ResourceType;
 
 /// A key of a group or of a client metrics subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SmallKey {
-    /// Its name.
+pub struct ResourceConfigKey {
+    /// The key as clients send it.
     pub name: &'static str,
-    /// Its type.
+    /// The type that values must parse as.
     pub kind: Kind,
-    /// Its default.
+    /// The value that applies if neither the key nor its synonym is set.
     pub default: &'static str,
     /// The broker key that gives the default; empty if there is none.
     pub synonym: &'static str,
-    /// What it sets, in a sentence or two, as DescribeConfigs shows it.
+    /// The documentation that DescribeConfigs returns.
     pub doc: &'static str,
-    /// The least value of a number.
-    least: i32,
-    /// The words that are allowed; empty if all are.
-    words: &'static [&'static str],
+    /// The minimum of a numeric value.
+    min: i32,
+    /// The allowed values. Empty if the key is not an enumeration.
+    allowed: &'static [&'static str],
 }
 
-impl SmallKey {
+impl ResourceConfigKey {
     const fn doc(mut self, doc: &'static str) -> Self {
         self.doc = doc;
         self
@@ -43,8 +42,8 @@ impl SmallKey {
         self.stored_form(text).unwrap_or_else(|_| text.into())
     }
 
-    /// Checks a value, and returns it in Kafka's spelling. That is also what is stored: Kafka's group
-    /// coordinator fails on a number with blanks around it.
+    /// Checks a value, and returns it in Kafka's spelling. That is also what is stored: Kafka's
+    /// group coordinator fails on a number with blanks around it.
     pub(super) fn stored_form(&self, text: &str) -> Result<String, ApiError> {
         let invalid = |code, why: &str| {
             let message = format!(
@@ -59,17 +58,14 @@ impl SmallKey {
         match (self.kind, value.parse::<i32>()) {
             (Kind::Int, Err(_)) => reject("Not a number of type INT"),
             (Kind::Int, Ok(ms)) if self.name == "interval.ms" => match ms {
-                _ if (self.least..=PUSH_INTERVAL_MS_MAX).contains(&ms) => Ok(ms.to_string()),
+                _ if (self.min..=PUSH_INTERVAL_MS_MAX).contains(&ms) => Ok(ms.to_string()),
                 _ => invalid(
                     ErrorCode::InvalidRequest,
-                    &format!(
-                        "Value must be from {} to {PUSH_INTERVAL_MS_MAX}",
-                        self.least
-                    ),
+                    &format!("Value must be from {} to {PUSH_INTERVAL_MS_MAX}", self.min),
                 ),
             },
-            (Kind::Int, Ok(number)) if number < self.least => {
-                reject(&format!("Value must be at least {}", self.least))
+            (Kind::Int, Ok(number)) if number < self.min => {
+                reject(&format!("Value must be at least {}", self.min))
             }
             (Kind::Int, Ok(number)) => Ok(number.to_string()),
             (Kind::List, _) => {
@@ -88,9 +84,12 @@ impl SmallKey {
                 Some(("by_duration", duration)) if is_duration(duration) => Ok(value.into()),
                 _ => reject("Must be earliest, latest or by_duration:PnDTnHnMn.nS"),
             },
-            (Kind::Boolean, _) if self.words.contains(&lower_case.as_str()) => Ok(lower_case),
-            _ if self.words.contains(&value) => Ok(value.into()),
-            _ => reject(&format!("String must be one of: {}", self.words.join(", "))),
+            (Kind::Boolean, _) if self.allowed.contains(&lower_case.as_str()) => Ok(lower_case),
+            _ if self.allowed.contains(&value) => Ok(value.into()),
+            _ => reject(&format!(
+                "String must be one of: {}",
+                self.allowed.join(", ")
+            )),
         }
     }
 }
@@ -120,16 +119,16 @@ const fn number(
     name: &'static str,
     default: &'static str,
     synonym: &'static str,
-    least: i32,
-) -> SmallKey {
-    SmallKey {
+    min: i32,
+) -> ResourceConfigKey {
+    ResourceConfigKey {
         name,
         kind: Kind::Int,
         default,
         synonym,
         doc: "",
-        least,
-        words: &[],
+        min,
+        allowed: &[],
     }
 }
 
@@ -138,50 +137,51 @@ const fn text(
     kind: Kind,
     default: &'static str,
     synonym: &'static str,
-    words: &'static [&'static str],
-) -> SmallKey {
-    SmallKey {
+    allowed: &'static [&'static str],
+) -> ResourceConfigKey {
+    ResourceConfigKey {
         name,
         kind,
         default,
         synonym,
         doc: "",
-        least: 0,
-        words,
+        min: 0,
+        allowed,
     }
 }
 
 /// The keys of a group, sorted by name.
 #[rustfmt::skip]
-pub static GROUP_KEYS: &[SmallKey] = &[
-    number("consumer.assignment.interval.ms", "1000", "group.consumer.assignment.interval.ms", 0).doc("How many milliseconds lie at the least between two assignments of a consumer group."),
-    number("consumer.heartbeat.interval.ms", "5000", "group.consumer.heartbeat.interval.ms", 1).doc("How often a member of a consumer group is told to send a heartbeat, in milliseconds."),
-    number("consumer.session.timeout.ms", "45000", "group.consumer.session.timeout.ms", 1).doc("After how many milliseconds without a heartbeat a member of a consumer group is removed."),
-    number("share.assignment.interval.ms", "1000", "group.share.assignment.interval.ms", 0).doc("How many milliseconds lie at the least between two assignments of a share group."),
+pub static GROUP_KEYS: &[ResourceConfigKey] = &[
+    number("consumer.assignment.interval.ms", "1000", "group.consumer.assignment.interval.ms", 0).doc("The minimum time in milliseconds between two assignments of a consumer group."),
+    number("consumer.heartbeat.interval.ms", "5000", "group.consumer.heartbeat.interval.ms", 1).doc("How often a member of a consumer group must send a heartbeat, in milliseconds."),
+    number("consumer.session.timeout.ms", "45000", "group.consumer.session.timeout.ms", 1).doc("The time in milliseconds without a heartbeat after which a member of a consumer group is removed."),
+    number("share.assignment.interval.ms", "1000", "group.share.assignment.interval.ms", 0).doc("The minimum time in milliseconds between two assignments of a share group."),
     text("share.auto.offset.reset", Kind::String, "latest", "", &[]).doc("Where a share group starts to read a partition: `earliest`, `latest`, or `by_duration:` and an ISO 8601 duration (PT1H) for records that are not older than it."),
-    number("share.delivery.count.limit", "5", "group.share.delivery.count.limit", 2).doc("How often a record is given to a share group before it is given up."),
-    number("share.heartbeat.interval.ms", "5000", "group.share.heartbeat.interval.ms", 1).doc("How often a member of a share group is told to send a heartbeat, in milliseconds."),
+    number("share.delivery.count.limit", "5", "group.share.delivery.count.limit", 2).doc("The maximum number of delivery attempts for a record in a share group."),
+    number("share.heartbeat.interval.ms", "5000", "group.share.heartbeat.interval.ms", 1).doc("How often a member of a share group must send a heartbeat, in milliseconds."),
     text("share.isolation.level", Kind::String, "read_uncommitted", "", &["read_committed", "read_uncommitted"]).doc("Which records of transactions a share group gets: only those that are committed (`read_committed`), or all, even aborted ones (`read_uncommitted`)."),
     number("share.partition.max.record.locks", "2000", "group.share.partition.max.record.locks", 100).doc("How many records of a partition a share group may hold locked at once."),
-    number("share.record.lock.duration.ms", "30000", "group.share.record.lock.duration.ms", 1000).doc("How many milliseconds a record stays locked for the member that a share group gave it to."),
+    number("share.record.lock.duration.ms", "30000", "group.share.record.lock.duration.ms", 1000).doc("How many milliseconds a record stays locked for the share group member that acquired it."),
     text("share.renew.acknowledge.enable", Kind::Boolean, "true", "", &["true", "false"]).doc("Whether members of a share group may renew the lock of a record."),
-    number("share.session.timeout.ms", "45000", "group.share.session.timeout.ms", 1).doc("After how many milliseconds without a heartbeat a member of a share group is removed."),
-    number("streams.assignment.interval.ms", "1000", "group.streams.assignment.interval.ms", 0).doc("How many milliseconds lie at the least between two assignments of a streams group."),
-    number("streams.heartbeat.interval.ms", "5000", "group.streams.heartbeat.interval.ms", 1).doc("How often a member of a streams group is told to send a heartbeat, in milliseconds."),
+    number("share.session.timeout.ms", "45000", "group.share.session.timeout.ms", 1).doc("The time in milliseconds without a heartbeat after which a member of a share group is removed."),
+    number("streams.assignment.interval.ms", "1000", "group.streams.assignment.interval.ms", 0).doc("The minimum time in milliseconds between two assignments of a streams group."),
+    number("streams.heartbeat.interval.ms", "5000", "group.streams.heartbeat.interval.ms", 1).doc("How often a member of a streams group must send a heartbeat, in milliseconds."),
     number("streams.initial.rebalance.delay.ms", "3000", "group.streams.initial.rebalance.delay.ms", 0).doc("How many milliseconds a new streams group waits for more members before its first assignment."),
     number("streams.num.standby.replicas", "0", "group.streams.num.standby.replicas", 0).doc("How many standby copies of each task's state a streams group keeps."),
-    number("streams.session.timeout.ms", "45000", "group.streams.session.timeout.ms", 1).doc("After how many milliseconds without a heartbeat a member of a streams group is removed."),
+    number("streams.session.timeout.ms", "45000", "group.streams.session.timeout.ms", 1).doc("The time in milliseconds without a heartbeat after which a member of a streams group is removed."),
 ];
 
 /// The keys of a client metrics subscription (KIP-714), sorted by name.
 #[rustfmt::skip]
-pub static CLIENT_METRICS_KEYS: &[SmallKey] = &[
+pub static CLIENT_METRICS_KEYS: &[ResourceConfigKey] = &[
     number("interval.ms", "300000", "", 100).doc("How often a client pushes its metrics, in milliseconds."),
-    text("match", Kind::List, "", "", &[]).doc("Which clients the subscription is meant for: NAME=REGEX with commas between them, all of which must fit. Empty: every client."),
-    text("metrics", Kind::List, "", "", &[]).doc("What the names of the metrics that are pushed start with, with commas between them. `*` means all metrics, empty none."),
+    text("match", Kind::List, "", "", &[]).doc("The clients that the subscription applies to: comma-separated NAME=REGEX selectors, all of which must match. Empty matches every client."),
+    text("metrics", Kind::List, "", "", &[]).doc("Comma-separated name prefixes of the metrics to push. `*` selects all metrics, and an empty list selects none."),
 ];
 
-/// Checks a group's values against the broker's bounds, and that a session outlives its heartbeats.
+/// Checks a group's values against the broker's bounds, and that each session timeout exceeds its
+/// heartbeat interval.
 pub(super) fn check_group(layers: &Layers<'_>, values: &Entries) -> Result<(), ApiError> {
     for key in GROUP_KEYS {
         if let Some(Ok(value)) = values
@@ -195,17 +195,20 @@ pub(super) fn check_group(layers: &Layers<'_>, values: &Entries) -> Result<(), A
         let name = |what: &str| format!("{kind}.{what}.ms");
         let (session, heartbeat) = (name("session.timeout"), name("heartbeat.interval"));
         let is_set = values.contains_key(&session) || values.contains_key(&heartbeat);
-        if is_set && in_force(layers, values, &session) <= in_force(layers, values, &heartbeat) {
-            return refuse(format!("{session} must be greater than {heartbeat}"));
+        if is_set
+            && effective_value(layers, values, &session)
+                <= effective_value(layers, values, &heartbeat)
+        {
+            return invalid_config(format!("{session} must be greater than {heartbeat}"));
         }
     }
     Ok(())
 }
 
-/// `group.consumer.session.timeout.ms` has the bounds `group.consumer.min.session.timeout.ms` and
-/// `group.consumer.max.session.timeout.ms`, and so have the others, as far as there are such keys. One
-/// name leaves a word out: `group.streams.max.standby.replicas`.
-fn check_bounds(layers: &Layers<'_>, key: &SmallKey, value: i64) -> Result<(), ApiError> {
+/// Checks a value against the broker's `min` and `max` keys, where they exist. For example,
+/// `group.consumer.min.session.timeout.ms` bounds `group.consumer.session.timeout.ms`.
+/// `group.streams.max.standby.replicas` omits the `num.` of its key.
+fn check_bounds(layers: &Layers<'_>, key: &ResourceConfigKey, value: i64) -> Result<(), ApiError> {
     let bound = |which: &str| {
         let rest = key.synonym.strip_prefix("group.")?;
         let (kind, rest) = rest.split_once('.')?;
@@ -217,19 +220,19 @@ fn check_bounds(layers: &Layers<'_>, key: &SmallKey, value: i64) -> Result<(), A
         }
     };
     match (bound("min"), bound("max")) {
-        (Some((name, least)), _) if value < least => refuse(format!(
+        (Some((name, min)), _) if value < min => invalid_config(format!(
             "{} must be greater than or equal to {name}",
             key.name
         )),
-        (_, Some((name, most))) if value > most => {
-            refuse(format!("{} must be less than or equal to {name}", key.name))
+        (_, Some((name, max))) if value > max => {
+            invalid_config(format!("{} must be less than or equal to {name}", key.name))
         }
         _ => Ok(()),
     }
 }
 
-/// A number of a group: its own, or the broker's for all groups.
-fn in_force(layers: &Layers<'_>, values: &Entries, name: &str) -> i64 {
+/// The effective numeric value: the group's override, or else the broker's default.
+fn effective_value(layers: &Layers<'_>, values: &Entries, name: &str) -> i64 {
     if let Some(Ok(own)) = values.get(name).map(|value| value.trim().parse()) {
         return own;
     }
@@ -241,7 +244,7 @@ fn in_force(layers: &Layers<'_>, values: &Entries, name: &str) -> i64 {
 }
 
 /// The key of a group or of a client metrics subscription.
-pub(super) fn key(kind: ResourceType, name: &str) -> Option<&'static SmallKey> {
+pub(super) fn key(kind: ResourceType, name: &str) -> Option<&'static ResourceConfigKey> {
     let keys = match kind {
         ResourceType::Group => GROUP_KEYS,
         ResourceType::ClientMetrics => CLIENT_METRICS_KEYS,
@@ -250,7 +253,8 @@ pub(super) fn key(kind: ResourceType, name: &str) -> Option<&'static SmallKey> {
     keys.iter().find(|key| key.name == name)
 }
 
-/// Checks a new value of a group or of a client metrics subscription, and returns the text to store.
+/// Checks a new value of a group or of a client metrics subscription, and returns the text to
+/// store.
 pub(super) fn stored_form(kind: ResourceType, name: &str, text: &str) -> Result<String, ApiError> {
     let (code, what) = match kind {
         ResourceType::Group => (ErrorCode::InvalidConfig, "group"),
@@ -260,7 +264,7 @@ pub(super) fn stored_form(kind: ResourceType, name: &str, text: &str) -> Result<
     key(kind, name).ok_or_else(unknown)?.stored_form(text)
 }
 
-fn refuse(why: String) -> Result<(), ApiError> {
+fn invalid_config(why: String) -> Result<(), ApiError> {
     Err(ApiError::new(ErrorCode::InvalidConfig, why))
 }
 
@@ -280,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_groups_values_are_within_the_brokers_bounds() {
+    fn group_values_must_be_within_the_brokers_bounds() {
         let session = "consumer.session.timeout.ms";
         assert_eq!(check(&[(session, "45000")]), Ok(()));
         for (set, why) in [
@@ -312,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_groups_session_outlives_its_heartbeats() {
+    fn session_timeout_must_exceed_the_heartbeat_interval() {
         let none = Entries::new();
         let file = Entries::from([
             (

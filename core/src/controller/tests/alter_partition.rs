@@ -1,4 +1,4 @@
-//! What leaders say of the replicas in sync where they do not know how things stand (KIP-497, KIP-903).
+//! AlterPartition requests with stale or unknown epochs (KIP-497, KIP-903).
 
 use ottla_wire::messages::{
     AlterPartitionRequest,
@@ -8,24 +8,24 @@ use ottla_wire::messages::{
 use super::{cluster::Cluster, *};
 use crate::metadata::PartitionImage;
 
-fn known(cluster: &Cluster) -> PartitionImage {
+fn current(cluster: &Cluster) -> PartitionImage {
     let topic = cluster.fixture.controller.image().topic("t").unwrap();
     topic.partition(0).unwrap().clone()
 }
 
-/// The leader of the first partition, which knows all of it, wants to be alone in sync.
+/// A valid request that shrinks the first partition's ISR to its leader.
 fn request(cluster: &Cluster) -> AlterPartitionRequest {
-    let known = known(cluster);
-    let broker_epoch = cluster.brokers[&known.leader].epoch;
-    let alone = BrokerState {
-        broker_id: known.leader,
+    let current = current(cluster);
+    let broker_epoch = cluster.brokers[&current.leader].epoch;
+    let leader = BrokerState {
+        broker_id: current.leader,
         broker_epoch,
         ..Default::default()
     };
     let partition = PartitionData {
-        leader_epoch: known.leader_epoch,
-        partition_epoch: known.partition_epoch,
-        new_isr_with_epochs: vec![alone],
+        leader_epoch: current.leader_epoch,
+        partition_epoch: current.partition_epoch,
+        new_isr_with_epochs: vec![leader],
         ..Default::default()
     };
     let topic = TopicData {
@@ -34,7 +34,7 @@ fn request(cluster: &Cluster) -> AlterPartitionRequest {
         ..Default::default()
     };
     AlterPartitionRequest {
-        broker_id: known.leader,
+        broker_id: current.leader,
         broker_epoch,
         topics: vec![topic],
         ..Default::default()
@@ -45,12 +45,12 @@ fn partition(request: &mut AlterPartitionRequest) -> &mut PartitionData {
     &mut request.topics[0].partitions[0]
 }
 
-fn ask(cluster: &mut Cluster, request: AlterPartitionRequest) -> ErrorCode {
+fn call(cluster: &mut Cluster, request: AlterPartitionRequest) -> ErrorCode {
     let request = Request::AlterPartition {
         request,
         with_epochs: true,
     };
-    match cluster.fixture.ask(request) {
+    match cluster.fixture.call(request) {
         Ok(Response::AlterPartition(response)) => {
             response.topics[0].partitions[0].error_code.into()
         }
@@ -59,36 +59,39 @@ fn ask(cluster: &mut Cluster, request: AlterPartitionRequest) -> ErrorCode {
     }
 }
 
-/// What is wrong with a request, how it comes to that, and the answer.
+/// A description, a change that invalidates the request, and the expected error.
 type Case = (&'static str, fn(&mut AlterPartitionRequest), ErrorCode);
 
 #[test]
-fn a_leader_that_speaks_of_an_epoch_that_is_over_or_unknown_is_refused_and_changes_nothing() {
+fn stale_or_future_epochs_are_rejected_and_change_nothing() {
     let mut cluster = Cluster::new("1");
-    // Another one leads now, under a later epoch, and the partition has changed more than once.
-    let first = known(&cluster).leader;
+    // Move leadership, so that the leader and partition epochs have both advanced.
+    let first = current(&cluster).leader;
     for is_lost in [true, false] {
-        assert_eq!(cluster.place(0, first, is_lost), Some(ErrorCode::None));
+        assert_eq!(
+            cluster.assign_directory(0, first, is_lost),
+            Some(ErrorCode::None)
+        );
     }
-    assert_ne!(known(&cluster).leader, first);
+    assert_ne!(current(&cluster).leader, first);
     let cases: [Case; 7] = [
         (
-            "a past epoch of the leader",
+            "stale leader epoch",
             |request| partition(request).leader_epoch -= 1,
             ErrorCode::FencedLeaderEpoch,
         ),
         (
-            "a past version of the partition",
+            "stale partition epoch",
             |request| partition(request).partition_epoch -= 1,
             ErrorCode::InvalidUpdateVersion,
         ),
         (
-            "an earlier life of a replica",
+            "stale broker epoch of a replica",
             |request| partition(request).new_isr_with_epochs[0].broker_epoch -= 1,
             ErrorCode::IneligibleReplica,
         ),
         (
-            "its own earlier life",
+            "stale broker epoch of the sender",
             |request| request.broker_epoch -= 1,
             ErrorCode::StaleBrokerEpoch,
         ),
@@ -98,34 +101,34 @@ fn a_leader_that_speaks_of_an_epoch_that_is_over_or_unknown_is_refused_and_chang
             ErrorCode::StaleBrokerEpoch,
         ),
         (
-            "an epoch that this controller has not heard of",
+            "future leader epoch",
             |request| partition(request).leader_epoch += 1,
             ErrorCode::NotController,
         ),
         (
-            "a version that it has not heard of",
+            "future partition epoch",
             |request| partition(request).partition_epoch += 1,
             ErrorCode::NotController,
         ),
     ];
-    for (wrong, spoil, expected) in cases {
-        let (before, log_end) = (known(&cluster), cluster.fixture.log.len());
+    for (case, invalidate, expected) in cases {
+        let (before, log_end) = (current(&cluster), cluster.fixture.log.len());
         let mut request = request(&cluster);
-        spoil(&mut request);
-        assert_eq!(ask(&mut cluster, request), expected, "{wrong}");
-        assert_eq!(known(&cluster), before, "{wrong}");
-        assert_eq!(cluster.fixture.log.len(), log_end, "{wrong}");
+        invalidate(&mut request);
+        assert_eq!(call(&mut cluster, request), expected, "{case}");
+        assert_eq!(current(&cluster), before, "{case}");
+        assert_eq!(cluster.fixture.log.len(), log_end, "{case}");
     }
-    let right = request(&cluster);
-    assert_eq!(ask(&mut cluster, right), ErrorCode::None);
-    assert_eq!(known(&cluster).isr.len(), 1);
+    let valid = request(&cluster);
+    assert_eq!(call(&mut cluster, valid), ErrorCode::None);
+    assert_eq!(current(&cluster).isr.len(), 1);
 }
 
 #[test]
-fn a_controller_that_leads_no_more_refuses_what_leaders_say_and_changes_nothing() {
+fn standby_controller_rejects_alter_partition() {
     let mut cluster = Cluster::new("1");
-    let (right, before) = (request(&cluster), known(&cluster));
+    let (valid, before) = (request(&cluster), current(&cluster));
     cluster.fixture.step(Input::AppendFailed);
-    assert_eq!(ask(&mut cluster, right), ErrorCode::NotController);
-    assert_eq!(known(&cluster), before);
+    assert_eq!(call(&mut cluster, valid), ErrorCode::NotController);
+    assert_eq!(current(&cluster), before);
 }

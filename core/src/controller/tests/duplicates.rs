@@ -1,4 +1,4 @@
-//! Requests that name one thing twice.
+//! Requests that list a partition twice.
 
 use ottla_wire::messages::{
     AlterPartitionReassignmentsRequest, ElectLeadersRequest,
@@ -9,7 +9,7 @@ use ottla_wire::messages::{
 use super::{cluster::Cluster, *};
 
 #[test]
-fn of_a_partition_that_is_moved_twice_at_once_only_the_first_counts() {
+fn duplicate_partition_in_a_reassignment_is_rejected() {
     let mut cluster = Cluster::new("1");
     let partition = |replicas: &[i32]| ReassignablePartition {
         partition_index: 0,
@@ -24,17 +24,17 @@ fn of_a_partition_that_is_moved_twice_at_once_only_the_first_counts() {
         }],
         ..Default::default()
     };
-    let answer = cluster.fixture.ask(Request::AlterReassignments(request));
-    let Ok(Response::AlterReassignments(answer)) = answer else {
-        panic!("{answer:?}");
+    let response = cluster.fixture.call(Request::AlterReassignments(request));
+    let Ok(Response::AlterReassignments(response)) = response else {
+        panic!("{response:?}");
     };
-    let codes = answer.responses[0].partitions.iter();
-    let codes: Vec<ErrorCode> = codes.map(|one| one.error_code.into()).collect();
+    let codes = response.responses[0].partitions.iter();
+    let codes: Vec<ErrorCode> = codes.map(|entry| entry.error_code.into()).collect();
     assert_eq!(codes, [ErrorCode::None, ErrorCode::InvalidRequest]);
 }
 
 #[test]
-fn who_asks_for_a_leader_of_one_unknown_partition_again_and_again_is_answered_in_few_words() {
+fn elect_leaders_errors_do_not_repeat_a_long_topic_name() {
     let mut cluster = Cluster::new("1");
     let request = ElectLeadersRequest {
         topic_partitions: Some(vec![TopicPartitions {
@@ -44,14 +44,19 @@ fn who_asks_for_a_leader_of_one_unknown_partition_again_and_again_is_answered_in
         }]),
         ..Default::default()
     };
-    let answer = cluster.fixture.ask(Request::ElectLeaders(request));
-    let Ok(Response::ElectLeaders(answer)) = answer else {
-        panic!("{answer:?}");
+    let response = cluster.fixture.call(Request::ElectLeaders(request));
+    let Ok(Response::ElectLeaders(response)) = response else {
+        panic!("{response:?}");
     };
-    let results = &answer.replica_election_results[0].partition_result;
-    let codes: Vec<ErrorCode> = results.iter().map(|one| one.error_code.into()).collect();
+    let results = &response.replica_election_results[0].partition_result;
+    let codes: Vec<ErrorCode> = results
+        .iter()
+        .map(|entry| entry.error_code.into())
+        .collect();
     let unknown = ErrorCode::UnknownTopicOrPartition;
     assert_eq!(codes, [unknown, unknown, ErrorCode::InvalidRequest]);
-    let mut words = results.iter().filter_map(|one| one.error_message.as_ref());
-    assert!(words.all(|words| words.len() < 100));
+    let mut messages = results
+        .iter()
+        .filter_map(|entry| entry.error_message.as_ref());
+    assert!(messages.all(|message| message.len() < 100));
 }
