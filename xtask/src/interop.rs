@@ -4,8 +4,8 @@
 //! into `target/interop/`. Each suite is a program under `xtask/interop/` that takes the broker's
 //! address and prints `ok NAME` or `FAILED NAME: why` a check; the same programs run against Apache
 //! Kafka with `--against ADDRESS`, which is how they were made. The suites that start and stop brokers
-//! of their own (`kafka-dir`, `configs`, `cluster`, `takeover`, `kills`) take the binary instead, and have nothing
-//! to do there; `wire` and `picture` need no broker.
+//! of their own (`kafka-dir`, `configs`, `cluster`, `takeover`, `kills`) take the binary instead,
+//! and have nothing to do there; `wire` and `picture` need no broker.
 
 #![allow(
     clippy::print_stdout,

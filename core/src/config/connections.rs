@@ -2,8 +2,8 @@
 //! and its overrides.
 //!
 //! Dynamic configuration is changed over a connection and survives a restart, so a limit that
-//! admits nobody could never be undone. Such a limit is rejected. If the metadata log already has
-//! one, the broker skips it and uses the next layer's value.
+//! rejects every client could never be undone. Such a limit is rejected. If the metadata log
+//! already has one, the broker skips it and uses the next layer's value.
 
 use alloc::{format, string::String, vec::Vec};
 use core::net::{IpAddr, Ipv4Addr};
@@ -40,7 +40,8 @@ impl Override {
         })
     }
 
-    /// The host's address, if it needs no lookup. As in Java, the empty host is the loopback address.
+    /// The host's address, if it needs no lookup. As in Java, the empty host is the loopback
+    /// address.
     fn literal(&self) -> Option<IpAddr> {
         match self.host.as_str() {
             "" => Some(Ipv4Addr::LOCALHOST.into()),
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_limit_that_admits_nobody_yields_to_the_next_layer() {
+    fn a_stored_limit_that_rejects_every_client_yields_to_the_next_layer() {
         let zero = [(PER_IP, "0"), ("max.connections", "0")];
         assert_eq!(limit(&zero, &[(PER_IP, "5")], "10.0.0.1"), 5);
         assert_eq!(limit(&zero, &[(OVERRIDES, "app:0")], "10.0.0.1"), UNLIMITED);

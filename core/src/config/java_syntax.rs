@@ -1,4 +1,5 @@
-//! Syntax checks for values that Kafka hands to Java's libraries: durations and regular expressions.
+//! Syntax checks for values that Kafka hands to Java's libraries: durations and regular
+//! expressions.
 
 /// Whether Java's `Duration.parse` accepts `text` (`PnDTnHnMn.nS`) and the result is not negative.
 pub(crate) fn is_duration(text: &str) -> bool {

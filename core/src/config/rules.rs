@@ -98,8 +98,8 @@ pub(crate) fn check_alone(entries: &Entries) -> Result<(), InvalidValue> {
     rules.try_for_each(|rule| rule.check(&layers))
 }
 
-/// Checks a dynamic change of a broker's configuration. Only rules that read a changed key count, so
-/// a rule that was already broken does not block other changes.
+/// Checks a dynamic change of a broker's configuration. Only rules that read a changed key count,
+/// so a rule that was already broken does not block other changes.
 pub fn check_change(before: &Layers<'_>, after: &Layers<'_>) -> Result<(), InvalidValue> {
     let is_changed = |key: &&str| {
         before.broker.get(*key) != after.broker.get(*key)

@@ -1,8 +1,8 @@
 //! How Kafka reads and writes configuration values.
 //!
-//! [`Key::parse`] accepts more spellings than Kafka does, such as `GZIP`. Kafka must be able to load
-//! everything in the metadata log, so the controller stores [`Key::stored_form`]. DescribeConfigs
-//! returns [`Key::canonical`].
+//! [`Key::parse`] accepts more spellings than Kafka does, such as `GZIP`. Kafka must be able to
+//! load everything in the metadata log, so the controller stores [`Key::stored_form`].
+//! DescribeConfigs returns [`Key::canonical`].
 
 use alloc::{
     borrow::Cow,

@@ -1,8 +1,9 @@
 //! Changing configurations, of topics, brokers, groups and client metrics subscriptions.
 //!
-//! A resource is changed as a whole or not at all. Each new value is checked and stored in a spelling
-//! that Kafka loads. The rules between the keys of a topic or a group are checked on the result of
-//! the change. A broker checks those that depend on its properties file ([`config::rules`]).
+//! A resource is changed as a whole or not at all. Each new value is checked and stored in a
+//! spelling that Kafka loads. The rules between the keys of a topic or a group are checked on the
+//! result of the change. A broker checks those that depend on its properties file
+//! ([`config::rules`]).
 
 mod repair;
 

@@ -43,8 +43,8 @@ impl SmallKey {
         self.stored_form(text).unwrap_or_else(|_| text.into())
     }
 
-    /// Checks a value, and returns it in Kafka's spelling. That is also what is stored: Kafka's group
-    /// coordinator fails on a number with blanks around it.
+    /// Checks a value, and returns it in Kafka's spelling. That is also what is stored: Kafka's
+    /// group coordinator fails on a number with blanks around it.
     pub(super) fn stored_form(&self, text: &str) -> Result<String, ApiError> {
         let invalid = |code, why: &str| {
             let message = format!(
@@ -250,7 +250,8 @@ pub(super) fn key(kind: ResourceType, name: &str) -> Option<&'static SmallKey> {
     keys.iter().find(|key| key.name == name)
 }
 
-/// Checks a new value of a group or of a client metrics subscription, and returns the text to store.
+/// Checks a new value of a group or of a client metrics subscription, and returns the text to
+/// store.
 pub(super) fn stored_form(kind: ResourceType, name: &str, text: &str) -> Result<String, ApiError> {
     let (code, what) = match kind {
         ResourceType::Group => (ErrorCode::InvalidConfig, "group"),

@@ -187,14 +187,14 @@ fn a_log_directory_without_a_name_and_one_named_twice_are_refused() {
 fn bounds_that_are_not_taken_as_given_are_told() {
     let error = read("max.connections.per.ip.overrides=10.0.0.1").unwrap_err();
     assert!(error.to_string().contains("ADDRESS:COUNT"), "{error}");
-    let told = read(
+    let warnings = read(
         "max.connections.per.ip.overrides=10.0.0.1:3,localhost:4\n\
          socket.request.max.bytes=2000000000",
     )
     .unwrap()
     .warnings();
-    assert_eq!(told.len(), 1, "{told:?}");
-    assert!(told[0].contains("2000000000"));
+    assert_eq!(warnings.len(), 1, "{warnings:?}");
+    assert!(warnings[0].contains("2000000000"));
 }
 
 #[test]

@@ -81,11 +81,13 @@ fn check<I: Io>(
     name: &Str,
     change: impl FnOnce(&mut Entries),
 ) -> Option<(Str, Str)> {
-    // The broker that forwarded the request has checked it against its own file.
-    if context.connection.is_for_controllers {
-        return None;
-    }
     let checked = broker.metadata.with_broker_layers(|image, own| {
+        // The broker that forwarded a request has checked it against its own file. A controller
+        // that is also a broker checks cluster defaults again: admin clients may reach it directly.
+        let is_own = name.is_empty() && image.broker(broker.settings.node_id).is_some();
+        if context.connection.is_for_controllers && !is_own {
+            return None;
+        }
         let (mut before, mut entries) = (*own, own.cluster.clone());
         if !name.is_empty() {
             // The controller rejects a name that is not a broker's id.

@@ -14,7 +14,8 @@ use crate::config::acts_on;
 /// How many topics one warning names. A cluster may have thousands of compacted topics.
 const TOPICS_NAMED_MAX: usize = 10;
 
-/// Logs one line for each topic key without effect, and one for the dynamic keys of broker `node_id`.
+/// Logs one line for each topic key without effect, and one for the dynamic keys of broker
+/// `node_id`.
 pub(crate) fn warn_of_configs(node_id: i32, image: &MetadataImage, delta: &MetadataDelta) {
     let mut topics_by_key: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
     for resource in &delta.configs {

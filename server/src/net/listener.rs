@@ -79,7 +79,7 @@ struct Shared<I: Io> {
 struct Place<I: Io> {
     shared: Arc<Shared<I>>,
     ip: IpAddr,
-    _room: Entry,
+    _slot: Entry,
 }
 
 impl Network {
@@ -219,8 +219,8 @@ async fn accept<I: Io>(
             accepted = shared.accept_one(&listener, settings.is_for_nodes) => accepted,
         };
         match accepted {
-            Ok((stream, peer, room)) => {
-                let Some(place) = shared.place(peer.ip(), room).await else {
+            Ok((stream, peer, slot)) => {
+                let Some(place) = shared.place(peer.ip(), slot).await else {
                     continue;
                 };
                 let info = Arc::new(ConnectionInfo {
@@ -287,7 +287,7 @@ impl<I: Io> Shared<I> {
     }
 
     /// A place for a connection from `ip`, unless it has too many.
-    async fn place(self: &Arc<Self>, ip: IpAddr, room: Entry) -> Option<Place<I>> {
+    async fn place(self: &Arc<Self>, ip: IpAddr, slot: Entry) -> Option<Place<I>> {
         let ip = ip.to_canonical();
         let metadata = &self.broker.metadata;
         let limits = metadata.with_broker_layers(|_, layers| PerIpLimits::new(layers));
@@ -302,7 +302,7 @@ impl<I: Io> Shared<I> {
                 return Some(Place {
                     shared: Arc::clone(self),
                     ip,
-                    _room: room,
+                    _slot: slot,
                 });
             }
             if *count == 0 {

@@ -68,7 +68,7 @@ fn served(port: u16) -> Option<TcpStream> {
 }
 
 #[test]
-fn limits_that_admit_nobody_are_rejected_in_the_file_and_in_both_requests() {
+fn limits_that_lock_clients_out_are_rejected_in_the_file_and_in_both_requests() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     let keys = [PER_IP, "max.connections", "max.connection.creation.rate"];
@@ -117,7 +117,7 @@ fn a_host_name_in_the_overrides_is_honoured_and_the_last_one_cannot_be_removed()
 }
 
 #[test]
-fn a_node_with_a_stored_limit_that_admits_nobody_starts_and_deletes_it() {
+fn a_node_with_a_stored_limit_that_locks_clients_out_starts_and_deletes_it() {
     let folder = tempfile::tempdir().unwrap();
     let (data, port) = (folder.path().join("data"), free_port());
     let broker = Process::start(&data, port, &[&format!("{OVERRIDES}=127.0.0.1:9")]);

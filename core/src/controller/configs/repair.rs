@@ -1,8 +1,9 @@
 //! Repairs stored configuration that Kafka cannot load, or that locks clients out. Earlier versions
 //! of Ottla stored such values. A controller writes the repair when it becomes active.
 //!
-//! A value that Ottla understands is respelled, and any other is deleted. Everything that Kafka loads
-//! or ignores stays as it is: unknown keys, read-only keys, and references to config providers.
+//! A value that Ottla understands is respelled, and any other is deleted. Everything that Kafka
+//! loads or ignores stays as it is: unknown keys, read-only keys, and references to config
+//! providers.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -82,7 +83,12 @@ fn enforce_rules(broker: &mut Entries, cluster: &mut Entries, file: Option<&Entr
             };
             let dynamic = |key: &&str| layers.broker.get(*key).or(layers.cluster.get(*key));
             let is_known = |key| dynamic(key).map_or(file.is_some(), |text| !is_reference(text));
-            let culprit = rule.keys.iter().find(|key| dynamic(key).is_some());
+            // Falling back to a shorter retention would delete records.
+            let mut deletable = rule
+                .keys
+                .iter()
+                .filter(|key| !key.starts_with("log.retention."));
+            let culprit = deletable.find(|key| dynamic(key).is_some());
             match culprit {
                 Some(key) if rule.keys.iter().all(is_known) && rule.check(&layers).is_err() => {
                     broker.remove(*key).or_else(|| cluster.remove(*key));

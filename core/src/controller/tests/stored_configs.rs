@@ -143,6 +143,17 @@ fn a_new_controller_repairs_exactly_what_kafka_cannot_load() {
 }
 
 #[test]
+fn a_repair_keeps_a_retention_that_conflicts_with_the_file() {
+    let mut fixture = Fixture::leading();
+    fixture.controller = Controller::new(ControllerSettings {
+        file: Entries::from([("log.local.retention.ms".into(), "-1".into())]),
+        ..settings()
+    });
+    fixture.restart_with(&[(Broker, "", "log.retention.ms", "99999999999")]);
+    assert!(fixture.appended.is_empty());
+}
+
+#[test]
 fn a_large_repair_is_split_and_resumes_after_a_rejected_batch() {
     let mut fixture = Fixture::leading();
     let count = limits::RECORDS_PER_METADATA_REQUEST_MAX + 1;
