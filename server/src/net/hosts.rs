@@ -25,8 +25,11 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(30);
 const CONCURRENT_LOOKUPS: usize = 8;
 
 /// The addresses of the configured host names.
-#[derive(Default)]
-pub(super) struct Hosts(Mutex<Cache>);
+pub(super) struct Hosts {
+    cache: Mutex<Cache>,
+    /// Whether the names may come from a config provider, and so must not be logged.
+    are_secret: bool,
+}
 
 #[derive(Default)]
 struct Cache {
@@ -37,6 +40,13 @@ struct Cache {
 }
 
 impl Hosts {
+    pub(super) fn new(secret_keys: &BTreeSet<String>) -> Arc<Self> {
+        Arc::new(Self {
+            cache: Mutex::default(),
+            are_secret: secret_keys.contains("max.connections.per.ip.overrides"),
+        })
+    }
+
     /// How many connections `ip` may have.
     pub(super) async fn limit<I: Io>(
         self: &Arc<Self>,
@@ -70,6 +80,7 @@ impl Hosts {
             let found = found.unwrap_or_default();
             match found.iter().find(|one| one.is_ipv4()).or(found.first()) {
                 Some(address) => drop(self.cache().addresses.insert(name, address.ip())),
+                None if self.are_secret => failed.push("[hidden]".to_owned()),
                 None => failed.push(name),
             }
         }
@@ -84,7 +95,7 @@ impl Hosts {
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

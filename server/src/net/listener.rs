@@ -100,7 +100,7 @@ impl Network {
             room: Room::following(broker),
             opened: Mutex::default(),
             per_ip: Mutex::new(BTreeMap::new()),
-            hosts: Arc::default(),
+            hosts: Hosts::new(&broker.settings.secret_keys),
         });
         let mut addresses = Vec::new();
         for (settings, (listener, address)) in bound {
