@@ -96,7 +96,7 @@ pub(crate) struct LoadArgs {
     /// Where the schemas of Avro are, and of JSON if it has any: http://HOST:8081.
     #[arg(long, value_name = "URL")]
     pub(crate) schema_registry: Option<Url>,
-    /// A JSON Schema of keys that are JSON: what their columns are, whatever the first keys say.
+    /// A JSON Schema of keys that are JSON: the types of their columns. A conflict with loaded files is an error.
     #[arg(long, value_name = "FILE")]
     pub(crate) key_schema: Option<PathBuf>,
     /// The same of values.

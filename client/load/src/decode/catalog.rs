@@ -1,8 +1,8 @@
 //! Stores the versions of a topic's key or value columns, which all its loaders share.
 //!
 //! `TOPIC/_ottla/value-columns/00000.columns` is the first version. The loader that stores the next
-//! number first defines that version, as with ranges. A version is a JSON document. Format version 1
-//! used a Parquet file without rows, which is still read.
+//! number first defines that version, as with ranges. A version is a JSON document. Format
+//! version 1 used a Parquet file without rows, which is still read.
 
 use std::fmt;
 

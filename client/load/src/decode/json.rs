@@ -1,6 +1,6 @@
 //! Reads JSON text: its encoding, its syntax and its values.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use bytes::Bytes;
 use serde_json::value::RawValue;
@@ -80,6 +80,8 @@ fn syntax_error(text: &str, error: &serde_json::Error) -> String {
         "; JSON writes true, false and null in lower case"
     } else if near.contains("NaN") || near.contains("Infinity") {
         "; JSON has no NaN or Infinity"
+    } else if near.trim_end().contains('\r') {
+        "; a record holds one JSON value, so convert CR line ends to LF before producing"
     } else {
         ""
     };
@@ -158,12 +160,12 @@ impl<'a> Walker<'a> {
                 self.take(1);
                 let mut fields = BTreeMap::new();
                 while self.has_item() {
-                    let name = String::from_utf8_lossy(&self.string()?).into_owned();
+                    let name = self.string()?.into_owned();
                     fields.insert(name, self.value(depth + 1)?);
                 }
                 Datum::Record(fields.into_iter().collect())
             }
-            Some(b'"') => Datum::Text(self.string()?),
+            Some(b'"') => Datum::Text(self.string()?.into_owned().into()),
             _ => {
                 let is_end = |byte: u8| !byte.is_ascii_alphanumeric() && !b"+-.".contains(&byte);
                 let len = self.rest.bytes().position(is_end);
@@ -177,7 +179,7 @@ impl<'a> Walker<'a> {
         })
     }
 
-    fn string(&mut self) -> Result<Bytes, String> {
+    fn string(&mut self) -> Result<Cow<'a, str>, String> {
         let (bytes, mut end, mut has_escapes) = (self.rest.as_bytes(), 1, false);
         while bytes[end] != b'"' {
             has_escapes |= bytes[end] == b'\\';
@@ -185,10 +187,10 @@ impl<'a> Walker<'a> {
         }
         let quoted = self.take(end + 1);
         if !has_escapes {
-            return Ok(Bytes::copy_from_slice(&bytes[1..end]));
+            return Ok(Cow::Borrowed(&quoted[1..end]));
         }
         let text = serde_json::from_str::<String>(quoted);
-        text.map(Bytes::from)
+        text.map(Cow::Owned)
             .map_err(|_| "is not valid Unicode: a \\u escape is half of a surrogate pair".into())
     }
 }
@@ -240,6 +242,7 @@ mod tests {
             (b"\xff\xfe\0\x001\0\0\0", "is UTF-32"),
             (b"\xff\xfe\x00\xd8", "is not valid UTF-16"),
             (br#"{"a": True}"#, "near `{\"a\": True}`; JSON writes true"),
+            (b"{}\r{}\r", "convert CR line ends"),
             (b"[NaN]", "JSON has no NaN"),
             (
                 b"[1]\x1b",

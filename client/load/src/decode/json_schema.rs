@@ -241,14 +241,14 @@ mod tests {
     }
 
     #[test]
-    fn what_no_table_can_have_is_told() {
-        let told = |schema| of(schema).unwrap_err();
+    fn a_schema_without_possible_columns_is_an_error() {
+        let error = |schema| of(schema).unwrap_err();
         let tree = r##"{"properties": {"left": {"$ref": "#"}, "a": {"type": "string"}}}"##;
-        assert!(told(tree).contains("has itself among its fields"));
-        assert!(told(r#"{"$ref": "other.json"}"#).contains("lacks other.json"));
+        assert!(error(tree).contains("has itself among its fields"));
+        assert!(error(r#"{"$ref": "other.json"}"#).contains("lacks other.json"));
         let mixed = r#"{"properties": {"a": {"type": ["string", "integer"]}}}"#;
-        assert!(told(mixed).contains("several types"));
-        assert!(told("{").contains("not valid JSON"));
+        assert!(error(mixed).contains("several types"));
+        assert!(error("{").contains("not valid JSON"));
     }
 
     #[test]

@@ -141,7 +141,7 @@ impl Leaf {
     }
 }
 
-/// Whether a number has no more than so many digits. Its bytes are as Avro and Parquet have them, the sign and the highest first.
+/// Whether a big-endian two's complement number has at most `most` decimal digits.
 fn has_digits(number: &[u8], most: i32) -> bool {
     let sign = number.first().map_or(0, |first| -i128::from(first >> 7));
     let mut bytes = number.iter().map(|byte| i128::from(*byte));
@@ -159,7 +159,7 @@ mod tests {
     use super::{super::columns::Node, *};
 
     #[test]
-    fn digits_are_counted_whatever_the_sign_and_the_bytes_before_them() {
+    fn digits_are_counted_without_the_sign_extension() {
         for (number, digits) in [(0, 1), (9, 1), (-9, 1), (10, 2), (-100, 3), (99_999, 5)] {
             let mut bytes = i64::to_be_bytes(number).to_vec();
             for _ in 0..20 {
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn what_some_cannot_read_becomes_plain_in_columns_that_exist_as_well() {
+    fn stored_types_that_spark_cannot_read_become_plain() {
         let (long, bytes) = (Physical::INT64, Physical::BYTE_ARRAY);
         let unit = TimeUnit::NANOS;
         let decimal = |scale, precision| Some(LogicalType::Decimal { scale, precision });

@@ -1,9 +1,9 @@
 //! The current columns of a topic's keys or values, and the protocol that changes them.
 //!
 //! A loader changes the columns by storing the next version in the [`Catalog`]. It may add columns
-//! at any time, but may replace only a type that is not frozen. Before it commits a range, it stores
-//! a version in which all columns are frozen. Both steps compete for the same number, so either the
-//! new type wins and the range is read again, or the old type stays permanently.
+//! at any time, but may replace only a type that is not frozen. Before it commits a range, it
+//! stores a version in which all columns are frozen. Both steps compete for the same number, so
+//! either the new type wins and the range is read again, or the old type stays permanently.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
