@@ -1,4 +1,4 @@
-//! Time: what the clocks say, and waiting for the monotonic one.
+//! Reading the clocks, sleeping and timeouts.
 
 use core::future::Future;
 use std::{pin::pin, time::Duration};
@@ -6,9 +6,9 @@ use std::{pin::pin, time::Duration};
 use futures_util::future::{Either, select};
 use ottla_core::time::{Instant, Now};
 
-/// A node's clocks.
+/// A node's monotonic clock and wall clock.
 pub trait Clock {
-    /// Both clocks, read together.
+    /// Reads the monotonic clock and the wall clock together.
     fn now(&self) -> Now;
 
     /// Completes once the monotonic clock has reached `deadline`; at once if it has passed.
@@ -19,8 +19,8 @@ pub trait Clock {
         self.sleep_until(self.now().monotonic.after(duration))
     }
 
-    /// Runs `future` until it completes or `duration` has passed; `None` means that it has. The
-    /// future is polled first, so one that is ready in time always wins.
+    /// Runs `future` for at most `duration`, and returns `None` on timeout. The future is polled
+    /// before the timer, so it wins if both are ready.
     fn timeout<F>(
         &self,
         duration: Duration,

@@ -1,11 +1,12 @@
-//! Disks: files and directories, with what is durable said plainly.
+//! Files and directories, and their durability guarantees.
 //!
-//! A write is in the page cache when it completes: another process reads it, a killed process
-//! leaves it, a power loss may lose or tear it. [`File::sync_data`] makes a file's bytes and length
-//! durable. A new, renamed or removed name is durable only after [`Disk::sync_dir`] of its folder. After a failed sync the file's unsynced
-//! bytes must be taken for lost: syncing again and succeeding proves nothing.
+//! A completed write is in the page cache. Other processes can read it and it survives a process
+//! kill, but a power loss may lose or tear it. [`File::sync_data`] makes a file's contents and
+//! length durable. Creating, renaming or removing a file is durable only after [`Disk::sync_dir`]
+//! on its directory. After a failed sync, the caller must treat the file's unsynced bytes as lost,
+//! even if a later sync succeeds.
 //!
-//! A full disk is `ErrorKind::StorageFull`; a write that met it may have written a part.
+//! A full disk is reported as `ErrorKind::StorageFull`. The failed write may be partially applied.
 
 use std::{
     future::Future,
@@ -15,7 +16,7 @@ use std::{
 
 use bytes::Bytes;
 
-/// Whether a call failed because this process, or all of them, have too many files open.
+/// Whether `error` means that the process or the system has reached its open file limit.
 #[must_use]
 pub fn is_out_of_files(error: &std::io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
@@ -28,16 +29,16 @@ pub enum OpenMode {
     Read,
     /// An existing file, for reading and writing.
     ReadWrite,
-    /// As `ReadWrite`, made empty if it is missing.
+    /// Like `ReadWrite`, but creates an empty file if none exists.
     Create,
-    /// As `ReadWrite`, refused with `AlreadyExists` if it is there.
+    /// Creates the file for reading and writing. Fails with `AlreadyExists` if it exists.
     CreateNew,
 }
 
-/// What [`Disk::list`] and [`Disk::metadata`] say of a name.
+/// A directory entry, as returned by [`Disk::list`] and [`Disk::metadata`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The last part of its path.
+    /// The last component of the path.
     pub name: String,
     /// Whether it is a directory.
     pub is_dir: bool,
@@ -45,54 +46,56 @@ pub struct Entry {
     pub len: u64,
 }
 
-/// A node's disks.
+/// File system operations on a node's disks.
 pub trait Disk: Clone + Send + Sync + 'static {
-    /// An open file.
+    /// The handle that [`Disk::open`] returns.
     type File: File;
-    /// Holds a directory lock; dropping it (or the process ending) lets the lock go.
+    /// Guard of a directory lock. The lock is released when the guard is dropped or the process
+    /// exits.
     type Lock: Send + Sync + 'static;
 
-    /// Opens a file.
+    /// Opens the file at `path`. Fails with `IsADirectory` if `path` is a directory.
     fn open(&self, path: &Path, mode: OpenMode) -> impl Future<Output = Result<Self::File>> + Send;
 
-    /// Makes a directory and its missing parents.
+    /// Creates a directory and any missing parents.
     fn create_dir_all(&self, path: &Path) -> impl Future<Output = Result<()>> + Send;
 
-    /// Makes the names in a directory durable.
+    /// Makes the entries of a directory durable.
     fn sync_dir(&self, path: &Path) -> impl Future<Output = Result<()>> + Send;
 
-    /// Renames a file or directory, replacing a file of the new name.
+    /// Renames a file or directory. An existing file at `to` is replaced.
     fn rename(&self, from: &Path, to: &Path) -> impl Future<Output = Result<()>> + Send;
 
-    /// Removes a file. Open handles of it stay readable.
+    /// Removes a file. Open handles to it remain readable.
     fn remove_file(&self, path: &Path) -> impl Future<Output = Result<()>> + Send;
 
-    /// Removes a directory and all that is in it.
+    /// Removes a directory and its contents recursively.
     fn remove_dir_all(&self, path: &Path) -> impl Future<Output = Result<()>> + Send;
 
     /// The entries of a directory, sorted by name.
     fn list(&self, path: &Path) -> impl Future<Output = Result<Vec<Entry>>> + Send;
 
-    /// What is at `path`; `NotFound` if nothing is.
+    /// Returns the entry at `path`, or `NotFound` if it does not exist.
     fn metadata(&self, path: &Path) -> impl Future<Output = Result<Entry>> + Send;
 
-    /// Bytes free for this process on the disk that holds `path`; `u64::MAX` if it reports no size.
+    /// Bytes available to this process on the file system of `path`, or `u64::MAX` if the file
+    /// system reports no size.
     fn free_space(&self, path: &Path) -> impl Future<Output = Result<u64>> + Send;
 
-    /// Bytes of the disk that holds `path`, free or not; `u64::MAX` if it reports no size.
+    /// Total size in bytes of the file system of `path`, or `u64::MAX` if it reports no size.
     fn total_space(&self, path: &Path) -> impl Future<Output = Result<u64>> + Send;
 
     /// How many files and connections this process may have open at once.
     fn open_files_max(&self) -> usize {
-        // What a process is given where nobody raised it.
+        // The usual default of `RLIMIT_NOFILE`.
         1024
     }
 
-    /// Takes the exclusive lock that the file at `path` (made if missing) stands for;
-    /// `WouldBlock` if another process holds it.
+    /// Takes an exclusive lock on the file at `path`, creating the file if necessary. Fails with
+    /// `WouldBlock` if another process holds the lock.
     fn lock(&self, path: &Path) -> impl Future<Output = Result<Self::Lock>> + Send;
 
-    /// A whole file. For small files (checkpoints, properties).
+    /// Reads a whole file. Intended for small files, such as checkpoints and properties.
     fn read(&self, path: &Path) -> impl Future<Output = Result<Bytes>> + Send {
         async move {
             let file = self.open(path, OpenMode::Read).await?;
@@ -102,49 +105,50 @@ pub trait Disk: Clone + Send + Sync + 'static {
         }
     }
 
-    /// Puts a whole small file in place so that after any crash either the old or the new one is
-    /// there, whole: written beside it as `NAME.tmp`, synced, renamed, and the folder synced.
+    /// Atomically replaces a small file: a crash leaves either the old or the new contents,
+    /// complete. Writes and syncs `NAME.tmp`, renames it to `NAME`, and syncs the directory.
     fn replace(&self, path: &Path, contents: Bytes) -> impl Future<Output = Result<()>> + Send {
         async move {
-            let mut beside = path.as_os_str().to_owned();
-            beside.push(".tmp");
-            let beside = PathBuf::from(beside);
-            let file = self.open(&beside, OpenMode::Create).await?;
+            let mut temporary = path.as_os_str().to_owned();
+            temporary.push(".tmp");
+            let temporary = PathBuf::from(temporary);
+            let file = self.open(&temporary, OpenMode::Create).await?;
             file.truncate(0).await?;
             file.write_at(0, vec![contents]).await?;
             file.sync_data().await?;
-            self.rename(&beside, path).await?;
+            self.rename(&temporary, path).await?;
             match path.parent() {
-                Some(folder) => self.sync_dir(folder).await,
+                Some(dir) => self.sync_dir(dir).await,
                 None => Ok(()),
             }
         }
     }
 }
 
-/// An open file. Clones share the one open file; all positions are explicit, so clones may be used
-/// at once.
+/// An open file. Clones share the underlying file, and can be used concurrently because every call
+/// takes an explicit position.
 #[expect(
     clippy::len_without_is_empty,
-    reason = "a length is a system call; nobody asks for less"
+    reason = "`is_empty` would cost the same system call, and has no callers"
 )]
 pub trait File: Clone + Send + Sync + 'static {
-    /// Up to `len` bytes at `at`: fewer only at the end of the file.
+    /// Reads `len` bytes at position `at`. Returns fewer bytes only at the end of the file.
     fn read_at(&self, at: u64, len: usize) -> impl Future<Output = Result<Bytes>> + Send;
 
-    /// Says that `len` bytes at `at` will be read soon. A backend may begin to read them; nothing depends on it.
+    /// Hints that `len` bytes at position `at` will be read soon. The backend may start a
+    /// read-ahead or ignore the hint.
     fn expect_read(&self, at: u64, len: usize) {
         let _ = (at, len);
     }
 
-    /// Writes `pieces`, one after the other, at `at`; past the end the gap reads as zeros. An error
-    /// may leave a part of them written.
+    /// Writes `pieces` consecutively at position `at`. A write past the end of the file leaves a
+    /// gap that reads as zeros. A failed write may be partially applied.
     fn write_at(&self, at: u64, pieces: Vec<Bytes>) -> impl Future<Output = Result<()>> + Send;
 
     /// Makes all completed writes to this file durable, its length included.
     fn sync_data(&self) -> impl Future<Output = Result<()>> + Send;
 
-    /// Cuts or extends (with zeros) the file to `len` bytes.
+    /// Truncates the file to `len` bytes, or extends it with zeros.
     fn truncate(&self, len: u64) -> impl Future<Output = Result<()>> + Send;
 
     /// The file's length in bytes.

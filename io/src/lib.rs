@@ -1,33 +1,36 @@
-//! Ottla's effects: disk, network, clock, randomness and tasks, as traits, and their real backend.
+//! Ottla's I/O traits (disk, network, clock, randomness and tasks) and their production backend.
 //!
-//! The broker and the client are generic over [`Io`]. Production gives them [`real`], built on
-//! tokio; the simulator gives them a disk and a network of its own. [`conformance`] is one suite of
-//! generic functions that every backend must pass, so that the simulated world cannot drift from
-//! the real one.
+//! The broker and the client are generic over [`Io`]. In production they use [`real`], which is
+//! built on tokio. The simulator provides its own disk and network. Every backend must pass the
+//! [`conformance`] suite, which keeps the simulated backend consistent with the real one.
 //!
-//! Futures returned here are `Send` and may be dropped at any point: a dropped read has no effect;
-//! a dropped write or sync may or may not have happened.
+//! All returned futures are `Send` and may be dropped at any point. A dropped read has no effect. A
+//! dropped write or sync may or may not take effect.
 
+pub mod cache;
 pub mod clock;
+mod compat;
 pub mod conformance;
 pub mod disk;
-pub mod memory;
 pub mod net;
 pub mod real;
 pub mod syncs;
 pub mod task;
 
 pub use clock::Clock;
+#[allow(deprecated, reason = "aliases of released names")]
+pub use compat::memory;
 pub use disk::{Disk, File, OpenMode};
 pub use net::{Listener, Net, Stream};
 pub use task::{Spawn, Task, TaskLost};
 
-/// Randomness that a backend hands out: the operating system's, or a stream drawn from the seed.
+/// A source of random bytes: the operating system in production, a seeded generator in the
+/// simulator.
 pub trait Random {
-    /// Fills `bytes` with randomness good enough for identifiers and for seeding generators.
+    /// Fills `bytes` with random data suitable for identifiers and for seeding generators.
     fn fill_random(&self, bytes: &mut [u8]);
 
-    /// A random 64-bit number, for seeding a machine's own generator.
+    /// Returns a random 64-bit number, for example to seed a state machine's generator.
     fn random_u64(&self) -> u64 {
         let mut bytes = [0; 8];
         self.fill_random(&mut bytes);
@@ -35,15 +38,15 @@ pub trait Random {
     }
 }
 
-/// Everything that a node may do to the world. Cheap to clone.
+/// A node's only access to disk, network, time, randomness and tasks. Cheap to clone.
 pub trait Io: Clock + Random + Spawn + Clone + Send + Sync + 'static {
-    /// The node's disks.
+    /// The backend's file system implementation.
     type Disk: Disk;
-    /// The node's network.
+    /// The backend's network implementation.
     type Net: Net;
 
-    /// The node's disks.
+    /// Returns the handle for file and directory operations.
     fn disk(&self) -> &Self::Disk;
-    /// The node's network.
+    /// Returns the handle for listening and connecting.
     fn net(&self) -> &Self::Net;
 }

@@ -4,28 +4,35 @@ use std::{future::Future, io::Result, net::SocketAddr};
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// A node's network.
+/// Network operations of a node: listening, name resolution and connecting.
 pub trait Net: Clone + Send + Sync + 'static {
-    /// What [`Net::listen`] gives.
+    /// The listener that [`Net::listen`] returns.
     type Listener: Listener<Stream = Self::Stream>;
-    /// A connection.
+    /// The type of both outbound and accepted connections.
     type Stream: Stream;
 
     /// Binds `address` (port 0 picks a free one) and listens on it.
     fn listen(&self, address: SocketAddr) -> impl Future<Output = Result<Self::Listener>> + Send;
 
-    /// The addresses of a host name, or of an address written as text.
+    /// Resolves a host name or a literal IP address.
     fn resolve(
         &self,
         host: &str,
         port: u16,
     ) -> impl Future<Output = Result<Vec<SocketAddr>>> + Send;
 
-    /// Connects to a listener. Without an answer this waits as long as the backend does: callers
-    /// set a time-out of their own.
+    /// Connects to a listener. If the peer does not respond, the wait depends on the backend, so
+    /// callers should set their own timeout.
     fn connect(&self, to: SocketAddr) -> impl Future<Output = Result<Self::Stream>> + Send;
 
-    /// How many connections there is room for now, leaving some for files that are opened later.
+    /// How many more connections can be opened now, after reserving descriptors for files.
+    fn available_connections(&self) -> usize {
+        #[allow(deprecated, reason = "a backend may override only the former name")]
+        self.room()
+    }
+
+    #[deprecated(note = "use `available_connections`")]
+    #[doc(hidden)]
     fn room(&self) -> usize {
         usize::MAX
     }
@@ -33,28 +40,28 @@ pub trait Net: Clone + Send + Sync + 'static {
 
 /// A bound, listening address.
 pub trait Listener: Send + Sync + 'static {
-    /// A connection.
+    /// The type of accepted connections.
     type Stream: Stream;
 
-    /// The next connection and its peer's address.
+    /// Waits for the next connection, and returns it with the peer's address.
     fn accept(&self) -> impl Future<Output = Result<(Self::Stream, SocketAddr)>> + Send;
 
-    /// The address that is bound.
+    /// The bound address, with the actual port if port 0 was requested.
     fn local_addr(&self) -> Result<SocketAddr>;
 }
 
-/// A connection: an ordered stream of bytes each way.
+/// A connection: an ordered byte stream in each direction.
 ///
-/// `poll_shutdown` closes the sending half only: the peer reads end of file, and may go on sending.
-/// Dropping the stream closes both halves; a peer that then sends gets a reset. Writes push back
-/// when the peer does not read.
+/// `poll_shutdown` closes only the sending half. The peer then reads end of file and may continue
+/// to send. Dropping the stream closes both halves, and a peer that sends afterwards gets a reset.
+/// Writes are subject to backpressure when the peer does not read.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
-    /// The other end's address.
+    /// The address of the remote end.
     fn peer_addr(&self) -> Result<SocketAddr>;
 
-    /// This end's address.
+    /// The address of the local end.
     fn local_addr(&self) -> Result<SocketAddr>;
 
-    /// Ends the connection at once, dropping what was not sent: the peer sees a reset.
+    /// Closes the connection immediately and discards unsent data. The peer sees a reset.
     fn reset(self);
 }

@@ -1,19 +1,22 @@
-//! Making files durable, many at once where many wait.
+//! Schedules file syncs, and batches them into one `syncfs` when many are pending.
 //!
-//! Each `fdatasync` is a transaction of the file system's journal and a flush of the device. A thousand
-//! partitions that are written to at once would wait for a thousand of them, one after the other. So a few files
-//! are synced each by itself, which is quickest for one; where more wait, one `syncfs` makes all of them
-//! durable (docs/adr/0010: 5 ms in place of 210 for a thousand files). It covers whatever was written before
-//! it began, and what comes while it runs waits for the next.
+//! Each `fdatasync` commits the file system's journal and flushes the device. A thousand partitions
+//! that are written at once would wait for a thousand sequential syncs. When few syncs are pending,
+//! each file is synced individually, which has the lowest latency. When many are pending, one
+//! `syncfs` makes them all durable (docs/adr/0010: 5 ms instead of 210 ms for a thousand files). A
+//! `syncfs` covers the writes made before it started. Requests that arrive while it runs wait for
+//! the next one.
 //!
-//! A file that could not be written says so at its next `fdatasync`, once; the file system says it once as well, to whoever
-//! asks first, and not whose error it is. So when it has failed once, every file is synced by itself from then on: an error
-//! that belongs to one who does not wait now must still find it.
+//! A write error is reported once by the file's next `fdatasync`. It is also reported once by the
+//! next `syncfs`, which does not identify the file. After one failed `syncfs`, all files are
+//! therefore synced individually. The error may belong to a file with no pending sync, and must
+//! still reach that file's writer.
 //!
-//! A file system that has stopped because of an error of its own may say that all is well, since nothing is left to be
-//! written (btrfs, f2fs, ext4 before Linux 6.12). A file's `fdatasync` fails there. So one is asked for after each `syncfs`.
+//! A file system that has shut down after an internal error may report a successful `syncfs`,
+//! because it has nothing left to write (btrfs, f2fs, and ext4 before Linux 6.12). `fdatasync`
+//! fails in that state, so every `syncfs` is followed by an `fdatasync` of one file.
 //!
-//! What is believed durable and is not is lost without a word: so the real disk and the simulated one share this.
+//! A bug here would lose data silently, so the real disk and the simulated disk share this code.
 
 use std::{
     collections::VecDeque,
@@ -25,86 +28,89 @@ use std::{
     },
 };
 
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::syncs::*;
 use ottla_core::marks;
 use tokio::sync::oneshot;
 
-/// Files that are synced at the same time, each by itself.
-const ALONE_MAX: usize = 4;
+/// Maximum number of concurrent single-file syncs.
+const WORKERS_MAX: usize = 4;
 
-/// A file system, as far as its syncs go.
+/// The sync operations of a file system.
 pub trait FileSystem: Send + Sync + 'static {
-    /// What is synced: an open file, or a folder's names.
+    /// The target of a sync: an open file or a directory.
     type File: Send + Sync + 'static;
 
-    /// Whether it can be synced as a whole, and says if something could not be written.
+    /// Whether the file system supports a `syncfs` that reports write errors.
     fn may_be_whole(&self) -> bool;
 
-    /// Makes all durable that was written before this began.
+    /// Makes all writes that completed before this call durable (`syncfs`).
     fn sync_whole(&self) -> impl Future<Output = Result<()>> + Send;
 
     /// Makes one file durable.
     fn sync(&self, file: &Self::File) -> impl Future<Output = Result<()>> + Send;
 }
 
-/// The syncs of one file system.
+/// The sync scheduler of one file system.
 #[derive(Debug)]
 pub struct Syncs<F: FileSystem> {
     system: F,
-    /// So many that wait are synced together, and those that come right behind them. Others who write to the same file
-    /// system are made to wait with them, so it is not begun for less.
-    together_min: usize,
-    /// It has failed as a whole.
+    /// Number of pending syncs at which batching starts. A `syncfs` also delays other writers to
+    /// the file system, so it is not used for fewer.
+    batch_threshold: usize,
+    /// Whether a `syncfs` has failed, which disables batching permanently.
     failed: AtomicBool,
     state: Mutex<State<F::File>>,
 }
 
 #[derive(Debug)]
 struct State<T> {
-    waiting: VecDeque<Job<T>>,
-    /// Who is at it.
+    pending: VecDeque<Job<T>>,
+    /// Number of running [`Syncs::work`] calls.
     workers: usize,
-    /// One of them syncs the whole file system.
-    whole: bool,
-    /// Many waited a moment ago: more are on their way, and none of them is synced by itself.
-    busy: bool,
+    /// Whether a worker is running `syncfs`.
+    syncfs: bool,
+    /// Whether the threshold was reached recently. More requests are then likely, so batching
+    /// continues while more than one is pending.
+    batching: bool,
 }
 
-/// A file, and who waits for it.
+/// A pending sync and the channel for its result.
 #[derive(Debug)]
 struct Job<T> {
     file: T,
     done: oneshot::Sender<Result<()>>,
 }
 
-/// Why a file system was not synced as a whole.
+/// The reason that a batched sync failed.
 #[derive(Debug)]
-enum Failed {
-    /// Something in it could not be written, and nobody knows what.
-    Something(Error),
-    /// The one file that was asked for could not be.
-    One(Error),
+enum BatchError {
+    /// `syncfs` failed. The affected file is unknown.
+    FileSystem(Error),
+    /// The `fdatasync` that follows `syncfs` failed.
+    Probe(Error),
 }
 
-/// What comes of a sync that was asked for.
-pub struct Asked {
-    /// The answer.
+/// A queued sync, as returned by [`Syncs::submit`].
+pub struct PendingSync {
+    /// Receives the result of the sync.
     pub answer: oneshot::Receiver<Result<()>>,
-    /// Whether the caller is to have [`Syncs::work`] run.
+    /// Whether the caller must start a worker that runs [`Syncs::work`].
     pub begins: bool,
 }
 
 impl<F: FileSystem> Syncs<F> {
-    /// Where `together_min` wait, they are synced together.
-    pub fn new(system: F, together_min: usize) -> Self {
+    /// Creates a scheduler that uses `syncfs` when at least `batch_threshold` syncs are pending.
+    pub fn new(system: F, batch_threshold: usize) -> Self {
         Self {
             system,
-            together_min,
+            batch_threshold,
             failed: AtomicBool::new(false),
             state: Mutex::new(State {
-                waiting: VecDeque::new(),
+                pending: VecDeque::new(),
                 workers: 0,
-                whole: false,
-                busy: false,
+                syncfs: false,
+                batching: false,
             }),
         }
     }
@@ -113,71 +119,72 @@ impl<F: FileSystem> Syncs<F> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks for a file to be made durable.
-    pub fn ask(&self, file: F::File) -> Asked {
+    /// Queues a sync of `file`.
+    pub fn submit(&self, file: F::File) -> PendingSync {
         let (done, answer) = oneshot::channel();
         let mut state = self.state();
-        state.waiting.push_back(Job { file, done });
-        let begins = state.workers < ALONE_MAX && !state.whole;
+        state.pending.push_back(Job { file, done });
+        let begins = state.workers < WORKERS_MAX && !state.syncfs;
         state.workers += usize::from(begins);
-        Asked { answer, begins }
+        PendingSync { answer, begins }
     }
 
-    /// Takes what waits until nothing does, or another takes all of it.
+    /// Performs pending syncs until none remain or another worker starts a `syncfs`.
     pub async fn work(&self) {
         while let Some(jobs) = self.take() {
-            let is_whole = jobs.len() > 1;
-            let together = match jobs.first().filter(|_| is_whole) {
-                Some(one) => Some(self.sync_together(&one.file).await),
+            let is_batch = jobs.len() > 1;
+            let batched = match jobs.first().filter(|_| is_batch) {
+                Some(first) => Some(self.sync_batch(&first.file).await),
                 None => None,
             };
-            let synced = matches!(together, Some(Ok(())));
-            // Its file has told that once, and would say that all is well when it is asked again.
-            let mut told = match together {
-                Some(Err(Failed::One(error))) => Some(error),
+            let synced = matches!(batched, Some(Ok(())));
+            // The first file reports its error only once. Syncing it again would succeed, so its
+            // waiter gets this error.
+            let mut probe_error = match batched {
+                Some(Err(BatchError::Probe(error))) => Some(error),
                 _ => None,
             };
             for Job { file, done } in jobs {
-                let result = match told.take() {
+                let result = match probe_error.take() {
                     Some(error) => Err(error),
                     None if synced => Ok(()),
                     None => self.system.sync(&file).await,
                 };
-                // Nobody there any more is fine.
+                // The send fails if the waiter has gone, which is harmless.
                 let _ = done.send(result);
             }
-            if is_whole {
-                self.state().whole = false;
+            if is_batch {
+                self.state().syncfs = false;
             }
         }
     }
 
-    /// Makes all durable that was written; `one` of those who wait says whether the file system still works.
-    async fn sync_together(&self, one: &F::File) -> std::result::Result<(), Failed> {
+    /// Runs `syncfs`, then syncs `probe` to check that the file system has not shut down.
+    async fn sync_batch(&self, probe: &F::File) -> std::result::Result<(), BatchError> {
         marks::SYNCED_TOGETHER.reach();
         let synced = match self.system.sync_whole().await {
-            Ok(()) => self.system.sync(one).await.map_err(Failed::One),
-            Err(error) => Err(Failed::Something(error)),
+            Ok(()) => self.system.sync(probe).await.map_err(BatchError::Probe),
+            Err(error) => Err(BatchError::FileSystem(error)),
         };
-        if let Err(Failed::Something(error) | Failed::One(error)) = &synced {
-            tracing::warn!(%error, "a file system could not write something: files are synced one by one now");
+        if let Err(BatchError::FileSystem(error) | BatchError::Probe(error)) = &synced {
+            tracing::warn!(%error, "file system sync failed; syncing files individually from now on");
             self.failed.store(true, Ordering::Relaxed);
         }
         synced
     }
 
-    /// The next file, or all that wait if they are many.
+    /// Takes the next job, or all pending jobs when batching. `None` stops the worker.
     fn take(&self) -> Option<Vec<Job<F::File>>> {
         let mut state = self.state();
-        if !state.whole && !state.waiting.is_empty() {
-            let together = self.system.may_be_whole() && !self.failed.load(Ordering::Relaxed);
-            state.busy &= state.waiting.len() > 1;
-            state.busy |= state.waiting.len() >= self.together_min;
-            if together && state.busy {
-                state.whole = state.waiting.len() > 1;
-                return Some(state.waiting.drain(..).collect());
+        if !state.syncfs && !state.pending.is_empty() {
+            let batched = self.system.may_be_whole() && !self.failed.load(Ordering::Relaxed);
+            state.batching &= state.pending.len() > 1;
+            state.batching |= state.pending.len() >= self.batch_threshold;
+            if batched && state.batching {
+                state.syncfs = state.pending.len() > 1;
+                return Some(state.pending.drain(..).collect());
             }
-            return Some(state.waiting.pop_front().into_iter().collect());
+            return Some(state.pending.pop_front().into_iter().collect());
         }
         state.workers -= 1;
         None
@@ -195,81 +202,81 @@ mod tests {
 
     use super::*;
 
-    type Answer = fn() -> Result<()>;
+    type SyncFn = fn() -> Result<()>;
 
-    /// A file system that answers so.
+    /// A file system whose `syncfs` result is scripted.
     struct Fake {
-        whole: Answer,
-        asked: Arc<AtomicUsize>,
+        syncfs: SyncFn,
+        syncfs_calls: Arc<AtomicUsize>,
     }
 
     impl FileSystem for Fake {
-        type File = Answer;
+        type File = SyncFn;
 
         fn may_be_whole(&self) -> bool {
             true
         }
 
         async fn sync_whole(&self) -> Result<()> {
-            self.asked.fetch_add(1, Ordering::Relaxed);
-            (self.whole)()
+            self.syncfs_calls.fetch_add(1, Ordering::Relaxed);
+            (self.syncfs)()
         }
 
-        async fn sync(&self, file: &Answer) -> Result<()> {
+        async fn sync(&self, file: &SyncFn) -> Result<()> {
             file()
         }
     }
 
-    /// How often the file system is asked when many wait for files in it, three times, and whether all are told that they are
-    /// durable.
-    fn asked(whole: Answer, file: Answer) -> (usize, bool) {
+    /// Runs three rounds of many concurrent syncs. Returns the number of `syncfs` calls, and
+    /// whether every sync succeeded.
+    fn run_rounds(syncfs: SyncFn, file: SyncFn) -> (usize, bool) {
         const MANY: usize = 8;
-        let asked = Arc::new(AtomicUsize::new(0));
+        let syncfs_calls = Arc::new(AtomicUsize::new(0));
         let system = Fake {
-            whole,
-            asked: Arc::clone(&asked),
+            syncfs,
+            syncfs_calls: Arc::clone(&syncfs_calls),
         };
         let syncs = Syncs::new(system, MANY);
         let mut is_durable = true;
         for _ in 0..3 {
-            let answers: Vec<_> = (0..MANY).map(|_| syncs.ask(file)).collect();
-            for answer in &answers {
-                if answer.begins {
+            let submitted: Vec<_> = (0..MANY).map(|_| syncs.submit(file)).collect();
+            for pending in &submitted {
+                if pending.begins {
                     syncs.work().now_or_never().unwrap();
                 }
             }
-            for answer in answers {
-                is_durable &= answer.answer.now_or_never().unwrap().unwrap().is_ok();
+            for pending in submitted {
+                is_durable &= pending.answer.now_or_never().unwrap().unwrap().is_ok();
             }
         }
-        (asked.load(Ordering::Relaxed), is_durable)
+        (syncfs_calls.load(Ordering::Relaxed), is_durable)
     }
 
-    fn works() -> Result<()> {
+    fn succeeds() -> Result<()> {
         Ok(())
     }
 
     fn fails() -> Result<()> {
-        Err(Error::other("no"))
+        Err(Error::other("injected failure"))
     }
 
     #[test]
-    fn many_that_wait_are_synced_together_until_that_has_failed_once() {
-        assert_eq!(asked(works, works), (3, true));
-        assert_eq!(asked(fails, works), (1, true));
-        // As of a file system that has stopped: it says that all is well, and no file can be synced.
-        assert_eq!(asked(works, fails), (1, false));
+    fn pending_syncs_are_batched_until_the_first_syncfs_failure() {
+        assert_eq!(run_rounds(succeeds, succeeds), (3, true));
+        assert_eq!(run_rounds(fails, succeeds), (1, true));
+        // On a file system that has shut down, `syncfs` succeeds and every file sync fails.
+        assert_eq!(run_rounds(succeeds, fails), (1, false));
     }
 
     #[test]
-    fn what_a_file_tells_once_reaches_who_waits_for_it() {
+    fn error_that_a_file_reports_once_reaches_its_waiter() {
         fn fails_once() -> Result<()> {
-            static ASKED: AtomicUsize = AtomicUsize::new(0);
-            match ASKED.fetch_add(1, Ordering::Relaxed) {
+            static CALLS: AtomicUsize = AtomicUsize::new(0);
+            match CALLS.fetch_add(1, Ordering::Relaxed) {
                 0 => fails(),
-                _ => works(),
+                _ => succeeds(),
             }
         }
-        assert_eq!(asked(works, fails_once), (1, false));
+        assert_eq!(run_rounds(succeeds, fails_once), (1, false));
     }
 }

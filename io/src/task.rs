@@ -1,7 +1,7 @@
-//! Tasks: starting one, waiting for it, ending it.
+//! Spawning, joining and aborting tasks.
 //!
-//! A backend only has to run a boxed future ([`Spawn::spawn_detached`]); joining and aborting are
-//! built on it here, once, so that they mean the same in production and in the simulator.
+//! A backend only has to run a boxed future ([`Spawn::spawn_detached`]). Joining and aborting are
+//! implemented here, so they behave the same in production and in the simulator.
 
 use std::{
     future::Future,
@@ -14,38 +14,55 @@ use tokio::sync::oneshot;
 
 /// Starts tasks on the backend's executor.
 pub trait Spawn {
-    /// Runs `future` to its end. `name` shows in traces.
+    /// Runs `future` to completion. `name` appears in traces.
     fn spawn_detached(&self, name: &'static str, future: BoxFuture<'static, ()>);
 
-    /// Runs `future`, which calls the disk again and again, where such a call may wait in place: to
-    /// hand each of many short ones to another thread costs more than the call.
+    /// Runs `future` where its disk calls may block inline. Handing each of many short calls to
+    /// another thread would cost more than the calls.
+    fn spawn_disk_task_detached(&self, name: &'static str, future: BoxFuture<'static, ()>) {
+        #[allow(deprecated, reason = "a backend may override only the former name")]
+        self.spawn_at_disk_detached(name, future);
+    }
+
+    #[deprecated(note = "use `spawn_disk_task_detached`")]
+    #[doc(hidden)]
     fn spawn_at_disk_detached(&self, name: &'static str, future: BoxFuture<'static, ()>) {
         self.spawn_detached(name, future);
     }
 
-    /// Runs `future` and gives a handle to wait for its output or to end it early. Dropping the
-    /// handle leaves the task running.
+    /// Runs `future` and returns a handle to join or abort it. Dropping the handle leaves the task
+    /// running.
     fn spawn<F>(&self, name: &'static str, future: F) -> Task<F::Output>
     where
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        let (task, future) = joined(future);
+        let (task, future) = with_handle(future);
         self.spawn_detached(name, future);
         task
     }
 
-    /// As [`Spawn::spawn`], for what calls the disk again and again
-    /// ([`Spawn::spawn_at_disk_detached`]). There may be a few of these at a time, not one for each
-    /// connection or partition: each may keep a thread.
+    /// Like [`Spawn::spawn`], for a task that makes many disk calls (see
+    /// [`Spawn::spawn_disk_task_detached`]). Each such task may occupy a thread, so run only a few
+    /// at a time, not one per connection or partition.
+    fn spawn_disk_task<F>(&self, name: &'static str, future: F) -> Task<F::Output>
+    where
+        F: Future + Send + 'static,
+        F::Output: Send + 'static,
+    {
+        let (task, future) = with_handle(future);
+        self.spawn_disk_task_detached(name, future);
+        task
+    }
+
+    #[deprecated(note = "use `spawn_disk_task`")]
+    #[doc(hidden)]
     fn spawn_at_disk<F>(&self, name: &'static str, future: F) -> Task<F::Output>
     where
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        let (task, future) = joined(future);
-        self.spawn_at_disk_detached(name, future);
-        task
+        self.spawn_disk_task(name, future)
     }
 
     /// Runs a long computation without blocking other tasks. Each call may occupy a thread, so the
@@ -55,12 +72,12 @@ pub trait Spawn {
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static,
     {
-        self.spawn_at_disk(name, async move { work() })
+        self.spawn_disk_task(name, async move { work() })
     }
 }
 
-/// A handle to wait for the output of a future or to end it, and what is to run for that.
-fn joined<F>(future: F) -> (Task<F::Output>, BoxFuture<'static, ()>)
+/// Wraps `future` for spawning. Returns its handle and the future that the backend must run.
+fn with_handle<F>(future: F) -> (Task<F::Output>, BoxFuture<'static, ()>)
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
@@ -70,14 +87,14 @@ where
     let future = Abortable::new(future, registration);
     let future = Box::pin(async move {
         if let Ok(output) = future.await {
-            // Nobody waiting is fine: the handle was dropped.
+            // The send fails if the handle was dropped, which is harmless.
             let _ = sender.send(output);
         }
     });
     (Task { output, abort }, future)
 }
 
-/// A running task: a future of its output.
+/// Handle of a spawned task. Awaiting it yields the task's output.
 #[derive(Debug)]
 pub struct Task<T> {
     output: oneshot::Receiver<T>,
@@ -89,7 +106,7 @@ pub struct Task<T> {
 pub struct TaskLost;
 
 impl<T> Task<T> {
-    /// Ends the task at its next suspension point.
+    /// Cancels the task at its next suspension point.
     pub fn abort(&self) {
         self.abort.abort();
     }

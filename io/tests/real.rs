@@ -1,21 +1,18 @@
-//! The conformance suite on the real backend, and what only the real one does.
+//! Runs the conformance suite on the real backend, and tests behaviour specific to that backend.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that cannot make its ground fails"
-)]
+#![expect(clippy::unwrap_used, reason = "a test fails if its setup fails")]
 
 use std::{future::Future, net::Ipv4Addr};
 
 use ottla_io::{
     Io,
-    conformance::Ground,
+    conformance::TestEnv,
     real::{self, DirectIo, RealIo},
 };
 
 fn run<C, F>(case: C)
 where
-    C: FnOnce(Ground<RealIo>) -> F,
+    C: FnOnce(TestEnv<RealIo>) -> F,
     F: Future<Output = ()> + Send + 'static,
 {
     run_with(DirectIo::default(), case);
@@ -23,16 +20,16 @@ where
 
 fn run_with<C, F>(direct: DirectIo, case: C)
 where
-    C: FnOnce(Ground<RealIo>) -> F,
+    C: FnOnce(TestEnv<RealIo>) -> F,
     F: Future<Output = ()> + Send + 'static,
 {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     real::run(|io| {
         io.use_direct_io(direct);
-        case(Ground {
+        case(TestEnv {
             peer: io.clone(),
             io,
-            folder: folder.path().to_owned(),
+            folder: dir.path().to_owned(),
             address: Ipv4Addr::LOCALHOST.into(),
         })
     })
@@ -41,13 +38,13 @@ where
 
 ottla_io::conformance_suite!(run);
 
-/// The same on a machine where the page cache is dear.
-mod past_the_page_cache {
+/// Runs the suite again with direct I/O forced on.
+mod direct_io {
     use super::*;
 
     fn run<C, F>(case: C)
     where
-        C: FnOnce(Ground<RealIo>) -> F,
+        C: FnOnce(TestEnv<RealIo>) -> F,
         F: Future<Output = ()> + Send + 'static,
     {
         run_with(DirectIo::Always, case);
@@ -57,15 +54,15 @@ mod past_the_page_cache {
 }
 
 #[test]
-fn lock_is_met_by_another_process_with_a_record_lock() {
-    run(|ground: Ground<RealIo>| async move {
+fn lock_conflicts_with_a_record_lock_of_another_process() {
+    run(|env: TestEnv<RealIo>| async move {
         use std::os::unix::process::CommandExt;
 
         use ottla_io::Disk;
         use rustix::fs::{FlockOperation, fcntl_lock};
 
-        let path = ground.folder.join(".lock");
-        let _held = ground.io.disk().lock(&path).await.unwrap();
+        let path = env.folder.join(".lock");
+        let _held = env.io.disk().lock(&path).await.unwrap();
         // Java's `FileChannel.tryLock` takes a record lock. The child tries one before it executes.
         let file = std::fs::File::options().write(true).open(&path).unwrap();
         let lock = move || Ok(fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive)?);
@@ -78,10 +75,10 @@ fn lock_is_met_by_another_process_with_a_record_lock() {
 
 #[test]
 fn file_system_that_reports_no_size_is_not_full() {
-    run(|ground: Ground<RealIo>| async move {
+    run(|env: TestEnv<RealIo>| async move {
         use ottla_io::Disk;
 
-        let (disk, path) = (ground.io.disk(), std::path::Path::new("/proc"));
+        let (disk, path) = (env.io.disk(), std::path::Path::new("/proc"));
         assert_eq!(disk.free_space(path).await.unwrap(), u64::MAX);
         assert_eq!(disk.total_space(path).await.unwrap(), u64::MAX);
     });

@@ -1,5 +1,5 @@
-//! Brokers that the checks and the benchmark start: a release build of Ottla, Apache Kafka, and klite
-//! where somebody has it.
+//! Starts brokers for checks and benchmarks: a release build of Ottla, Apache Kafka, or klite if it
+//! is installed.
 
 use std::{
     fmt, fs,
@@ -13,27 +13,26 @@ use std::{
 
 use crate::{
     chaos::Host,
-    interop::Place,
+    interop::InteropPaths,
     process::{Failure, root, run},
 };
 
-/// Longer than a broker takes to start on a busy machine of two cores, ten thousand partitions to be looked
-/// through included.
-const START_MAX: Duration = Duration::from_secs(180);
+/// Start-up timeout. It allows for loading ten thousand partitions on a busy two-core machine.
+const START_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The id of a cluster that is formatted.
+/// The cluster ID used to format log directories.
 const CLUSTER_ID: &str = "MkU3OEVBNTcwNTJENDM2Qk";
 
-/// A broker in a directory of its own; killed when dropped.
+/// A broker process with its own data directory. It is killed on drop.
 pub(crate) struct Broker {
     child: Child,
-    /// Where it listens.
+    /// The client listener, as `host:port`.
     pub(crate) address: String,
-    /// Its directory.
+    /// The log directory.
     pub(crate) data: PathBuf,
-    begun: Instant,
-    started_in: Duration,
-    /// What starts it again as it was.
+    start_time: Instant,
+    startup_time: Duration,
+    /// Builds the command that restarts the broker with the same configuration.
     command: Rc<dyn Fn() -> Command>,
 }
 
@@ -44,24 +43,25 @@ impl fmt::Debug for Broker {
 }
 
 impl Broker {
-    /// Ottla, as `cargo build --release` left it, with its defaults.
-    pub(crate) fn start(place: &Place) -> Result<Self, Failure> {
-        Self::start_program(place, binary())
+    /// Starts the release build of Ottla with its defaults.
+    pub(crate) fn start(paths: &InteropPaths) -> Result<Self, Failure> {
+        Self::start_program(paths, binary())
     }
 
-    /// The same for a check of that name, beside the brokers of others.
-    pub(crate) fn start_beside(place: &Place, check: &str) -> Result<Self, Failure> {
-        Self::start_in(place, &format!("{check}-data"), binary())
+    /// Like [`Broker::start`], with a data directory named after `check`, so that checks can run
+    /// concurrently.
+    pub(crate) fn start_for_check(paths: &InteropPaths, check: &str) -> Result<Self, Failure> {
+        Self::start_in(paths, &format!("{check}-data"), binary())
     }
 
-    /// Another build of it.
-    pub(crate) fn start_program(place: &Place, program: PathBuf) -> Result<Self, Failure> {
-        Self::start_in(place, "data", program)
+    /// Starts another build of Ottla.
+    pub(crate) fn start_program(paths: &InteropPaths, program: PathBuf) -> Result<Self, Failure> {
+        Self::start_in(paths, "data", program)
     }
 
-    fn start_in(place: &Place, folder: &str, program: PathBuf) -> Result<Self, Failure> {
+    fn start_in(paths: &InteropPaths, dir: &str, program: PathBuf) -> Result<Self, Failure> {
         let failed = |error| Failure::Start("ottla".into(), error);
-        let data = ground(place, folder).map_err(failed)?;
+        let data = fresh_data_dir(paths, dir).map_err(failed)?;
         let address = address().map_err(failed)?;
         let listeners = format!("listeners=PLAINTEXT://{address}");
         let dirs = format!("log.dirs={}", data.display());
@@ -73,12 +73,12 @@ impl Broker {
         })
     }
 
-    /// Apache Kafka with its defaults.
-    pub(crate) fn start_kafka(place: &Place) -> Result<Self, Failure> {
+    /// Starts Apache Kafka with its defaults.
+    pub(crate) fn start_kafka(paths: &InteropPaths) -> Result<Self, Failure> {
         let failed = |error| Failure::Start("kafka".into(), error);
-        let data = ground(place, "kafka-data").map_err(failed)?;
+        let data = fresh_data_dir(paths, "kafka-data").map_err(failed)?;
         let (address, controller) = (address().map_err(failed)?, address().map_err(failed)?);
-        let file = place.installed().join("kafka.properties");
+        let file = paths.installed().join("kafka.properties");
         let properties = format!(
             "process.roles=broker,controller\nnode.id=1\ncontroller.listener.names=CONTROLLER\n\
              listeners=PLAINTEXT://{address},CONTROLLER://{controller}\n\
@@ -87,24 +87,24 @@ impl Broker {
             data.display()
         );
         fs::write(&file, properties).map_err(failed)?;
-        // Our own tools serve Kafka as well, and take a second less than those that Java has to start for.
+        // Ottla's format command works for Kafka too, and avoids a second of JVM start-up.
         run(program()
             .args(["storage", "format", "--standalone", "-t", CLUSTER_ID, "-c"])
             .arg(&file)
             .stdout(Stdio::null()))?;
-        let server = kafka_server(place.kafka(), file);
+        let server = kafka_server(paths.kafka(), file);
         Self::spawn(address, data.clone(), server)
     }
 
-    /// Three nodes of this build of Ottla that hold everything three times, on these hosts with disks of their own if there are
-    /// any.
+    /// Starts three nodes of `build` with replication factor 3. They run on `hosts`, with separate
+    /// disks, if any are given.
     pub(crate) fn start_three(
-        place: &Place,
+        paths: &InteropPaths,
         hosts: &[Rc<Host>],
         build: &Path,
     ) -> Result<Vec<Self>, Failure> {
         let tools = || Command::new(build);
-        Self::three(place, hosts, "data", tools, |file| {
+        Self::start_cluster(paths, hosts, "data", tools, |file| {
             let build = build.to_owned();
             move || {
                 let mut command = Command::new(&build);
@@ -114,20 +114,21 @@ impl Broker {
         })
     }
 
-    /// The same of Apache Kafka.
+    /// Like [`Broker::start_three`], for Apache Kafka.
     pub(crate) fn start_three_kafkas(
-        place: &Place,
+        paths: &InteropPaths,
         hosts: &[Rc<Host>],
     ) -> Result<Vec<Self>, Failure> {
-        let tools = || Command::new(place.kafka());
-        Self::three(place, hosts, "kafka-data", tools, |file| {
-            kafka_server(place.kafka(), file)
+        let tools = || Command::new(paths.kafka());
+        Self::start_cluster(paths, hosts, "kafka-data", tools, |file| {
+            kafka_server(paths.kafka(), file)
         })
     }
 
-    /// Three nodes: `tools` can format a directory, and what `server` gives starts one on its properties.
-    fn three<C: Fn() -> Command + 'static>(
-        place: &Place,
+    /// Starts three nodes. `tools` formats a directory, and `server` builds the start command for a
+    /// properties file.
+    fn start_cluster<C: Fn() -> Command + 'static>(
+        paths: &InteropPaths,
         hosts: &[Rc<Host>],
         name: &str,
         tools: impl Fn() -> Command,
@@ -147,10 +148,11 @@ impl Broker {
             let host = hosts.get(id - 1).cloned();
             let data = match host.as_deref().and_then(Host::data) {
                 Some(data) => data,
-                None => ground(place, &format!("{name}{id}")).map_err(failed)?,
+                None => fresh_data_dir(paths, &format!("{name}{id}")).map_err(failed)?,
             };
-            let file = place.installed().join(format!("{name}{id}.properties"));
-            // There is a snapshot of the metadata as soon as that of a thousand partitions is new, not at 20 MiB.
+            let file = paths.installed().join(format!("{name}{id}.properties"));
+            // Take a metadata snapshot after about a thousand new partitions, instead of after 20
+            // MiB.
             let properties = format!(
                 "process.roles=broker,controller\nnode.id={id}\n\
                  controller.listener.names=CONTROLLER\n\
@@ -166,25 +168,25 @@ impl Broker {
             let mut format = tools();
             format.args(["storage", "format", "-t", CLUSTER_ID, "-c"]);
             format.arg(&file);
-            run(Host::moved_to(host.as_deref(), format).stdout(Stdio::null()))?;
+            run(Host::wrap_command(host.as_deref(), format).stdout(Stdio::null()))?;
             let server = server(file);
-            let command = move || Host::moved_to(host.as_deref(), server());
-            nodes.push(Self::begin(address.clone(), data, command)?);
+            let command = move || Host::wrap_command(host.as_deref(), server());
+            nodes.push(Self::launch(address.clone(), data, command)?);
         }
-        // None of them answers before two are there.
+        // Start all nodes before waiting, because none responds without a quorum.
         nodes.iter_mut().try_for_each(Self::wait)?;
         Ok(nodes)
     }
 
-    /// klite, the program at `binary`, with its defaults but for the partitions of the topics that it
-    /// makes when they are written to.
+    /// Starts klite from `binary`. It uses its defaults, except for the partition count of
+    /// auto-created topics.
     pub(crate) fn start_klite(
-        place: &Place,
+        paths: &InteropPaths,
         binary: &Path,
         partitions: u32,
     ) -> Result<Self, Failure> {
         let failed = |error| Failure::Start("klite".into(), error);
-        let data = ground(place, "klite-data").map_err(failed)?;
+        let data = fresh_data_dir(paths, "klite-data").map_err(failed)?;
         let address = address().map_err(failed)?;
         let (binary, listen) = (binary.to_owned(), address.clone());
         Self::spawn(address, data.clone(), move || {
@@ -196,38 +198,39 @@ impl Broker {
         })
     }
 
-    /// Stops it as it should be, and starts it on what it leaves.
-    pub(crate) fn start_again(mut self) -> Result<Self, Failure> {
+    /// Shuts the broker down cleanly and restarts it on the same data.
+    pub(crate) fn restart(mut self) -> Result<Self, Failure> {
         self.end().map_err(Failure::Found)?;
-        self.spawn_again()
+        self.respawn()
     }
 
-    /// Kills it with -9, and starts it on what it leaves.
-    pub(crate) fn crash_and_start(mut self) -> Result<Self, Failure> {
+    /// Kills the broker with SIGKILL and restarts it on the same data.
+    pub(crate) fn crash_and_restart(mut self) -> Result<Self, Failure> {
         let failed = |error| Failure::Start("the broker".into(), error);
         self.child.kill().map_err(failed)?;
         self.child.wait().map_err(failed)?;
-        self.spawn_again()
+        self.respawn()
     }
 
-    /// Starts it on what it left.
-    pub(crate) fn spawn_again(&self) -> Result<Self, Failure> {
-        let mut broker = self.begin_again()?;
+    /// Starts a stopped broker again on the same data, and waits until it responds.
+    pub(crate) fn respawn(&self) -> Result<Self, Failure> {
+        let mut broker = self.relaunch()?;
         broker.wait()?;
         Ok(broker)
     }
 
-    /// The same for a whole cluster: none of it answers before most are there.
-    pub(crate) fn spawn_all_again(all: &[Self]) -> Result<Vec<Self>, Failure> {
-        let begun = all.iter().map(Self::begin_again);
-        let mut begun = begun.collect::<Result<Vec<_>, _>>()?;
-        begun.iter_mut().try_for_each(Self::wait)?;
-        Ok(begun)
+    /// Restarts a stopped cluster. All nodes start before the wait, because none responds without a
+    /// quorum.
+    pub(crate) fn respawn_all(all: &[Self]) -> Result<Vec<Self>, Failure> {
+        let brokers = all.iter().map(Self::relaunch);
+        let mut brokers = brokers.collect::<Result<Vec<_>, _>>()?;
+        brokers.iter_mut().try_for_each(Self::wait)?;
+        Ok(brokers)
     }
 
-    fn begin_again(&self) -> Result<Self, Failure> {
+    fn relaunch(&self) -> Result<Self, Failure> {
         let command = Rc::clone(&self.command);
-        Self::begin(self.address.clone(), self.data.clone(), move || command())
+        Self::launch(self.address.clone(), self.data.clone(), move || command())
     }
 
     fn spawn(
@@ -235,20 +238,20 @@ impl Broker {
         data: PathBuf,
         command: impl Fn() -> Command + 'static,
     ) -> Result<Self, Failure> {
-        let mut broker = Self::begin(address, data, command)?;
+        let mut broker = Self::launch(address, data, command)?;
         broker.wait()?;
         Ok(broker)
     }
 
-    /// Starts it, and does not wait for it.
-    fn begin(
+    /// Starts the process without waiting for it to respond.
+    fn launch(
         address: String,
         data: PathBuf,
         command: impl Fn() -> Command + 'static,
     ) -> Result<Self, Failure> {
         let failed = |error| Failure::Start("the broker".into(), error);
         let log = fs::File::create(log_of(&data)).map_err(failed)?;
-        let begun = Instant::now();
+        let start_time = Instant::now();
         let child = command()
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -259,58 +262,57 @@ impl Broker {
             child,
             address,
             data,
-            begun,
-            started_in: Duration::ZERO,
+            start_time,
+            startup_time: Duration::ZERO,
             command: Rc::new(command),
         })
     }
 
-    /// Waits until it answers.
+    /// Waits until the broker responds to ApiVersions.
     fn wait(&mut self) -> Result<(), Failure> {
-        while !answers(&self.address).unwrap_or(false) {
-            let ended = self.child.try_wait().is_ok_and(|status| status.is_some());
-            if self.begun.elapsed() > START_MAX || ended {
+        while !responds(&self.address).unwrap_or(false) {
+            let exited = self.child.try_wait().is_ok_and(|status| status.is_some());
+            if self.start_time.elapsed() > START_TIMEOUT || exited {
                 let log = log_of(&self.data);
-                let why = format!("the broker does not answer: see {}", log.display());
-                return Err(Failure::Found(why));
+                let reason = format!("the broker did not start: see {}", log.display());
+                return Err(Failure::Found(reason));
             }
             std::thread::yield_now();
         }
-        self.started_in = self.begun.elapsed();
+        self.startup_time = self.start_time.elapsed();
         Ok(())
     }
 
-    /// `-9`, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub(crate) fn kill(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 
-    /// Its process.
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// From its start to its first answer.
-    pub(crate) fn started_in(&self) -> Duration {
-        self.started_in
+    /// Time from process start to the first response.
+    pub(crate) fn startup_time(&self) -> Duration {
+        self.startup_time
     }
 
-    /// SIGTERM, and the status it ends with.
+    /// Sends SIGTERM, and fails unless the broker exits successfully.
     pub(crate) fn stop(mut self) -> Result<(), String> {
         let status = self.end()?;
         match status.success() {
             true => Ok(()),
-            false => Err(format!("ended with {status}")),
+            false => Err(format!("exited with {status}")),
         }
     }
 
-    /// SIGTERM; the broker may be started again.
+    /// Sends SIGTERM and returns the exit status. The broker can be restarted afterwards.
     pub(crate) fn end(&mut self) -> Result<ExitStatus, String> {
         let pid = self.child.id().to_string();
-        let told = Command::new("kill").arg(&pid).status();
-        if !told.is_ok_and(|status| status.success()) {
-            return Err("it was gone already".into());
+        let sent = Command::new("kill").arg(&pid).status();
+        if !sent.is_ok_and(|status| status.success()) {
+            return Err("the broker had already exited".into());
         }
         self.child.wait().map_err(|error| error.to_string())
     }
@@ -322,7 +324,8 @@ impl Drop for Broker {
     }
 }
 
-/// What starts Apache Kafka on a file of properties, with the memory that its own script gives it.
+/// The command that starts Apache Kafka on a properties file, with the heap size of Kafka's own
+/// start script.
 fn kafka_server(script: PathBuf, file: PathBuf) -> impl Fn() -> Command + 'static {
     move || {
         let mut command = Command::new(&script);
@@ -334,52 +337,53 @@ fn kafka_server(script: PathBuf, file: PathBuf) -> impl Fn() -> Command + 'stati
     }
 }
 
-/// What a broker with its data there says.
+/// The file that captures the broker's standard error.
 fn log_of(data: &Path) -> PathBuf {
     data.with_extension("err")
 }
 
-/// What `cargo build --release` left.
+/// The path of the release binary.
 pub(crate) fn binary() -> PathBuf {
     root().join("target/release/ottla")
 }
 
-/// It, to be told what to do.
+/// A command for the release binary, without arguments.
 pub(crate) fn program() -> Command {
     Command::new(binary())
 }
 
-/// An empty directory.
-fn ground(place: &Place, name: &str) -> io::Result<PathBuf> {
-    let data = place.installed().join(name);
+/// Returns the path of a data directory, after removing any old contents.
+fn fresh_data_dir(paths: &InteropPaths, name: &str) -> io::Result<PathBuf> {
+    let data = paths.installed().join(name);
     if data.exists() {
         fs::remove_dir_all(&data)?;
     }
     Ok(data)
 }
 
-/// A free address.
+/// Returns a loopback address with a free port.
 pub(crate) fn address() -> io::Result<String> {
     let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
     Ok(format!("127.0.0.1:{port}"))
 }
 
-/// Whether the broker answers ApiVersions: a port may be open long before anybody serves it.
-fn answers(address: &str) -> io::Result<bool> {
+/// Whether the broker responds to ApiVersions. The port may be open long before requests are
+/// served.
+fn responds(address: &str) -> io::Result<bool> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-    ask_versions(&mut stream)
+    request_api_versions(&mut stream)
 }
 
-/// Sends ApiVersions, the smallest request that there is, and reads the whole answer. Whether it is one.
-pub(crate) fn ask_versions(stream: &mut TcpStream) -> io::Result<bool> {
+/// Sends ApiVersions, the smallest request, and reads the response. Returns whether it succeeded.
+pub(crate) fn request_api_versions(stream: &mut TcpStream) -> io::Result<bool> {
     /// Length, ApiVersions, version 0, correlation id 7, no client id.
     const REQUEST: [u8; 14] = [0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 7, 0xff, 0xff];
     stream.write_all(&REQUEST)?;
     let mut len = [0; 4];
     stream.read_exact(&mut len)?;
-    let mut answer = vec![0; u32::from_be_bytes(len) as usize];
-    stream.read_exact(&mut answer)?;
+    let mut response = vec![0; u32::from_be_bytes(len) as usize];
+    stream.read_exact(&mut response)?;
     // Correlation id, error code.
-    Ok(answer.starts_with(&[0, 0, 0, 7, 0, 0]))
+    Ok(response.starts_with(&[0, 0, 0, 7, 0, 0]))
 }

@@ -1,11 +1,12 @@
-//! `cargo xtask interop`: a release build driven by clients and tools that nobody here wrote.
+//! `cargo xtask interop`: tests a release build with third-party clients and tools.
 //!
-//! Everything is installed by package name with the ordinary clients (apt-get, pip, npm, go, mvn),
-//! into `target/interop/`. Each suite is a program under `xtask/interop/` that takes the broker's
-//! address and prints `ok NAME` or `FAILED NAME: why` a check; the same programs run against Apache
-//! Kafka with `--against ADDRESS`, which is how they were made. The suites that start and stop brokers
-//! of their own (`kafka-dir`, `configs`, `cluster`, `takeover`, `kills`) take the binary instead,
-//! and have nothing to do there; `wire` and `picture` need no broker.
+//! The standard package managers (apt-get, pip, npm, go, mvn) install the clients, into
+//! `target/interop/` where possible. Each suite is a program under `xtask/interop/`. It takes the
+//! broker's address and prints `ok NAME` or `FAILED NAME: reason` for each check.
+//! `--against ADDRESS` runs the same suites against Apache Kafka, which is how they were validated.
+//!
+//! The suites that start their own brokers (`kafka-dir`, `configs`, `cluster`, `takeover`, `kills`)
+//! take the binary instead, and are skipped with `--against`. `wire` and `picture` need no broker.
 
 #![allow(
     clippy::print_stdout,
@@ -28,7 +29,7 @@ use std::{
 use crate::{
     process::{Failure, apt_get, cargo, root, run},
     sim,
-    test::all_but_the_loaders,
+    test::test_without_loader,
 };
 use clocks::Clocks;
 
@@ -40,38 +41,38 @@ const SUITES: [&str; 15] = [
     CONFIGS, CLUSTER, TAKEOVER, KILLS, PICTURE,
 ];
 
-/// Topics loaded into a real HDFS.
+/// Loads topics into a real HDFS.
 const HADOOP: &str = "hadoop";
 
-/// Pages of the simulator in a browser.
+/// Opens the simulator's timeline view in a browser.
 const PICTURE: &str = "picture";
 
-/// The message tables against Kafka's schemas, and the codecs against Kafka's own classes.
+/// Compares the message tables with Kafka's schemas, and the codecs with Kafka's Java classes.
 const WIRE: &str = "wire";
 
-/// Data directories that Ottla and Apache Kafka take from each other.
+/// Checks that Ottla and Apache Kafka can open each other's data directories.
 const KAFKA_DIR: &str = "kafka-dir";
-/// The same configuration requests to Ottla and to Apache Kafka.
+/// Sends the same configuration requests to Ottla and to Apache Kafka.
 const CONFIGS: &str = "configs";
-/// What README.md and docs/ show, in every language.
+/// Runs the examples of README.md and docs/ in every language.
 const QUICKSTART: &str = "quickstart";
-/// Three nodes under Kafka's scripts and a steady load.
+/// Runs Kafka's scripts against three nodes under steady load.
 const CLUSTER: &str = "cluster";
-/// A cluster of Apache Kafka's that becomes one of Ottla's, node by node.
+/// Migrates an Apache Kafka cluster to Ottla, node by node.
 const TAKEOVER: &str = "takeover";
-/// The broker killed in the middle of load, and without room on its disk.
+/// Kills the broker under load, and fills its disk.
 const KILLS: &str = "kills";
 
 /// Installs, builds, starts brokers and runs the suites.
 pub(crate) fn interop(arguments: &[String]) -> Result<(), Failure> {
-    let Wanted {
+    let Options {
         against,
         only_install,
         suites,
     } = parse(arguments)?;
-    let place = Place::new()?;
+    let paths = InteropPaths::new()?;
     if only_install {
-        return place.install(&suites);
+        return paths.install(&suites);
     }
     let needs_broker = suites.iter().any(|suite| ![WIRE, PICTURE].contains(suite));
     let builds_broker = needs_broker && against.is_none();
@@ -79,25 +80,25 @@ pub(crate) fn interop(arguments: &[String]) -> Result<(), Failure> {
     let builds_loader = runs_pages || suites.contains(&HADOOP);
     let mut installs = suites.clone();
     if runs_pages {
-        // README.md shows kcat.
+        // README.md has a kcat example.
         installs.push("tools");
     }
-    // One waits for the network, the other for the processors.
+    // Install and build concurrently: one is bound by the network, the other by the CPU.
     thread::scope(|scope| {
         let built = scope.spawn(|| build(builds_broker, builds_loader, runs_pages));
-        let installed = place.install(&installs);
+        let installed = paths.install(&installs);
         built.join().unwrap_or_else(|panic| resume_unwind(panic))?;
         installed
     })?;
     let mut tally = Tally::default();
     if suites.contains(&WIRE) {
-        place.wire(&mut tally)?;
+        paths.wire(&mut tally)?;
     }
     if suites.contains(&PICTURE) {
-        place.picture(&mut tally)?;
+        paths.picture(&mut tally)?;
     }
     let jobs = jobs::of(&suites, against.is_some());
-    place.run_jobs(&jobs, against.as_deref(), &mut tally)?;
+    paths.run_jobs(&jobs, against.as_deref(), &mut tally)?;
     println!("{} passed, {} failed", tally.passed, tally.failed);
     if tally.failed == 0 {
         Ok(())
@@ -106,17 +107,17 @@ pub(crate) fn interop(arguments: &[String]) -> Result<(), Failure> {
     }
 }
 
-/// What makes a KDC's principals. Who is not root may have no such folder in the search path.
+/// The tool that creates Kerberos principals. Its directory may be missing from a non-root `PATH`.
 const KDC_TOOL: &str = "/usr/sbin/kadmin.local";
 
-/// How often the broker is killed: a minute and a half on two cores.
+/// Number of broker kills. They take a minute and a half on two cores.
 const KILL_COUNT: &str = "40";
-/// How often a loader is killed, if the environment does not say it (`KILLS`): a minute in all.
+/// Number of loader kills, unless the environment sets `KILLS`. They take a minute in total.
 const LOADER_KILL_COUNT: &str = "60";
 
-/// The tests of the broker as a process (`server/tests/process`) that are worth the release build.
+/// Runs the process-level tests (`server/tests/process`) that benefit from a release build.
 fn kills(binary: &Path, tally: &mut Tally) {
-    tally.say(format_args!("-- {KILLS}"));
+    tally.print(format_args!("-- {KILLS}"));
     let checks = [
         ("process", "kills_under_load_lose_and_duplicate_nothing"),
         (
@@ -125,7 +126,7 @@ fn kills(binary: &Path, tally: &mut Tally) {
         ),
     ];
     for (target, name) in checks {
-        let output = all_but_the_loaders()
+        let output = test_without_loader()
             .args(["--test", target, name, "--", "--nocapture"])
             .env("OTTLA_BINARY", binary)
             .env("OTTLA_KILLS", KILL_COUNT)
@@ -133,17 +134,17 @@ fn kills(binary: &Path, tally: &mut Tally) {
         let outcome = match output {
             Err(error) => Err(error.to_string()),
             Ok(output) => {
-                let told = String::from_utf8_lossy(&output.stdout).into_owned();
+                let output_text = String::from_utf8_lossy(&output.stdout).into_owned();
                 let errors = String::from_utf8_lossy(&output.stderr);
-                if told.contains(" 1 ignored") {
-                    tally.say(format_args!("ignored {name}: it needs root"));
+                if output_text.contains(" 1 ignored") {
+                    tally.print(format_args!("ignored {name}: it needs root"));
                     continue;
                 }
-                // A filter that fits no test succeeds as well.
-                if output.status.success() && told.contains("1 passed") {
+                // `cargo test` also succeeds if the filter matches no test.
+                if output.status.success() && output_text.contains("1 passed") {
                     Ok(())
                 } else {
-                    Err(format!("{told}{errors}"))
+                    Err(format!("{output_text}{errors}"))
                 }
             }
         };
@@ -151,12 +152,14 @@ fn kills(binary: &Path, tally: &mut Tally) {
     }
 }
 
-/// Builds what is tried. The loader not as a release, which takes four minutes more: speed is for `cargo xtask bench`.
+/// Builds the programs under test. The loader is a debug build, because a release build takes four
+/// more minutes and only `cargo xtask bench` needs its speed.
 ///
-/// Both at once, each in its profile's folder: half of a broker's release build is one unit, which keeps one processor busy.
+/// The two builds run concurrently in their profiles' directories. Half of the broker's release
+/// build is one compilation unit, which uses only one processor.
 fn build(broker: bool, loader: bool, simulator: bool) -> Result<(), Failure> {
-    let build = |wanted: bool, words: &[&str]| match wanted {
-        true => run(cargo().arg("build").args(words)),
+    let build = |enabled: bool, args: &[&str]| match enabled {
+        true => run(cargo().arg("build").args(args)),
         false => Ok(()),
     };
     thread::scope(|scope| {
@@ -171,24 +174,24 @@ fn build(broker: bool, loader: bool, simulator: bool) -> Result<(), Failure> {
     })
 }
 
-/// Runs the own tests of `ottla-load`.
+/// Runs the tests of the `ottla-load` package.
 fn loader(tally: &mut Tally) -> Result<(), Failure> {
-    tally.say("-- ottla-load");
+    tally.print("-- ottla-load");
     let tests = cargo().args(["test", "--package", "ottla-load"]).output();
     let tests = tests.map_err(|error| Failure::Start("ottla-load".into(), error))?;
-    tally.count("the_loaders_own_tests_pass", judged(&tests));
+    tally.count("loader_tests_pass", to_result(&tests));
     Ok(())
 }
 
-/// What the arguments ask for.
-struct Wanted {
+/// Command-line options.
+struct Options {
     against: Option<String>,
     only_install: bool,
     suites: Vec<&'static str>,
 }
 
-fn parse(arguments: &[String]) -> Result<Wanted, Failure> {
-    let mut wanted = Wanted {
+fn parse(arguments: &[String]) -> Result<Options, Failure> {
+    let mut options = Options {
         against: None,
         only_install: false,
         suites: Vec::new(),
@@ -197,23 +200,23 @@ fn parse(arguments: &[String]) -> Result<Wanted, Failure> {
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
             "--against" => {
-                wanted.against = Some(arguments.next().ok_or(Failure::Usage(USAGE))?.clone());
+                options.against = Some(arguments.next().ok_or(Failure::Usage(USAGE))?.clone());
             }
-            "--install" => wanted.only_install = true,
+            "--install" => options.only_install = true,
             name => {
                 let known = SUITES.iter().find(|suite| **suite == name);
-                wanted.suites.push(*known.ok_or(Failure::Usage(USAGE))?);
+                options.suites.push(*known.ok_or(Failure::Usage(USAGE))?);
             }
         }
     }
-    if wanted.suites.is_empty() {
-        wanted.suites = SUITES.to_vec();
+    if options.suites.is_empty() {
+        options.suites = SUITES.to_vec();
     }
-    Ok(wanted)
+    Ok(options)
 }
 
-/// A program's own word: whether it succeeded, and what it said if it did not.
-fn judged(output: &Output) -> Result<(), String> {
+/// Converts a program's exit status to a result. The error holds the program's output.
+fn to_result(output: &Output) -> Result<(), String> {
     if output.status.success() {
         return Ok(());
     }
@@ -225,24 +228,24 @@ fn judged(output: &Output) -> Result<(), String> {
 struct Tally {
     passed: u32,
     failed: u32,
-    /// What is to be said later, as somebody else speaks.
-    held: Option<String>,
+    /// Buffered output, if another job is printing.
+    buffer: Option<String>,
 }
 
 impl Tally {
-    fn say(&mut self, line: impl fmt::Display) {
-        match &mut self.held {
-            Some(held) => held.extend([line.to_string(), "\n".to_owned()]),
+    fn print(&mut self, line: impl fmt::Display) {
+        match &mut self.buffer {
+            Some(buffer) => buffer.extend([line.to_string(), "\n".to_owned()]),
             None => println!("{line}"),
         }
     }
 
-    /// Says what another held, and adds it.
+    /// Adds the counts of `other`, and prints its buffered output.
     fn add(&mut self, other: Self) {
         self.passed += other.passed;
         self.failed += other.failed;
-        if let Some(held) = other.held {
-            self.say(held.trim_end());
+        if let Some(buffer) = other.buffer {
+            self.print(buffer.trim_end());
         }
     }
 
@@ -250,24 +253,24 @@ impl Tally {
         match outcome {
             Ok(()) => {
                 self.passed += 1;
-                self.say(format_args!("ok {name}"));
+                self.print(format_args!("ok {name}"));
             }
-            Err(why) => {
+            Err(reason) => {
                 self.failed += 1;
-                self.say(format_args!("FAILED {name}: {why}"));
+                self.print(format_args!("FAILED {name}: {reason}"));
             }
         }
     }
 }
 
-/// Where the clients are and where they are installed.
+/// The directories of the interop clients' sources and installations.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct InteropPaths {
     sources: PathBuf,
     installed: PathBuf,
 }
 
-impl Place {
+impl InteropPaths {
     pub(crate) fn new() -> Result<Self, Failure> {
         let installed = root().join("target/interop");
         fs::create_dir_all(&installed)
@@ -279,29 +282,30 @@ impl Place {
     }
 
     pub(crate) fn install(&self, suites: &[&str]) -> Result<(), Failure> {
-        let wants = |suite: &str| suites.contains(&suite);
-        if (wants("tools") || wants(KAFKA_DIR)) && Command::new("kcat").arg("-V").output().is_err()
+        let includes = |suite: &str| suites.contains(&suite);
+        if (includes("tools") || includes(KAFKA_DIR))
+            && Command::new("kcat").arg("-V").output().is_err()
         {
             apt_get(&["kcat"])?;
         }
-        if wants(HADOOP) && !Path::new(KDC_TOOL).exists() {
-            // It brings the KDC, and that the clients.
+        if includes(HADOOP) && !Path::new(KDC_TOOL).exists() {
+            // This package depends on the KDC, which depends on the Kerberos clients.
             apt_get(&["krb5-admin-server"])?;
         }
-        if wants("python")
-            || wants(QUICKSTART)
-            || wants(CLUSTER)
-            || wants(TAKEOVER)
-            || wants(HADOOP)
+        if includes("python")
+            || includes(QUICKSTART)
+            || includes(CLUSTER)
+            || includes(TAKEOVER)
+            || includes(HADOOP)
         {
             let venv = self.installed.join("venv");
             if !venv.join("bin/pip").exists() {
                 run(Command::new("python3").args(["-m", "venv"]).arg(&venv))?;
             }
-            // What is there already is not asked for again.
+            // pip skips packages that are already installed.
             let mut pip = Command::new(venv.join("bin/pip"));
             pip.args(["install", "-q", "confluent-kafka"]);
-            if wants(HADOOP) {
+            if includes(HADOOP) {
                 pip.args([
                     "pyarrow",
                     "fastavro",
@@ -311,7 +315,7 @@ impl Place {
                 ]);
             }
             run(&mut pip)?;
-            if wants(HADOOP) {
+            if includes(HADOOP) {
                 for tool in ["python/hdfs.py", "python/spark.py"] {
                     let tool = self.sources.join(tool);
                     run(Command::new(venv.join("bin/python"))
@@ -320,7 +324,7 @@ impl Place {
                 }
             }
         }
-        if wants("franz") || wants("sarama") {
+        if includes("franz") || includes("sarama") {
             let go = self.sources.join("go");
             run(Command::new("go")
                 .current_dir(go)
@@ -328,7 +332,7 @@ impl Place {
                 .arg(&self.installed)
                 .args(["./franz", "./sarama"]))?;
         }
-        if wants("js") || wants(QUICKSTART) {
+        if includes("js") || includes(QUICKSTART) {
             let js = self.sources.join("js");
             run(Command::new("npm").current_dir(js).args([
                 "ci",
@@ -337,29 +341,29 @@ impl Place {
                 "--no-fund",
             ]))?;
         }
-        if wants(PICTURE) {
+        if includes(PICTURE) {
             self.install_browser()?;
         }
-        if wants("java")
-            || wants(QUICKSTART)
-            || wants("tools")
-            || wants(WIRE)
-            || wants(KAFKA_DIR)
-            || wants(CONFIGS)
-            || wants(CLUSTER)
-            || wants(TAKEOVER)
+        if includes("java")
+            || includes(QUICKSTART)
+            || includes("tools")
+            || includes(WIRE)
+            || includes(KAFKA_DIR)
+            || includes(CONFIGS)
+            || includes(CLUSTER)
+            || includes(TAKEOVER)
         {
             run(Command::new(self.sources.join("kafka")).arg("install"))?;
         }
         Ok(())
     }
 
-    /// Where brokers keep their data and clients that were built lie.
+    /// The directory for broker data and installed clients.
     pub(crate) fn installed(&self) -> &Path {
         &self.installed
     }
 
-    /// Where the clients' own sources lie.
+    /// The directory of the interop suites' sources.
     pub(crate) fn sources(&self) -> &Path {
         &self.sources
     }
@@ -369,29 +373,31 @@ impl Place {
         self.sources.join("kafka")
     }
 
-    /// The tables and codecs beside what lies in Kafka's jars.
+    /// Compares the tables and codecs with the schemas and classes in Kafka's jars.
     fn wire(&self, tally: &mut Tally) -> Result<(), Failure> {
-        tally.say(format_args!("-- {WIRE}"));
+        tally.print(format_args!("-- {WIRE}"));
         let failed = |error| Failure::Start(WIRE.into(), error);
-        let told = Command::new(self.kafka()).arg("libs").output();
-        let told = told.map_err(failed)?;
-        let libs = String::from_utf8_lossy(&told.stdout).trim().to_owned();
+        let output_text = Command::new(self.kafka()).arg("libs").output();
+        let output_text = output_text.map_err(failed)?;
+        let libs = String::from_utf8_lossy(&output_text.stdout)
+            .trim()
+            .to_owned();
         let compared = Command::new("python3")
             .arg(self.sources.join("python/schemas.py"))
             .arg(&libs)
             .arg(root().join("core/wire/schema"))
             .output()
             .map_err(failed)?;
-        tally.count("every_field_of_every_message_is_kafkas", judged(&compared));
-        let written = all_but_the_loaders()
+        tally.count("message_tables_match_kafka_schemas", to_result(&compared));
+        let written = test_without_loader()
             .args(["--lib", "kafka_reads_and_writes_the_same_bytes"])
             .args(["--", "--ignored"])
             .env("KAFKA_LIBS", &libs)
             .output()
             .map_err(failed)?;
-        // A filter that fits no test succeeds as well.
+        // `cargo test` also succeeds if the filter matches no test.
         let ran = String::from_utf8_lossy(&written.stdout).contains("1 passed");
-        let outcome = match judged(&written) {
+        let outcome = match to_result(&written) {
             Ok(()) if !ran => Err("the test did not run".to_owned()),
             outcome => outcome,
         };
@@ -439,7 +445,8 @@ impl Place {
             command.arg(data);
         }
         if suite == QUICKSTART && data.is_some() {
-            // What is asked elsewhere may be another build, for which nothing is built here.
+            // Run all examples only against a local broker. With `--against`, the programs that
+            // they need are not built.
             command.arg("all");
         }
         if suite == HADOOP {
@@ -449,7 +456,7 @@ impl Place {
                 command.env("KILLS", LOADER_KILL_COUNT);
             }
             if data.is_some() {
-                // It was built for this.
+                // This run has built the release binary.
                 command.env("OTTLA", root().join("target/release/ottla"));
             }
         }
@@ -464,14 +471,14 @@ impl Place {
         tally: &mut Tally,
     ) -> Result<(), Failure> {
         for suite in suites {
-            tally.say(format_args!("-- {suite}"));
+            tally.print(format_args!("-- {suite}"));
             self.count(suite, || self.command(suite, address, data), tally)?;
         }
         Ok(())
     }
 
-    /// Runs a suite and adds up what it found; once more if the machine's clock was set meanwhile and something
-    /// failed.
+    /// Runs a suite and adds its results to `tally`. Retries a failed suite once if the wall clock
+    /// jumped during it.
     fn count(
         &self,
         suite: &str,
@@ -481,9 +488,9 @@ impl Place {
         let clocks = Clocks::read();
         let before = (tally.passed, tally.failed);
         self.watch(suite, program(), tally)?;
-        if tally.failed > before.1 && clocks.were_set() {
-            tally.say(format_args!(
-                "-- {suite} again: this machine's clock was set while it ran"
+        if tally.failed > before.1 && clocks.has_jumped() {
+            tally.print(format_args!(
+                "-- {suite} again: the wall clock jumped during the run"
             ));
             (tally.passed, tally.failed) = before;
             self.watch(suite, program(), tally)?;
@@ -491,7 +498,8 @@ impl Place {
         Ok(())
     }
 
-    /// Runs a suite's program, and counts its lines. A failure says how long its check took, by both clocks.
+    /// Runs a suite's program and counts its result lines. For a failed check, also prints its
+    /// duration by both clocks.
     fn watch(&self, suite: &str, mut program: Command, tally: &mut Tally) -> Result<(), Failure> {
         let failed = |error| Failure::Start(suite.to_owned(), error);
         let log = self.installed.join(format!("{suite}.err"));
@@ -503,15 +511,15 @@ impl Place {
             .stderr(errors)
             .spawn()
             .map_err(failed)?;
-        let whole = Clocks::read();
+        let suite_clocks = Clocks::read();
         let (before, mut clocks) = ((tally.passed, tally.failed), Clocks::read());
         let lines = child.stdout.take().ok_or(Failure::Usage(USAGE))?;
         for line in BufReader::new(lines).lines() {
             let line = line.map_err(failed)?;
-            tally.say(&line);
+            tally.print(&line);
             if line.starts_with("FAILED ") {
                 tally.failed += 1;
-                tally.say(format_args!("  it took {clocks}"));
+                tally.print(format_args!("  it took {clocks}"));
             } else if line.starts_with("ok ") {
                 tally.passed += 1;
             } else {
@@ -519,15 +527,15 @@ impl Place {
             }
             clocks = Clocks::read();
         }
-        let ended = child.wait().is_ok_and(|status| status.success());
-        let said_nothing = (tally.passed, tally.failed) == before;
-        if said_nothing || (!ended && tally.failed == before.1) {
+        let succeeded = child.wait().is_ok_and(|status| status.success());
+        let has_no_results = (tally.passed, tally.failed) == before;
+        if has_no_results || (!succeeded && tally.failed == before.1) {
             tally.count(
                 suite,
                 Err(format!("the suite itself failed: see {}", log.display())),
             );
         }
-        tally.say(format_args!("-- {suite} took {whole}"));
+        tally.print(format_args!("-- {suite} took {suite_clocks}"));
         Ok(())
     }
 }

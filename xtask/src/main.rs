@@ -1,9 +1,9 @@
-//! The project's own commands, run as `cargo xtask COMMAND` (an alias in `.cargo/config.toml`).
+//! Development commands, run as `cargo xtask COMMAND` (an alias in `.cargo/config.toml`).
 //!
-//! Each command is a module. They are plain Rust and start ordinary tools, so that a newcomer needs
-//! nothing but Rust and a C compiler for `test`, and CI runs what a developer runs.
+//! Each command is a module of plain Rust that runs standard tools. A newcomer therefore needs only
+//! Rust and a C compiler for `test`, and CI runs the same commands as a developer.
 
-#![allow(clippy::print_stdout, reason = "the commands are the help's output")]
+#![allow(clippy::print_stdout, reason = "the help text is the command's output")]
 
 use std::{env, process::ExitCode};
 
@@ -25,10 +25,10 @@ mod tidy;
 const USAGE: &str = "\
 usage: cargo xtask COMMAND
 
-  test      every test but those of ottla-load, the simulator's bounded run included
-            --seeds N     how many seeds the simulator runs (200)
-            --no-sim      leave the simulator out
-            NAME...       only the tests and scenarios whose names have this in them
+  test      all tests except those of ottla-load, including a bounded simulator run
+            --seeds N     number of simulator seeds (200)
+            --no-sim      skip the simulator
+            NAME...       only the tests and scenarios whose names contain NAME
   bench     Ottla and Apache Kafka side by side
             [--against kafka,klite] [--rows ROW,...] [--pairs N] [--json FILE] [--write] [--list]
   counts    instructions, allocations, copies, system calls and disk operations, each within its limit
@@ -36,18 +36,18 @@ usage: cargo xtask COMMAND
   check     formatting, clippy and docs, warnings denied
   lint      linters and type checkers for Python, JavaScript and Go
   interop   a release build driven by real clients and Apache Kafka's tools
-  chaos     three nodes killed, cut off and without power under real clients; nothing may be lost
+  chaos     kills, network partitions and power loss on three nodes; checks for data loss
             [--time SECONDS] [--records N] [--rate N] [--seed N]
   docs      the documentation of all crates, warnings denied [--open]
-  fuzz      the parsers of outside bytes, fed with what libFuzzer thinks of
+  fuzz      libFuzzer on the parsers of untrusted input
             [--time SECONDS] [TARGET...]
-  dist      the tests, then a release archive in target/dist/ that needs nothing but the kernel
+  dist      the tests, then a release archive of static binaries in target/dist/
             [--no-tests] [--no-trial] [--twice]
-  mutants   planted bugs, one at a time: which check finds each, and how soon
+  mutants   injected bugs, one at a time: which check catches each, and how soon
             [--dir DIR] [--list] [--seeds N] [--write] [NAME...]
-  tidy      what neither the compiler nor clippy can hold
+  tidy      project rules that the compiler and clippy cannot enforce
   sim ...   the simulator: the same as `cargo sim ...`
-  help      this
+  help      this text
 ";
 
 fn main() -> ExitCode {

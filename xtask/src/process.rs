@@ -1,4 +1,4 @@
-//! Starting other programs, and what can go wrong with that.
+//! Runs external programs, and defines the error type of all commands.
 
 use std::{
     env, fmt,
@@ -9,13 +9,13 @@ use std::{
 /// Why a command did not succeed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// The words of the call are off.
+    /// The arguments are invalid. Holds the usage text.
     Usage(&'static str),
     /// A program could not be started.
     Start(String, std::io::Error),
-    /// A program ended with a status that is not 0.
+    /// A program exited with a non-zero status, or was killed by a signal.
     Status(String, Option<i32>),
-    /// A check found something.
+    /// A check failed. Holds the message.
     Found(String),
 }
 
@@ -27,43 +27,43 @@ impl fmt::Display for Failure {
             Self::Usage(text) => f.write_str(text.trim_end()),
             Self::Start(program, error) => write!(f, "xtask: cannot start {program}: {error}"),
             Self::Status(program, Some(status)) => {
-                write!(f, "xtask: {program} ended with status {status}")
+                write!(f, "xtask: {program} exited with status {status}")
             }
-            Self::Status(program, None) => write!(f, "xtask: {program} was ended by a signal"),
+            Self::Status(program, None) => write!(f, "xtask: {program} was killed by a signal"),
             Self::Found(text) => write!(f, "xtask: {text}"),
         }
     }
 }
 
 impl Failure {
-    /// 2 for a wrong call, 1 for all else.
+    /// Returns 2 for a usage error and 1 for any other failure.
     pub(crate) fn exit_code(&self) -> ExitCode {
         ExitCode::from(if matches!(self, Self::Usage(_)) { 2 } else { 1 })
     }
 }
 
-/// The folder of the workspace. Cargo says which: where two clones share a target directory, this program may have
-/// been built in the other one.
+/// The workspace root. Cargo's run-time variable takes precedence, because this binary may have
+/// been built in another clone that shares the target directory.
 pub(crate) fn root() -> PathBuf {
-    let said = env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
-    let here = said.unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
-    here.parent().unwrap_or(&here).to_path_buf()
+    let from_env = env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
+    let manifest_dir = from_env.unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
+    manifest_dir.parent().unwrap_or(&manifest_dir).to_path_buf()
 }
 
-/// The cargo that runs us, in the workspace's folder.
+/// A command for the cargo that runs this program, in the workspace root.
 pub(crate) fn cargo() -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root());
     command
 }
 
-/// Runs a program to its end, its output on ours.
+/// Runs a program to completion with inherited output. Fails on a non-zero status.
 pub(crate) fn run(command: &mut Command) -> Result<(), Failure> {
-    let words: Vec<_> = std::iter::once(command.get_program())
+    let args: Vec<_> = std::iter::once(command.get_program())
         .chain(command.get_args())
-        .map(|word| word.to_string_lossy().into_owned())
+        .map(|arg| arg.to_string_lossy().into_owned())
         .collect();
-    let program = words.join(" ");
+    let program = args.join(" ");
     match command.status() {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(Failure::Status(program, status.code())),
@@ -71,7 +71,7 @@ pub(crate) fn run(command: &mut Command) -> Result<(), Failure> {
     }
 }
 
-/// Runs a program to its end, and gives what it writes to standard output.
+/// Runs a program to completion and returns its standard output.
 pub(crate) fn output(command: &mut Command) -> Result<String, Failure> {
     let program = command.get_program().to_string_lossy().into_owned();
     match command.stderr(Stdio::inherit()).output() {
@@ -83,12 +83,12 @@ pub(crate) fn output(command: &mut Command) -> Result<String, Failure> {
     }
 }
 
-/// Installs packages of the system's, with options of `apt-get install` before their names.
-pub(crate) fn apt_get(words: &[&str]) -> Result<(), Failure> {
+/// Installs system packages. `args` holds any `apt-get install` options, then the package names.
+pub(crate) fn apt_get(args: &[&str]) -> Result<(), Failure> {
     run(Command::new("apt-get").args(["update", "-q"]))?;
-    // Some packages ask what they are to be set up for.
+    // Some packages prompt for configuration.
     run(Command::new("apt-get")
         .env("DEBIAN_FRONTEND", "noninteractive")
         .args(["install", "-y", "-q"])
-        .args(words))
+        .args(args))
 }

@@ -1,12 +1,13 @@
 //! `cargo sim`: builds the simulator with madsim's cfg and runs it.
 //!
-//! madsim swaps its executor in by `--cfg madsim`, which is global to a build. A `--config
-//! build.rustflags` is ignored in silence when the user has RUSTFLAGS set, and a relative target
-//! directory moves with the working directory; so both are set here: the user's flags are kept and
-//! the cfg is added, and everything goes to `<root>/target/sim`, which no other build touches.
+//! madsim replaces the executor under `--cfg madsim`, which applies to a whole build. Cargo
+//! silently ignores `--config build.rustflags` if RUSTFLAGS is set, and a relative target directory
+//! depends on the working directory. This module therefore sets both. It appends the cfg to the
+//! user's flags, and builds in `<root>/target/sim`, which no other build uses.
 //!
-//! `cargo sim test`, `clippy` and `example NAME` run the crate's tests, lints and examples the same
-//! way. Everything else goes to the `ottla-sim` binary as it is (`run`, `fuzz`, `replay`, `shrink`, ...).
+//! `cargo sim test`, `clippy` and `example NAME` run the crate's tests, lints and examples with the
+//! same settings. All other arguments (`run`, `fuzz`, `replay`, `shrink`, ...) are passed to the
+//! `ottla-sim` binary.
 
 use std::{
     env,
@@ -20,14 +21,15 @@ use crate::process::{self as programs, Failure, root};
 /// The simulator's executable.
 pub(crate) const PROGRAM: &str = "ottla-sim";
 
-/// Starts a simulator that says `cargo sim` where it tells people what to type.
+/// Builds a simulator command whose hints say `cargo sim` instead of the binary's name.
 pub(crate) fn start(simulator: &Path) -> Command {
     let mut command = Command::new(simulator);
     command.env("OTTLA_SIM_CALLED", "cargo sim");
     command
 }
 
-/// Runs `cargo sim ARGUMENTS`. A simulator that fails has said why: its status becomes ours.
+/// Runs `cargo sim ARGUMENTS`. A failed simulator has already printed its error, so this process
+/// exits with the same status.
 pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     match arguments.first().map(String::as_str) {
         Some("test") => {
@@ -61,14 +63,14 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     }
 }
 
-/// A command that builds an example application and runs it; its arguments are to be added.
+/// A command that builds and runs an example application. The caller adds its arguments.
 pub(crate) fn example(name: &str) -> Command {
     let mut cargo = cargo("run");
     cargo.args(["--quiet", "--package", "ottla-sim", "--example", name, "--"]);
     cargo
 }
 
-/// Builds the simulator and gives the path of its executable.
+/// Builds the simulator and returns the path of its executable.
 pub(crate) fn build() -> Result<PathBuf, Failure> {
     let output = build_command(&root(), &root().join("target").join("sim"))
         .spawn()
@@ -80,8 +82,8 @@ pub(crate) fn build() -> Result<PathBuf, Failure> {
     executable(&output, PROGRAM)
 }
 
-/// What builds the simulator of the tree at `root` into `target`: its standard output is for
-/// [`executable`]. Examples can be added.
+/// The command that builds the simulator of the tree at `root` into `target`. Pass its output to
+/// [`executable`]. The caller may add examples.
 pub(crate) fn build_command(root: &Path, target: &Path) -> Command {
     let mut cargo = cargo_of("build", root, target);
     cargo
@@ -91,10 +93,10 @@ pub(crate) fn build_command(root: &Path, target: &Path) -> Command {
     cargo
 }
 
-/// The path of an executable that a build made.
+/// Finds the path of the executable `name` in cargo's JSON output.
 pub(crate) fn executable(output: &Output, name: &str) -> Result<PathBuf, Failure> {
-    // The executable is taken from cargo's own messages, so that a build.target set by the user
-    // (which adds a folder) does not matter.
+    // Cargo's messages give the correct path even if the user sets `build.target`, which adds a
+    // subdirectory.
     String::from_utf8_lossy(&output.stdout)
         .lines()
         .filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok())
@@ -109,7 +111,7 @@ pub(crate) fn cargo(command: &str) -> Command {
     cargo_of(command, &root(), &root().join("target").join("sim"))
 }
 
-/// The same for the tree at `root`, into `target`.
+/// Like [`cargo`], for the tree at `root` and the target directory `target`.
 fn cargo_of(command: &str, root: &Path, target: &Path) -> Command {
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo
@@ -132,8 +134,8 @@ fn cargo_of(command: &str, root: &Path, target: &Path) -> Command {
     cargo
 }
 
-/// The variable to set, and the user's own flags with the cfg added. Cargo looks at the encoded
-/// form first, so that is the one to extend where it is set.
+/// Returns the variable to set, and the user's flags with the cfg appended. Cargo prefers the
+/// encoded form, so that is extended if it is set.
 fn rustflags(encoded: Option<OsString>, plain: Option<OsString>) -> (&'static str, OsString) {
     let join = |flags: Option<OsString>, separator: &str| {
         let mut flags = flags.filter(|flags| !flags.is_empty()).unwrap_or_default();
@@ -156,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_of_the_user_are_kept_in_either_form() {
+    fn user_flags_are_preserved_in_plain_and_encoded_form() {
         assert_eq!(rustflags(None, None), ("RUSTFLAGS", "--cfg madsim".into()));
         assert_eq!(
             rustflags(None, Some("-C target-cpu=native".into())),

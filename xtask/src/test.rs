@@ -1,4 +1,5 @@
-//! `cargo xtask test`: every test but the loader's own, every scenario, then the simulator's bounded run.
+//! `cargo xtask test`: runs all tests except those of `ottla-load`, all scenarios, and a bounded
+//! fuzzing run of the simulator.
 
 #![allow(
     clippy::print_stdout,
@@ -24,28 +25,30 @@ use crate::{
 
 const USAGE: &str = "usage: cargo xtask test [--seeds N] [--no-sim] [NAME...]";
 
-/// Seeds of an ordinary run: a few minutes on two cores.
+/// Default number of seeds. They take a few minutes on two cores.
 const SEEDS: u32 = 200;
 
-/// One seed in so many is run twice, in two folders and environments: the same history both times.
-const TWICE: &str = "20";
+/// One in this many seeds runs twice, in different directories and environments, and must produce
+/// the same history.
+const DETERMINISM_CHECK_INTERVAL: &str = "20";
 
-/// `cargo test` of all crates but the loader, to which more words can be added. What it drags in takes as long to build
-/// as all else: `cargo xtask interop hadoop` tests it.
+/// `cargo test` for all crates except the loader. The caller may add arguments. The loader's
+/// dependencies double the build time, so `cargo xtask interop hadoop` tests it instead.
 ///
-/// For a single test as well, once these are built: a crate by itself has other features, and is built anew.
-pub(crate) fn all_but_the_loaders() -> Command {
+/// Use this for a single test too. Building one crate alone selects different features and causes a
+/// rebuild.
+pub(crate) fn test_without_loader() -> Command {
     let mut cargo = cargo();
     cargo.args(["test", "--workspace", "--exclude", "ottla-load"]);
     cargo
 }
 
-/// The stories that are shipped.
-fn stories() -> Result<Vec<PathBuf>, Failure> {
-    let folder = root().join("scenarios");
-    let failed = |error| Failure::Start(folder.display().to_string(), error);
+/// The files in `scenarios/`, sorted.
+fn scenario_files() -> Result<Vec<PathBuf>, Failure> {
+    let dir = root().join("scenarios");
+    let failed = |error| Failure::Start(dir.display().to_string(), error);
     let mut files = Vec::new();
-    for entry in fs::read_dir(&folder).map_err(failed)? {
+    for entry in fs::read_dir(&dir).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
         if path.extension().is_some_and(|end| end == "toml") {
             files.push(path);
@@ -55,59 +58,59 @@ fn stories() -> Result<Vec<PathBuf>, Failure> {
     Ok(files)
 }
 
-/// Runs stories, each in a process of its own, as many at a time as there are processors. The first that fails ends
-/// it.
-fn play(files: &[PathBuf]) -> Result<(), Failure> {
+/// Runs each scenario in its own process, one per processor at a time. Stops at the first failure.
+fn run_scenarios(files: &[PathBuf]) -> Result<(), Failure> {
     let simulator = sim::build()?;
     let next = AtomicUsize::new(0);
-    let play_on = || -> Result<(), Failure> {
+    let worker_loop = || -> Result<(), Failure> {
         while let Some(file) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let played = play_one(&simulator, file);
-            if played.is_err() {
+            let result = run_scenario(&simulator, file);
+            if result.is_err() {
                 next.store(files.len(), Ordering::Relaxed);
             }
-            played?;
+            result?;
         }
         Ok(())
     };
     thread::scope(|scope| {
         let workers = thread::available_parallelism().map_or(1, NonZero::get);
-        let workers: Vec<_> = (0..workers).map(|_| scope.spawn(play_on)).collect();
-        let mut ends = workers
+        let workers: Vec<_> = (0..workers).map(|_| scope.spawn(worker_loop)).collect();
+        let mut results = workers
             .into_iter()
             .map(|worker| worker.join().unwrap_or_else(|panic| resume_unwind(panic)));
-        ends.try_for_each(|end| end)
+        results.try_for_each(|end| end)
     })?;
     println!("{} passed, 0 failed", files.len());
     Ok(())
 }
 
-/// Runs a story, and then prints what it says.
-fn play_one(simulator: &Path, file: &Path) -> Result<(), Failure> {
+/// Runs a scenario and then prints its output.
+fn run_scenario(simulator: &Path, file: &Path) -> Result<(), Failure> {
     let failed = |error| Failure::Start(simulator.display().to_string(), error);
     let output = sim::start(simulator).arg("run").arg(file).output();
     let output = output.map_err(failed)?;
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    let (name, said) = (file.display().to_string(), text(&output.stdout));
-    print!("-- {name}\n{said}{}", text(&output.stderr));
+    let (name, stdout) = (file.display().to_string(), text(&output.stdout));
+    print!("-- {name}\n{stdout}{}", text(&output.stderr));
     match output.status.success() {
         true => Ok(()),
         false => Err(Failure::Status(name, output.status.code())),
     }
 }
 
-/// Runs the example applications in the simulated world: the one with a bug is found, the other is not.
-fn applications() -> Result<(), Failure> {
-    let found = "commits_before_sending";
-    // What it says of its bug would look like a failure of ours.
-    let failed = |error| Failure::Start(found.into(), error);
-    let mut example = sim::example(found);
+/// Runs the example applications in the simulator. The one with a deliberate bug must fail, and the
+/// others must pass.
+fn run_applications() -> Result<(), Failure> {
+    let buggy = "commits_before_sending";
+    // Hide the expected failure's output, which would look like a test failure.
+    let failed = |error| Failure::Start(buggy.into(), error);
+    let mut example = sim::example(buggy);
     example.args(["--seeds", "40"]).stdout(Stdio::null());
     if example.status().map_err(failed)?.success() {
-        let text = format!("{found} has a bug, and the simulator did not find it");
+        let text = format!("{buggy} has a bug, and the simulator did not find it");
         return Err(Failure::Found(text));
     }
-    println!("-- {found}: its bug is found");
+    println!("-- {buggy}: its deliberate bug was detected");
     let others = [
         ("commits_after_sending", "40"),
         ("loading", "200"),
@@ -140,13 +143,19 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     if !names.is_empty() {
         return names.into_iter().try_for_each(named::run);
     }
-    process::run(&mut all_but_the_loaders())?;
+    process::run(&mut test_without_loader())?;
     if sim {
         sim::run(&["test".to_owned()])?;
-        play(&stories()?)?;
-        applications()?;
+        run_scenarios(&scenario_files()?)?;
+        run_applications()?;
         let seeds = seeds.to_string();
-        let fuzz = ["fuzz", "--seeds", &seeds, "--twice", TWICE];
+        let fuzz = [
+            "fuzz",
+            "--seeds",
+            &seeds,
+            "--twice",
+            DETERMINISM_CHECK_INTERVAL,
+        ];
         sim::run(&fuzz.map(str::to_owned))?;
     }
     Ok(())

@@ -1,12 +1,12 @@
-//! Which voters count at which end of the log (KIP-853).
+//! The voter set in effect at each log end offset (KIP-853).
 //!
-//! A set of voters counts as soon as the record that names it is in a node's log, settled or not. Should that record be
-//! cut off again, the set before it counts. As one set differs from the next by one voter, and the next change waits until
-//! this one is settled, any majority of either has a voter in common with any of the other.
+//! A voter set takes effect as soon as its record is in a node's log, committed or not. If the
+//! record is truncated, the previous set applies again. Consecutive sets differ by one voter, and a
+//! change waits until the previous one is committed, so any two of their majorities overlap.
 
 use alloc::vec::Vec;
 
-/// The sets of voters that a log names, each with the offset of its record.
+/// The voter sets in a log, each with the offset of its record.
 #[derive(Clone, Debug)]
 pub struct VoterHistory<V> {
     first: V,
@@ -14,7 +14,8 @@ pub struct VoterHistory<V> {
 }
 
 impl<V> VoterHistory<V> {
-    /// `first` counts where the log names nobody: the voters that are configured, or those of the snapshot before the log.
+    /// `first` applies while the log has no voter record: the static voters, or the voters in the
+    /// snapshot that precedes the log.
     #[must_use]
     pub fn new(first: V) -> Self {
         Self {
@@ -23,37 +24,39 @@ impl<V> VoterHistory<V> {
         }
     }
 
-    /// What the log had from `offset` on is gone, or is about to be replaced.
-    pub fn cut(&mut self, offset: i64) {
+    /// Drops the voter sets at `offset` and after, because the log was truncated or is about to be
+    /// overwritten there.
+    pub fn truncate(&mut self, offset: i64) {
         self.later.retain(|(at, _)| *at < offset);
     }
 
-    /// The record at `offset` names `voters`.
+    /// Records that the log has a voter record at `offset`. Drops any set at or after that offset.
     pub fn add(&mut self, offset: i64, voters: V) {
-        self.cut(offset);
+        self.truncate(offset);
         self.later.push((offset, voters));
     }
 
-    /// A snapshot took the place of all that lies below `offset`. If it names nobody, those count who did before the log named any.
-    pub fn begin_at(&mut self, offset: i64, voters: Option<V>) {
+    /// Drops the voter sets below `offset`, which a snapshot has replaced. If the snapshot has no
+    /// voters, the initial set applies.
+    pub fn apply_snapshot(&mut self, offset: i64, voters: Option<V>) {
         self.later.retain(|(at, _)| *at >= offset);
         if let Some(voters) = voters {
             self.first = voters;
         }
     }
 
-    /// Those who count where the log ends at `log_end`.
+    /// The voter set in effect for a log that ends at `log_end`.
     #[must_use]
     pub fn at(&self, log_end: i64) -> &V {
-        let there = self.later.iter().rev().find(|(at, _)| *at < log_end);
-        there.map_or(&self.first, |(_, voters)| voters)
+        let entry = self.later.iter().rev().find(|(at, _)| *at < log_end);
+        entry.map_or(&self.first, |(_, voters)| voters)
     }
 
-    /// Where the newest set is named that the log has; none if that is not in the log.
+    /// The offset of the last voter record below `log_end`, or `None` if the log has none.
     #[must_use]
-    pub fn newest(&self, log_end: i64) -> Option<i64> {
-        let mut there = self.later.iter().rev().filter(|(at, _)| *at < log_end);
-        there.next().map(|(at, _)| *at)
+    pub fn last_record_offset(&self, log_end: i64) -> Option<i64> {
+        let mut entry = self.later.iter().rev().filter(|(at, _)| *at < log_end);
+        entry.next().map(|(at, _)| *at)
     }
 }
 
@@ -62,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_set_counts_while_its_record_is_in_the_log() {
+    fn voter_set_applies_while_its_record_is_in_the_log() {
         let mut history = VoterHistory::new("1");
         history.add(10, "12");
         history.add(20, "123");
@@ -70,19 +73,28 @@ mod tests {
             (*history.at(10), *history.at(11), *history.at(21)),
             ("1", "12", "123")
         );
-        assert_eq!((history.newest(20), history.newest(5)), (Some(10), None));
-        // The log was cut to 15, and has grown again.
-        history.cut(15);
+        assert_eq!(
+            (
+                history.last_record_offset(20),
+                history.last_record_offset(5)
+            ),
+            (Some(10), None)
+        );
+        // The log was truncated to 15 and has grown again.
+        history.truncate(15);
         assert_eq!(*history.at(40), "12");
-        history.begin_at(30, Some("12"));
-        assert_eq!((*history.at(40), history.newest(40)), ("12", None));
+        history.apply_snapshot(30, Some("12"));
+        assert_eq!(
+            (*history.at(40), history.last_record_offset(40)),
+            ("12", None)
+        );
     }
 
     #[test]
-    fn a_snapshot_that_names_nobody_takes_back_a_set_that_was_never_settled() {
+    fn snapshot_without_voters_reverts_an_uncommitted_voter_set() {
         let mut history = VoterHistory::new("configured");
-        history.add(10, "written down");
-        history.begin_at(20, None);
+        history.add(10, "uncommitted");
+        history.apply_snapshot(20, None);
         assert_eq!(*history.at(40), "configured");
     }
 }

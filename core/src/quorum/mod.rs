@@ -1,30 +1,32 @@
-//! Who leads the metadata quorum, and under which epoch (KRaft: KIP-595, KIP-853, KIP-996).
+//! Leader election for the metadata quorum (KRaft: KIP-595, KIP-853, KIP-996).
 //!
-//! [`Election`] decides about votes and leaders and nothing else: what the log holds, and how much of it is
-//! settled, is the partition's ([`Replication`](crate::replication::Replication) with
-//! [`Policy::Majority`](crate::replication::Policy::Majority)). Its driver sends what it wants sent, writes
-//! [`ElectionState`] down, and tells the partition of `__cluster_metadata` whom to lead or follow.
+//! [`Election`] handles only votes, epochs and leaders. The partition owns the log and the high
+//! watermark ([`Replication`](crate::replication::Replication) with
+//! [`Policy::Majority`](crate::replication::Policy::Majority)). The driver sends the requests,
+//! persists [`ElectionState`], and makes the `__cluster_metadata` partition a leader or a follower.
 //!
-//! What keeps two leaders out of one epoch is one rule: nothing that follows from a vote or a new epoch leaves
-//! this machine before they are durable. So a node that comes back after a crash has either promised
-//! nothing, or knows what. ADR 0013 has the argument for the rest.
+//! One rule prevents two leaders in an epoch: an output that depends on a vote or a new epoch is
+//! held until that state is durable. A node that restarts after a crash therefore knows every vote
+//! that it has sent. ADR 0013 has the rest of the argument.
 //!
-//! | role | is entered | ends when |
+//! | role | entered when | left when |
 //! | --- | --- | --- |
-//! | `Unattached` | at the start; with a newer epoch without a known leader; when the leader resigns, or this one does | a leader is heard of, or the time is up: it asks for votes |
-//! | `Follower` | a leader of the epoch is heard of | it answers no fetch for a while, or cannot be reached |
-//! | `Prospective` | the time of the former is up | a majority would vote for it, or a leader is heard of |
-//! | `Candidate` | a majority would vote for it: a new epoch begins | a majority has voted for it, the time is up, or another leads |
-//! | `Leader` | a majority has voted for it | a majority has not fetched for a while, a newer epoch is heard of, or it resigns |
+//! | `Unattached` | the node starts; a newer epoch has no known leader; the leader resigns | a leader is discovered, or the election timeout expires |
+//! | `Follower` | the epoch's leader is discovered | the fetch timeout expires, or the leader is unreachable |
+//! | `Prospective` | the previous role times out | a majority grants the pre-vote, or a leader is discovered |
+//! | `Candidate` | a majority grants the pre-vote; a new epoch starts | a majority votes for it, the election times out, or another node wins |
+//! | `Leader` | a majority votes for it | a majority stops fetching, a newer epoch is discovered, or it resigns |
 //!
-//! A `Prospective` disturbs nobody: whoever hears a leader says no to it, and no epoch is used up. A node that
-//! is no voter is `Unattached` or `Follower` only, but for one whose removal may not be settled ([`Input::Voters`]).
+//! A `Prospective` does not disrupt the quorum: a voter with a live leader rejects its pre-vote,
+//! and the epoch is not bumped. An observer is only ever `Unattached` or `Follower`, unless its
+//! removal from the voter set may be uncommitted ([`Input::Voters`]).
 //!
-//! A newcomer ([`ElectionState::is_newcomer`]) gives no vote to a log that may lack what it had itself before its disk was
-//! replaced, nor does it lead with such a log (`newcomer.rs`).
+//! A static voter that started with an empty log ([`ElectionState::is_newcomer`]) may have had its
+//! disk replaced. It neither votes for nor leads with a log that may lack its lost records
+//! (`empty_voter.rs`).
 
+mod empty_voter;
 mod history;
-mod newcomer;
 mod request;
 #[cfg(test)]
 mod tests;
@@ -32,47 +34,50 @@ mod types;
 
 use alloc::{collections::VecDeque, vec::Vec};
 
+use self::empty_voter::EmptyVoter;
 pub use self::history::VoterHistory;
-use self::newcomer::Newcomer;
 pub use self::types::{
-    Answer, ElectionState, Input, LogEnd, Output, ReplicaKey, Request, StateId, Timing,
+    ElectionResponse, ElectionState, Input, LogEnd, Output, ReplicaKey, Request, StateId, Timing,
 };
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::quorum::*;
 use crate::{
     controller::Seed,
     marks,
     time::{Duration, Instant},
 };
 
-/// What a node is in its epoch.
+/// The node's role in its current epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Role {
     Unattached,
-    /// `heard`: whether the leader has answered since it was last despaired of.
+    /// `has_fetched`: whether a fetch has succeeded since the leader was discovered or last lost.
     Follower {
-        heard: bool,
+        has_fetched: bool,
     },
-    /// Those who would vote for this node.
+    /// The voters that have granted the pre-vote.
     Prospective {
         granted: Vec<ReplicaKey>,
     },
-    /// Those who have voted for this node, and those who will not.
+    /// The voters that have granted and rejected the vote.
     Candidate {
         granted: Vec<ReplicaKey>,
-        refused: Vec<ReplicaKey>,
+        rejected: Vec<ReplicaKey>,
     },
-    /// When each voter last fetched; none: not yet under this epoch.
+    /// `fetched` has each voter's last fetch time, or `None` before its first fetch in this epoch.
     Leader {
         since: Instant,
         fetched: Vec<(ReplicaKey, Option<Instant>)>,
-        /// When it last asked the others to take over.
+        /// When this leader last asked the other voters to take over.
         yielded: Option<Instant>,
     },
 }
 
-/// One node's part in the elections of a quorum.
+/// The election state machine of one node.
 ///
-/// Call contract: one input at a time. Every [`Output::Persist`] is performed, in order, and reported with
-/// [`Input::Persisted`]; what depends on it comes out only then. If it fails, the node must stop.
+/// The driver passes one input at a time. It performs every [`Output::Persist`] in order and
+/// reports it with [`Input::Persisted`], which releases the outputs that depend on it. If
+/// persisting fails, the node must stop.
 #[derive(Debug)]
 pub struct Election {
     me: ReplicaKey,
@@ -80,28 +85,28 @@ pub struct Election {
     /// See [`Input::Voters`].
     is_leaving: bool,
     timing: Timing,
-    chance: Seed,
+    rng: Seed,
     state: ElectionState,
     role: Role,
-    /// When the role's time is up.
-    due: Option<Instant>,
-    /// Whether this node has settled in this epoch who goes first, it or another that asks for votes at the same
-    /// time: once, since the other one may not hear it.
-    courteous: bool,
-    /// Until then it counts for nothing that the leader answers: it has asked others to take over.
-    released: Option<Instant>,
-    newcomer: Newcomer,
-    /// It takes no part any more.
+    /// When the current role times out.
+    deadline: Option<Instant>,
+    /// Whether this node has already broken a tie with a concurrent `Prospective` in this epoch. It
+    /// does so only once, because its requests may not reach the other node.
+    tie_broken: bool,
+    /// Fetch responses are ignored until this time, because the leader has sent EndQuorumEpoch.
+    ignore_leader_until: Option<Instant>,
+    empty_voter: EmptyVoter,
+    /// Set by [`Input::Resign`]: the node starts no elections.
     stopped: bool,
-    /// The last state that was to be written, and the last that is durable.
-    asked: StateId,
+    /// The last state handed to the driver to persist. `durable` is the last one it has confirmed.
+    last_state_id: StateId,
     durable: StateId,
-    /// What waits for a state to be durable.
+    /// Outputs that wait until a state is durable, oldest first.
     held: VecDeque<(StateId, Output)>,
 }
 
 impl Election {
-    /// A node that has just started. `state` is what it had written down.
+    /// Creates the machine at start-up. `state` is the content of `quorum-state`.
     #[must_use]
     pub fn new(
         now: Instant,
@@ -109,57 +114,58 @@ impl Election {
         voters: Vec<ReplicaKey>,
         state: ElectionState,
         timing: Timing,
-        chance: Seed,
+        rng: Seed,
     ) -> Self {
         let mut election = Self {
             me,
             voters,
             is_leaving: false,
             timing,
-            chance,
+            rng,
             state,
             role: Role::Unattached,
-            due: None,
-            courteous: false,
-            released: None,
-            newcomer: Newcomer::default(),
+            deadline: None,
+            tie_broken: false,
+            ignore_leader_until: None,
+            empty_voter: EmptyVoter::default(),
             stopped: false,
-            asked: StateId(0),
+            last_state_id: StateId(0),
             durable: StateId(0),
             held: VecDeque::new(),
         };
-        // Alone there is nobody to wait for.
+        // A sole voter starts its election immediately.
         let wait = match election.voters[..] {
             [only] if only == me => Duration::ZERO,
-            _ => election.spread(timing.election),
+            _ => election.with_jitter(timing.election),
         };
-        election.wait(now, wait);
+        election.set_timeout(now, wait);
         election
     }
 
-    /// What this node has promised, and whom it knows to lead.
+    /// The current epoch, vote and leader. They may not be durable yet.
     #[must_use]
     pub fn state(&self) -> ElectionState {
         self.state
     }
 
-    /// Whether this node leads.
+    /// Whether this node has won the current epoch and not resigned.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         matches!(self.role, Role::Leader { .. })
     }
 
-    /// When [`Input::Timer`] is next wanted.
+    /// When the driver must next pass [`Input::Timer`].
     #[must_use]
     pub fn next_timer(&self) -> Option<Instant> {
-        self.due
+        self.deadline
     }
 
-    /// Takes one input and pushes what must happen. `log` is where this node's log ends, written or not.
+    /// Handles one input and appends the resulting outputs to `out`. `log` is the end of the local
+    /// log.
     pub fn step(&mut self, now: Instant, log: LogEnd, input: Input, out: &mut Vec<Output>) {
         match input {
             Input::Asked { from, request } => {
-                let answer = self.asked(now, log, &request, out);
+                let answer = self.on_request(now, log, &request, out);
                 let candidate = match request {
                     Request::Vote { log, pre_vote, .. } if answer.accepted && !pre_vote => {
                         Some(log)
@@ -177,30 +183,33 @@ impl Election {
                 voter,
                 request,
                 answer,
-            } => self.answered(now, log, voter, &request, answer, out),
+            } => self.on_response(now, log, voter, &request, answer, out),
             Input::Persisted { id } => {
                 self.durable = self.durable.max(id);
                 while let Some((_, output)) = self.held.pop_front_if(|(needs, _)| *needs <= id) {
                     out.push(output);
                 }
             }
-            Input::HeardOf { epoch, leader } => self.hear_of(now, epoch, leader, out),
-            Input::LeaderAnswered { epoch, settled } => {
-                self.leader_answered(now, epoch);
-                self.has_copied(epoch, log, settled, out);
+            Input::HeardOf { epoch, leader } => self.on_leader_discovered(now, epoch, leader, out),
+            Input::LeaderAnswered {
+                epoch,
+                settled: high_watermark,
+            } => {
+                self.on_fetch_response(now, epoch);
+                self.maybe_finish_catch_up(epoch, log, high_watermark, out);
             }
-            Input::LeaderLost { epoch } => self.leader_lost(now, epoch),
-            Input::Fetched { by } => self.fetched(now, by),
+            Input::LeaderLost { epoch } => self.on_leader_lost(now, epoch),
+            Input::Fetched { by } => self.on_fetch(now, by),
             Input::Voters {
                 me,
                 voters,
                 is_leaving,
             } => self.set_voters(now, me, voters, is_leaving),
-            Input::Yield { successors } => self.yield_lead(now, successors, out),
+            Input::Yield { successors } => self.yield_leadership(now, successors, out),
             Input::Resign { successors } => self.resign(now, successors, out),
             Input::Timer => {
-                if self.due.is_some_and(|due| due <= now) {
-                    self.time_is_up(now, log, out);
+                if self.deadline.is_some_and(|deadline| deadline <= now) {
+                    self.on_timeout(now, log, out);
                 }
             }
         }
@@ -210,47 +219,48 @@ impl Election {
         self.voters.contains(&self.me)
     }
 
-    /// One that is to go may lead, and its own vote does not count (Raft's thesis, 4.2.2).
-    fn may_stand(&self) -> bool {
+    /// A voter that is being removed may still become leader, but its own vote does not count (Raft
+    /// thesis, 4.2.2).
+    fn may_become_candidate(&self) -> bool {
         self.is_voter() || self.is_leaving
     }
 
-    fn others(&self) -> impl Iterator<Item = ReplicaKey> + use<> {
+    fn other_voters(&self) -> impl Iterator<Item = ReplicaKey> + use<> {
         let me = self.me;
         let voters = self.voters.clone().into_iter();
         voters.filter(move |voter| *voter != me)
     }
 
-    /// Whether so many are more than half of the voters.
     fn is_majority(&self, count: usize) -> bool {
         count > self.voters.len() / 2
     }
 
-    /// Whether this node's vote is all that it needs.
-    fn is_alone(&self) -> bool {
+    /// Whether this node's own vote is a majority.
+    fn is_sole_voter(&self) -> bool {
         self.is_majority(usize::from(self.is_voter()))
     }
 
-    /// Between one time and two times `time`, so that nodes do not ask for votes at once.
-    fn spread(&mut self, time: Duration) -> Duration {
-        time + self.up_to(time)
+    /// A random duration between `time` and twice `time`, so that nodes start elections at
+    /// different times.
+    fn with_jitter(&mut self, time: Duration) -> Duration {
+        time + self.random_up_to(time)
     }
 
-    fn up_to(&mut self, time: Duration) -> Duration {
+    fn random_up_to(&mut self, time: Duration) -> Duration {
         let micros = usize::try_from(time.as_micros()).unwrap_or(usize::MAX);
-        Duration::from_micros(self.chance.below(micros) as u64)
+        Duration::from_micros(self.rng.below(micros) as u64)
     }
 
-    /// The role's time is up in so long; never for those who have no vote.
-    fn wait(&mut self, now: Instant, time: Duration) {
-        let stands = self.may_stand() && !self.stopped;
-        self.due = stands.then(|| now.after(time));
+    /// Sets the role's timeout. A node that cannot start an election has none.
+    fn set_timeout(&mut self, now: Instant, time: Duration) {
+        let is_electable = self.may_become_candidate() && !self.stopped;
+        self.deadline = is_electable.then(|| now.after(time));
     }
 
-    /// Lets something out once everything that it follows from is durable.
+    /// Emits an output, or holds it until the current state is durable.
     fn push(&mut self, output: Output, out: &mut Vec<Output>) {
-        if self.asked > self.durable {
-            self.held.push_back((self.asked, output));
+        if self.last_state_id > self.durable {
+            self.held.push_back((self.last_state_id, output));
         } else {
             out.push(output);
         }
@@ -260,17 +270,17 @@ impl Election {
         if state == self.state {
             return;
         }
-        self.courteous &= state.epoch == self.state.epoch;
+        self.tie_broken &= state.epoch == self.state.epoch;
         self.state = state;
-        self.asked.0 += 1;
-        let id = self.asked;
+        self.last_state_id.0 += 1;
+        let id = self.last_state_id;
         out.push(Output::Persist { id, state });
     }
 
-    /// Takes a newer epoch of which nothing else is known.
-    fn enter(&mut self, now: Instant, epoch: i32, out: &mut Vec<Output>) {
+    /// Moves to a newer epoch whose leader is unknown.
+    fn enter_epoch(&mut self, now: Instant, epoch: i32, out: &mut Vec<Output>) {
         if self.is_leader() {
-            // It need not be written down that an epoch is over.
+            // Stepping down does not have to wait for the new state to be durable.
             let epoch = self.state.epoch;
             self.push(Output::Detach { epoch }, out);
         }
@@ -281,80 +291,95 @@ impl Election {
             ..self.state
         };
         self.set_state(state, out);
-        self.detach(now, out);
+        self.become_unattached(now, out);
     }
 
-    fn detach(&mut self, now: Instant, out: &mut Vec<Output>) {
+    fn become_unattached(&mut self, now: Instant, out: &mut Vec<Output>) {
         self.role = Role::Unattached;
         let epoch = self.state.epoch;
         self.push(Output::Detach { epoch }, out);
-        let wait = self.spread(self.timing.election);
-        self.wait(now, wait);
+        let wait = self.with_jitter(self.timing.election);
+        self.set_timeout(now, wait);
     }
 
-    fn hear_of(&mut self, now: Instant, epoch: i32, leader: Option<i32>, out: &mut Vec<Output>) {
+    fn on_leader_discovered(
+        &mut self,
+        now: Instant,
+        epoch: i32,
+        leader: Option<i32>,
+        out: &mut Vec<Output>,
+    ) {
         if epoch < self.state.epoch {
             return;
         }
         if epoch > self.state.epoch {
-            self.enter(now, epoch, out);
+            self.enter_epoch(now, epoch, out);
         }
-        // Whoever takes this node for the leader has not heard of its fall.
+        // A peer that names this node as leader has stale information.
         let Some(leader) = leader.filter(|leader| *leader != self.me.id) else {
             return;
         };
         match (self.state.leader, &self.role) {
             (_, Role::Leader { .. }) => {
                 marks::TWO_LEADERS.reach();
-                tracing::error!(epoch, leader, "another node claims this node's epoch");
+                tracing::error!(
+                    epoch,
+                    leader,
+                    "another node claims to be leader of the epoch that this node leads"
+                );
             }
             (Some(known), _) if known != leader => {
                 marks::TWO_LEADERS.reach();
-                tracing::error!(epoch, leader, known, "an epoch has two leaders");
+                tracing::error!(
+                    epoch,
+                    leader,
+                    known,
+                    "two different leaders reported for the same epoch"
+                );
             }
             (_, Role::Follower { .. }) => {}
-            _ => self.follow(now, leader, out),
+            _ => self.become_follower(now, leader, out),
         }
     }
 
-    fn follow(&mut self, now: Instant, leader: i32, out: &mut Vec<Output>) {
+    fn become_follower(&mut self, now: Instant, leader: i32, out: &mut Vec<Output>) {
         let state = ElectionState {
             leader: Some(leader),
             ..self.state
         };
         self.set_state(state, out);
-        self.role = Role::Follower { heard: false };
-        self.released = None;
-        self.newcomer.follows();
+        self.role = Role::Follower { has_fetched: false };
+        self.ignore_leader_until = None;
+        self.empty_voter.on_new_leader();
         let epoch = state.epoch;
         self.push(Output::Follow { epoch, leader }, out);
-        let wait = self.timing.fetch + self.up_to(self.timing.fetch / 4);
-        self.wait(now, wait);
+        let wait = self.timing.fetch + self.random_up_to(self.timing.fetch / 4);
+        self.set_timeout(now, wait);
     }
 
-    fn leader_answered(&mut self, now: Instant, epoch: i32) {
-        // One that was about to ask for votes has its leader back.
-        let follows = matches!(self.role, Role::Follower { .. } | Role::Prospective { .. });
-        let follows = follows && self.released.is_none_or(|until| until <= now);
-        if follows && epoch == self.state.epoch && self.state.leader.is_some() {
-            self.role = Role::Follower { heard: true };
-            let wait = self.timing.fetch + self.up_to(self.timing.fetch / 4);
-            self.wait(now, wait);
+    fn on_fetch_response(&mut self, now: Instant, epoch: i32) {
+        // A `Prospective` whose leader responds again goes back to following it.
+        let can_follow = matches!(self.role, Role::Follower { .. } | Role::Prospective { .. });
+        let can_follow = can_follow && self.ignore_leader_until.is_none_or(|until| until <= now);
+        if can_follow && epoch == self.state.epoch && self.state.leader.is_some() {
+            self.role = Role::Follower { has_fetched: true };
+            let wait = self.timing.fetch + self.random_up_to(self.timing.fetch / 4);
+            self.set_timeout(now, wait);
         }
     }
 
-    fn leader_lost(&mut self, now: Instant, epoch: i32) {
+    fn on_leader_lost(&mut self, now: Instant, epoch: i32) {
         if epoch == self.state.epoch
-            && let Role::Follower { heard } = &mut self.role
+            && let Role::Follower { has_fetched } = &mut self.role
         {
-            *heard = false;
-            let soon = self.up_to(self.timing.lost);
-            let due = self.due.map(|due| due.min(now.after(soon)));
-            self.due = due;
+            *has_fetched = false;
+            let soon = self.random_up_to(self.timing.lost);
+            let deadline = self.deadline.map(|deadline| deadline.min(now.after(soon)));
+            self.deadline = deadline;
         }
     }
 
-    fn fetched(&mut self, now: Instant, by: ReplicaKey) {
+    fn on_fetch(&mut self, now: Instant, by: ReplicaKey) {
         if let Role::Leader { fetched, .. } = &mut self.role
             && let Some((_, last)) = fetched.iter_mut().find(|(voter, _)| *voter == by)
         {
@@ -369,57 +394,63 @@ impl Election {
         voters: Vec<ReplicaKey>,
         is_leaving: bool,
     ) {
-        let (was_voter, stood) = (self.is_voter(), self.may_stand());
-        // Votes under other names count for nobody any more.
+        let (was_voter, was_electable) = (self.is_voter(), self.may_become_candidate());
+        // Votes from replicas outside the new voter set are not counted.
         (self.me, self.voters, self.is_leaving) = (me, voters, is_leaving);
         self.stopped &= was_voter || !self.is_voter();
-        let others: Vec<_> = self.others().collect();
+        let other_voters: Vec<_> = self.other_voters().collect();
         if let Role::Leader { fetched, .. } = &mut self.role {
-            // A new one has as long as any to begin.
-            fetched.retain(|(voter, _)| others.contains(voter));
-            for voter in others {
+            // A new voter gets a full timeout for its first fetch.
+            fetched.retain(|(voter, _)| other_voters.contains(voter));
+            for voter in other_voters {
                 if fetched.iter().all(|(known, _)| *known != voter) {
                     fetched.push((voter, Some(now)));
                 }
             }
-            self.due = Some(now);
-        } else if stood != self.may_stand() {
-            let wait = self.spread(self.timing.election);
-            self.wait(now, wait);
+            self.deadline = Some(now);
+        } else if was_electable != self.may_become_candidate() {
+            let wait = self.with_jitter(self.timing.election);
+            self.set_timeout(now, wait);
         }
     }
 
-    /// Leads no more, and does not ask for votes until it is a voter anew.
+    /// Steps down, and starts no election until this node is added to the voter set again.
     fn resign(&mut self, now: Instant, successors: Vec<ReplicaKey>, out: &mut Vec<Output>) {
         self.stopped = true;
         if self.is_leader() {
-            self.abdicate(now, successors, out);
+            self.step_down(now, successors, out);
         }
         if !matches!(self.role, Role::Follower { .. }) {
-            // Votes that are still on their way count for nothing.
+            // Votes that are still in flight are ignored.
             self.role = Role::Unattached;
         }
-        self.due = None;
+        self.deadline = None;
     }
 
-    /// Asks the others to take over, and leads until they do: perhaps none of them can.
-    fn yield_lead(&mut self, now: Instant, successors: Vec<ReplicaKey>, out: &mut Vec<Output>) {
+    /// Asks the other voters to take over. This node stays leader meanwhile, since they may be
+    /// unable to.
+    fn yield_leadership(
+        &mut self,
+        now: Instant,
+        successors: Vec<ReplicaKey>,
+        out: &mut Vec<Output>,
+    ) {
         if let Role::Leader { yielded, .. } = &mut self.role
             && yielded.is_none_or(|last| now.since(last) >= self.timing.fetch)
         {
             *yielded = Some(now);
-            self.end_epoch(&successors, out);
+            self.send_end_epoch(&successors, out);
         }
     }
 
-    fn abdicate(&mut self, now: Instant, successors: Vec<ReplicaKey>, out: &mut Vec<Output>) {
-        self.end_epoch(&successors, out);
-        self.detach(now, out);
+    fn step_down(&mut self, now: Instant, successors: Vec<ReplicaKey>, out: &mut Vec<Output>) {
+        self.send_end_epoch(&successors, out);
+        self.become_unattached(now, out);
     }
 
-    fn end_epoch(&mut self, successors: &[ReplicaKey], out: &mut Vec<Output>) {
+    fn send_end_epoch(&mut self, successors: &[ReplicaKey], out: &mut Vec<Output>) {
         let (epoch, leader) = (self.state.epoch, self.me.id);
-        for to in self.others() {
+        for to in self.other_voters() {
             let successors = successors.to_vec();
             let request = Request::EndEpoch {
                 epoch,
@@ -430,39 +461,42 @@ impl Election {
         }
     }
 
-    fn time_is_up(&mut self, now: Instant, log: LogEnd, out: &mut Vec<Output>) {
+    fn on_timeout(&mut self, now: Instant, log: LogEnd, out: &mut Vec<Output>) {
         if self.is_leader() {
-            // Nobody can tell whether the others have elected another one meanwhile.
-            return match self.is_majority(self.following(now) + usize::from(self.is_voter())) {
-                true => self.announce(now, out),
-                false => self.abdicate(now, Vec::new(), out),
+            // Check quorum: without fetches from a majority, another leader may have been elected.
+            return match self
+                .is_majority(self.active_follower_count(now) + usize::from(self.is_voter()))
+            {
+                true => self.send_begin_epoch(now, out),
+                false => self.step_down(now, Vec::new(), out),
             };
         }
         self.role = Role::Prospective {
             granted: alloc::vec![self.me],
         };
-        let wait = self.spread(self.timing.election / 2);
-        self.wait(now, wait);
-        if self.is_alone() {
-            self.stand(now, log, out);
+        let wait = self.with_jitter(self.timing.election / 2);
+        self.set_timeout(now, wait);
+        if self.is_sole_voter() {
+            self.become_candidate(now, log, out);
         } else {
-            self.ask_for_votes(log, true, out);
+            self.request_votes(log, true, out);
         }
     }
 
-    /// How many other voters have fetched lately from this node, which leads.
-    fn following(&self, now: Instant) -> usize {
+    /// The number of other voters that have recently fetched from this leader.
+    fn active_follower_count(&self, now: Instant) -> usize {
         let Role::Leader { since, fetched, .. } = &self.role else {
             return 0;
         };
-        let patience = self.timing.fetch * 3 / 2;
-        let recent = |last: &Option<Instant>| now.since(last.unwrap_or(*since)) <= patience;
+        let check_quorum_timeout = self.timing.fetch * 3 / 2;
+        let recent =
+            |last: &Option<Instant>| now.since(last.unwrap_or(*since)) <= check_quorum_timeout;
         fetched.iter().filter(|(_, last)| recent(last)).count()
     }
 
-    fn ask_for_votes(&mut self, log: LogEnd, pre_vote: bool, out: &mut Vec<Output>) {
+    fn request_votes(&mut self, log: LogEnd, pre_vote: bool, out: &mut Vec<Output>) {
         let (epoch, candidate) = (self.state.epoch, self.me);
-        for to in self.others() {
+        for to in self.other_voters() {
             let request = Request::Vote {
                 epoch,
                 candidate,
@@ -473,9 +507,9 @@ impl Election {
         }
     }
 
-    /// Begins a new epoch, and votes for itself in it.
-    fn stand(&mut self, now: Instant, log: LogEnd, out: &mut Vec<Output>) {
-        if !self.has_what_was_had(log) {
+    /// Starts a new epoch and votes for this node.
+    fn become_candidate(&mut self, now: Instant, log: LogEnd, out: &mut Vec<Output>) {
+        if !self.covers_lost_records(log) {
             return;
         }
         let Some(epoch) = self.state.epoch.checked_add(1) else {
@@ -491,18 +525,18 @@ impl Election {
         self.push(Output::Detach { epoch }, out);
         self.role = Role::Candidate {
             granted: alloc::vec![self.me],
-            refused: Vec::new(),
+            rejected: Vec::new(),
         };
-        let wait = self.spread(self.timing.election / 2);
-        self.wait(now, wait);
-        if self.is_alone() {
-            self.lead(now, out);
+        let wait = self.with_jitter(self.timing.election / 2);
+        self.set_timeout(now, wait);
+        if self.is_sole_voter() {
+            self.become_leader(now, out);
         } else {
-            self.ask_for_votes(log, false, out);
+            self.request_votes(log, false, out);
         }
     }
 
-    fn lead(&mut self, now: Instant, out: &mut Vec<Output>) {
+    fn become_leader(&mut self, now: Instant, out: &mut Vec<Output>) {
         let state = ElectionState {
             leader: Some(self.me.id),
             ..self.state
@@ -510,28 +544,28 @@ impl Election {
         self.set_state(state, out);
         self.role = Role::Leader {
             since: now,
-            fetched: self.others().map(|voter| (voter, None)).collect(),
+            fetched: self.other_voters().map(|voter| (voter, None)).collect(),
             yielded: None,
         };
         let epoch = state.epoch;
         self.push(Output::Lead { epoch }, out);
-        self.announce(now, out);
+        self.send_begin_epoch(now, out);
     }
 
-    /// Tells those voters of the new epoch that have not fetched under it.
-    fn announce(&mut self, now: Instant, out: &mut Vec<Output>) {
+    /// Sends BeginQuorumEpoch to the voters that have not fetched in this epoch.
+    fn send_begin_epoch(&mut self, now: Instant, out: &mut Vec<Output>) {
         let Role::Leader { fetched, .. } = &self.role else {
             return;
         };
-        let silent = fetched.iter().filter(|(_, last)| last.is_none());
-        let silent: Vec<_> = silent.map(|(voter, _)| *voter).collect();
+        let unacknowledged = fetched.iter().filter(|(_, last)| last.is_none());
+        let unacknowledged: Vec<_> = unacknowledged.map(|(voter, _)| *voter).collect();
         let (epoch, leader) = (self.state.epoch, self.me.id);
-        for to in silent {
+        for to in unacknowledged {
             let request = Request::BeginEpoch { epoch, leader };
             self.push(Output::Send { to, request }, out);
         }
-        // Alone it has nobody to look after.
-        let alone = self.others().next().is_none();
-        self.due = (!alone).then(|| now.after(self.timing.fetch / 4));
+        // A sole voter needs no check-quorum timer.
+        let alone = self.other_voters().next().is_none();
+        self.deadline = (!alone).then(|| now.after(self.timing.fetch / 4));
     }
 }

@@ -1,80 +1,86 @@
-//! What the nodes of a quorum ask of one another, and what becomes of the answers.
+//! Handling of Vote, BeginQuorumEpoch and EndQuorumEpoch requests and their responses.
 
 use alloc::vec::Vec;
 
-use super::{Answer, Election, ElectionState, LogEnd, Output, ReplicaKey, Request, Role};
+use super::{Election, ElectionResponse, ElectionState, LogEnd, Output, ReplicaKey, Request, Role};
 use crate::{
     limits::EPOCH_LEAP_MAX,
     time::{Duration, Instant},
 };
 
 impl Election {
-    pub(super) fn asked(
+    pub(super) fn on_request(
         &mut self,
         now: Instant,
         log: LogEnd,
         request: &Request,
         out: &mut Vec<Output>,
-    ) -> Answer {
+    ) -> ElectionResponse {
         let epoch = request.epoch();
         if epoch.saturating_sub(self.state.epoch) > EPOCH_LEAP_MAX {
-            // Taken for true it would leave no epoch for those who want to lead next.
+            // Accepting it could exhaust the epochs and prevent future elections.
             tracing::error!(
                 epoch,
                 known = self.state.epoch,
-                "an epoch that nobody can have reached is refused"
+                "rejected a quorum request whose epoch is implausibly far ahead"
             );
-            return self.answer(now, false);
+            return self.response(now, false);
         }
-        let is_news = epoch > self.state.epoch;
-        if is_news {
-            self.enter(now, epoch, out);
+        let is_new_epoch = epoch > self.state.epoch;
+        if is_new_epoch {
+            self.enter_epoch(now, epoch, out);
         }
         let accepted = epoch == self.state.epoch
             && match request {
                 Request::Vote {
                     candidate,
-                    log: theirs,
+                    log: candidate_log,
                     pre_vote,
                     ..
                 } => {
-                    self.note_log(*candidate, *theirs);
-                    // What lies in the longer log of a later epoch may be settled.
-                    let has_all = *theirs >= log;
-                    let has_all = has_all && self.has_what_was_had(*theirs);
+                    self.record_candidate_log(*candidate, *candidate_log);
+                    // The candidate's log must be at least as up to date, or it may lack committed
+                    // records.
+                    let is_up_to_date = *candidate_log >= log;
+                    let is_up_to_date = is_up_to_date && self.covers_lost_records(*candidate_log);
                     match pre_vote {
-                        true => has_all && self.would_vote(now, *candidate, log, *theirs),
+                        true => {
+                            is_up_to_date
+                                && self.grants_pre_vote(now, *candidate, log, *candidate_log)
+                        }
                         false => {
-                            // Before its disk was replaced a newcomer may have voted in an epoch that it has heard of.
-                            let is_free = has_all && (is_news || !self.state.is_newcomer);
-                            self.vote(now, *candidate, *theirs, is_free, out)
+                            // An empty voter may have voted in an already known epoch before its
+                            // disk was replaced.
+                            let is_eligible =
+                                is_up_to_date && (is_new_epoch || !self.state.is_newcomer);
+                            self.vote(now, *candidate, *candidate_log, is_eligible, out)
                         }
                     }
                 }
                 Request::BeginEpoch { leader, .. } => {
-                    self.hear_of(now, epoch, Some(*leader), out);
+                    self.on_leader_discovered(now, epoch, Some(*leader), out);
                     self.state.leader == Some(*leader)
                 }
                 Request::EndEpoch {
                     leader, successors, ..
                 } => {
-                    self.leader_resigned(now, *leader, successors);
+                    self.on_end_epoch(now, *leader, successors);
                     true
                 }
             };
-        self.answer(now, accepted)
+        self.response(now, accepted)
     }
 
-    fn answer(&self, now: Instant, accepted: bool) -> Answer {
-        Answer {
+    fn response(&self, now: Instant, accepted: bool) -> ElectionResponse {
+        ElectionResponse {
             epoch: self.state.epoch,
-            // Of one that does not answer nobody else should hear from here.
+            // Report only a leader that is known to be live.
             leader: match self.role {
-                // Nor of one that has just asked others to take over.
+                // A leader that has just asked the others to take over does not report itself.
                 Role::Leader {
                     yielded: Some(at), ..
-                } if now.since(at) < self.truce() => None,
-                Role::Leader { .. } | Role::Follower { heard: true } => self.state.leader,
+                } if now.since(at) < self.handover_period() => None,
+                Role::Leader { .. } | Role::Follower { has_fetched: true } => self.state.leader,
                 _ => None,
             },
             accepted,
@@ -85,15 +91,15 @@ impl Election {
         &mut self,
         now: Instant,
         candidate: ReplicaKey,
-        theirs: LogEnd,
-        is_free: bool,
+        candidate_log: LogEnd,
+        is_eligible: bool,
         out: &mut Vec<Output>,
     ) -> bool {
-        let free = self.state.voted.is_none() && self.state.leader.is_none() && is_free;
-        if free {
+        let grants = self.state.voted.is_none() && self.state.leader.is_none() && is_eligible;
+        if grants {
             let voted = Some(candidate);
-            // Whoever begins a cluster is no newcomer to it.
-            let is_newcomer = self.state.is_newcomer && theirs != LogEnd::default();
+            // A voter that takes part in a new cluster's first election has lost nothing.
+            let is_newcomer = self.state.is_newcomer && candidate_log != LogEnd::default();
             self.set_state(
                 ElectionState {
                     voted,
@@ -103,102 +109,106 @@ impl Election {
                 out,
             );
             self.role = Role::Unattached;
-            let wait = self.spread(self.timing.election);
-            self.wait(now, wait);
+            let wait = self.with_jitter(self.timing.election);
+            self.set_timeout(now, wait);
         }
-        // An answer that was lost is asked for again.
-        free || self.state.voted == Some(candidate)
+        // The candidate retries if the response was lost.
+        grants || self.state.voted == Some(candidate)
     }
 
-    /// Whether this node has given up its leader, if there is one, and lets the candidate go first.
-    fn would_vote(
+    /// Whether to grant a pre-vote: this node has no live leader, and lets the candidate go first.
+    fn grants_pre_vote(
         &mut self,
         now: Instant,
         candidate: ReplicaKey,
         log: LogEnd,
-        theirs: LogEnd,
+        candidate_log: LogEnd,
     ) -> bool {
-        if matches!(self.role, Role::Prospective { .. }) && !self.courteous {
-            // Two that ask at the same time would each have half of the votes.
-            self.courteous = true;
-            if (theirs, candidate) < (log, self.me) {
+        if matches!(self.role, Role::Prospective { .. }) && !self.tie_broken {
+            // Two simultaneous candidates would split the vote.
+            self.tie_broken = true;
+            if (candidate_log, candidate) < (log, self.me) {
                 return false;
             }
             self.role = Role::Unattached;
-            let wait = self.spread(self.timing.election / 2);
-            self.wait(now, wait);
+            let wait = self.with_jitter(self.timing.election / 2);
+            self.set_timeout(now, wait);
         }
         match self.role {
-            // It has asked others to take over. Apache Kafka's say no to one another for as long as they can fetch from this one.
+            // This leader has asked the others to take over. Apache Kafka voters reject each
+            // other's pre-votes as long as they can fetch from it.
             Role::Leader {
                 yielded: Some(at), ..
-            } if now.since(at) < self.truce() => self.is_majority(self.following(now)),
-            Role::Leader { .. } | Role::Follower { heard: true } => false,
+            } if now.since(at) < self.handover_period() => {
+                self.is_majority(self.active_follower_count(now))
+            }
+            Role::Leader { .. } | Role::Follower { has_fetched: true } => false,
             _ => true,
         }
     }
 
-    /// How long the others have to agree on one of them who is to take over.
-    fn truce(&self) -> Duration {
+    /// How long the other voters have to elect a successor after EndQuorumEpoch.
+    fn handover_period(&self) -> Duration {
         self.timing.fetch / 4
     }
 
-    fn leader_resigned(&mut self, now: Instant, leader: i32, successors: &[ReplicaKey]) {
+    fn on_end_epoch(&mut self, now: Instant, leader: i32, successors: &[ReplicaKey]) {
         if self.state.leader != Some(leader) || !matches!(self.role, Role::Follower { .. }) {
             return;
         }
-        self.role = Role::Follower { heard: false };
-        self.released = Some(now.after(self.truce()));
-        // The one with the longest log first, the others in their order behind it.
-        let place = successors.iter().position(|next| *next == self.me);
-        let wait = match place {
-            Some(place) => self.timing.lost * u32::try_from(place).unwrap_or(u32::MAX),
-            None => self.spread(self.timing.lost),
+        self.role = Role::Follower { has_fetched: false };
+        self.ignore_leader_until = Some(now.after(self.handover_period()));
+        // The successors start elections in order, longest log first.
+        let rank = successors.iter().position(|next| *next == self.me);
+        let wait = match rank {
+            Some(rank) => self.timing.lost * u32::try_from(rank).unwrap_or(u32::MAX),
+            None => self.with_jitter(self.timing.lost),
         };
-        self.wait(now, wait);
+        self.set_timeout(now, wait);
     }
 
-    pub(super) fn answered(
+    pub(super) fn on_response(
         &mut self,
         now: Instant,
         log: LogEnd,
         voter: ReplicaKey,
         request: &Request,
-        answer: Answer,
+        response: ElectionResponse,
         out: &mut Vec<Output>,
     ) {
-        // Who would vote for this node has given that leader up, and names it all the same if it is Apache Kafka's.
-        let gives_up = answer.accepted && matches!(request, Request::Vote { .. });
-        let leader = answer.leader.filter(|_| !gives_up);
-        self.hear_of(now, answer.epoch, leader, out);
+        // A voter that grants the vote has abandoned its leader, but Apache Kafka still names that
+        // leader in the response.
+        let is_granted = response.accepted && matches!(request, Request::Vote { .. });
+        let leader = response.leader.filter(|_| !is_granted);
+        self.on_leader_discovered(now, response.epoch, leader, out);
         if request.epoch() != self.state.epoch {
             return;
         }
         let Request::Vote { pre_vote, .. } = request else {
             return;
         };
-        let (granted, refused) = match (&mut self.role, pre_vote) {
+        let (granted, rejected) = match (&mut self.role, pre_vote) {
             (Role::Prospective { granted }, true) => (granted, None),
-            (Role::Candidate { granted, refused }, false) => (granted, Some(refused)),
+            (Role::Candidate { granted, rejected }, false) => (granted, Some(rejected)),
             _ => return,
         };
-        let side = match (answer.accepted, refused) {
+        let tally = match (response.accepted, rejected) {
             (true, _) => granted,
-            (false, Some(refused)) => refused,
+            (false, Some(rejected)) => rejected,
             (false, None) => return,
         };
-        if !side.contains(&voter) {
-            side.push(voter);
+        if !tally.contains(&voter) {
+            tally.push(voter);
         }
-        let count = side
+        let count = tally
             .iter()
             .filter(|voter| self.voters.contains(voter))
             .count();
-        match (self.is_majority(count), answer.accepted) {
-            (true, true) if *pre_vote => self.stand(now, log, out),
-            (true, true) => self.lead(now, out),
-            // It cannot be elected any more.
-            (true, false) => self.detach(now, out),
+        match (self.is_majority(count), response.accepted) {
+            (true, true) if *pre_vote => self.become_candidate(now, log, out),
+            (true, true) => self.become_leader(now, out),
+            // A majority has rejected this candidate.
+            (true, false) => self.become_unattached(now, out),
             (false, _) => {}
         }
     }

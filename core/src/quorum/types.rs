@@ -1,4 +1,4 @@
-//! What goes into an election and what comes out.
+//! Inputs, outputs and persistent state of the election state machine.
 
 use alloc::vec::Vec;
 
@@ -6,88 +6,94 @@ use ottla_wire::Uuid;
 
 use crate::{partition::Ticket, time::Duration};
 
-/// A replica of the metadata log: a node with one directory. After its disk was replaced it is another one (KIP-853).
+/// Identifies a replica of the metadata log. A node whose disk was replaced is a different replica
+/// (KIP-853).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplicaKey {
-    /// The node's id.
+    /// The replica's `node.id`.
     pub id: i32,
-    /// The id of the directory that holds the log; zero where the voters are configured and not in the log.
+    /// The id of the metadata log directory. Zero in a static quorum.
     pub directory_id: Uuid,
 }
 
-/// Where a log ends. Of two logs the greater has all that may be settled in the other.
+/// The end of a log, ordered by Raft's up-to-date rule: the greater log has every record of the
+/// other that may be committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct LogEnd {
     /// The epoch of the last record; 0 if there is none.
     pub epoch: i32,
-    /// The offset behind it.
+    /// The log end offset.
     pub offset: i64,
 }
 
-/// What a node must know again after a crash (`quorum-state`).
+/// The election state that must survive a crash (the `quorum-state` file).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub struct ElectionState {
-    /// The newest epoch it has heard of.
+    /// The highest epoch that the node has seen.
     pub epoch: i32,
-    /// Whom it voted for in it.
+    /// The candidate that the node voted for in this epoch.
     pub voted: Option<ReplicaKey>,
-    /// Who leads in it, if that is known.
+    /// The leader of this epoch, if known.
     pub leader: Option<i32>,
-    /// It began with an empty log where voters are known by their numbers alone. Perhaps it is new; perhaps its disk was
-    /// replaced, and nobody knows what it had, and whom it had voted for. It is so until it has copied what is settled.
+    /// Whether the node is a static voter that started with an empty log. It may be new, or it may
+    /// have lost records and votes in a disk replacement. Cleared once it has replicated the
+    /// committed records.
     pub is_newcomer: bool,
 }
 
-/// Stands for a state that was to be written; rising.
+/// Identifies an [`Output::Persist`]. Ids increase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StateId(pub u64);
 
-/// How long to wait for what.
+/// The timeouts of the election protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// `controller.quorum.election.timeout.ms`: without a leader, before votes are asked for.
+    /// `controller.quorum.election.timeout.ms`: how long a voter without a leader waits before it
+    /// starts an election.
     pub election: Duration,
-    /// `controller.quorum.fetch.timeout.ms`: without an answer of the leader, before votes are asked for. A
-    /// leader that a majority has not fetched from for one and a half times as long resigns.
+    /// `controller.quorum.fetch.timeout.ms`: how long a follower waits for a fetch response before
+    /// it starts an election. A leader resigns after 1.5 times this without fetches from a
+    /// majority.
     pub fetch: Duration,
-    /// At most so long once the leader cannot be reached any more: a process that dies closes its connections.
+    /// The longest wait before an election once the leader is unreachable. A crashed process closes
+    /// its connections, so followers notice before the fetch timeout.
     pub lost: Duration,
 }
 
-/// What one node asks of another.
+/// An election request from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// `Vote`.
+    /// `Vote`: a candidate requests a vote or a pre-vote.
     Vote {
         /// The candidate's epoch.
         epoch: i32,
-        /// Who asks.
+        /// The sender.
         candidate: ReplicaKey,
-        /// Where its log ends.
+        /// The end of the candidate's log.
         log: LogEnd,
-        /// Whether it only wants to know (KIP-996).
+        /// Whether this is a non-binding pre-vote (KIP-996).
         pre_vote: bool,
     },
-    /// `BeginQuorumEpoch`: there is a new leader.
+    /// `BeginQuorumEpoch`: a new leader announces itself.
     BeginEpoch {
-        /// Its epoch.
+        /// The new leader's epoch.
         epoch: i32,
-        /// Who.
+        /// The new leader's node id.
         leader: i32,
     },
-    /// `EndQuorumEpoch`: the leader goes.
+    /// `EndQuorumEpoch`: the leader is stepping down.
     EndEpoch {
-        /// Its epoch.
+        /// The epoch that ends.
         epoch: i32,
-        /// Who.
+        /// The node id of the outgoing leader.
         leader: i32,
-        /// Who should ask for votes first, the best first.
+        /// The preferred successors, best first.
         successors: Vec<ReplicaKey>,
     },
 }
 
 impl Request {
-    /// The epoch of whoever asks.
+    /// The sender's epoch.
     #[must_use]
     pub fn epoch(&self) -> i32 {
         match self {
@@ -98,133 +104,134 @@ impl Request {
     }
 }
 
-/// The answer to any [`Request`].
+/// The response to any [`Request`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Answer {
-    /// The epoch of whoever answers. If it is above the request's, that was refused for it
-    /// (`FENCED_LEADER_EPOCH`).
+pub struct ElectionResponse {
+    /// The responder's epoch. If it is above the request's, the request was rejected with
+    /// `FENCED_LEADER_EPOCH`.
     pub epoch: i32,
-    /// The leader it hears.
+    /// The leader, if the responder knows that it is live.
     pub leader: Option<i32>,
-    /// Whether the vote is given, or the news taken.
+    /// Whether the vote was granted, or the epoch change accepted.
     pub accepted: bool,
 }
 
-/// What happens to a node.
+/// An event for [`Election::step`](super::Election::step).
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// Another node asks.
+    /// A request from another node has arrived.
     Asked {
-        /// Who is answered.
+        /// Identifies the request in the [`Output::Reply`].
         from: Ticket,
-        /// What.
+        /// The decoded request.
         request: Request,
     },
-    /// A voter has answered. One that does not is asked again by and by.
+    /// A voter's response has arrived. Unanswered requests are sent again after a timeout.
     Answered {
-        /// Who.
+        /// The responder.
         voter: ReplicaKey,
-        /// What it was asked.
+        /// The request that this node sent.
         request: Request,
-        /// What it says.
-        answer: Answer,
+        /// The voter's response.
+        answer: ElectionResponse,
     },
-    /// A state is durable, and all before it.
+    /// A state and all earlier states are durable.
     Persisted {
-        /// Which.
+        /// The id from the [`Output::Persist`].
         id: StateId,
     },
-    /// An answer to a fetch, or anything else, said who leads.
+    /// A response, such as one to a fetch, reported an epoch and possibly its leader.
     HeardOf {
-        /// The epoch.
+        /// The reported epoch.
         epoch: i32,
-        /// Its leader, if it was told.
+        /// The leader of that epoch, if reported.
         leader: Option<i32>,
     },
-    /// The leader of an epoch has answered a fetch.
+    /// The leader has responded to a fetch.
     LeaderAnswered {
-        /// The epoch.
+        /// The leader's epoch.
         epoch: i32,
-        /// How much of its log it says is settled, where it has given of its log.
+        /// The leader's high watermark, if the fetch read from its log.
         settled: Option<i64>,
     },
-    /// The leader of an epoch closed the connection, refuses a new one, or says that it does not lead.
+    /// The leader closed the connection, refused a new one, or responded that it is not the leader.
     LeaderLost {
-        /// The epoch.
+        /// The epoch in which this node followed it.
         epoch: i32,
     },
-    /// A replica has fetched from this node, which leads.
+    /// A replica has fetched from this leader.
     Fetched {
-        /// Who.
+        /// The fetching replica.
         by: ReplicaKey,
     },
-    /// The voters are these from now on: as soon as the record that says so is in the log.
+    /// The voter set has changed. It takes effect as soon as its record is in the log.
     Voters {
-        /// What they call this node: a configured quorum does not know its directory, and one in the log does.
+        /// This node's key in the new set. It has a directory id only in a dynamic quorum.
         me: ReplicaKey,
-        /// They.
+        /// The complete new voter set.
         voters: Vec<ReplicaKey>,
-        /// This node is none of them, but was one before, and nobody knows yet that the record is settled. It may have the
-        /// longest log then, and the others need it to lead once more.
+        /// Whether this node was removed by a record that is not known to be committed. It may then
+        /// have the longest log, and the others may need it to become leader again.
         is_leaving: bool,
     },
-    /// This node leads and cannot write: another one is to lead, if one can.
+    /// This leader cannot write, so another voter should take over if one can.
     Yield {
-        /// The other voters, the one with the longest log first.
+        /// The other voters, longest log first.
         successors: Vec<ReplicaKey>,
     },
-    /// This node is to be stopped, or is no voter any more.
+    /// This node is shutting down, or has been removed from the voter set.
     Resign {
-        /// The other voters, the one with the longest log first.
+        /// The other voters, longest log first.
         successors: Vec<ReplicaKey>,
     },
-    /// The time of [`Election::next_timer`](super::Election::next_timer) has come.
+    /// The deadline from [`Election::next_timer`](super::Election::next_timer) has passed.
     Timer,
 }
 
-/// What must happen.
+/// An action for the driver to perform, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Write this down, durably.
+    /// Write the state durably, then pass [`Input::Persisted`].
     Persist {
-        /// Stands for it.
+        /// The id to confirm.
         id: StateId,
-        /// What.
+        /// The new content of `quorum-state`.
         state: ElectionState,
     },
-    /// Answer a request.
+    /// Send the response to an [`Input::Asked`].
     Reply {
-        /// Who.
+        /// The request's ticket.
         to: Ticket,
-        /// What.
-        answer: Answer,
-        /// Where the log of a candidate ends who gets this node's vote. If what is durable of this node's log is longer by
-        /// now, it does not get it: until a moment ago this node may have copied what its former leader has settled since.
+        /// The response to send.
+        answer: ElectionResponse,
+        /// The candidate's log end, if the response grants a vote. The driver must reject the vote
+        /// if the durable local log is now longer: while the vote was being persisted, this node
+        /// may have replicated records that the old leader has since committed.
         candidate: Option<LogEnd>,
     },
-    /// Ask a voter.
+    /// Send a request to a voter.
     Send {
-        /// Whom.
+        /// The destination.
         to: ReplicaKey,
-        /// What.
+        /// The request, which the driver returns in [`Input::Answered`].
         request: Request,
     },
-    /// This node's log is the truth under this epoch. The first record under it says so
-    /// (`LeaderChangeMessage`); until that is settled, nothing is.
+    /// Become leader. The epoch's first record is a `LeaderChangeMessage`, and the high watermark
+    /// does not advance until that record is committed.
     Lead {
-        /// The epoch.
+        /// The epoch that this node has won.
         epoch: i32,
     },
-    /// Copy the log of `leader`.
+    /// Become a follower and replicate from `leader`.
     Follow {
-        /// The epoch.
+        /// The leader's epoch.
         epoch: i32,
-        /// Whose.
+        /// The leader's node id.
         leader: i32,
     },
-    /// Nobody is known to lead under this epoch; ask any voter.
+    /// The epoch has no known leader. Fetch from any voter to discover it.
     Detach {
-        /// The epoch.
+        /// The current epoch.
         epoch: i32,
     },
 }

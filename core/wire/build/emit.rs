@@ -1,4 +1,4 @@
-//! Emits one module of messages: the Rust file of one folder of tables.
+//! Generates the Rust module for one directory of schema tables.
 
 use std::fmt::Write;
 
@@ -6,7 +6,7 @@ use crate::emit_struct;
 use crate::names::snake;
 use crate::parse::{Kind, Message};
 
-/// The code of a folder of tables.
+/// Returns the generated code for the schema directory `group`.
 pub(crate) fn group(group: &str, messages: &[Message]) -> String {
     let mut out = String::new();
     for message in messages {
@@ -37,17 +37,17 @@ pub(crate) fn group(group: &str, messages: &[Message]) -> String {
     out
 }
 
-/// Emits the macro `name` for tests: it calls another with each of the messages that are wanted.
+/// Emits the test macro `name`, which invokes another macro for each message that passes `filter`.
 fn each(
     out: &mut String,
     group: &str,
     name: &str,
     messages: &[Message],
-    wanted: fn(&Message) -> bool,
+    filter: fn(&Message) -> bool,
 ) {
     let calls: String = messages
         .iter()
-        .filter(|message| !message.versions.is_empty() && wanted(message))
+        .filter(|message| !message.versions.is_empty() && filter(message))
         .map(|message| format!("$f!({}::{});", group_path(group), message.name))
         .collect();
     let _ = writeln!(
@@ -72,8 +72,8 @@ fn message(out: &mut String, message: &Message) {
             .map_or(String::new(), |key| format!(", key {key}")),
         snake(&message.name)
     );
-    for one in &message.structs {
-        emit_struct::structure(out, message, one);
+    for definition in &message.structs {
+        emit_struct::structure(out, message, definition);
     }
     let (name, versions) = (&message.name, message.versions);
     let flexible = if message.flexible.is_empty() {
@@ -109,7 +109,7 @@ fn message(out: &mut String, message: &Message) {
             _ => {
                 let _ = writeln!(
                     out,
-                    "impl {name} {{ /// The number that names this record's type.\npub const KEY: i16 = {key}; }}"
+                    "impl {name} {{ /// The record type ID.\npub const KEY: i16 = {key}; }}"
                 );
             }
         }

@@ -1,5 +1,5 @@
-//! Emits the enums over many messages: `ApiKey`, the request and response bodies, and the records
-//! that carry the number of their type.
+//! Generates the enums that span many messages: `ApiKey`, the request and response bodies, and the
+//! metadata and coordinator records.
 
 use std::fmt::Write;
 
@@ -16,7 +16,7 @@ pub(crate) fn apis(out: &mut String, messages: &[Message]) {
     let requests = of_kind(messages, Kind::Request);
     let responses = of_kind(messages, Kind::Response);
     out.push_str(
-        "/// What a request asks for.\n\
+        "/// The API key, which identifies the type of a request.\n\
          #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]\n#[repr(i16)]\npub enum ApiKey {\n",
     );
     let mut all = String::new();
@@ -55,8 +55,18 @@ pub(crate) fn apis(out: &mut String, messages: &[Message]) {
          fn try_from(key: i16) -> Result<Self, UnknownApiKey> {{ match key {{ {from} key => Err(UnknownApiKey(key)) }} }} }}\n\
          pub(crate) static API_INFO: &[ApiInfo] = &[\n{infos}];"
     );
-    bodies(out, "RequestBody", "A request of any kind.", &requests);
-    bodies(out, "ResponseBody", "A response of any kind.", &responses);
+    bodies(
+        out,
+        "RequestBody",
+        "The body of a request of any API.",
+        &requests,
+    );
+    bodies(
+        out,
+        "ResponseBody",
+        "The body of a response of any API.",
+        &responses,
+    );
 }
 
 fn api(message: &Message) -> &str {
@@ -66,11 +76,11 @@ fn api(message: &Message) -> &str {
         .unwrap_or(name)
 }
 
-fn bodies(out: &mut String, name: &str, what: &str, messages: &[&Message]) {
+fn bodies(out: &mut String, name: &str, doc: &str, messages: &[&Message]) {
     let messages: Vec<_> = messages.iter().filter(|m| !m.versions.is_empty()).collect();
     let _ = writeln!(
         out,
-        "/// {what}\n#[derive(Clone, Debug, PartialEq)]\npub enum {name} {{"
+        "/// {doc}\n#[derive(Clone, Debug, PartialEq)]\npub enum {name} {{"
     );
     let (mut keys, mut reads, mut writes, mut froms) =
         (String::new(), String::new(), String::new(), String::new());
@@ -90,7 +100,7 @@ fn bodies(out: &mut String, name: &str, what: &str, messages: &[&Message]) {
     }
     let _ = writeln!(
         out,
-        "}}\nimpl {name} {{\n/// Which API this is of.\npub fn api_key(&self) -> ApiKey {{ match self {{ {keys} }} }}\n\
+        "}}\nimpl {name} {{\n/// The API that this body belongs to.\npub fn api_key(&self) -> ApiKey {{ match self {{ {keys} }} }}\n\
          /// Reads the body of `api` in `version`.\n\
          pub fn decode(api: ApiKey, version: i16, d: &mut Decoder) -> Result<Self, DecodeError> {{ \
          Ok(match api {{ {reads} removed => return Err(DecodeError::UnsupportedVersion {{ \
@@ -104,7 +114,7 @@ fn bodies(out: &mut String, name: &str, what: &str, messages: &[&Message]) {
 pub(crate) fn metadata_records(out: &mut String, messages: &[Message]) {
     let records = of_kind(messages, Kind::Metadata);
     out.push_str(
-        "/// A record of the metadata log, of any kind.\n#[derive(Clone, Debug, PartialEq)]\npub enum MetadataRecord {\n",
+        "/// A metadata log record of any type.\n#[derive(Clone, Debug, PartialEq)]\npub enum MetadataRecord {\n",
     );
     let mut arms = Arms::default();
     for record in records {
@@ -128,8 +138,8 @@ pub(crate) fn metadata_records(out: &mut String, messages: &[Message]) {
     let _ = writeln!(
         out,
         "}}\nimpl MetadataRecord {{\n\
-         /// The number of the record's type.\npub fn api_key(&self) -> i16 {{ match self {{ {keys} }} }}\n\
-         /// The newest version of the record type `api_key`.\n\
+         /// The record type ID.\npub fn api_key(&self) -> i16 {{ match self {{ {keys} }} }}\n\
+         /// The latest version of the record type `api_key`.\n\
          pub fn max_version(api_key: i16) -> Option<i16> {{ Some(match api_key {{ {max} _ => return None }}) }}\n\
          pub(crate) fn read_body(d: &mut Decoder, api_key: i16, version: i16) -> Result<Self, DecodeError> {{ \
          Ok(match api_key {{ {reads} key => return Err(DecodeError::UnknownRecordType {{ key }}) }}) }}\n\
@@ -165,23 +175,23 @@ pub(crate) fn coordinator_records(out: &mut String, messages: &[Message]) {
     coordinator(
         out,
         "CoordinatorKey",
-        "The key of a coordinator's record, of any type.",
+        "A coordinator record key of any type.",
         "Key",
         &keys,
     );
     coordinator(
         out,
         "CoordinatorValue",
-        "The value of a coordinator's record, of any type.",
+        "A coordinator record value of any type.",
         "Value",
         &values,
     );
 }
 
-fn coordinator(out: &mut String, name: &str, what: &str, suffix: &str, messages: &[&Message]) {
+fn coordinator(out: &mut String, name: &str, doc: &str, suffix: &str, messages: &[&Message]) {
     let _ = writeln!(
         out,
-        "/// {what}\n#[derive(Clone, Debug, PartialEq)]\npub enum {name} {{"
+        "/// {doc}\n#[derive(Clone, Debug, PartialEq)]\npub enum {name} {{"
     );
     let mut arms = Arms::default();
     for message in messages {
@@ -204,7 +214,7 @@ fn coordinator(out: &mut String, name: &str, what: &str, suffix: &str, messages:
     let _ = writeln!(
         out,
         "}}\nimpl {name} {{\n\
-         /// The number of the record's type.\npub fn record_type(&self) -> i16 {{ match self {{ {keys} }} }}\n\
+         /// The record type ID.\npub fn record_type(&self) -> i16 {{ match self {{ {keys} }} }}\n\
          /// Reads the body of a record of `record_type` in `version`.\n\
          pub(crate) fn read_body(d: &mut Decoder, record_type: i16, version: i16) -> Result<Self, DecodeError> {{ \
          Ok(match record_type {{ {reads} key => return Err(DecodeError::UnknownRecordType {{ key }}) }}) }}\n\

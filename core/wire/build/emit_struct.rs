@@ -1,11 +1,11 @@
-//! Emits one struct: its fields, its defaults, and how it is read and written in each version.
+//! Generates one struct: its fields, its defaults, and its decoder and encoder for all versions.
 
 use std::fmt::Write;
 
 use crate::names;
 use crate::parse::{Field, Message, Struct, Type, Versions, number};
 
-/// A condition on the version `v`, as code.
+/// Returns a Rust expression that tests whether the version `v` is in `versions`.
 fn condition(versions: Versions, message: Versions) -> String {
     let within = versions.intersect(message);
     if message.is_empty() || within.is_empty() {
@@ -23,18 +23,19 @@ fn condition(versions: Versions, message: Versions) -> String {
     }
 }
 
-/// A field with all that the emitters ask about it.
-struct Plan<'a> {
+/// A field with the precomputed expressions that the generator needs for it.
+struct FieldPlan<'a> {
     field: &'a Field,
     name: String,
-    /// When the field is there, when it may be null, and when its lengths are compact.
+    /// `present`, `null` and `flex` are Rust expressions: whether the version has the field, allows
+    /// null, and uses compact lengths.
     present: String,
     null: String,
     flex: String,
     optional: bool,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> FieldPlan<'a> {
     fn new(field: &'a Field, message: &Message) -> Self {
         let flexible = field.flexible.unwrap_or(message.flexible);
         let flex = match condition(flexible, message.versions).as_str() {
@@ -42,7 +43,7 @@ impl<'a> Plan<'a> {
             "false" => "false",
             _ => "flex",
         };
-        Plan {
+        FieldPlan {
             field,
             name: names::field(&field.name),
             present: condition(field.versions, message.versions),
@@ -88,7 +89,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Whether `self.x` differs from its default, as code.
+    /// Returns a Rust expression that tests whether the field differs from its default.
     fn differs(&self) -> String {
         let x = format!("self.{}", self.name);
         let collection = matches!(self.field.ty, Type::Str | Type::Bytes | Type::Array(_));
@@ -179,24 +180,24 @@ fn rust_type(ty: &Type) -> String {
     }
 }
 
-/// The name of the codec's method for a type of a fixed size.
+/// The name of the `Decoder` and `Encoder` method for a fixed-size type.
 fn method(ty: &Type) -> String {
     rust_type(ty).to_lowercase()
 }
 
 /// Emits a struct and its codec.
-pub(crate) fn structure(out: &mut String, message: &Message, one: &Struct) {
-    let fields: Vec<Plan<'_>> = one
+pub(crate) fn structure(out: &mut String, message: &Message, def: &Struct) {
+    let fields: Vec<FieldPlan<'_>> = def
         .fields
         .iter()
         .filter(|f| !f.versions.intersect(message.versions).is_empty())
-        .map(|f| Plan::new(f, message))
+        .map(|f| FieldPlan::new(f, message))
         .collect();
     let flexible = !message.flexible.is_empty();
-    definition(out, one, &fields, flexible);
-    let name = &one.name;
+    definition(out, def, &fields, flexible);
+    let name = &def.name;
     let sizes: Vec<String> = (message.versions.lo..=message.versions.hi)
-        .map(|v| min_size(message, one, v).to_string())
+        .map(|v| min_size(message, def, v).to_string())
         .collect();
     let _ = writeln!(
         out,
@@ -206,13 +207,13 @@ pub(crate) fn structure(out: &mut String, message: &Message, one: &Struct) {
         sizes.join(",")
     );
     read(out, message, &fields, flexible);
-    write(out, message, one, &fields, flexible);
+    write(out, message, def, &fields, flexible);
     out.push_str("}\n");
     arbitrary(out, name, message, &fields, flexible);
 }
 
-fn definition(out: &mut String, one: &Struct, fields: &[Plan<'_>], flexible: bool) {
-    let name = &one.name;
+fn definition(out: &mut String, def: &Struct, fields: &[FieldPlan<'_>], flexible: bool) {
+    let name = &def.name;
     let _ = writeln!(
         out,
         "#[derive(Clone, Debug, PartialEq)]\npub struct {name} {{"
@@ -236,7 +237,8 @@ fn definition(out: &mut String, one: &Struct, fields: &[Plan<'_>], flexible: boo
     out.push_str("} } }\n");
 }
 
-/// Binds `flex`, where the message is flexible in some versions only.
+/// Returns the expression for whether the version is flexible. Emits a `flex` variable if the
+/// answer depends on the version.
 fn bind_flex(out: &mut String, message: &Message) -> String {
     match condition(message.flexible, message.versions) {
         c if c == "true" || c == "false" => c,
@@ -247,7 +249,7 @@ fn bind_flex(out: &mut String, message: &Message) -> String {
     }
 }
 
-fn read(out: &mut String, message: &Message, fields: &[Plan<'_>], flexible: bool) {
+fn read(out: &mut String, message: &Message, fields: &[FieldPlan<'_>], flexible: bool) {
     out.push_str("fn read(d: &mut Decoder, v: i16) -> Result<Self, DecodeError> {\n");
     let flex = bind_flex(out, message);
     for field in fields {
@@ -309,10 +311,16 @@ fn read(out: &mut String, message: &Message, fields: &[Plan<'_>], flexible: bool
     );
 }
 
-fn write(out: &mut String, message: &Message, one: &Struct, fields: &[Plan<'_>], flexible: bool) {
+fn write(
+    out: &mut String,
+    message: &Message,
+    def: &Struct,
+    fields: &[FieldPlan<'_>],
+    flexible: bool,
+) {
     out.push_str("fn write(&self, e: &mut Encoder, v: i16) -> Result<(), EncodeError> {\n");
     let flex = bind_flex(out, message);
-    let at = |field: &Plan<'_>| format!("\"{}.{}\"", one.name, field.name);
+    let at = |field: &FieldPlan<'_>| format!("\"{}.{}\"", def.name, field.name);
     for field in fields {
         let at = at(field);
         let mut lacks = String::new();
@@ -369,17 +377,17 @@ fn write(out: &mut String, message: &Message, one: &Struct, fields: &[Plan<'_>],
                 out,
                 "}} else if !self.unknown_tagged_fields.is_empty() {{ \
                  return Err(lacks(\"{}.unknown_tagged_fields\", v)); }}",
-                one.name
+                def.name
             ),
         };
     }
     out.push_str("Ok(())\n}\n");
 }
 
-/// The fewest bytes that a struct takes in one version.
-fn min_size(message: &Message, one: &Struct, version: i16) -> usize {
+/// The minimum encoded size of a struct in `version`, in bytes.
+fn min_size(message: &Message, def: &Struct, version: i16) -> usize {
     let flex = message.flexible.contains(version);
-    let fields: usize = one
+    let fields: usize = def
         .fields
         .iter()
         .filter(|f| f.tag.is_none() && f.versions.contains(version))
@@ -416,7 +424,13 @@ fn min_size(message: &Message, one: &Struct, version: i16) -> usize {
 }
 
 /// Emits a generator of values, for the tests of this crate.
-fn arbitrary(out: &mut String, name: &str, message: &Message, fields: &[Plan<'_>], flexible: bool) {
+fn arbitrary(
+    out: &mut String,
+    name: &str,
+    message: &Message,
+    fields: &[FieldPlan<'_>],
+    flexible: bool,
+) {
     let _ = writeln!(
         out,
         "#[cfg(test)]\nimpl crate::arbitrary::Arbitrary for {name} {{ \

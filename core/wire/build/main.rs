@@ -1,8 +1,8 @@
 //! Generates the message codecs from the tables under `schema/`.
 //!
-//! Kafka describes its wire messages, its KRaft records and its coordinator records in one schema
-//! language, so one generator serves them all. What it emits is kept small (one line a field, the
-//! work in helper functions of `codec`), because everything else waits for this crate to compile.
+//! Kafka uses one schema language for RPC messages, KRaft records and coordinator records, so one
+//! generator covers them all. Every other crate waits for this one to compile, so the generated
+//! code is kept small: one line per field, which calls a helper in `codec`.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, process};
@@ -24,7 +24,7 @@ fn main() {
 
 #[expect(
     clippy::print_stdout,
-    reason = "this is how a build script speaks to cargo"
+    reason = "a build script sends instructions to cargo on stdout"
 )]
 fn run() -> Result<(), TableError> {
     println!("cargo::rerun-if-changed=schema");
@@ -48,12 +48,12 @@ fn run() -> Result<(), TableError> {
     Ok(())
 }
 
-/// Reads every table of a folder, in the order of their names.
+/// Parses every table in `dir`, sorted by file name.
 fn read_group(dir: &Path) -> Result<Vec<Message>, TableError> {
     let unreadable = |file: &Path, error: std::io::Error| TableError {
         file: file.to_owned(),
         line: 1,
-        what: error.to_string(),
+        reason: error.to_string(),
     };
     let mut files: Vec<PathBuf> = fs::read_dir(dir)
         .map_err(|e| unreadable(dir, e))?

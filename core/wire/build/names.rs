@@ -1,6 +1,6 @@
-//! Kafka's names as Rust's.
+//! Converts Kafka's names to Rust identifiers.
 
-/// `LeaderAndIsr` as `leader_and_isr`; `KRaft` is one word.
+/// Converts `LeaderAndIsr` to `leader_and_isr`. `KRaft` counts as one word.
 pub(crate) fn snake(name: &str) -> String {
     let name = name.replace("KRaft", "Kraft");
     let chars: Vec<char> = name.chars().collect();
@@ -16,7 +16,7 @@ pub(crate) fn snake(name: &str) -> String {
     out
 }
 
-/// The name of a field: snake case, with a `_` behind it where it is a word of Rust's.
+/// Converts a field name to snake case, and appends `_` if it is a Rust keyword.
 pub(crate) fn field(name: &str) -> String {
     const KEYWORDS: [&str; 12] = [
         "type", "match", "self", "mod", "ref", "in", "move", "where", "async", "final", "use",

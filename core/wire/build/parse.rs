@@ -1,7 +1,7 @@
-//! Reads the message tables under `schema/` (their language: `schema/README.md`).
+//! Parses the message tables under `schema/`. `schema/README.md` describes their syntax.
 //!
-//! Everything that could make the generated code wrong or fail to compile is refused here, with the
-//! file and the line, so that a slip in a table never shows up as an error in generated code.
+//! The parser rejects any table that would produce incorrect or uncompilable code, and reports the
+//! file and line. A mistake in a table therefore never appears as an error in generated code.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -47,7 +47,7 @@ impl Versions {
     }
 }
 
-/// What a field holds.
+/// The type of a field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Type {
     Bool,
@@ -94,7 +94,7 @@ impl Type {
         })
     }
 
-    /// The struct that this is, or that this is an array of.
+    /// The name of the struct, if this type is a struct or an array of structs.
     pub(crate) fn struct_name(&self) -> Option<&str> {
         match self {
             Type::Struct(name) => Some(name),
@@ -104,7 +104,7 @@ impl Type {
     }
 }
 
-/// A field of a struct, in its order on the wire.
+/// A field of a struct. Fields are listed in wire order.
 #[derive(Clone, Debug)]
 pub(crate) struct Field {
     pub(crate) line: usize,
@@ -115,11 +115,11 @@ pub(crate) struct Field {
     pub(crate) tag: Option<u32>,
     pub(crate) default: Option<String>,
     pub(crate) ignorable: bool,
-    /// The versions in which a string is compact, where they are not the message's own.
+    /// Overrides the message's flexible versions for this field.
     pub(crate) flexible: Option<Versions>,
 }
 
-/// A struct; the first of a message is the message itself.
+/// A struct definition. A message's first struct is the message itself.
 #[derive(Clone, Debug)]
 pub(crate) struct Struct {
     pub(crate) line: usize,
@@ -127,7 +127,6 @@ pub(crate) struct Struct {
     pub(crate) fields: Vec<Field>,
 }
 
-/// What a message is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Request,
@@ -139,7 +138,7 @@ pub(crate) enum Kind {
     Data,
 }
 
-/// One table.
+/// A parsed table.
 #[derive(Clone, Debug)]
 pub(crate) struct Message {
     pub(crate) name: String,
@@ -158,26 +157,26 @@ impl Message {
     }
 }
 
-/// Where a table is wrong, and how.
+/// An error in a table, with its location.
 #[derive(Debug)]
 pub(crate) struct TableError {
     pub(crate) file: PathBuf,
     pub(crate) line: usize,
-    pub(crate) what: String,
+    pub(crate) reason: String,
 }
 
 impl fmt::Display for TableError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}: {}", self.file.display(), self.line, self.what)
+        write!(f, "{}:{}: {}", self.file.display(), self.line, self.reason)
     }
 }
 
-/// Reads one table.
+/// Parses and validates one table.
 pub(crate) fn table(file: &Path, text: &str) -> Result<Message, TableError> {
-    let at = |line: usize, what: String| TableError {
+    let at = |line: usize, reason: String| TableError {
         file: file.to_owned(),
         line,
-        what,
+        reason,
     };
     let mut lines = text
         .lines()
@@ -190,10 +189,10 @@ pub(crate) fn table(file: &Path, text: &str) -> Result<Message, TableError> {
     let (line, first) = lines
         .next()
         .ok_or_else(|| at(1, "the table is empty".into()))?;
-    let mut message = heading(file, first).map_err(|what| at(line, what))?;
+    let mut message = heading(file, first).map_err(|reason| at(line, reason))?;
     message.structs[0].line = line;
 
-    // The struct that each level of indentation fills.
+    // The index of the struct that is open at each indentation level.
     let mut open: Vec<usize> = vec![0];
     for (line, text) in lines {
         let indent = text.len() - text.trim_start().len();
@@ -220,17 +219,17 @@ pub(crate) fn table(file: &Path, text: &str) -> Result<Message, TableError> {
             ));
         }
         open.truncate(depth);
-        let field = field(line, &words).map_err(|what| at(line, what))?;
-        let holder = open[depth - 1];
-        if message.structs[holder]
+        let field = field(line, &words).map_err(|reason| at(line, reason))?;
+        let parent = open[depth - 1];
+        if message.structs[parent]
             .fields
             .iter()
             .any(|f| f.name == field.name)
         {
-            return Err(at(line, format!("a second field `{}`", field.name)));
+            return Err(at(line, format!("duplicate field `{}`", field.name)));
         }
-        // A struct defined in place gets its fields from the lines indented below this one; where it
-        // is defined elsewhere this one stays empty, and `merge_structs` drops it.
+        // An inline struct gets its fields from the indented lines below. If the struct is defined
+        // elsewhere, this entry stays empty and `merge_structs` drops it.
         if let Some(name) = field.ty.struct_name().map(str::to_owned) {
             open.push(message.structs.len());
             message.structs.push(Struct {
@@ -239,10 +238,10 @@ pub(crate) fn table(file: &Path, text: &str) -> Result<Message, TableError> {
                 fields: Vec::new(),
             });
         }
-        message.structs[holder].fields.push(field);
+        message.structs[parent].fields.push(field);
     }
-    merge_structs(&mut message).map_err(|(line, what)| at(line, what))?;
-    check(&message).map_err(|(line, what)| at(line, what))?;
+    merge_structs(&mut message).map_err(|(line, reason)| at(line, reason))?;
+    check(&message).map_err(|(line, reason)| at(line, reason))?;
     Ok(message)
 }
 
@@ -253,7 +252,7 @@ fn heading(file: &Path, text: &str) -> Result<Message, String> {
         return Err("expected `message NAME KIND ...`".into());
     };
     if file.file_stem().and_then(|s| s.to_str()) != Some(name) {
-        return Err(format!("the table of `{name}` must lie in {name}.tbl"));
+        return Err(format!("the table of `{name}` must be in {name}.tbl"));
     }
     let kind = match *kind {
         "request" => Kind::Request,
@@ -290,7 +289,7 @@ fn heading(file: &Path, text: &str) -> Result<Message, String> {
         }
     }
     if message.versions.hi == i16::MAX {
-        return Err("the versions of a message must end".into());
+        return Err("a message's version range must have an upper bound".into());
     }
     if message.key.is_none() && !matches!(kind, Kind::Header | Kind::Data) {
         return Err("a message of this kind needs a key".into());
@@ -328,7 +327,7 @@ fn field(line: usize, words: &[&str]) -> Result<Field, String> {
             ("default", v) => field.default = Some(v.to_owned()),
             ("flexible", v) => field.flexible = Some(versions(v)?),
             ("ignorable", "") => field.ignorable = true,
-            // A fact for tables that are looked up by this field; it changes no byte.
+            // `key` marks a lookup key. It does not affect the encoding.
             ("key", "") => {}
             _ => return Err(format!("unknown attribute `{word}`")),
         }
@@ -336,15 +335,15 @@ fn field(line: usize, words: &[&str]) -> Result<Field, String> {
     Ok(field)
 }
 
-/// Brings each struct that is used and each that is defined together, by name.
+/// Resolves struct references to their definitions by name.
 fn merge_structs(message: &mut Message) -> Result<(), (usize, String)> {
     let mut merged: Vec<Struct> = Vec::new();
-    for one in message.structs.drain(..) {
-        match merged.iter_mut().find(|s| s.name == one.name) {
-            None => merged.push(one),
-            Some(_) if one.fields.is_empty() => {}
-            Some(seen) if seen.fields.is_empty() => *seen = one,
-            Some(_) => return Err((one.line, format!("a second struct `{}`", one.name))),
+    for def in message.structs.drain(..) {
+        match merged.iter_mut().find(|s| s.name == def.name) {
+            None => merged.push(def),
+            Some(_) if def.fields.is_empty() => {}
+            Some(seen) if seen.fields.is_empty() => *seen = def,
+            Some(_) => return Err((def.line, format!("duplicate struct `{}`", def.name))),
         }
     }
     message.structs = merged;
@@ -352,12 +351,12 @@ fn merge_structs(message: &mut Message) -> Result<(), (usize, String)> {
 }
 
 fn check(message: &Message) -> Result<(), (usize, String)> {
-    for (i, one) in message.structs.iter().enumerate() {
-        if i > 0 && one.fields.is_empty() {
-            return Err((one.line, format!("struct `{}` has no fields", one.name)));
+    for (i, def) in message.structs.iter().enumerate() {
+        if i > 0 && def.fields.is_empty() {
+            return Err((def.line, format!("struct `{}` has no fields", def.name)));
         }
-        for field in &one.fields {
-            let bad = |what: String| Err((field.line, what));
+        for field in &def.fields {
+            let bad = |reason: String| Err((field.line, reason));
             let can_be_null = matches!(
                 field.ty,
                 Type::Str | Type::Bytes | Type::Struct(_) | Type::Array(_)
@@ -366,8 +365,8 @@ fn check(message: &Message) -> Result<(), (usize, String)> {
                 return bad(format!("`{}` cannot be null", field.name));
             }
             if let Some(tag) = field.tag {
-                if one.fields.iter().filter(|f| f.tag == Some(tag)).count() > 1 {
-                    return bad(format!("tag {tag} is used twice in `{}`", one.name));
+                if def.fields.iter().filter(|f| f.tag == Some(tag)).count() > 1 {
+                    return bad(format!("tag {tag} is used twice in `{}`", def.name));
                 }
                 if field
                     .versions
@@ -397,14 +396,14 @@ fn check(message: &Message) -> Result<(), (usize, String)> {
                         return bad(format!("bad default `{d}`"));
                     }
                 }
-                (Some(d), _) => return bad(format!("a default of `{d}` is not for this type")),
+                (Some(d), _) => return bad(format!("default `{d}` is invalid for this type")),
             }
         }
     }
     Ok(())
 }
 
-/// Whether a number is one of the type's.
+/// Whether `n` is in the range of the integer type `ty`.
 fn fits(ty: &Type, n: i64) -> bool {
     match ty {
         Type::I8 => i8::try_from(n).is_ok(),
@@ -416,7 +415,7 @@ fn fits(ty: &Type, n: i64) -> bool {
     }
 }
 
-/// A default in decimal or after `0x`.
+/// Parses a decimal or `0x`-prefixed hexadecimal default.
 pub(crate) fn number(text: &str) -> Option<i64> {
     match text.strip_prefix("0x") {
         Some(hex) => i64::from_str_radix(hex, 16).ok(),

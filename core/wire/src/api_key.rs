@@ -1,16 +1,16 @@
-//! What [`ApiKey`] says about each API: its name, its versions and its headers.
+//! Properties of each [`ApiKey`]: its name, versions and header versions.
 
 use core::fmt;
 use core::ops::RangeInclusive;
 
 use crate::messages::{API_INFO, ApiKey};
 
-/// A number that is no API's.
+/// An API key that Kafka does not define.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("there is no API with the key {0}")]
+#[error("unknown API key {0}")]
 pub struct UnknownApiKey(pub i16);
 
-/// A line of the table that is generated from the messages'.
+/// A row of `API_INFO`, which is generated from the message tables.
 #[derive(Debug)]
 pub(crate) struct ApiInfo {
     pub(crate) name: &'static str,
@@ -25,42 +25,42 @@ pub(crate) struct ApiInfo {
 
 impl ApiKey {
     fn info(self) -> &'static ApiInfo {
-        // The keys have no gaps: a test below says so.
+        // API keys are contiguous, which a test below checks.
         &API_INFO[self as usize]
     }
 
-    /// The number on the wire.
+    /// The numeric API key in request headers.
     pub const fn code(self) -> i16 {
         self as i16
     }
 
-    /// Kafka's name, as `CreateTopics`.
+    /// Kafka's name for the API, such as `CreateTopics`.
     pub fn name(self) -> &'static str {
         self.info().name
     }
 
-    /// The versions that have a table; empty for the four APIs that Kafka 4 removed. What a broker
-    /// advertises may be less, see also [`ApiKey::latest_unstable`].
+    /// The versions that the schema defines. The range is empty for the four APIs that Kafka 4
+    /// removed. A broker may advertise fewer versions; see also [`ApiKey::latest_unstable`].
     pub fn valid_versions(self) -> RangeInclusive<i16> {
         self.info().min..=self.info().max
     }
 
-    /// Whether the newest version is not to be advertised by default, as it may still change.
+    /// Whether the latest version may still change, and must not be advertised by default.
     pub fn latest_unstable(self) -> bool {
         self.info().latest_unstable
     }
 
-    /// Whether brokers answer it.
+    /// Whether broker listeners serve this API.
     pub fn on_broker(self) -> bool {
         self.info().broker
     }
 
-    /// Whether controllers answer it.
+    /// Whether controller listeners serve this API.
     pub fn on_controller(self) -> bool {
         self.info().controller
     }
 
-    /// The version of the header before a request of `version`.
+    /// The request header version for `version` of this API.
     pub fn request_header_version(self, version: i16) -> i16 {
         if version >= self.info().request_flexible {
             2
@@ -69,8 +69,8 @@ impl ApiKey {
         }
     }
 
-    /// The version of the header before a response of `version`. That of `ApiVersions` is always 0:
-    /// a client must read it before it knows what the broker speaks.
+    /// The response header version for `version` of this API. It is always 0 for `ApiVersions`,
+    /// because a client must parse that response before it knows the broker's versions.
     pub fn response_header_version(self, version: i16) -> i16 {
         i16::from(self != ApiKey::ApiVersions && version >= self.info().response_flexible)
     }
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_their_place_in_the_table() {
+    fn api_key_equals_its_table_index() {
         assert_eq!(ApiKey::ALL.len(), API_INFO.len());
         for (i, &key) in ApiKey::ALL.iter().enumerate() {
             assert_eq!(key as usize, i);

@@ -1,7 +1,7 @@
-//! Arbitrary values of every message, drawn from bytes that a property test hands in.
+//! Generates arbitrary values of every message from the bytes that a property test supplies.
 //!
-//! Drawing from bytes, and from zeros when they run out, lets proptest shrink a message: fewer and
-//! smaller bytes make fewer elements and smaller numbers.
+//! The generator uses zeros once the bytes run out. This lets proptest shrink a message: fewer and
+//! smaller bytes produce fewer elements and smaller numbers.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::{RawTaggedField, Str, Uuid};
 
-/// A value in which only fields of one version differ from their defaults.
+/// Generates a value that sets only the fields that exist in `version`.
 pub(crate) trait Arbitrary: Sized {
     fn arbitrary(g: &mut Gen<'_>, version: i16) -> Self;
 }
@@ -18,7 +18,7 @@ pub(crate) trait Arbitrary: Sized {
 pub(crate) struct Gen<'a>(pub(crate) &'a [u8]);
 
 impl Gen<'_> {
-    fn draw<const N: usize>(&mut self) -> [u8; N] {
+    fn next_bytes<const N: usize>(&mut self) -> [u8; N] {
         let mut bytes = [0; N];
         let n = N.min(self.0.len());
         let (head, tail) = self.0.split_at(n);
@@ -28,7 +28,7 @@ impl Gen<'_> {
     }
 
     fn up_to(&mut self, max: u8) -> usize {
-        let [byte] = self.draw();
+        let [byte] = self.next_bytes();
         usize::from(byte % (max + 1))
     }
 
@@ -36,28 +36,28 @@ impl Gen<'_> {
         self.up_to(1) == 1
     }
     pub(crate) fn i8(&mut self) -> i8 {
-        i8::from_be_bytes(self.draw())
+        i8::from_be_bytes(self.next_bytes())
     }
     pub(crate) fn i16(&mut self) -> i16 {
-        i16::from_be_bytes(self.draw())
+        i16::from_be_bytes(self.next_bytes())
     }
     pub(crate) fn u16(&mut self) -> u16 {
-        u16::from_be_bytes(self.draw())
+        u16::from_be_bytes(self.next_bytes())
     }
     pub(crate) fn i32(&mut self) -> i32 {
-        i32::from_be_bytes(self.draw())
+        i32::from_be_bytes(self.next_bytes())
     }
     pub(crate) fn u32(&mut self) -> u32 {
-        u32::from_be_bytes(self.draw())
+        u32::from_be_bytes(self.next_bytes())
     }
     pub(crate) fn i64(&mut self) -> i64 {
-        i64::from_be_bytes(self.draw())
+        i64::from_be_bytes(self.next_bytes())
     }
     pub(crate) fn f64(&mut self) -> f64 {
         f64::from(self.i32()) / 8.0
     }
     pub(crate) fn uuid(&mut self) -> Uuid {
-        Uuid(self.draw())
+        Uuid(self.next_bytes())
     }
 
     pub(crate) fn str(&mut self) -> Str {
@@ -70,13 +70,13 @@ impl Gen<'_> {
     }
 
     pub(crate) fn bytes(&mut self) -> Bytes {
-        // Long enough at times to be shared, and for lengths of two bytes.
+        // Some values are long enough to be shared by the encoder, or to need a two-byte length.
         let len = match self.up_to(8) {
             8 => 1000 + self.up_to(200),
             7 => 100 + self.up_to(100),
             n => n,
         };
-        let [fill] = self.draw();
+        let [fill] = self.next_bytes();
         Bytes::from(alloc::vec![fill; len])
     }
 

@@ -1,13 +1,13 @@
-//! [`ErrorCode`], with every error of Kafka 4.3.
+//! [`ErrorCode`] lists every error of Kafka 4.3.
 //!
-//! A client decides by the code alone whether to try again, so the codes and which of them are
-//! retriable are part of the protocol.
+//! A client decides whether to retry from the code alone, so the retriable flag is part of the
+//! protocol.
 
 use core::fmt;
 
 macro_rules! error_codes {
     ($($(#[$attribute:meta])* $variant:ident = $code:literal, $name:literal, $retriable:literal;)*) => {
-        /// What went wrong with a request, in the number that goes over the wire.
+        /// A Kafka protocol error code.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(i16)]
         pub enum ErrorCode {
@@ -22,7 +22,7 @@ macro_rules! error_codes {
             /// Every code, in order.
             pub const ALL: &'static [ErrorCode] = &[$(ErrorCode::$variant,)*];
 
-            /// Kafka's name, as `UNKNOWN_TOPIC_OR_PARTITION`.
+            /// Kafka's name for the error, such as `UNKNOWN_TOPIC_OR_PARTITION`.
             pub const fn name(self) -> &'static str {
                 match self { $(ErrorCode::$variant => $name,)* }
             }
@@ -34,7 +34,8 @@ macro_rules! error_codes {
         }
 
         impl From<i16> for ErrorCode {
-            /// A code from a newer broker becomes `UnknownServerError`, as Kafka's clients take it.
+            /// Maps an unknown code from a newer broker to `UnknownServerError`, as Kafka's clients
+            /// do.
             fn from(code: i16) -> Self {
                 match code {
                     $($code => ErrorCode::$variant,)*
@@ -185,7 +186,7 @@ error_codes! {
 }
 
 impl ErrorCode {
-    /// The number on the wire.
+    /// The numeric code in responses.
     pub const fn code(self) -> i16 {
         self as i16
     }
@@ -216,7 +217,7 @@ mod tests {
     use alloc::string::ToString;
 
     #[test]
-    fn codes_come_back_and_have_no_gaps() {
+    fn codes_round_trip_and_are_contiguous() {
         for (i, &error) in ErrorCode::ALL.iter().enumerate() {
             assert_eq!(error.code(), i as i16 - 1);
             assert_eq!(ErrorCode::from(error.code()), error);
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_kafkas() {
+    fn names_and_retriability_match_kafka() {
         assert_eq!(
             ErrorCode::NotLeaderOrFollower.to_string(),
             "NOT_LEADER_OR_FOLLOWER"

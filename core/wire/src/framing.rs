@@ -1,19 +1,19 @@
-//! How records that are not requests say what they are.
+//! Type and version prefixes of metadata records and coordinator records.
 //!
-//! A metadata record is `uvarint 1, uvarint type, uvarint version, body` (KIP-631). The key of a
-//! coordinator's record begins with its type in two bytes, and its body is always in version 0; the
-//! value begins with its version, and the key tells what it is.
+//! A metadata record is `uvarint 1, uvarint type, uvarint version, body` (KIP-631). A coordinator
+//! record's key starts with a two-byte record type, and the key's body always has version 0. The
+//! value starts with its version, and its type is given by the key.
 
 use bytes::Bytes;
 
 use crate::metadata::MetadataRecord;
 use crate::{DecodeError, Decoder, EncodeError, Encoder};
 
-/// The only version of the frame of a metadata record.
+/// The only frame version of metadata records.
 pub const METADATA_FRAME_VERSION: u32 = 1;
 
 impl MetadataRecord {
-    /// Reads a record that takes all of `bytes`, and gives the version that it was in.
+    /// Decodes a framed record and returns it with its version. Rejects trailing bytes.
     pub fn decode(bytes: Bytes) -> Result<(Self, i16), DecodeError> {
         let mut d = Decoder::new(bytes);
         let got = d.uvarint()?;
@@ -23,14 +23,14 @@ impl MetadataRecord {
                 got,
             });
         }
-        let api_key = short(&mut d)?;
-        let version = short(&mut d)?;
+        let api_key = read_varint_i16(&mut d)?;
+        let version = read_varint_i16(&mut d)?;
         let record = Self::read_body(&mut d, api_key, version)?;
         d.finish()?;
         Ok((record, version))
     }
 
-    /// Writes the record in `version`, with its frame.
+    /// Encodes the record in `version`, including its frame.
     pub fn encode(&self, e: &mut Encoder, version: i16) -> Result<(), EncodeError> {
         e.uvarint(METADATA_FRAME_VERSION);
         e.uvarint(u32::from(self.api_key() as u16));
@@ -38,7 +38,7 @@ impl MetadataRecord {
         self.write_body(e, version)
     }
 
-    /// Writes the record into bytes of its own.
+    /// Encodes the framed record into a new buffer.
     pub fn to_bytes(&self, version: i16) -> Result<Bytes, EncodeError> {
         let mut e = Encoder::new();
         self.encode(&mut e, version)?;
@@ -46,7 +46,7 @@ impl MetadataRecord {
     }
 }
 
-fn short(d: &mut Decoder) -> Result<i16, DecodeError> {
+fn read_varint_i16(d: &mut Decoder) -> Result<i16, DecodeError> {
     let at = d.position();
     i16::try_from(d.uvarint()?).map_err(|_| DecodeError::Varint { at })
 }
@@ -54,7 +54,7 @@ fn short(d: &mut Decoder) -> Result<i16, DecodeError> {
 macro_rules! coordinator {
     ($($module:ident),*) => {$(
         impl crate::$module::CoordinatorKey {
-            /// Reads a record's key that takes all of `bytes`.
+            /// Decodes a record key. Rejects trailing bytes.
             pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
                 let mut d = Decoder::new(bytes);
                 let record_type = d.i16()?;
@@ -63,7 +63,7 @@ macro_rules! coordinator {
                 Ok(key)
             }
 
-            /// Writes the key into bytes of its own.
+            /// Encodes the key and its type prefix into a new buffer.
             pub fn to_bytes(&self) -> Result<Bytes, EncodeError> {
                 let mut e = Encoder::new();
                 e.i16(self.record_type());
@@ -73,7 +73,8 @@ macro_rules! coordinator {
         }
 
         impl crate::$module::CoordinatorValue {
-            /// Reads the value of a record whose key is of `record_type`, and gives its version.
+            /// Decodes the value of a record whose key has `record_type`. Also returns the value's
+            /// version.
             pub fn decode(record_type: i16, bytes: Bytes) -> Result<(Self, i16), DecodeError> {
                 let mut d = Decoder::new(bytes);
                 let version = d.i16()?;
@@ -82,7 +83,7 @@ macro_rules! coordinator {
                 Ok((value, version))
             }
 
-            /// Writes the value in `version` into bytes of its own.
+            /// Encodes the value and its version prefix into a new buffer.
             pub fn to_bytes(&self, version: i16) -> Result<Bytes, EncodeError> {
                 let mut e = Encoder::new();
                 e.i16(version);

@@ -1,24 +1,24 @@
-//! Codecs for Apache Kafka 4.3: wire messages, metadata records, coordinator records and record batches.
+//! Codecs for Apache Kafka 4.3: RPC messages, metadata records, coordinator records and record
+//! batches.
 //!
-//! The message types are generated when this crate is built, from one compact table for each
-//! message (`schema/`, described in its README): Kafka has one schema language for all of them, and
-//! so has this crate. Each message is a plain struct with a [`codec::Message`] implementation:
+//! The build script generates the message types from one compact table per message (see
+//! `schema/README.md`). As in Kafka, one schema language covers all of them. Each message is a
+//! plain struct that implements [`codec::Message`]:
 //!
 //! ```
 //! use ottla_wire::Message;
 //! use ottla_wire::messages::{MetadataRequest, metadata_request::MetadataRequestTopic};
 //!
-//! let request = MetadataRequest {
-//!     topics: Some(vec![MetadataRequestTopic { name: Some("orders".into()), ..Default::default() }]),
-//!     ..Default::default()
-//! };
+//! let topic = MetadataRequestTopic { name: Some("orders".into()), ..Default::default() };
+//! let request = MetadataRequest { topics: Some(vec![topic]), ..Default::default() };
 //! let bytes = request.to_bytes(12)?;
 //! assert_eq!(MetadataRequest::decode_exact(bytes, 12).unwrap(), request);
 //! # Ok::<(), ottla_wire::EncodeError>(())
 //! ```
 //!
-//! Reading copies nothing ([`Str`] and `Bytes` are slices of the frame) and trusts nothing (see
-//! [`Decoder`]); writing yields [`Pieces`], among them the payload as it was handed in.
+//! Decoding is zero-copy ([`Str`] and `Bytes` are slices of the frame) and treats its input as
+//! untrusted (see [`Decoder`]). Encoding produces [`Pieces`], which share large payloads instead of
+//! copying them.
 #![no_std]
 
 extern crate alloc;
@@ -57,7 +57,7 @@ macro_rules! generated {
             unused_mut,
             clippy::all,
             reason = "generated: the names are Kafka's and its protocol guide explains them; \
-                      the other lints are about handwriting"
+                      the other lints are about style"
         )]
         pub mod $module {
             #[allow(unused_imports)]
@@ -76,7 +76,8 @@ generated!(
     metadata, "metadata.rs"
 );
 generated!(
-    /// The records of `__consumer_offsets`, and what classic consumers tell each other.
+    /// The records of `__consumer_offsets`, and the subscriptions and assignments of the classic
+    /// consumer protocol.
     group, "group.rs"
 );
 generated!(
@@ -88,10 +89,10 @@ generated!(
     share, "share.rs"
 );
 generated!(
-    /// What lies beside the log: the snapshots of producers' state, and remote segments' records.
+    /// Producer state snapshots, and the metadata records of remote log segments.
     storage, "storage.rs"
 );
 generated!(
-    /// What KRaft itself keeps: the quorum's state and its control records.
+    /// KRaft's quorum state and control records.
     raft, "raft.rs"
 );

@@ -12,9 +12,9 @@ use bytes::Bytes;
 
 /// An immutable UTF-8 string that shares the bytes it was decoded from.
 ///
-/// Decoding a message copies no string: each `Str` is a counted slice of the frame. The other side
-/// of that is that a `Str` keeps its whole frame alive, so one that is stored for long (a topic's
-/// name in the metadata, a group's id) is to be [detached](Str::detach) first.
+/// Decoding does not copy strings: each `Str` is a reference-counted slice of the frame. A `Str`
+/// therefore keeps its whole frame in memory. [Detach](Str::detach) a string before storing it long
+/// term, such as a topic name in the metadata or a group ID.
 #[derive(Clone, Default)]
 pub struct Str(Bytes);
 
@@ -24,24 +24,24 @@ impl Str {
         Str(Bytes::new())
     }
 
-    /// A string that lives as long as the program; allocates nothing.
+    /// Wraps a static string without allocating.
     pub const fn from_static(text: &'static str) -> Self {
         Str(Bytes::from_static(text.as_bytes()))
     }
 
-    /// Takes bytes that must be UTF-8; copies nothing.
+    /// Validates `bytes` as UTF-8 and wraps them without copying.
     pub fn from_utf8(bytes: Bytes) -> Result<Self, Utf8Error> {
         core::str::from_utf8(&bytes)?;
         Ok(Str(bytes))
     }
 
-    /// The text.
+    /// Borrows the string without revalidating it.
     pub fn as_str(&self) -> &str {
-        // SAFETY: every way to make a `Str` takes a `str` or checks the bytes, and `Bytes` never change.
+        // SAFETY: every constructor takes a `str` or validates the bytes, and `Bytes` is immutable.
         unsafe { core::str::from_utf8_unchecked(&self.0) }
     }
 
-    /// The same text in memory of its own, so that keeping it does not keep the frame.
+    /// Copies the string to a new allocation, so that it does not keep its frame in memory.
     #[must_use]
     pub fn detach(&self) -> Self {
         Str(Bytes::copy_from_slice(&self.0))
@@ -102,7 +102,8 @@ impl From<Str> for Bytes {
     }
 }
 
-// Like `str`, so that a map keyed by `Str` can be asked with a `&str`. UTF-8 orders as its bytes do.
+// Comparison and hashing match `str`, so a map keyed by `Str` supports lookups by `&str`. UTF-8
+// strings sort in byte order.
 impl PartialEq for Str {
     fn eq(&self, other: &Self) -> bool {
         self.0 == other.0
@@ -160,23 +161,23 @@ mod tests {
     use alloc::format;
 
     #[test]
-    fn a_map_keyed_by_str_answers_a_plain_str() {
+    fn map_keyed_by_str_supports_lookup_by_string_slice() {
         let map = BTreeMap::from([(Str::from_static("orders"), 1)]);
         assert_eq!(map.get("orders"), Some(&1));
     }
 
     #[test]
-    fn detached_text_leaves_its_frame() {
+    fn detached_string_does_not_share_its_frame() {
         let frame = Bytes::from_static(b"a frame with a name");
         let name = Str::from_utf8(frame.slice(15..)).unwrap();
-        let kept = name.detach();
-        assert_eq!(kept, "name");
-        assert_ne!(kept.as_ptr(), name.as_ptr());
-        assert_eq!(format!("{kept} {kept:?}"), "name \"name\"");
+        let detached = name.detach();
+        assert_eq!(detached, "name");
+        assert_ne!(detached.as_ptr(), name.as_ptr());
+        assert_eq!(format!("{detached} {detached:?}"), "name \"name\"");
     }
 
     #[test]
-    fn bytes_that_are_no_utf8_are_refused() {
+    fn invalid_utf8_is_rejected() {
         assert!(Str::from_utf8(Bytes::from_static(&[0xff])).is_err());
     }
 }

@@ -1,43 +1,43 @@
-//! [`Uuid`], as Kafka writes it.
+//! [`Uuid`] and Kafka's text form of it.
 
 use core::fmt::{self, Write};
 use core::str::FromStr;
 
-/// A 128-bit identifier: of a topic, a directory, a cluster, a member.
+/// A 128-bit identifier of a topic, directory, cluster or member.
 ///
-/// Kafka's text form is the URL-safe base64 of the sixteen bytes without padding: 22 characters.
+/// Kafka's text form is 22 characters: the 16 bytes in URL-safe base64 without padding.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Uuid(pub [u8; 16]);
 
 /// The text is not 22 characters of URL-safe base64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "not a Kafka UUID: expected 22 characters of URL-safe base64, got {length} (first wrong one at {at})"
+    "not a Kafka UUID: expected 22 characters of URL-safe base64, got {length} (first invalid character at {at})"
 )]
 pub struct ParseUuidError {
-    /// How long the text is, in bytes.
+    /// Length of the text in bytes.
     pub length: usize,
-    /// Where the first character that does not belong lies; `length` if all do.
+    /// Position of the first invalid character, or `length` if all characters are valid.
     pub at: usize,
 }
 
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 impl Uuid {
-    /// No identifier.
+    /// The null UUID, which means that no ID is set.
     pub const ZERO: Uuid = Uuid::from_parts(0, 0);
-    /// Reserved.
+    /// A reserved UUID that is never generated randomly.
     pub const ONE: Uuid = Uuid::from_parts(0, 1);
-    /// The topic `__cluster_metadata`.
+    /// The topic ID of `__cluster_metadata`.
     pub const METADATA_TOPIC: Uuid = Uuid::ONE;
-    /// A replica directory of a broker from before KIP-858.
+    /// The directory ID of a replica on a broker that predates KIP-858.
     pub const MIGRATING_DIR: Uuid = Uuid::ZERO;
-    /// A replica directory that is not assigned yet (KIP-858).
+    /// The directory ID of a replica that has no directory assigned yet (KIP-858).
     pub const UNASSIGNED_DIR: Uuid = Uuid::ONE;
-    /// A replica directory that is lost (KIP-858).
+    /// The directory ID of a replica whose directory is lost (KIP-858).
     pub const LOST_DIR: Uuid = Uuid::from_parts(0, 2);
 
-    /// From the two halves in which Kafka's own code holds it.
+    /// Creates a UUID from its most and least significant bits, as Kafka's `Uuid` constructor does.
     pub const fn from_parts(high: u64, low: u64) -> Self {
         Uuid((((high as u128) << 64) | low as u128).to_be_bytes())
     }
@@ -47,16 +47,16 @@ impl Uuid {
         u128::from_be_bytes(self.0)
     }
 
-    /// Whether it stands for something else than a topic or a directory: Kafka keeps the first hundred for that.
+    /// Whether this is one of the first 100 UUIDs, which Kafka reserves for special meanings.
     #[must_use]
     pub const fn is_reserved(self) -> bool {
         self.as_u128() < 100
     }
 
-    /// A random (version 4) UUID from sixteen random bytes.
+    /// Creates a random (version 4) UUID from 16 random bytes.
     ///
-    /// Kafka never uses one whose text starts with `-`, as tools would take that for an option;
-    /// neither does this: such a byte has its top bit cleared.
+    /// As in Kafka, the text form never starts with `-`, which command-line tools would parse as an
+    /// option. If necessary, the top bit of the first byte is cleared to avoid it.
     #[must_use]
     pub const fn from_random(mut bytes: [u8; 16]) -> Self {
         bytes[6] = (bytes[6] & 0x0f) | 0x40;
@@ -76,7 +76,7 @@ impl Uuid {
 impl fmt::Display for Uuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let bits = self.as_u128();
-        // 21 characters of six bits, then one of the last two.
+        // The first 21 characters encode six bits each. The last encodes the remaining two.
         for i in 0..21 {
             f.write_char(char::from(ALPHABET[(bits >> (122 - 6 * i)) as usize & 63]))?;
         }
@@ -121,7 +121,7 @@ mod tests {
     use alloc::string::ToString;
 
     #[test]
-    fn text_is_kafkas() {
+    fn text_form_matches_kafka() {
         assert_eq!(Uuid::ZERO.to_string(), "AAAAAAAAAAAAAAAAAAAAAA");
         assert_eq!(Uuid::METADATA_TOPIC.to_string(), "AAAAAAAAAAAAAAAAAAAAAQ");
         assert_eq!("AAAAAAAAAAAAAAAAAAAAAQ".parse(), Ok(Uuid::ONE));
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_text_is_refused_where_it_is_wrong() {
+    fn invalid_text_is_rejected_with_the_error_position() {
         assert_eq!(
             "AAAA".parse::<Uuid>(),
             Err(ParseUuidError { length: 4, at: 4 })

@@ -1,4 +1,4 @@
-//! The corpora of the fuzz targets, replayed: whatever a fuzzer once found stays found.
+//! Replays the fuzz corpora as regression tests.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ use std::path::Path;
 mod fuzz;
 
 #[test]
-fn every_input_that_a_fuzzer_kept_passes() {
+fn every_corpus_input_passes() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus");
     for (target, run) in fuzz::TARGETS {
         let inputs = fs::read_dir(corpus.join(target)).expect("each target has a corpus");
@@ -19,11 +19,11 @@ fn every_input_that_a_fuzzer_kept_passes() {
         for input in inputs {
             let data = fs::read(input.expect("an entry").path()).expect("a readable input");
             run(&data);
-            // Damage of the simplest kinds, since the corpus is small.
-            for cut in 0..data.len() {
-                run(&data[..cut]);
+            // The corpus is small, so also try every truncation and a bit flip in every byte.
+            for position in 0..data.len() {
+                run(&data[..position]);
                 let mut flipped = data.clone();
-                flipped[cut] ^= 0x81;
+                flipped[position] ^= 0x81;
                 run(&flipped);
             }
             count += 1;

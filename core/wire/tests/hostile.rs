@@ -1,5 +1,5 @@
-//! Frames from strangers: none makes the decoder panic, and none makes it allocate more than its
-//! length justifies. An allocator that counts stands in for the machine's memory.
+//! Tests that malformed frames never panic the decoder or exceed its allocation budget. A counting
+//! allocator measures the memory use.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -10,33 +10,33 @@ use ottla_wire::messages::{ApiKey, RequestBody, ResponseBody};
 use ottla_wire::metadata::MetadataRecord;
 use ottla_wire::{DecodeError, Decoder, Encoder, Message, group, share, transaction};
 
-/// Counts what one thread allocates in all, freed again or not.
-struct Counting;
+/// Counts the total bytes that each thread allocates, including freed memory.
+struct CountingAllocator;
 
 thread_local! {
     static ALLOCATED: Cell<usize> = const { Cell::new(0) };
 }
 
-// SAFETY: every call goes to the system's allocator as it came.
-unsafe impl GlobalAlloc for Counting {
+// SAFETY: every call is forwarded unchanged to the system allocator.
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let _ = ALLOCATED.try_with(|n| n.set(n.get() + layout.size()));
-        // SAFETY: the caller's promises are passed on.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.alloc(layout) }
     }
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promises are passed on.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.dealloc(at, layout) }
     }
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         let _ = ALLOCATED.try_with(|n| n.set(n.get() + size));
-        // SAFETY: the caller's promises are passed on.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.realloc(at, layout, size) }
     }
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 fn allocated_by<T>(run: impl FnOnce() -> T) -> (T, usize) {
     let before = ALLOCATED.get();
@@ -54,14 +54,14 @@ impl Noise {
         z ^ (z >> 27)
     }
 
-    /// Bytes of which many are small, so that lengths and counts are often plausible.
+    /// Generates mostly small bytes, so that lengths and counts are often plausible.
     fn frame(&mut self, len: usize) -> Bytes {
         let byte = |n: u64| if n & 0x300 == 0 { n as u8 } else { n as u8 & 3 };
         (0..len).map(|_| byte(self.next())).collect()
     }
 }
 
-/// Everything that reads a stranger's bytes as a request or a response.
+/// Decodes `frame` as a request and as a response, and checks the allocation budget.
 fn read_both(api: ApiKey, version: i16, frame: &Bytes) {
     let allowed = frame.len() * ALLOCATION_FACTOR + ALLOCATION_FLOOR;
     let (_, request) = allocated_by(|| {
@@ -125,9 +125,10 @@ fn random_records_never_panic() {
     }
 }
 
-/// The frame that makes another codec ask for 154 GB: two billion topics, and nothing behind them.
+/// This frame declares two billion topics but contains only one. It makes another codec allocate
+/// 154 GB.
 #[test]
-fn a_metadata_frame_that_claims_two_billion_topics_is_refused_before_any_memory_is_asked_for() {
+fn metadata_request_with_two_billion_topics_is_rejected_before_allocating() {
     let frame = Bytes::from_static(&[0x7f, 0xff, 0xff, 0xff, 0, 1, b'a']);
     let (outcome, allocated) = allocated_by(|| {
         RequestBody::decode(ApiKey::Metadata, 1, &mut Decoder::new(frame)).map(drop)
@@ -142,13 +143,13 @@ fn a_metadata_frame_that_claims_two_billion_topics_is_refused_before_any_memory_
     assert_eq!(allocated, 0);
 }
 
-/// Two bytes of the wire become a struct of many more: the budget bounds that.
+/// A two-byte element decodes to a much larger struct, so the allocation budget must apply.
 #[test]
-fn a_long_array_of_empty_structs_meets_the_budget() {
+fn long_array_of_empty_structs_exceeds_the_budget() {
     let topics = 4 << 20;
     let mut e = Encoder::new();
     e.uvarint(topics + 1);
-    // An empty name and no tagged fields, over and over.
+    // Each topic has an empty name and no tagged fields.
     e.put_slice(&[1, 0].repeat(topics as usize));
     e.put_slice(&[0; 20]);
     let frame = e.finish().into_bytes();
@@ -163,7 +164,7 @@ fn a_long_array_of_empty_structs_meets_the_budget() {
 }
 
 #[test]
-fn what_is_not_there_is_an_error_and_names_its_place() {
+fn malformed_input_is_rejected_with_its_position() {
     use ottla_wire::messages::{HeartbeatRequest, RequestHeader, ResponseHeader};
     let decode = |bytes: &'static [u8]| {
         HeartbeatRequest::decode_exact(Bytes::from_static(bytes), 0).map(drop)
@@ -190,7 +191,7 @@ fn what_is_not_there_is_an_error_and_names_its_place() {
         max: 2,
     };
     assert_eq!(unknown, Err(versions));
-    // A tagged field that claims one byte more than there is, then a varint without an end.
+    // A tagged field that is one byte short of its declared length, then an unterminated varint.
     let header = |bytes: &'static [u8]| ResponseHeader::decode_exact(Bytes::from_static(bytes), 1);
     assert_eq!(header(&[0, 0, 0, 1, 1, 9, 2, 7]).map(drop), short(7, 2, 1));
     assert_eq!(
@@ -207,7 +208,7 @@ fn what_is_not_there_is_an_error_and_names_its_place() {
 }
 
 #[test]
-fn a_compact_string_may_be_as_long_as_a_plain_one_and_no_longer() {
+fn compact_string_has_the_same_length_limit_as_a_plain_string() {
     let decode = |length: usize| {
         let mut encoder = Encoder::new();
         encoder.uvarint(u32::try_from(length + 1).unwrap());
@@ -230,22 +231,22 @@ fn a_compact_string_may_be_as_long_as_a_plain_one_and_no_longer() {
 }
 
 #[test]
-fn text_that_is_no_utf8_is_replaced_as_far_as_memory_and_the_longest_string_allow() {
+fn invalid_utf8_is_replaced_within_the_budget_and_the_length_limit() {
     let decode = |text: &[u8], budget| {
         let mut frame = u16::try_from(text.len()).unwrap().to_be_bytes().to_vec();
         frame.extend_from_slice(text);
         Decoder::with_budget(frame.into(), budget).str(false)
     };
-    let cut_short = b"M\xfcller \xe2\x82";
+    let invalid = b"M\xfcller \xe2\x82";
     let replaced = "M\u{fffd}ller \u{fffd}";
-    assert_eq!(decode(cut_short, replaced.len()).as_deref(), Ok(replaced));
+    assert_eq!(decode(invalid, replaced.len()).as_deref(), Ok(replaced));
     let too_large = DecodeError::TooLarge {
-        at: 2 + cut_short.len(),
+        at: 2 + invalid.len(),
         needed: replaced.len(),
         allowed: 5,
     };
-    assert_eq!(decode(cut_short, 5), Err(too_large));
-    // Three bytes stand for each: what is kept could not be written again.
+    assert_eq!(decode(invalid, 5), Err(too_large));
+    // Each invalid byte becomes three bytes, so the decoded string could not be encoded again.
     let too_long = DecodeError::StringTooLong {
         at: 2,
         length: 60_000,

@@ -1,4 +1,5 @@
-//! A slip in a table is refused with its file and line, before any code is generated.
+//! Tests that the parser rejects an invalid table with its file and line, before any code is
+//! generated.
 
 use std::path::Path;
 
@@ -20,7 +21,7 @@ fn error(table: &str) -> String {
 const HEAD: &str = "message XRequest request key=1 versions=0-2 flexible=2+\n";
 
 #[test]
-fn a_good_table_is_read() {
+fn valid_table_is_parsed() {
     let text = format!(
         "{HEAD}  Topics []Topic 0+\n    Name string 0+ null=1+\n  Epoch int32 2+ tag=0 default=-1\n"
     );
@@ -34,7 +35,7 @@ fn a_good_table_is_read() {
 }
 
 #[test]
-fn a_wrong_line_is_named() {
+fn invalid_line_is_reported_with_its_number() {
     let wrong = |lines: &str| error(&format!("{HEAD}{lines}"));
     let cases = [
         (
@@ -43,7 +44,7 @@ fn a_wrong_line_is_named() {
         ),
         (
             "  A int8 0+\n  A int8 0+\n",
-            "rpc/XRequest.tbl:3: a second field `A`",
+            "rpc/XRequest.tbl:3: duplicate field `A`",
         ),
         (
             "  A int8 0+\n    B int8 0+\n",
@@ -88,7 +89,7 @@ fn a_wrong_line_is_named() {
     }
     assert_eq!(
         error("message Y request key=1 versions=0\n"),
-        "rpc/XRequest.tbl:1: the table of `Y` must lie in Y.tbl"
+        "rpc/XRequest.tbl:1: the table of `Y` must be in Y.tbl"
     );
     assert_eq!(
         error("message XRequest request versions=0\n"),

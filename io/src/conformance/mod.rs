@@ -1,22 +1,27 @@
-//! One suite that every backend must pass, so that the simulated world cannot drift from the real one.
+//! A test suite that every backend must pass. It keeps the simulated backend consistent with the
+//! real one.
 //!
-//! A case is a generic async function over a [`Ground`] and panics when the backend is wrong. Its
-//! name says the place, the condition and what holds. [`cases`] lists them all by name;
-//! [`conformance_suite!`](crate::conformance_suite) makes a test of each:
+//! A case is a generic async function that takes a [`TestEnv`] and panics if the backend
+//! misbehaves. [`cases`] lists all cases by name. [`conformance_suite!`](crate::conformance_suite)
+//! generates a test for each:
 //!
 //! ```ignore
-//! fn run<C, F>(case: C) where C: FnOnce(Ground<MyIo>) -> F, F: Future<Output = ()> + Send + 'static { .. }
+//! fn run<C, F>(case: C)
+//! where
+//!     C: FnOnce(TestEnv<MyIo>) -> F,
+//!     F: Future<Output = ()> + Send + 'static,
+//! { .. }
 //! ottla_io::conformance_suite!(run);
 //! ```
 //!
-//! Cases wait on the backend's own clock and bound every wait that a wrong backend would make
-//! endless, so a fault fails a test rather than hanging it.
+//! Cases put a timeout, measured on the backend's own clock, on every wait that a faulty backend
+//! could block forever. A fault therefore fails the test instead of hanging it.
 
 #![expect(
     clippy::unwrap_used,
     reason = "a case is a test: it fails by panicking"
 )]
-#![allow(missing_docs, reason = "the name of a case says it all")]
+#![allow(missing_docs, reason = "each case is described by its name")]
 
 pub mod clock;
 pub mod disk;
@@ -32,31 +37,33 @@ use std::{
 use futures_util::future::BoxFuture;
 
 use crate::Io;
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::conformance::*;
 
-/// Longer than anything that a case waits for takes on a slow machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout for any wait in a case. It allows for slow machines.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Where a case runs.
+/// The nodes, directory and address that a case runs against.
 #[derive(Clone, Debug)]
-pub struct Ground<I> {
+pub struct TestEnv<I> {
     /// The node under test.
     pub io: I,
-    /// A node that connects to it over the network: another one, or the same.
+    /// A node that connects to `io` over the network. It may be `io` itself.
     pub peer: I,
-    /// An empty directory on `io`'s disk, for this case alone.
+    /// An empty directory on `io`'s disk that only this case uses.
     pub folder: PathBuf,
-    /// An address of `io` that `peer` reaches.
+    /// An address of `io` that is reachable from `peer`.
     pub address: IpAddr,
 }
 
-impl<I> Ground<I> {
+impl<I> TestEnv<I> {
     fn any_port(&self) -> SocketAddr {
         SocketAddr::new(self.address, 0)
     }
 }
 
-/// A case, ready to run.
-pub type Case<I> = fn(Ground<I>) -> BoxFuture<'static, ()>;
+/// A conformance case, instantiated for the backend `I`.
+pub type Case<I> = fn(TestEnv<I>) -> BoxFuture<'static, ()>;
 
 /// Calls a macro with every case: `module { name name ... } ...`.
 #[doc(hidden)]
@@ -66,74 +73,74 @@ macro_rules! __conformance_cases {
         $crate::$call! {
             [$($with)*]
             disk {
-                what_is_written_is_read
-                pieces_are_written_one_after_the_other
-                more_pieces_than_one_call_takes_are_all_written
+                read_returns_written_data
+                vectored_write_is_contiguous
+                vectored_write_above_iov_max_is_complete
                 write_in_the_middle_leaves_the_rest
                 write_beyond_the_end_leaves_zeros
-                large_and_small_writes_in_turn_are_read_whole_wherever_they_meet
-                what_was_cut_or_written_anew_reads_as_it_is_now
+                reads_span_alternating_large_and_small_writes
+                read_after_truncate_or_overwrite_returns_new_data
                 empty_write_changes_nothing
                 read_past_the_end_is_short
                 read_of_nothing_is_empty
                 large_read_is_whole
-                what_is_expected_to_be_read_is_read_as_it_is_then
+                read_ahead_never_returns_stale_data
                 sync_of_an_untouched_file_succeeds
-                truncate_cuts
+                truncate_discards_the_tail
                 truncate_extends_with_zeros
-                a_byte_more_and_a_byte_less_leave_a_file_as_it_was
+                extend_then_truncate_restores_the_file
                 clones_share_one_file
                 two_handles_see_one_file
-                open_for_reading_refuses_what_is_missing
-                open_read_write_refuses_what_is_missing
-                open_create_keeps_what_exists
-                open_create_new_refuses_what_exists
-                open_in_a_missing_folder_is_refused
-                open_of_a_folder_is_refused
-                write_through_a_reading_handle_is_refused
+                open_read_of_a_missing_file_fails
+                open_read_write_of_a_missing_file_fails
+                open_create_keeps_existing_contents
+                open_create_new_of_an_existing_file_fails
+                open_in_a_missing_directory_fails
+                open_of_a_directory_fails
+                write_through_a_read_only_handle_fails
                 rename_replaces
-                rename_of_what_is_missing_is_refused
-                rename_moves_a_folder_with_what_is_in_it
+                rename_of_a_missing_path_fails
+                rename_moves_a_directory_with_its_contents
                 renamed_file_stays_writable_through_its_handle
                 removed_file_stays_readable_through_its_handle
-                removed_name_may_be_made_anew
-                remove_of_what_is_missing_is_refused
-                remove_dir_all_takes_all_with_it
+                removed_file_can_be_recreated
+                remove_of_a_missing_path_fails
+                remove_dir_all_is_recursive
                 create_dir_all_makes_parents_and_may_be_repeated
-                list_is_sorted_and_tells_files_from_folders
-                list_of_what_is_missing_is_refused
-                metadata_tells_length_and_kind
-                metadata_of_what_is_missing_is_refused
-                sync_dir_succeeds_and_needs_a_folder
-                free_and_total_space_are_told
-                a_held_lock_refuses_a_second
+                list_is_sorted_and_flags_directories
+                list_of_a_missing_directory_fails
+                metadata_reports_length_and_kind
+                metadata_of_a_missing_path_fails
+                sync_dir_succeeds_only_on_a_directory
+                free_and_total_space_are_reported
+                second_lock_on_a_file_fails
                 a_dropped_lock_may_be_taken
                 read_gives_the_whole_file
-                replace_puts_all_or_nothing_and_cleans_up
+                replace_sets_the_contents_and_leaves_no_temporary_file
                 replace_overwrites_a_stale_temporary_file
-                writes_at_once_to_separate_places_all_arrive
+                concurrent_disjoint_writes_are_all_applied
             }
             net {
                 bytes_go_both_ways
                 port_zero_picks_a_free_one
                 both_ends_know_both_addresses
-                connect_to_nobody_is_refused
-                a_taken_port_is_refused
-                a_dropped_listener_refuses
+                connect_without_a_listener_fails
+                listen_on_a_bound_port_fails
+                dropped_listener_keeps_accepted_connections_open
                 a_closed_port_may_be_bound_again
                 connections_wait_to_be_accepted
                 many_connections_stay_apart
                 a_dropped_stream_reads_as_the_end
-                half_close_lets_the_other_way_go_on
-                what_was_sent_before_the_close_arrives
+                half_close_keeps_the_other_direction_open
+                data_sent_before_close_is_delivered
                 reset_is_seen_by_the_peer
                 reset_in_the_middle_of_a_transfer_is_no_clean_end
                 write_after_the_peers_reset_fails
                 write_to_a_peer_that_is_gone_fails
                 large_transfer_arrives_whole_and_in_order
                 vectored_write_arrives_in_order
-                writes_push_back_when_nobody_reads
-                a_reader_lets_a_pushed_back_writer_go_on
+                writes_block_when_the_peer_does_not_read
+                blocked_write_resumes_when_the_peer_reads
                 a_dropped_read_loses_nothing
                 an_address_as_text_resolves_to_itself
             }
@@ -141,11 +148,11 @@ macro_rules! __conformance_cases {
                 monotonic_never_goes_back
                 wall_is_after_the_year_2000
                 sleep_until_the_past_is_ready
-                sleep_lasts_at_least_as_long_as_asked
+                sleep_lasts_at_least_its_duration
                 sleeps_end_in_order_of_their_deadlines
                 timeout_prefers_the_ready_future
-                timeout_ends_what_never_does
-                timeout_gives_what_is_ready_in_time
+                timeout_expires_on_a_pending_future
+                timeout_returns_an_output_that_is_ready_in_time
             }
             task {
                 spawned_output_is_joined
@@ -153,8 +160,8 @@ macro_rules! __conformance_cases {
                 a_dropped_handle_leaves_the_task_running
                 an_aborted_task_gives_task_lost
                 an_aborted_task_drops_what_it_holds
-                tasks_run_beside_each_other
-                a_task_at_the_disk_reads_writes_syncs_and_sleeps
+                tasks_run_concurrently
+                disk_task_can_read_write_sync_and_sleep
                 random_differs_each_time
                 random_fills_odd_lengths
             }
@@ -165,10 +172,10 @@ macro_rules! __conformance_cases {
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __conformance_list {
-    ([$ground:ident] $($module:ident { $($name:ident)* })*) => {
+    ([$io:ident] $($module:ident { $($name:ident)* })*) => {
         vec![$($((
             concat!(stringify!($module), "::", stringify!($name)),
-            (|ground| Box::pin($module::$name(ground))) as Case<$ground>,
+            (|env| Box::pin($module::$name(env))) as Case<$io>,
         ),)*)*]
     };
 }
@@ -186,8 +193,8 @@ macro_rules! __conformance_tests {
     };
 }
 
-/// Makes a `#[test]` of every case: `run` takes one, gives it a [`Ground`], and drives it to its
-/// end.
+/// Generates a `#[test]` for every case. The function `run` must take a case, pass it a
+/// [`TestEnv`], and run it to completion.
 #[macro_export]
 macro_rules! conformance_suite {
     ($run:ident) => {
@@ -195,7 +202,8 @@ macro_rules! conformance_suite {
     };
 }
 
-/// Every case with its name (`disk::rename_replaces`), for a backend that runs them in one go.
+/// Returns every case with its name (such as `disk::rename_replaces`), for a backend that runs all
+/// cases in one test.
 #[must_use]
 pub fn cases<I: Io>() -> Vec<(&'static str, Case<I>)> {
     crate::__conformance_cases!(__conformance_list, I)

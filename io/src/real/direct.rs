@@ -1,13 +1,15 @@
-//! Large writes go past the page cache, and so do large reads of what is not in it.
+//! Direct I/O for large writes, and for large reads of data that is not in the page cache.
 //!
-//! A page of the cache that is touched for the first time costs far more than the copy into it: in a
-//! virtual machine the host must find it first (1.8 CPU seconds a GB here, against 0.1 for a write
-//! straight to the device; docs/adr/0010). So the whole blocks of a large write go to the device from a
-//! buffer of our own; what is left over at its two ends goes through the cache, as small writes do. To
-//! everybody else nothing differs: the bytes are there when the write returns, and durable after the next sync.
+//! The first touch of a page cache page costs far more than the copy into it, because in a virtual
+//! machine the host must first allocate the page. We measured 1.8 CPU seconds per GB, against 0.1
+//! for a direct write (docs/adr/0010). The whole blocks of a large write therefore go to the device
+//! from an aligned buffer. Its unaligned head and tail go through the page cache, as small writes
+//! do. The semantics do not change: the bytes are readable when the write returns, and durable
+//! after the next sync.
 //!
-//! Reading what nobody has read yet is alike: filling the cache with it costs more than reading it, and
-//! takes the place of what others need. Who calls decides when a second reader is worth a place there.
+//! The same holds for the first read of cold data. Filling the page cache costs more than the read,
+//! and evicts data that other readers need. The caller decides when repeated reads justify using
+//! the page cache.
 
 use std::{
     fs::File as StdFile,
@@ -27,25 +29,26 @@ use rustix::{
 
 use super::file::{read_more, write_all};
 
-/// From this size on reads and writes go past the page cache: a device's answer takes as long as sixteen new
-/// pages.
-pub(super) const PAST_CACHE_MIN: usize = 64 * 1024;
+/// Minimum size of a direct read or write. One device round trip takes as long as allocating
+/// sixteen new pages.
+pub(super) const DIRECT_IO_BYTES_MIN: usize = 64 * 1024;
 
-/// Where such a read or write may begin and end, in memory and in the file: what the devices in use and
-/// their file systems ask for at most.
+/// Alignment of direct I/O, in memory and in the file. This is the largest alignment that common
+/// devices and file systems require.
 pub(super) const BLOCK: usize = 4096;
 
-/// A file's second descriptor, opened when it is first wanted.
+/// A file's `O_DIRECT` descriptor, opened on first use.
 #[derive(Debug, Default)]
-pub(super) struct Direct {
+pub(super) struct DirectFile {
     file: OnceLock<Option<StdFile>>,
-    /// It was opened, and a call was refused.
-    refused: AtomicBool,
+    /// Whether a call on the open descriptor failed, which disables direct I/O for this file.
+    disabled: AtomicBool,
 }
 
-impl Direct {
-    /// None where the file system (tmpfs) or the process (out of descriptors) does not allow it.
-    fn of(&self, file: &StdFile) -> Option<&StdFile> {
+impl DirectFile {
+    /// Returns the `O_DIRECT` descriptor, or `None` if the file system does not support it (tmpfs)
+    /// or the process is out of descriptors.
+    fn descriptor(&self, file: &StdFile) -> Option<&StdFile> {
         let open = || {
             let path = format!("/proc/self/fd/{}", file.as_raw_fd());
             let flags = OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
@@ -54,52 +57,55 @@ impl Direct {
         let opened = self.file.get_or_init(|| open().map(StdFile::from));
         opened
             .as_ref()
-            .filter(|_| !self.refused.load(Ordering::Relaxed))
+            .filter(|_| !self.disabled.load(Ordering::Relaxed))
     }
 
-    /// Reads up to `len` bytes at `at`, fewer only at the end of the file. None if that is not possible here.
+    /// Reads `len` bytes at position `at`, or fewer at the end of the file. Returns `None` if
+    /// direct I/O is unavailable.
     pub(super) fn read(&self, file: &StdFile, at: u64, len: usize) -> Option<Bytes> {
-        let past = self.of(file)?;
-        let lead = at as usize % BLOCK;
-        let whole = (lead + len).next_multiple_of(BLOCK);
-        let mut buffer = BytesMut::with_capacity(BLOCK + whole);
+        let direct = self.descriptor(file)?;
+        let padding = at as usize % BLOCK;
+        let aligned_len = (padding + len).next_multiple_of(BLOCK);
+        let mut buffer = BytesMut::with_capacity(BLOCK + aligned_len);
         let mut blocks = buffer.split_off(buffer.as_ptr().align_offset(BLOCK));
-        if read_more(past, at - lead as u64, whole, &mut blocks, 0).is_err() {
-            // Whatever it is, the page cache will say it, or can do it.
-            self.refused.store(true, Ordering::Relaxed);
+        if read_more(direct, at - padding as u64, aligned_len, &mut blocks, 0).is_err() {
+            // The caller falls back to a buffered read, which succeeds or reports the error.
+            self.disabled.store(true, Ordering::Relaxed);
             return None;
         }
-        let end = blocks.len().min(lead + len);
-        Some(blocks.freeze().slice(lead.min(end)..end))
+        let end = blocks.len().min(padding + len);
+        Some(blocks.freeze().slice(padding.min(end)..end))
     }
 
-    /// Writes `pieces`, one after the other, at `at`. Gives them in one piece if they went past the cache:
-    /// nobody finds them there.
+    /// Writes `pieces` consecutively at position `at`. If the write used direct I/O, returns the
+    /// data as one buffer for the caller to cache.
     pub(super) fn write(&self, file: &StdFile, at: u64, pieces: &[Bytes]) -> Result<Option<Bytes>> {
-        let Some(past) = self.of(file) else {
+        let Some(direct) = self.descriptor(file) else {
             return write_all(file, at, pieces).map(|()| None);
         };
-        let lead = at as usize % BLOCK;
-        let slot = aligned(lead, pieces);
-        let begin = at - lead as u64;
-        let first = lead.next_multiple_of(BLOCK).min(slot.len());
-        let last = (slot.len() / BLOCK * BLOCK).max(first);
-        write_all(file, at, &[slot.slice(lead..first)])?;
-        let written = first + self.write_blocks(past, begin + first as u64, &slot[first..last])?;
-        write_all(file, begin + written as u64, &[slot.slice(written..)])?;
-        Ok(Some(slot.slice(lead..)))
+        let padding = at as usize % BLOCK;
+        let buffer = aligned(padding, pieces);
+        let begin = at - padding as u64;
+        let first = padding.next_multiple_of(BLOCK).min(buffer.len());
+        let last = (buffer.len() / BLOCK * BLOCK).max(first);
+        write_all(file, at, &[buffer.slice(padding..first)])?;
+        let written =
+            first + self.write_blocks(direct, begin + first as u64, &buffer[first..last])?;
+        write_all(file, begin + written as u64, &[buffer.slice(written..)])?;
+        Ok(Some(buffer.slice(padding..)))
     }
 
-    /// Writes whole blocks; gives how many bytes of them the device took before it would not go on so.
-    fn write_blocks(&self, past: &StdFile, at: u64, blocks: &[u8]) -> Result<usize> {
+    /// Writes whole blocks and returns the number of bytes written. Stops early if the device
+    /// rejects direct I/O or a short write breaks the alignment.
+    fn write_blocks(&self, direct: &StdFile, at: u64, blocks: &[u8]) -> Result<usize> {
         let mut done = 0;
         while done < blocks.len() && done.is_multiple_of(BLOCK) {
-            match rustix::io::pwrite(past, &blocks[done..], at + done as u64) {
+            match rustix::io::pwrite(direct, &blocks[done..], at + done as u64) {
                 Ok(0) => break,
                 Ok(written) => done += written,
                 Err(Errno::INTR) => {}
                 Err(Errno::INVAL | Errno::OPNOTSUPP) => {
-                    self.refused.store(true, Ordering::Relaxed);
+                    self.disabled.store(true, Ordering::Relaxed);
                     break;
                 }
                 Err(error) => return Err(error.into()),
@@ -109,12 +115,12 @@ impl Direct {
     }
 }
 
-/// All pieces in one, `lead` bytes behind the start of a buffer that begins at a whole block.
-fn aligned(lead: usize, pieces: &[Bytes]) -> Bytes {
+/// Concatenates `pieces` in a block-aligned buffer, after `padding` zero bytes.
+fn aligned(padding: usize, pieces: &[Bytes]) -> Bytes {
     let len: usize = pieces.iter().map(Bytes::len).sum();
-    let mut buffer = BytesMut::with_capacity(BLOCK + lead + len);
+    let mut buffer = BytesMut::with_capacity(BLOCK + padding + len);
     let skipped = buffer.as_ptr().align_offset(BLOCK);
-    buffer.resize(skipped + lead, 0);
+    buffer.resize(skipped + padding, 0);
     for piece in pieces {
         buffer.extend_from_slice(piece);
     }
@@ -126,12 +132,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_are_joined_at_a_whole_block_of_memory() {
-        for lead in [0, 1, 4095] {
+    fn pieces_are_concatenated_in_a_block_aligned_buffer() {
+        for padding in [0, 1, 4095] {
             let pieces = [&b"ab"[..], b"", b"cde"].map(Bytes::from_static);
-            let slot = aligned(lead, &pieces);
-            assert_eq!(slot.as_ptr() as usize % BLOCK, 0);
-            assert_eq!(&slot[lead..], b"abcde");
+            let buffer = aligned(padding, &pieces);
+            assert_eq!(buffer.as_ptr() as usize % BLOCK, 0);
+            assert_eq!(&buffer[padding..], b"abcde");
         }
     }
 }

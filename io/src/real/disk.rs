@@ -1,4 +1,4 @@
-//! Directories, names and locks of the real disk. Files are in [`super::file`].
+//! Directory operations and locks on the real file system. See [`super::file`] for file I/O.
 
 use std::{
     cell::Cell,
@@ -21,15 +21,15 @@ use super::{
 };
 use crate::disk::{Disk, Entry, OpenMode};
 
-/// Whether large writes, and large reads of what nobody has read yet, go past the page cache.
+/// When to use direct I/O for large writes and for large first reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DirectIo {
-    /// Everything goes through it.
+    /// All I/O goes through the page cache.
     Never,
-    /// Writes go past it while it is dear (docs/adr/0010).
+    /// Use direct I/O while the measured CPU cost of the page cache is high (docs/adr/0010).
     #[default]
     WhereCheaper,
-    /// Whatever the cache costs: for tests.
+    /// Use direct I/O regardless of the page cache's cost. Intended for tests.
     Always,
 }
 
@@ -40,20 +40,20 @@ pub struct RealDisk {
     shared: Arc<Shared>,
 }
 
-/// What files share.
+/// State shared by all open files.
 #[derive(Debug)]
 struct Shared {
-    /// Whether large writes go past the page cache, and what is remembered of them.
-    past_cache: AtomicBool,
+    /// Whether newly opened files may use direct I/O.
+    direct_io_enabled: AtomicBool,
     files: Arc<file::Shared>,
-    /// The syncs of each file system, by its device.
+    /// The sync scheduler of each file system, by device number.
     syncs: Mutex<BTreeMap<u64, Arc<RealSyncs>>>,
 }
 
 impl RealDisk {
     pub(super) fn new(runtime: Handle) -> Self {
         let shared = Shared {
-            past_cache: AtomicBool::new(true),
+            direct_io_enabled: AtomicBool::new(true),
             files: Arc::default(),
             syncs: Mutex::default(),
         };
@@ -65,23 +65,28 @@ impl RealDisk {
 
     pub(super) fn use_direct_io(&self, direct: DirectIo) {
         let allowed = direct != DirectIo::Never;
-        self.shared.past_cache.store(allowed, Ordering::Relaxed);
-        self.shared.files.price.fix(direct == DirectIo::Always);
+        self.shared
+            .direct_io_enabled
+            .store(allowed, Ordering::Relaxed);
+        self.shared
+            .files
+            .cost
+            .force_direct_io(direct == DirectIo::Always);
     }
 
-    /// The syncs of a device, on which the file at `path` lies.
+    /// Returns the sync scheduler of `device`. `path` must be a file on that device.
     fn syncs(&self, device: u64, path: &Path) -> Arc<RealSyncs> {
         let syncs = self.shared.syncs.lock();
         let mut syncs = syncs.unwrap_or_else(PoisonError::into_inner);
         let new = || {
-            let folder = path.parent().and_then(|folder| StdFile::open(folder).ok());
-            Arc::new(RealSyncs::new(self.runtime.clone(), folder))
+            let dir = path.parent().and_then(|dir| StdFile::open(dir).ok());
+            Arc::new(RealSyncs::new(self.runtime.clone(), dir))
         };
         Arc::clone(syncs.entry(device).or_insert_with(new))
     }
 }
 
-/// A held directory lock.
+/// Guard of a directory lock. Dropping it releases the lock.
 #[derive(Debug)]
 pub struct RealLock {
     _held: StdFile,
@@ -124,8 +129,8 @@ impl Disk for RealDisk {
         .await;
         let (file, device) = file?;
         let syncs = self.syncs(device, path);
-        let past_cache = self.shared.past_cache.load(Ordering::Relaxed);
-        let shared = past_cache.then(|| Arc::clone(&self.shared.files));
+        let direct_io_enabled = self.shared.direct_io_enabled.load(Ordering::Relaxed);
+        let shared = direct_io_enabled.then(|| Arc::clone(&self.shared.files));
         Ok(RealFile::new(file, self.runtime.clone(), syncs, shared))
     }
 
@@ -137,16 +142,16 @@ impl Disk for RealDisk {
     async fn sync_dir(&self, path: &Path) -> Result<()> {
         let owned = path.to_owned();
         let opened = blocking(&self.runtime, move || {
-            let folder = StdFile::open(owned)?;
-            let metadata = folder.metadata()?;
+            let dir = StdFile::open(owned)?;
+            let metadata = dir.metadata()?;
             if !metadata.is_dir() {
                 return Err(ErrorKind::NotADirectory.into());
             }
-            Ok((folder, metadata.dev()))
+            Ok((dir, metadata.dev()))
         });
-        let (folder, device) = opened.await?;
-        let syncs = self.syncs(device, &path.join("in it"));
-        let synced = syncs.sync(Arc::new(folder), true).await;
+        let (dir, device) = opened.await?;
+        let syncs = self.syncs(device, &path.join("child"));
+        let synced = syncs.sync(Arc::new(dir), true).await;
         synced.map_err(with_plain_kind)
     }
 
@@ -187,7 +192,7 @@ impl Disk for RealDisk {
         let path = path.to_owned();
         blocking(&self.runtime, move || {
             let disk = rustix::fs::statvfs(&path)?;
-            // What a file system keeps back is for root.
+            // Only root can use the file system's reserved blocks.
             let free = match rustix::process::geteuid().is_root() {
                 true => disk.f_bfree,
                 false => disk.f_bavail,
@@ -233,8 +238,8 @@ fn list(path: &Path) -> Result<Vec<Entry>> {
     for found in fs::read_dir(path)? {
         let found = found?;
         let name = found.file_name().to_string_lossy().into_owned();
-        // Within the folder, which is quicker than by its path. Links are followed, so that a log directory may be one; a
-        // dangling one is shown as it is.
+        // A lookup relative to the directory is faster than one by path. Symbolic links are
+        // followed, because a log directory may be a link. A dangling link is listed as itself.
         let metadata = match found.metadata() {
             Ok(link) if link.is_symlink() => fs::metadata(found.path()).or(Ok(link)),
             metadata => metadata,
@@ -259,9 +264,9 @@ fn entry(name: String, metadata: &fs::Metadata) -> Entry {
     }
 }
 
-/// Takes an open-file-description lock on the whole file. Unlike `flock` it also meets the record
-/// locks that Java takes, so Apache Kafka and Ottla keep out of each other's data directories; and
-/// unlike a record lock it meets a second lock of the same process.
+/// Takes an open file description (OFD) lock on the whole file. Unlike `flock`, it conflicts with
+/// Java's record locks, so Apache Kafka and Ottla cannot use a data directory at the same time.
+/// Unlike a record lock, it also conflicts with a second lock from the same process.
 fn lock_exclusively(file: &StdFile) -> Result<()> {
     // SAFETY: `flock` is plain data, for which all zeros is a valid value.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
@@ -271,7 +276,7 @@ fn lock_exclusively(file: &StdFile) -> Result<()> {
     match unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) } {
         0 => Ok(()),
         _ => match Error::last_os_error() {
-            // POSIX lets a held lock be either.
+            // POSIX allows either EACCES or EAGAIN for a lock that is already held.
             error if error.raw_os_error() == Some(libc::EACCES) => {
                 Err(Error::new(ErrorKind::WouldBlock, error))
             }
@@ -281,41 +286,42 @@ fn lock_exclusively(file: &StdFile) -> Result<()> {
 }
 
 thread_local! {
-    static MAY_WAIT: Cell<bool> = const { Cell::new(false) };
+    static MAY_BLOCK: Cell<bool> = const { Cell::new(false) };
 }
 
-/// While it lives, calls that may wait for a device are made on this thread.
-pub(super) struct MayWait(());
+/// While this guard exists, blocking disk calls run inline on the current thread.
+pub(super) struct BlockingGuard(());
 
-impl MayWait {
-    pub(super) fn here() -> Self {
-        MAY_WAIT.set(true);
+impl BlockingGuard {
+    pub(super) fn enter() -> Self {
+        MAY_BLOCK.set(true);
         Self(())
     }
 }
 
-impl Drop for MayWait {
+impl Drop for BlockingGuard {
     fn drop(&mut self) {
-        MAY_WAIT.set(false);
+        MAY_BLOCK.set(false);
     }
 }
 
-/// Runs a call that may wait for a device on a blocking thread, which may be this one.
+/// Runs a disk call on a blocking thread, or inline if the current thread may block.
 pub(super) async fn blocking<T, C>(runtime: &Handle, call: C) -> Result<T>
 where
     T: Send + 'static,
     C: FnOnce() -> Result<T> + Send + 'static,
 {
-    if MAY_WAIT.get() {
+    if MAY_BLOCK.get() {
         return call().map_err(with_plain_kind);
     }
     match runtime.spawn_blocking(call).await {
         Ok(result) => result.map_err(with_plain_kind),
-        Err(lost) => Err(Error::other(lost)),
+        Err(error) => Err(Error::other(error)),
     }
 }
 
-/// A quota that is used up is a full disk to the broker: the same refusals, the same recovery.
+/// Maps an exceeded quota to `StorageFull`. The broker rejects writes and recovers in the same way
+/// for both.
 pub(super) fn with_plain_kind(error: Error) -> Error {
     match error.kind() {
         ErrorKind::QuotaExceeded => Error::new(ErrorKind::StorageFull, error),

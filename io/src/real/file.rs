@@ -1,10 +1,10 @@
-//! An open file of the real disk.
+//! File I/O on the real file system.
 //!
-//! Reads ask the page cache first (`preadv2` with `RWF_NOWAIT`), inline, and move to a blocking
-//! thread only for what is not there. Small writes are a copy into the page cache and go inline; large
-//! ones, and large reads of what is on the device alone, go past it ([`super::direct`]) where that is cheaper
-//! ([`super::price`]). A large copy takes its time, so it
-//! tells the runtime that this worker may be away for a while. Syncs always wait for the device.
+//! A read first tries the page cache inline (`preadv2` with `RWF_NOWAIT`), and moves to a blocking
+//! thread only on a miss. A small write is an inline copy into the page cache. Large writes and
+//! large uncached reads use direct I/O ([`super::direct`]) when that is cheaper
+//! ([`super::page_cache_cost`]). A large copy runs in `block_in_place`, so that the runtime can
+//! move other tasks off the worker. A sync always waits for the device.
 
 use std::{
     fs::File as StdFile,
@@ -23,42 +23,42 @@ use rustix::{
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::{
-    direct::{BLOCK, Direct, PAST_CACHE_MIN},
+    direct::{BLOCK, DIRECT_IO_BYTES_MIN, DirectFile},
     disk::{blocking, with_plain_kind},
-    price::Price,
+    page_cache_cost::PageCacheCost,
     sync::RealSyncs,
 };
 use crate::{
+    cache::{DirectIoCache, FileCache, concat},
     disk::File,
-    memory::{Memory, Remembered, joined},
 };
 
-/// Linux takes at most this many pieces a call (`IOV_MAX`).
+/// Maximum number of buffers in one vectored call on Linux (`IOV_MAX`).
 const PIECES_PER_CALL_MAX: usize = 1024;
 
 /// Copies to and from the page cache up to this size are done inline: about 50 us.
 const INLINE_COPY_MAX: usize = 256 * 1024;
 
-/// Reads above this size look at the file's length first, so that a generous `len` near the end
-/// does not hold memory that it cannot fill.
+/// Reads above this size check the file's length first, so that a large `len` near the end of the
+/// file does not allocate memory that stays unused.
 const UNCHECKED_READ_MAX: usize = 4 * 1024;
 
 /// An open file; clones share the descriptor.
 #[derive(Clone, Debug)]
 pub struct RealFile {
-    file: Arc<Opened>,
+    file: Arc<OpenFile>,
     runtime: Handle,
 }
 
 #[derive(Debug)]
-struct Opened {
+struct OpenFile {
     file: Arc<StdFile>,
     syncs: Arc<RealSyncs>,
-    /// None where all writes go through the page cache.
-    past_cache: Option<PastCache>,
+    /// `None` if direct I/O is disabled.
+    direct_io: Option<DirectIoState>,
 }
 
-impl Deref for Opened {
+impl Deref for OpenFile {
     type Target = StdFile;
 
     fn deref(&self) -> &StdFile {
@@ -66,70 +66,73 @@ impl Deref for Opened {
     }
 }
 
-/// A file's large reads and writes ([`super::direct`]), and what is remembered of them.
+/// A file's direct I/O descriptor ([`super::direct`]) and its cache.
 #[derive(Debug)]
-struct PastCache {
-    direct: Direct,
-    remembered: Remembered,
+struct DirectIoState {
+    direct: DirectFile,
+    cache: FileCache,
     shared: Arc<Shared>,
 }
 
-/// What all files have in common that are written or read past the page cache.
+/// State shared by all files that may use direct I/O.
 #[derive(Debug, Default)]
 pub(super) struct Shared {
-    memory: Arc<Memory>,
-    pub(super) price: Price,
+    cache: Arc<DirectIoCache>,
+    pub(super) cost: PageCacheCost,
 }
 
-impl PastCache {
+impl DirectIoState {
     fn write(&self, file: &StdFile, at: u64, pieces: &[Bytes]) -> Result<()> {
         if let Some(bytes) = self.direct.write(file, at, pieces)? {
-            self.remembered.keep(at, bytes);
+            self.cache.insert(at, bytes);
         }
         Ok(())
     }
 
-    /// Reads from the device what nobody has read yet, if that is cheaper than through the cache. What is read again
-    /// goes through it: others may follow.
-    fn read_once(&self, file: &StdFile, at: u64, len: usize) -> Option<Bytes> {
-        if len < PAST_CACHE_MIN
-            || !self.shared.price.is_too_high()
-            || self.remembered.is_read_again(at, len)
+    /// Uses direct I/O for a large first read, if that is cheaper than the page cache. Returns
+    /// `None` for a repeated read, which should fill the page cache because more readers may
+    /// follow.
+    fn try_read_direct(&self, file: &StdFile, at: u64, len: usize) -> Option<Bytes> {
+        if len < DIRECT_IO_BYTES_MIN
+            || !self.shared.cost.should_bypass()
+            || self.cache.is_read_again(at, len)
         {
             return None;
         }
         self.direct.read(file, at, len)
     }
 
-    /// Reads for somebody who is about to ask: what the cache has of it, or else what nobody has read yet.
+    /// Performs a read-ahead. Returns the data that is in the page cache, or else tries a direct
+    /// read.
     fn read_ahead(&self, file: &StdFile, at: u64, len: usize) -> Option<Bytes> {
         let mut buffer = BytesMut::with_capacity(len);
         match read_more(file, at, len, &mut buffer, libc::RWF_NOWAIT) {
             Ok(()) => Some(buffer.freeze()),
-            // The two ends of a write past the cache are in it: they say nothing of what lies between.
-            Err(_) if buffer.len() < PAST_CACHE_MIN => self.read_once(file, at, len),
+            // The unaligned ends of a direct write are in the page cache, so a short hit does not
+            // mean that the rest is cached.
+            Err(_) if buffer.len() < DIRECT_IO_BYTES_MIN => self.try_read_direct(file, at, len),
             Err(_) => Some(buffer.freeze()),
         }
     }
 }
 
 impl RealFile {
-    /// With `shared` its large writes go past the page cache and are remembered.
+    /// Enables direct I/O and its cache for this file if `shared` is set.
     pub(super) fn new(
         file: StdFile,
         runtime: Handle,
         syncs: Arc<RealSyncs>,
         shared: Option<Arc<Shared>>,
     ) -> Self {
-        let past_cache = shared.map(|shared| PastCache {
-            direct: Direct::default(),
-            remembered: Remembered::new(Arc::clone(&shared.memory)),
+        let direct_io = shared.map(|shared| DirectIoState {
+            direct: DirectFile::default(),
+            cache: FileCache::new(Arc::clone(&shared.cache)),
             shared,
         });
-        let opened = Opened {
+        let opened = OpenFile {
             file: Arc::new(file),
             syncs,
-            past_cache,
+            direct_io,
         };
         Self {
             file: Arc::new(opened),
@@ -137,10 +140,10 @@ impl RealFile {
         }
     }
 
-    /// Forgets what was remembered of large writes from `at` on, since it is about to change.
-    fn changes_from(&self, at: u64) {
-        if let Some(past_cache) = &self.file.past_cache {
-            past_cache.remembered.forget(at);
+    /// Invalidates cached data from position `at`, which is about to change.
+    fn invalidate_from(&self, at: u64) {
+        if let Some(direct_io) = &self.file.direct_io {
+            direct_io.cache.invalidate(at);
         }
     }
 
@@ -148,28 +151,31 @@ impl RealFile {
     async fn read_cached(&self, at: u64, len: usize) -> Result<Bytes> {
         let mut buffer = BytesMut::new();
         buffer.reserve(len);
-        let read = self.copying(len, || {
+        let read = self.run_copy(len, || {
             read_more(&self.file, at, len, &mut buffer, libc::RWF_NOWAIT)
         });
         match read {
             Ok(()) => Ok(buffer.freeze()),
-            // Not (or not all) in the page cache, or a file system without this mode.
+            // The page cache lacks some of the data, or the file system does not support
+            // `RWF_NOWAIT`.
             Err(error)
                 if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Unsupported) =>
             {
                 let file = Arc::clone(&self.file);
                 blocking(&self.runtime, move || {
                     let (from, left) = (at + buffer.len() as u64, len - buffer.len());
-                    let past_cache = file.past_cache.as_ref();
-                    if let Some(rest) = past_cache.and_then(|it| it.read_once(&file, from, left)) {
+                    let direct_io = file.direct_io.as_ref();
+                    if let Some(rest) =
+                        direct_io.and_then(|it| it.try_read_direct(&file, from, left))
+                    {
                         return Ok(match buffer.is_empty() {
                             true => rest,
-                            false => joined(&buffer.freeze(), &rest),
+                            false => concat(&buffer.freeze(), &rest),
                         });
                     }
                     let mut read = || read_more(&file, at, len, &mut buffer, 0);
-                    match past_cache.filter(|_| left >= PAST_CACHE_MIN) {
-                        Some(past_cache) => past_cache.shared.price.of(left, read)?,
+                    match direct_io.filter(|_| left >= DIRECT_IO_BYTES_MIN) {
+                        Some(direct_io) => direct_io.shared.cost.measure(left, read)?,
                         None => read()?,
                     }
                     Ok(buffer.freeze())
@@ -181,7 +187,7 @@ impl RealFile {
     }
 
     /// Copies `len` bytes to or from the page cache, on this thread.
-    fn copying<T>(&self, len: usize, copy: impl FnOnce() -> T) -> T {
+    fn run_copy<T>(&self, len: usize, copy: impl FnOnce() -> T) -> T {
         if len > INLINE_COPY_MAX && self.runtime.runtime_flavor() == RuntimeFlavor::MultiThread {
             tokio::task::block_in_place(copy)
         } else {
@@ -206,31 +212,32 @@ impl File for RealFile {
             let remaining = self.file.metadata()?.len().saturating_sub(at);
             len = len.min(usize::try_from(remaining).unwrap_or(usize::MAX));
         }
-        let known = match &self.file.past_cache {
-            Some(past_cache) => past_cache.remembered.read(at, len).await,
+        let cached = match &self.file.direct_io {
+            Some(direct_io) => direct_io.cache.read(at, len).await,
             None => Bytes::new(),
         };
-        if known.len() == len {
-            return Ok(known);
+        if cached.len() == len {
+            return Ok(cached);
         }
         let rest = self
-            .read_cached(at + known.len() as u64, len - known.len())
+            .read_cached(at + cached.len() as u64, len - cached.len())
             .await?;
-        Ok(match known.is_empty() {
+        Ok(match cached.is_empty() {
             true => rest,
-            false => joined(&known, &rest),
+            false => concat(&cached, &rest),
         })
     }
 
     fn expect_read(&self, at: u64, len: usize) {
-        let Some(past_cache) = &self.file.past_cache else {
+        let Some(direct_io) = &self.file.direct_io else {
             return;
         };
-        if len < PAST_CACHE_MIN {
+        if len < DIRECT_IO_BYTES_MIN {
             return;
         }
-        if !past_cache.shared.price.is_high() {
-            // The kernel begins to read and does not wait. If it does not want to, whoever asks will.
+        if !direct_io.shared.cost.is_high() {
+            // The kernel starts the read asynchronously. If it ignores the hint, the later read
+            // fetches the data.
             let begin = || {
                 fadvise(
                     &**self.file,
@@ -239,35 +246,35 @@ impl File for RealFile {
                     Advice::WillNeed,
                 )
             };
-            let _ = self.copying(len, begin);
+            let _ = self.run_copy(len, begin);
             return;
         }
         let file = Arc::clone(&self.file);
-        let read = move || file.past_cache.as_ref()?.read_ahead(&file, at, len);
-        if past_cache.remembered.expect(at, len, read) {
-            let memory = Arc::clone(&past_cache.shared.memory);
-            drop(self.runtime.spawn_blocking(move || memory.read_ahead()));
+        let read = move || file.direct_io.as_ref()?.read_ahead(&file, at, len);
+        if direct_io.cache.schedule_read_ahead(at, len, read) {
+            let cache = Arc::clone(&direct_io.shared.cache);
+            drop(self.runtime.spawn_blocking(move || cache.read_ahead()));
         }
     }
 
     async fn write_at(&self, at: u64, pieces: Vec<Bytes>) -> Result<()> {
         let len: usize = pieces.iter().map(Bytes::len).sum();
-        self.changes_from(at);
-        let past_cache = self.file.past_cache.as_ref();
-        let price = past_cache.filter(|_| len >= PAST_CACHE_MIN);
-        let price = price.map(|it| &it.shared.price);
-        if price.is_some_and(Price::is_too_high) {
+        self.invalidate_from(at);
+        let direct_io = self.file.direct_io.as_ref();
+        let cost = direct_io.filter(|_| len >= DIRECT_IO_BYTES_MIN);
+        let cost = cost.map(|it| &it.shared.cost);
+        if cost.is_some_and(PageCacheCost::should_bypass) {
             let file = Arc::clone(&self.file);
-            return blocking(&self.runtime, move || match &file.past_cache {
-                Some(past_cache) => past_cache.write(&file, at, &pieces),
+            return blocking(&self.runtime, move || match &file.direct_io {
+                Some(direct_io) => direct_io.write(&file, at, &pieces),
                 None => write_all(&file, at, &pieces),
             })
             .await;
         }
         let write = || write_all(&self.file, at, &pieces);
-        let written = match price {
-            Some(price) => self.copying(len, || price.of(len, write)),
-            None => self.copying(len, write),
+        let written = match cost {
+            Some(cost) => self.run_copy(len, || cost.measure(len, write)),
+            None => self.run_copy(len, write),
         };
         written.map_err(with_plain_kind)
     }
@@ -282,7 +289,7 @@ impl File for RealFile {
     }
 
     async fn truncate(&self, len: u64) -> Result<()> {
-        self.changes_from(len);
+        self.invalidate_from(len);
         self.blocking(move |file| file.set_len(len)).await
     }
 
@@ -291,7 +298,8 @@ impl File for RealFile {
     }
 }
 
-/// Reads until `buffer` holds `len` bytes or the file ends. On an error it keeps what it has read.
+/// Reads until `buffer` holds `len` bytes or the file ends. After an error, `buffer` holds the
+/// bytes read so far.
 pub(super) fn read_more(
     file: &StdFile,
     at: u64,
@@ -302,14 +310,14 @@ pub(super) fn read_more(
     while buffer.len() < len {
         let offset = libc::off_t::try_from(at.saturating_add(buffer.len() as u64))
             .map_err(|_| Error::from(ErrorKind::InvalidInput))?;
-        let wanted = len - buffer.len();
-        let space = &mut buffer.spare_capacity_mut()[..wanted];
+        let remaining = len - buffer.len();
+        let space = &mut buffer.spare_capacity_mut()[..remaining];
         let piece = libc::iovec {
             iov_base: space.as_mut_ptr().cast(),
             iov_len: space.len(),
         };
-        // SAFETY: `piece` is writable memory of that length which nobody else sees, and the
-        // descriptor is open. The raw call spares zeroing memory that the kernel is about to fill.
+        // SAFETY: `piece` points to exclusively borrowed, writable memory of that length, and the
+        // descriptor is open. The raw call avoids zeroing memory that the kernel is about to fill.
         let count = unsafe { libc::preadv2(file.as_raw_fd(), &raw const piece, 1, offset, flags) };
         match usize::try_from(count) {
             Ok(0) => return Ok(()),
@@ -317,7 +325,8 @@ pub(super) fn read_more(
             Ok(count) => unsafe { buffer.set_len(buffer.len() + count) },
             Err(_) => match Error::last_os_error() {
                 error if error.kind() == ErrorKind::Interrupted => {}
-                // Past the cache only whole blocks can be asked for: this is what is left behind the file's end.
+                // Direct reads must be block-aligned. An unaligned position here means that the
+                // previous read reached the end of the file.
                 error
                     if error.raw_os_error() == Some(libc::EINVAL)
                         && !buffer.len().is_multiple_of(BLOCK) =>
@@ -334,7 +343,7 @@ pub(super) fn read_more(
     Ok(())
 }
 
-/// Writes all of `pieces`, going on after short writes and signals.
+/// Writes all of `pieces`, retrying after short writes and signals.
 pub(super) fn write_all(file: &StdFile, at: u64, pieces: &[Bytes]) -> Result<()> {
     let mut at = at;
     let mut slices: Vec<IoSlice<'_>> = pieces
@@ -367,10 +376,10 @@ mod tests {
     };
 
     #[test]
-    fn what_was_written_past_the_cache_is_read_ahead_whole_though_its_ends_are_in_the_cache() {
+    fn read_ahead_of_a_direct_write_is_complete_although_its_ends_are_cached() {
         const ODD: usize = (1 << 20) + 7;
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("file");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
         let read = run(|io| async move {
             io.use_direct_io(DirectIo::Always);
             let file = io.disk().open(&path, OpenMode::Create).await.unwrap();
@@ -378,10 +387,10 @@ mod tests {
                 let piece = Bytes::from(vec![7; ODD]);
                 file.write_at(at as u64, vec![piece]).await.unwrap();
             }
-            let past_cache = file.file.past_cache.as_ref().unwrap();
-            past_cache.read_ahead(&file.file, ODD as u64, ODD)
+            let direct_io = file.file.direct_io.as_ref().unwrap();
+            direct_io.read_ahead(&file.file, ODD as u64, ODD)
         });
-        // Where a file system knows no such reads, nothing is read ahead.
+        // A file system without direct I/O performs no read-ahead.
         let len = read.unwrap().map(|bytes| bytes.len());
         assert!(len.is_none_or(|len| len == ODD), "{len:?}");
     }

@@ -1,18 +1,18 @@
-//! The real backend: tokio's multi-thread runtime, the operating system's files, TCP and clocks.
+//! The production backend: tokio's multi-thread runtime and the operating system's files, TCP and
+//! clocks.
 //!
-//! Everything that production code does to the world passes through [`RealIo`]. Whatever may wait
-//! for a device (syncs, cold reads, directory operations) runs on the runtime's blocking threads;
-//! what the page cache answers at once is done inline, because a hop to another thread (about
-//! 30 us) costs more than the call itself.
+//! All production I/O goes through [`RealIo`]. Calls that may block on a device (syncs, cold reads,
+//! directory operations) run on the runtime's blocking threads. Calls that the page cache can serve
+//! run inline, because a switch to another thread (about 30 us) costs more than the call.
 //!
-//! The broker and the client never name tokio's runtime: a program's `main` calls [`run`], and gets
-//! the termination signals from [`RealIo::termination`].
+//! The broker and the client never use tokio's runtime directly. A program's `main` calls [`run`],
+//! and receives termination signals through [`RealIo::termination`].
 
 mod direct;
 mod disk;
 mod file;
 mod net;
-mod price;
+mod page_cache_cost;
 mod sync;
 mod termination;
 
@@ -38,7 +38,7 @@ pub use self::{
 };
 use crate::{Clock, Io, Random, Spawn};
 
-/// The machine that this process runs on. A clone is the same node.
+/// The [`Io`] backend for the host machine. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct RealIo {
     node: Arc<Node>,
@@ -47,15 +47,15 @@ pub struct RealIo {
 #[derive(Debug)]
 struct Node {
     runtime: Handle,
-    /// Where the monotonic clock starts to count.
+    /// The origin of the monotonic clock.
     started: std::time::Instant,
     disk: RealDisk,
     net: RealNet,
 }
 
 impl RealIo {
-    /// The backend on a runtime that the caller keeps alive. It must have its I/O and time drivers
-    /// enabled.
+    /// Creates a backend on `runtime`. The caller must keep the runtime alive, with its I/O and
+    /// time drivers enabled.
     #[must_use]
     pub fn new(runtime: Handle) -> Self {
         let disk = RealDisk::new(runtime.clone());
@@ -70,38 +70,39 @@ impl RealIo {
         }
     }
 
-    /// Files that are open already go on as before.
+    /// Sets the direct I/O mode. Files that are already open are not reconfigured.
     pub fn use_direct_io(&self, direct: DirectIo) {
         self.node.disk.use_direct_io(direct);
     }
 
-    /// Takes SIGTERM and SIGINT from now on. To be called before anything is begun that a signal
-    /// must not cut off, and once a process.
+    /// Installs handlers for SIGTERM and SIGINT. Call this once per process, before starting work
+    /// that a signal must not interrupt.
     ///
     /// # Errors
-    /// When the operating system takes no handler.
+    /// Fails if the operating system rejects a handler.
     pub fn termination(&self) -> io::Result<Termination> {
         Termination::new(&self.node.runtime)
     }
 }
 
-/// Stack of each thread. Without optimisation a future lies there once for each of those that it is within.
+/// Stack size of each thread. Unoptimized builds keep a copy of a future on the stack for each
+/// level of nesting.
 const STACK_BYTES: usize = if cfg!(debug_assertions) { 16 } else { 2 } << 20;
 
-/// How long a program that is at its end waits for its threads, of which one may hang in a call.
-const THREADS_END_MAX: Duration = Duration::from_millis(200);
+/// How long an exiting program waits for its threads. A thread may be stuck in a system call.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Builds a runtime with a worker a core, runs `program` on it to its end, and ends the runtime
-/// without waiting for long for blocking calls that are still under way.
+/// Builds a runtime with one worker per core and runs `program` to completion. Then shuts the
+/// runtime down, waiting only briefly for blocking calls in flight.
 ///
 /// # Errors
-/// When the operating system refuses the threads or descriptors that a runtime needs.
+/// Fails if the runtime cannot create its threads or descriptors.
 pub fn run<P, F>(program: P) -> io::Result<F::Output>
 where
     P: FnOnce(RealIo) -> F,
     F: Future,
 {
-    allow_many_files();
+    raise_open_file_limit();
     let runtime = Builder::new_multi_thread()
         .enable_all()
         .thread_name("ottla")
@@ -110,14 +111,15 @@ where
         .build()?;
     let io = RealIo::new(runtime.handle().clone());
     let output = runtime.block_on(program(io));
-    // They are joined. To let go of a thread while it ends has crashed the process (in pthread_detach of glibc 2.36).
-    runtime.shutdown_timeout(THREADS_END_MAX);
+    // Join the threads. Detaching a thread while it exits has crashed the process (in
+    // `pthread_detach` of glibc 2.36).
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     Ok(output)
 }
 
-/// Raises the number of files and connections that this process may have open to what the system
-/// allows it: shells start programs with 1,024.
-fn allow_many_files() {
+/// Raises the soft limit on open files to the hard limit. Shells usually set the soft limit to
+/// 1,024.
+fn raise_open_file_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
@@ -126,7 +128,7 @@ fn allow_many_files() {
         maximum,
     };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::warn!(?current, ?maximum, %error, "the limit of open files cannot be raised");
+        tracing::warn!(current, maximum, %error, "failed to raise the open file limit");
     }
 }
 
@@ -150,10 +152,11 @@ impl Clock for RealIo {
             .checked_add(Duration::from_nanos(deadline.0));
         async move {
             match wake_at {
-                // tokio's timer counts whole milliseconds and is pending at first even when due.
+                // tokio's timer has millisecond resolution, and its first poll is pending even if
+                // the deadline has passed.
                 Some(wake_at) if wake_at <= std::time::Instant::now() => {}
                 Some(wake_at) => tokio::time::sleep_until(wake_at.into()).await,
-                // Beyond what the operating system's clock can say.
+                // The deadline exceeds the range of the operating system's clock.
                 None => std::future::pending().await,
             }
         }
@@ -164,7 +167,8 @@ impl Random for RealIo {
     fn fill_random(&self, bytes: &mut [u8]) {
         let mut filled = 0;
         while filled < bytes.len() {
-            // Without flags this waits for the pool at boot and cannot fail but by a signal.
+            // Without flags, `getrandom` blocks until the entropy pool is initialized, and fails
+            // only if a signal interrupts it.
             if let Ok(count) =
                 rustix::rand::getrandom(&mut bytes[filled..], rustix::rand::GetRandomFlags::empty())
             {
@@ -181,10 +185,14 @@ impl Spawn for RealIo {
     }
 
     fn spawn_at_disk_detached(&self, name: &'static str, future: BoxFuture<'static, ()>) {
-        tracing::trace!(task = name, "started on a thread of its own");
+        self.spawn_disk_task_detached(name, future);
+    }
+
+    fn spawn_disk_task_detached(&self, name: &'static str, future: BoxFuture<'static, ()>) {
+        tracing::trace!(task = name, "started on a dedicated thread");
         let runtime = self.node.runtime.clone();
         drop(self.node.runtime.spawn_blocking(move || {
-            let _may_wait = disk::MayWait::here();
+            let _guard = disk::BlockingGuard::enter();
             runtime.block_on(future);
         }));
     }

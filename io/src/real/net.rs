@@ -1,4 +1,4 @@
-//! TCP.
+//! TCP listeners and connections on tokio.
 
 use std::{
     io::{IoSlice, Result},
@@ -14,13 +14,13 @@ use tokio::{
 
 use crate::net::{Listener, Net, Stream};
 
-/// Connections that the kernel holds for us before they are accepted.
+/// Length of the kernel's queue of connections that have not been accepted yet.
 const BACKLOG: u32 = 1024;
 
-/// Descriptors that connections leave for files and for connections of our own.
-const DESCRIPTORS_KEPT: usize = 256;
+/// Descriptors reserved for files and outbound connections.
+const DESCRIPTORS_RESERVED: usize = 256;
 
-/// Connections that are accepted however few descriptors there are.
+/// Minimum connection limit, even if few descriptors are available.
 const CONNECTIONS_MIN: usize = 64;
 
 /// The operating system's TCP.
@@ -31,7 +31,7 @@ pub struct RealNet;
 #[derive(Debug)]
 pub struct RealListener(TcpListener);
 
-/// A TCP connection, Nagle's delay off.
+/// A TCP connection with Nagle's algorithm disabled.
 #[derive(Debug)]
 pub struct RealStream(TcpStream);
 
@@ -46,7 +46,8 @@ impl Net for RealNet {
         };
         // A restart must not wait for the old connections' TIME_WAIT.
         socket.set_reuseaddr(true)?;
-        // Those that are accepted inherit it. A client that lost its power would stay for as long as connections may be idle.
+        // Accepted sockets inherit keepalive. Without it, the connection of a client that lost
+        // power would stay open until the idle timeout.
         socket.set_keepalive(true)?;
         socket.bind(address)?;
         Ok(RealListener(socket.listen(BACKLOG)?))
@@ -63,13 +64,17 @@ impl Net for RealNet {
     }
 
     fn room(&self) -> usize {
+        self.available_connections()
+    }
+
+    fn available_connections(&self) -> usize {
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         let limit = limit.map_or(usize::MAX, |limit| {
             usize::try_from(limit).unwrap_or(usize::MAX)
         });
         let open = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
         limit
-            .saturating_sub(open + DESCRIPTORS_KEPT)
+            .saturating_sub(open + DESCRIPTORS_RESERVED)
             .max(CONNECTIONS_MIN)
     }
 }
@@ -79,7 +84,7 @@ impl Listener for RealListener {
 
     async fn accept(&self) -> Result<(RealStream, SocketAddr)> {
         let (stream, peer) = self.0.accept().await?;
-        // It fails only if the peer is gone already, which the first read will say.
+        // This fails only if the peer has already disconnected, which the first read reports.
         let _ = stream.set_nodelay(true);
         Ok((RealStream(stream), peer))
     }
@@ -99,8 +104,8 @@ impl Stream for RealStream {
     }
 
     fn reset(self) {
-        // Closing a socket that lingers for no time sends RST. If the option is refused, dropping
-        // it still closes the connection.
+        // Closing a socket with a zero linger time sends RST. If setting the option fails, dropping
+        // the socket still closes the connection.
         let _ = rustix::net::sockopt::set_socket_linger(&self.0, Some(std::time::Duration::ZERO));
     }
 }
@@ -151,14 +156,14 @@ mod tests {
     use crate::real::run;
 
     #[test]
-    fn a_client_that_vanished_is_noticed_though_connections_may_be_idle_for_ever() {
-        let is_asked = run(|_| async {
+    fn accepted_connection_has_tcp_keepalive_enabled() {
+        let keepalive = run(|_| async {
             let listener = RealNet.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
             let address = listener.local_addr().unwrap();
             let _client = RealNet.connect(address).await.unwrap();
             let (accepted, _) = listener.accept().await.unwrap();
             rustix::net::sockopt::socket_keepalive(&accepted.0)
         });
-        assert!(is_asked.unwrap().unwrap());
+        assert!(keepalive.unwrap().unwrap());
     }
 }

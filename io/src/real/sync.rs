@@ -1,4 +1,4 @@
-//! The syncs of a real file system.
+//! Connects the sync scheduler ([`crate::syncs`]) to `fsync`, `fdatasync` and `syncfs`.
 
 use std::{
     fs::File as StdFile,
@@ -10,90 +10,95 @@ use futures_util::FutureExt;
 use rustix::fs::{fstatfs, syncfs};
 use tokio::runtime::Handle;
 
-use crate::syncs::{Asked, FileSystem, Syncs};
+use crate::syncs::{FileSystem, PendingSync, Syncs};
 
-/// So many are synced together.
-const TOGETHER_MIN: usize = 8;
+/// Minimum number of pending syncs that triggers a `syncfs`.
+const SYNCFS_THRESHOLD: usize = 8;
 
-/// File systems whose `syncfs` waits for the device and tells of errors: ext4, XFS, btrfs and F2FS.
-const WHOLE: [i64; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010];
+/// File systems whose `syncfs` waits for the device and reports errors: ext4, XFS, btrfs and F2FS.
+const SYNCFS_FILE_SYSTEMS: [i64; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010];
 
-/// A file or folder.
+/// A file or directory to sync.
 #[derive(Debug)]
-pub(super) struct Synced {
+pub(super) struct SyncTarget {
     file: Arc<StdFile>,
-    /// With all that is known of it: a folder's names are no data.
-    all: bool,
+    /// Whether to use `fsync` instead of `fdatasync`. Directory entries are metadata.
+    with_metadata: bool,
 }
 
-/// A file system. It is asked through one descriptor, opened before any file here was written to: what could not be written
-/// since then it tells there.
+/// A mounted file system. `syncfs` reports the write errors since its descriptor was opened, so one
+/// descriptor is opened before any file is written and used for every call.
 #[derive(Debug)]
-pub(super) struct Mounted {
-    /// None where it cannot be asked as a whole.
-    folder: Option<StdFile>,
+pub(super) struct Mount {
+    /// `None` if `syncfs` is unavailable or unreliable on this file system.
+    dir: Option<StdFile>,
 }
 
-/// Its calls wait for the device: they are for threads that may.
-impl FileSystem for Mounted {
-    type File = Synced;
+/// These calls block, so they must run on a blocking thread.
+impl FileSystem for Mount {
+    type File = SyncTarget;
 
     fn may_be_whole(&self) -> bool {
-        self.folder.is_some()
+        self.dir.is_some()
     }
 
     async fn sync_whole(&self) -> Result<()> {
-        match &self.folder {
-            Some(folder) => Ok(syncfs(folder)?),
+        match &self.dir {
+            Some(dir) => Ok(syncfs(dir)?),
             None => Err(std::io::ErrorKind::Unsupported.into()),
         }
     }
 
-    async fn sync(&self, synced: &Synced) -> Result<()> {
-        match synced.all {
-            true => synced.file.sync_all(),
-            false => synced.file.sync_data(),
+    async fn sync(&self, target: &SyncTarget) -> Result<()> {
+        match target.with_metadata {
+            true => target.file.sync_all(),
+            false => target.file.sync_data(),
         }
     }
 }
 
-/// The syncs of one file system, on threads that may wait.
+/// Runs the syncs of one file system on blocking threads.
 #[derive(Debug)]
 pub(super) struct RealSyncs {
     runtime: Handle,
-    syncs: Arc<Syncs<Mounted>>,
+    syncs: Arc<Syncs<Mount>>,
 }
 
 impl RealSyncs {
-    /// For the file system that holds `folder`; without one, or where it cannot be asked, each file is synced by
-    /// itself.
-    pub(super) fn new(runtime: Handle, folder: Option<StdFile>) -> Self {
-        let known = |folder: &StdFile| {
-            fstatfs(folder).is_ok_and(|system| WHOLE.contains(&system.f_type))
-                && tells_errors(rustix::system::uname().release())
+    /// Creates the scheduler for the file system that contains `dir`. Files are synced individually
+    /// if `dir` is `None` or `syncfs` is unreliable there.
+    pub(super) fn new(runtime: Handle, dir: Option<StdFile>) -> Self {
+        let supports_syncfs = |dir: &StdFile| {
+            fstatfs(dir).is_ok_and(|system| SYNCFS_FILE_SYSTEMS.contains(&system.f_type))
+                && syncfs_reports_errors(rustix::system::uname().release())
         };
-        let folder = folder.filter(known);
+        let dir = dir.filter(supports_syncfs);
         Self {
             runtime,
-            syncs: Arc::new(Syncs::new(Mounted { folder }, TOGETHER_MIN)),
+            syncs: Arc::new(Syncs::new(Mount { dir }, SYNCFS_THRESHOLD)),
         }
     }
 
-    /// Makes durable what was written to a file, or `all` that is known of it.
-    pub(super) async fn sync(&self, file: Arc<StdFile>, all: bool) -> Result<()> {
-        let Asked { answer, begins } = self.syncs.ask(Synced { file, all });
+    /// Makes a file's data durable, and also all of its metadata if `with_metadata` is set.
+    pub(super) async fn sync(&self, file: Arc<StdFile>, with_metadata: bool) -> Result<()> {
+        let PendingSync { answer, begins } = self.syncs.submit(SyncTarget {
+            file,
+            with_metadata,
+        });
         if begins {
             let syncs = Arc::clone(&self.syncs);
-            // Nothing in it waits for anything but the device, which it does on this thread.
+            // The future blocks this thread instead of suspending, so one poll completes it.
             let work = move || syncs.work().now_or_never();
             drop(self.runtime.spawn_blocking(work));
         }
-        answer.await.unwrap_or_else(|lost| Err(Error::other(lost)))
+        answer
+            .await
+            .unwrap_or_else(|error| Err(Error::other(error)))
     }
 }
 
-/// Since Linux 5.8 `syncfs` fails if anything could not be written.
-fn tells_errors(release: &std::ffi::CStr) -> bool {
+/// Whether `syncfs` reports write errors on this kernel, as it does since Linux 5.8.
+fn syncfs_reports_errors(release: &std::ffi::CStr) -> bool {
     let release = release.to_string_lossy();
     let mut numbers = release
         .split(|c: char| !c.is_ascii_digit())
@@ -106,8 +111,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kernel_that_keeps_errors_to_itself_is_known_by_its_number() {
-        for (release, tells) in [
+    fn syncfs_is_trusted_only_from_linux_5_8() {
+        for (release, expected) in [
             (c"6.18.44-fc", true),
             (c"5.8.0", true),
             (c"5.10.0-23-amd64", true),
@@ -115,7 +120,7 @@ mod tests {
             (c"4.19.0", false),
             (c"", false),
         ] {
-            assert_eq!(tells_errors(release), tells, "{release:?}");
+            assert_eq!(syncfs_reports_errors(release), expected, "{release:?}");
         }
     }
 }

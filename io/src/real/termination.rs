@@ -1,4 +1,4 @@
-//! The signals that end a program: SIGTERM and SIGINT.
+//! Handling of SIGTERM and SIGINT.
 
 use std::{
     io,
@@ -11,39 +11,41 @@ use tokio::{
     sync::watch,
 };
 
-/// What asks for an end may do so with several signals: `timeout` of coreutils sends one to the
-/// process and one to its group, and who presses Ctrl-C reaches a wrapper that passes it on as well.
-/// What comes this soon after the first is the same wish.
-const SAME_WISH: Duration = Duration::from_secs(1);
+/// Signals within this time of the first count as the same shutdown request. One request can cause
+/// several signals: coreutils' `timeout` signals both the process and its group, and a wrapper may
+/// forward a Ctrl-C that the process also receives directly.
+const DUPLICATE_WINDOW: Duration = Duration::from_secs(1);
 
-/// Takes SIGTERM and SIGINT for as long as the process lives. The first asks for a clean end, which
-/// [`Termination::asked`] tells; another, when that end takes too long for somebody, ends the process
-/// at once with the status that a shell gives for the signal (143 and 130). Those within a second of
-/// the first count as that one.
+/// Handles SIGTERM and SIGINT for the lifetime of the process. The first signal requests a clean
+/// shutdown, which [`Termination::requested`] reports. A second signal exits immediately with the
+/// shell's status for that signal (143 or 130). Signals within one second of the first are ignored
+/// as duplicates.
 #[derive(Clone, Debug)]
 pub struct Termination {
-    asked: watch::Receiver<bool>,
+    requested: watch::Receiver<bool>,
 }
 
 impl Termination {
-    /// The handlers are in place when this returns: from then on no signal is lost, and none of them
-    /// kills the process before its end was asked for.
+    /// Installs the handlers before returning. After that, no signal is lost, and the first signal
+    /// does not kill the process.
     pub(super) fn new(runtime: &Handle) -> io::Result<Self> {
         let entered = runtime.enter();
         let signals = Signals::new()?;
         drop(entered);
-        let (ask, asked) = watch::channel(false);
+        let (sender, requested) = watch::channel(false);
         runtime.spawn(async move {
-            let last = signals.until_impatient(&ask, SAME_WISH).await;
+            let last = signals
+                .wait_for_forced_exit(&sender, DUPLICATE_WINDOW)
+                .await;
             std::process::exit(128 + last.as_raw_value());
         });
-        Ok(Self { asked })
+        Ok(Self { requested })
     }
 
-    /// Completes once the first signal has come, be it before or after the call.
-    pub async fn asked(&mut self) {
-        // The task that tells ends with the runtime alone, and so does this one.
-        let _ = self.asked.wait_for(|asked| *asked).await;
+    /// Completes once the first signal has arrived, even if it arrived before this call.
+    pub async fn requested(&mut self) {
+        // The sender is dropped only when the runtime shuts down, which also ends this task.
+        let _ = self.requested.wait_for(|requested| *requested).await;
     }
 }
 
@@ -60,19 +62,19 @@ impl Signals {
         })
     }
 
-    /// Tells of the first signal, and returns the one that is to end the process at once: the next
-    /// that comes when those of the `same_wish` are over.
-    async fn until_impatient(
+    /// Reports the first signal on `sender`. Then returns the first signal that arrives after
+    /// `duplicate_window`, which forces the process to exit.
+    async fn wait_for_forced_exit(
         mut self,
-        ask: &watch::Sender<bool>,
-        same_wish: Duration,
+        sender: &watch::Sender<bool>,
+        duplicate_window: Duration,
     ) -> SignalKind {
         self.next().await;
         let first = Instant::now();
-        ask.send_replace(true);
+        sender.send_replace(true);
         loop {
             let signal = self.next().await;
-            if first.elapsed() >= same_wish {
+            if first.elapsed() >= duplicate_window {
                 return signal;
             }
         }
@@ -95,35 +97,37 @@ mod tests {
 
     use super::*;
 
-    /// A signal reaches all tests of the process.
-    static ALONE: Mutex<()> = Mutex::const_new(());
+    /// Serializes the tests, because a signal reaches every test in the process.
+    static SERIAL: Mutex<()> = Mutex::const_new(());
 
     #[tokio::test]
-    async fn a_signal_that_comes_before_anybody_waits_for_it_is_not_lost() {
-        let _alone = ALONE.lock().await;
+    async fn signal_before_the_first_wait_is_not_lost() {
+        let _serial = SERIAL.lock().await;
         let mut termination = Termination::new(&Handle::current()).unwrap();
-        // Without its handlers this ends the test.
+        // This signal kills the test process unless the handlers are installed.
         kill_process(getpid(), Signal::TERM).unwrap();
-        termination.asked().await;
+        termination.requested().await;
     }
 
     #[tokio::test]
-    async fn a_second_signal_ends_the_process_at_once_unless_it_is_of_the_same_wish() {
-        let _alone = ALONE.lock().await;
-        let (ask, asked) = watch::channel(false);
+    async fn second_signal_forces_an_exit_only_after_the_duplicate_window() {
+        let _serial = SERIAL.lock().await;
+        let (sender, requested) = watch::channel(false);
         let mut seen = Signals::new().unwrap();
-        let patient = Signals::new().unwrap().until_impatient(&ask, Duration::MAX);
-        let impatient = Signals::new()
+        let long_window = Signals::new()
             .unwrap()
-            .until_impatient(&ask, Duration::ZERO);
-        tokio::pin!(patient, impatient);
+            .wait_for_forced_exit(&sender, Duration::MAX);
+        let no_window = Signals::new()
+            .unwrap()
+            .wait_for_forced_exit(&sender, Duration::ZERO);
+        tokio::pin!(long_window, no_window);
         for signal in [Signal::TERM, Signal::INT] {
-            assert!(poll!(&mut patient).is_pending() && poll!(&mut impatient).is_pending());
+            assert!(poll!(&mut long_window).is_pending() && poll!(&mut no_window).is_pending());
             kill_process(getpid(), signal).unwrap();
             seen.next().await;
         }
-        assert!(*asked.borrow());
-        assert!(poll!(&mut patient).is_pending());
-        assert_eq!(impatient.await, SignalKind::interrupt());
+        assert!(*requested.borrow());
+        assert!(poll!(&mut long_window).is_pending());
+        assert_eq!(no_window.await, SignalKind::interrupt());
     }
 }

@@ -1,35 +1,35 @@
-//! The brokers that are put side by side.
+//! The systems that the benchmark compares.
 
 use std::{env, path::PathBuf, rc::Rc};
 
 use serde::Serialize;
 
-use super::rows::{Row, Work};
+use super::rows::{Row, Workload};
 use crate::{
     broker::{self, Broker},
     chaos::Host,
-    interop::Place,
+    interop::InteropPaths,
     process::Failure,
 };
 
-/// Bytes that klite keeps where it has no object store.
-const KLITE_KEEPS: f64 = 1e9;
+/// Bytes that klite retains without an object store.
+const KLITE_RETENTION_BYTES: f64 = 1e9;
 
-/// A kind of broker.
+/// A system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Contender {
     Ottla,
-    /// Another build of Ottla, to see what a change of it does.
+    /// Another build of Ottla, to measure the effect of a change.
     Before,
     Kafka,
     Klite,
-    /// No broker: it loads topics into HDFS, as `ottla-load` does.
+    /// Not a broker. Spark is the baseline for `ottla-load`, which loads topics into HDFS.
     Spark,
 }
 
 impl Contender {
-    /// Whom `--against` means.
+    /// Parses a name given to `--against`.
     pub(super) fn named(name: &str) -> Option<Self> {
         match name {
             "before" => Some(Self::Before),
@@ -39,7 +39,7 @@ impl Contender {
         }
     }
 
-    /// As it stands in the table.
+    /// The name shown in the results table.
     pub(super) fn title(self) -> &'static str {
         match self {
             Self::Ottla => "Ottla",
@@ -50,65 +50,74 @@ impl Contender {
         }
     }
 
-    /// A new one on an empty directory. One that makes topics itself gives them so many partitions.
-    pub(super) fn start(self, place: &Place, partitions: u32) -> Result<Broker, Failure> {
+    /// Starts a broker on an empty directory. `partitions` applies if the broker auto-creates
+    /// topics.
+    pub(super) fn start(self, paths: &InteropPaths, partitions: u32) -> Result<Broker, Failure> {
         match self {
-            Self::Ottla => Broker::start(place),
-            Self::Before => Broker::start_program(place, before()?),
-            Self::Kafka => Broker::start_kafka(place),
-            Self::Klite => Broker::start_klite(place, &klite()?, partitions),
-            Self::Spark => Err(Failure::Found("it is no broker".into())),
+            Self::Ottla => Broker::start(paths),
+            Self::Before => Broker::start_program(paths, before()?),
+            Self::Kafka => Broker::start_kafka(paths),
+            Self::Klite => Broker::start_klite(paths, &klite()?, partitions),
+            Self::Spark => Err(Failure::Found("Spark is not a broker".into())),
         }
     }
 
-    /// Three of them that hold everything three times, on hosts of their own if there are any; none where it cannot do that.
+    /// Starts three brokers with replication factor 3, on `hosts` if any are given. Fails for
+    /// systems without cluster support.
     pub(super) fn start_three(
         self,
-        place: &Place,
+        paths: &InteropPaths,
         hosts: &[Rc<Host>],
     ) -> Result<Vec<Broker>, Failure> {
         match self {
-            Self::Ottla => Broker::start_three(place, hosts, &broker::binary()),
-            Self::Before => Broker::start_three(place, hosts, &before()?),
-            Self::Kafka => Broker::start_three_kafkas(place, hosts),
-            Self::Klite | Self::Spark => Err(Failure::Found("it is started alone".into())),
+            Self::Ottla => Broker::start_three(paths, hosts, &broker::binary()),
+            Self::Before => Broker::start_three(paths, hosts, &before()?),
+            Self::Kafka => Broker::start_three_kafkas(paths, hosts),
+            Self::Klite | Self::Spark => {
+                Err(Failure::Found("only a single node is supported".into()))
+            }
         }
     }
 
-    /// Why it cannot do what a row asks for, if that is known beforehand: a reader would wait in vain.
-    pub(super) fn unable(self, row: &Row, scale: f64) -> Option<&'static str> {
-        let kept = match row.work {
-            Work::Read(..) => row.moved(scale).is_none_or(|bytes| bytes < KLITE_KEEPS),
-            Work::Crash { .. } | Work::Stored(_) => false,
+    /// The reason to skip `row`, if this system is known to be unable to run it. The consumer would
+    /// otherwise wait for records that no longer exist.
+    pub(super) fn skip_reason(self, row: &Row, scale: f64) -> Option<&'static str> {
+        let is_retained = match row.work {
+            Workload::Read(..) => row
+                .moved(scale)
+                .is_none_or(|bytes| bytes < KLITE_RETENTION_BYTES),
+            Workload::Crash { .. } | Workload::Stored(_) => false,
             _ => true,
         };
-        (self == Self::Klite && !kept).then_some("without S3 it keeps the last gigabyte")
+        (self == Self::Klite && !is_retained)
+            .then_some("without S3 it retains only the last gigabyte")
     }
 
-    /// Whether its topics are made by writing to them: it refuses Kafka's topics tool.
-    pub(super) fn makes_topics_itself(self) -> bool {
+    /// Whether topics must be auto-created by producing, because the broker rejects Kafka's topics
+    /// tool.
+    pub(super) fn auto_creates_topics(self) -> bool {
         self == Self::Klite
     }
 }
 
-/// The program that `BEFORE` names.
+/// The baseline binary, from the environment variable `BEFORE`.
 pub(super) fn before() -> Result<PathBuf, Failure> {
     let program = env::var_os("BEFORE").map(PathBuf::from);
-    program.filter(|file| file.is_file()).ok_or_else(|| {
-        Failure::Found("set BEFORE to the `ottla` that this one is to be compared with".into())
-    })
+    program
+        .filter(|file| file.is_file())
+        .ok_or_else(|| Failure::Found("set BEFORE to the baseline `ottla` binary".into()))
 }
 
-/// The program that `KLITE` names, or the one on `PATH`.
+/// The klite binary, from the environment variable `KLITE` or from `PATH`.
 pub(super) fn klite() -> Result<PathBuf, Failure> {
     if let Some(path) = env::var_os("KLITE") {
         return Ok(PathBuf::from(path));
     }
     let path = env::var_os("PATH").unwrap_or_default();
-    let mut places = env::split_paths(&path).map(|place| place.join("klite"));
-    places.find(|file| file.is_file()).ok_or_else(|| {
+    let mut candidates = env::split_paths(&path).map(|dir| dir.join("klite"));
+    candidates.find(|file| file.is_file()).ok_or_else(|| {
         Failure::Found(
-            "there is no klite: build it from github.com/klaudworks/klite (go build ./cmd/klite) \
+            "klite not found: build it from github.com/klaudworks/klite (go build ./cmd/klite) \
              and set KLITE to the program"
                 .into(),
         )
@@ -120,16 +129,16 @@ mod tests {
     use super::{super::rows, *};
 
     #[test]
-    fn klite_alone_is_spared_what_it_does_not_keep() {
-        let unable = |contender: Contender, row, scale| {
-            let row = rows::of(row).expect("it is there");
-            contender.unable(row, scale).is_some()
+    fn only_klite_skips_rows_that_exceed_its_retention() {
+        let skip_reason = |contender: Contender, row, scale| {
+            let row = rows::of(row).expect("it exists");
+            contender.skip_reason(row, scale).is_some()
         };
         for row in ["read-1k-group", "crash-50g", "stored-1t"] {
-            assert!(unable(Contender::Klite, row, 1.0), "{row}");
-            assert!(!unable(Contender::Kafka, row, 1.0), "{row}");
+            assert!(skip_reason(Contender::Klite, row, 1.0), "{row}");
+            assert!(!skip_reason(Contender::Kafka, row, 1.0), "{row}");
         }
-        assert!(!unable(Contender::Klite, "read-1k-group", 0.1));
-        assert!(!unable(Contender::Klite, "produce-1k", 1.0));
+        assert!(!skip_reason(Contender::Klite, "read-1k-group", 0.1));
+        assert!(!skip_reason(Contender::Klite, "produce-1k", 1.0));
     }
 }

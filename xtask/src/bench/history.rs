@@ -1,37 +1,38 @@
-//! What the clients of `xtask/interop/chaos` note down: how long a partition was silent, and what was lost.
+//! Computes partition stalls and lost records from the histories of the clients in
+//! `xtask/interop/chaos`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, de::IgnoredAny};
 
-/// Something that was done or seen, perhaps with several records that follow one another.
+/// One event in a history. It may cover `count` consecutive records.
 #[derive(Deserialize)]
 struct Line {
     at: u64,
     #[serde(default)]
     count: u64,
-    work: Work,
+    work: Event,
 }
 
 #[derive(Deserialize)]
-struct Work {
+struct Event {
     acknowledged: Option<Acknowledged>,
-    /// Read when everything was over.
+    /// Records found by the final read, after the run.
     #[serde(rename = "final")]
-    found: Option<Found>,
-    /// A partition was read to its end.
+    found: Option<FinalRead>,
+    /// The final read reached the end of a partition.
     final_end: Option<IgnoredAny>,
 }
 
 #[derive(Deserialize)]
 struct Acknowledged {
-    partition: Place,
+    partition: TopicPartition,
     record: Record,
 }
 
 #[derive(Deserialize)]
-struct Found {
-    partition: Place,
+struct FinalRead {
+    partition: TopicPartition,
     contents: Contents,
 }
 
@@ -41,11 +42,11 @@ struct Contents {
 }
 
 #[derive(Deserialize)]
-struct Place {
+struct TopicPartition {
     partition: i32,
 }
 
-/// A record's place among those that its writer sent to its partition.
+/// A record's sequence number for its producer and partition.
 #[derive(Deserialize)]
 struct Record {
     sequence: u64,
@@ -56,8 +57,9 @@ fn lines(history: &str) -> impl Iterator<Item = Line> {
     lines.filter_map(|line| serde_json::from_str(line).ok())
 }
 
-/// Of each partition the longest time between two acknowledgements, in milliseconds: the shortest of these first.
-pub(super) fn silences_ms(history: &str) -> Vec<f64> {
+/// Returns each partition's longest gap between two acknowledgements, in milliseconds and in
+/// ascending order.
+pub(super) fn stalls_ms(history: &str) -> Vec<f64> {
     let mut partitions = BTreeMap::new();
     let mut lines: Vec<Line> = lines(history).collect();
     lines.sort_by_key(|line| line.at);
@@ -70,58 +72,59 @@ pub(super) fn silences_ms(history: &str) -> Vec<f64> {
         *longest = (line.at - *last).max(*longest);
         *last = line.at;
     }
-    let mut silences: Vec<u64> = partitions
+    let mut stalls: Vec<u64> = partitions
         .into_values()
         .map(|(_, longest)| longest)
         .collect();
-    silences.sort_unstable();
-    silences
-        .into_iter()
-        .map(|silence| silence as f64 / 1e6)
-        .collect()
+    stalls.sort_unstable();
+    stalls.into_iter().map(|stall| stall as f64 / 1e6).collect()
 }
 
-/// The longest time in which one of the partitions acknowledged nothing, in milliseconds.
-pub(super) fn longest_silence_ms(history: &str) -> f64 {
-    silences_ms(history).pop().unwrap_or_default()
+/// The longest time for which any one partition acknowledged nothing, in milliseconds.
+pub(super) fn longest_stall_ms(history: &str) -> f64 {
+    stalls_ms(history).pop().unwrap_or_default()
 }
 
-/// Records of one writer.
+/// Record counts of one producer.
 #[derive(Debug, PartialEq)]
-pub(super) struct Kept {
+pub(super) struct RecordCounts {
     pub(super) acknowledged: usize,
-    /// How many of those nobody has any more.
+    /// Acknowledged records that the final read did not find.
     pub(super) lost: usize,
 }
 
-/// Puts what the one writer was promised beside what was read at the end; none if that was not all of so many
-/// partitions.
-pub(super) fn kept(written: &str, read: &str, partitions: u32) -> Option<Kept> {
+/// Compares one producer's acknowledged records with the final read. Returns `None` if that read
+/// did not finish all `partitions`.
+pub(super) fn count_losses(written: &str, read: &str, partitions: u32) -> Option<RecordCounts> {
     let mut found = BTreeSet::new();
-    let mut whole = 0;
+    let mut finished = 0;
     for line in lines(read) {
-        whole += u32::from(line.work.final_end.is_some());
+        finished += u32::from(line.work.final_end.is_some());
         if let Some(it) = line.work.found
             && let Some(first) = it.contents.whole
         {
             found.extend(records(it.partition, first, line.count));
         }
     }
-    let promised = lines(written).filter_map(|line| {
+    let acked = lines(written).filter_map(|line| {
         let it = line.work.acknowledged?;
         Some(records(it.partition, it.record, line.count))
     });
-    let promised: BTreeSet<_> = promised.flatten().collect();
-    (whole == partitions).then(|| Kept {
-        acknowledged: promised.len(),
-        lost: promised.difference(&found).count(),
+    let acked: BTreeSet<_> = acked.flatten().collect();
+    (finished == partitions).then(|| RecordCounts {
+        acknowledged: acked.len(),
+        lost: acked.difference(&found).count(),
     })
 }
 
-/// The records of a line, each by its partition and its place there.
-fn records(place: Place, first: Record, count: u64) -> impl Iterator<Item = (i32, u64)> {
+/// The records of an event, as (partition, sequence) pairs.
+fn records(
+    topic_partition: TopicPartition,
+    first: Record,
+    count: u64,
+) -> impl Iterator<Item = (i32, u64)> {
     let sequences = first.sequence..first.sequence + count;
-    sequences.map(move |sequence| (place.partition, sequence))
+    sequences.map(move |sequence| (topic_partition.partition, sequence))
 }
 
 #[cfg(test)]
@@ -137,17 +140,17 @@ mod tests {
     }
 
     #[test]
-    fn the_silence_of_one_partition_counts_while_another_goes_on() {
+    fn stall_of_one_partition_counts_while_another_makes_progress() {
         let line = |at, partition| acknowledged(at, partition, 0, 3);
         let other = "{\"at\":9000000,\"work\":{\"sent\":{}}}\n";
         let history = [line(1_000_000, 0), line(2_000_000, 1), other.to_owned()].concat()
             + &[line(3_000_000, 1), line(8_000_000, 0)].concat();
-        assert_eq!(silences_ms(&history), [1.0, 7.0]);
-        assert_eq!(longest_silence_ms(&history), 7.0);
+        assert_eq!(stalls_ms(&history), [1.0, 7.0]);
+        assert_eq!(longest_stall_ms(&history), 7.0);
     }
 
     #[test]
-    fn acknowledged_records_that_no_partition_has_are_lost() {
+    fn acknowledged_records_missing_from_the_final_read_are_lost() {
         let written = [acknowledged(1, 0, 0, 10), acknowledged(2, 1, 0, 5)].concat();
         let found = |partition: i32, contents: &str, count: u64| {
             format!(
@@ -161,13 +164,14 @@ mod tests {
         };
         let own = "{\"whole\":{\"producer\":1,\"sequence\":2}}";
         let changed = "{\"changed\":{\"digest\":0}}";
-        // Partition 0 has eight of its ten and one that was not acknowledged; what partition 1 has is nobody's.
+        // Partition 0 has eight of its ten records and an unacknowledged one. Partition 1 has only
+        // corrupt records.
         let read = [found(0, own, 9), end(0), found(1, changed, 5)].concat();
-        assert_eq!(kept(&written, &read, 2), None);
-        let lost = Kept {
+        assert_eq!(count_losses(&written, &read, 2), None);
+        let lost = RecordCounts {
             acknowledged: 15,
             lost: 7,
         };
-        assert_eq!(kept(&written, &(read + &end(1)), 2), Some(lost));
+        assert_eq!(count_losses(&written, &(read + &end(1)), 2), Some(lost));
     }
 }

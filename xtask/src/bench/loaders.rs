@@ -1,5 +1,8 @@
-//! A topic loaded into HDFS: `ottla-load` beside Apache Spark's own source for Kafka, both out of the same broker and into
-//! the same Parquet. Spark's start counts: whoever loads by a schedule pays for it each time. What is left without it is told as well.
+//! Compares `ottla-load` with Apache Spark's Kafka source. Both load a topic from the same broker
+//! into Parquet on HDFS.
+//!
+//! The result includes Spark's start-up time, because a scheduled load pays it on every run. The
+//! time without start-up is reported too.
 
 use std::{
     fmt::Display,
@@ -17,23 +20,23 @@ use super::{
 };
 use crate::{
     broker::Broker,
-    interop::Place,
+    interop::InteropPaths,
     process::{Failure, cargo, root, run},
 };
 
-/// A topic with a single record: to load it takes as long as to start.
-const FEW: &str = "few";
+/// A topic with one record. Loading it measures the start-up time.
+const STARTUP_TOPIC: &str = "few";
 
-/// A name node and a data node, ended with this.
+/// An HDFS name node and data node, stopped on drop.
 struct Hdfs {
     process: Child,
     address: String,
 }
 
 impl Hdfs {
-    fn start(place: &Place) -> Result<Self, Failure> {
-        let mut command = python(place, "hdfs.py");
-        command.arg(place.installed().join("hdfs"));
+    fn start(paths: &InteropPaths) -> Result<Self, Failure> {
+        let mut command = python(paths, "hdfs.py");
+        command.arg(paths.installed().join("hdfs"));
         let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let failed = |error| Failure::Start("HDFS".into(), error);
         let mut process = piped.spawn().map_err(failed)?;
@@ -49,62 +52,62 @@ impl Hdfs {
 
 impl Drop for Hdfs {
     fn drop(&mut self) {
-        // It ends when its input does.
+        // The process exits when its standard input closes.
         drop(self.process.stdin.take());
         let _ = self.process.wait();
     }
 }
 
-fn python(place: &Place, file: &str) -> Command {
-    let mut command = Command::new(place.installed().join("venv/bin/python"));
-    command.arg(place.sources().join("python").join(file));
+fn python(paths: &InteropPaths, file: &str) -> Command {
+    let mut command = Command::new(paths.installed().join("venv/bin/python"));
+    command.arg(paths.sources().join("python").join(file));
     command
 }
 
-/// Loads the topic so many times with each.
+/// Loads the topic `pairs` times with each loader.
 pub(super) fn measure(
     bench: &Bench,
     row: &'static Row,
     load: &Load,
     pairs: usize,
 ) -> Result<Measured, Failure> {
-    let place = &bench.place;
+    let paths = &bench.paths;
     run(cargo().args(["build", "--release", "--package", "ottla-load"]))?;
-    run(python(place, "spark.py").arg("install"))?;
-    let broker = Contender::Ottla.start(place, load.partitions)?;
-    bench.make_topic(Contender::Ottla, &broker, load.partitions)?;
+    run(python(paths, "spark.py").arg("install"))?;
+    let broker = Contender::Ottla.start(paths, load.partitions)?;
+    bench.create_topic(Contender::Ottla, &broker, load.partitions)?;
     let counts = [
         load.partitions.to_string(),
         scaled(load.records, bench.scale).to_string(),
     ];
-    run(python(place, "views.py")
+    run(python(paths, "views.py")
         .args([&broker.address, TOPIC])
         .args(counts))?;
-    run(python(place, "views.py").args([&broker.address, FEW, "1", "1"]))?;
-    let hdfs = Hdfs::start(place)?;
+    run(python(paths, "views.py").args([&broker.address, STARTUP_TOPIC, "1", "1"]))?;
+    let hdfs = Hdfs::start(paths)?;
     let mut columns = [Contender::Ottla, Contender::Spark].map(Column::new);
     let mut starts = Vec::new();
     for column in &columns {
         let to = format!("{}/start-{}", hdfs.address, starts.len());
-        starts.push(sample(place, column.contender, &broker, FEW, &to)?.figure);
+        starts.push(sample(paths, column.contender, &broker, STARTUP_TOPIC, &to)?.figure);
     }
     for pair in 0..pairs {
-        let mut turn: Vec<_> = columns.iter_mut().zip(&starts).collect();
+        let mut order: Vec<_> = columns.iter_mut().zip(&starts).collect();
         if pair % 2 == 1 {
-            turn.reverse();
+            order.reverse();
         }
-        for (column, start) in turn {
+        for (column, start) in order {
             let to = format!("{}/{}-{pair}", hdfs.address, column.contender.title());
             let to = to.replace(' ', "-");
-            let mut sample = sample(place, column.contender, &broker, TOPIC, &to)?;
-            sample.also = vec![("without the start", (sample.figure - start).max(0.0))];
+            let mut sample = sample(paths, column.contender, &broker, TOPIC, &to)?;
+            sample.also = vec![("excluding start-up", (sample.figure - start).max(0.0))];
             column.samples.push(sample);
-            // Both are read back, and by Spark.
+            // Spark verifies the output of both loaders.
             let files = match column.contender {
                 Contender::Ottla => format!("{to}/{TOPIC}"),
                 _ => to,
             };
-            run(python(place, "spark.py").args(["check", &files]))?;
+            run(python(paths, "spark.py").args(["check", &files]))?;
         }
     }
     Ok(Measured::new(
@@ -116,34 +119,39 @@ pub(super) fn measure(
 }
 
 fn sample(
-    place: &Place,
-    who: Contender,
+    paths: &InteropPaths,
+    contender: Contender,
     broker: &Broker,
     topic: &str,
     to: &str,
 ) -> Result<Sample, Failure> {
-    let mut command = python(place, "measured.py");
-    match who {
+    let mut command = python(paths, "measured.py");
+    match contender {
         Contender::Ottla => command
             .arg(root().join("target/release/ottla-load"))
             .args(["--bootstrap-server", &broker.address, "--topic", topic])
             .args(["--to", to]),
         _ => command
-            .arg(place.installed().join("venv/bin/python"))
-            .arg(place.sources().join("python/spark.py"))
+            .arg(paths.installed().join("venv/bin/python"))
+            .arg(paths.sources().join("python/spark.py"))
             .args(["load", &broker.address, topic, to]),
     };
     let before = Usage::of(broker.pid());
     let output = command.stderr(Stdio::inherit()).output();
-    let output = output.map_err(|error| Failure::Start(who.title().into(), error))?;
-    let told = String::from_utf8_lossy(&output.stdout);
-    let failed = |why: &dyn Display| Failure::Found(format!("{} did not load: {why}", who.title()));
+    let output = output.map_err(|error| Failure::Start(contender.title().into(), error))?;
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let failed = |reason: &dyn Display| {
+        Failure::Found(format!(
+            "{} failed to load the topic: {reason}",
+            contender.title()
+        ))
+    };
     if !output.status.success() {
         return Err(failed(&output.status));
     }
-    let figures: Vec<f64> = told.split_whitespace().flat_map(str::parse).collect();
+    let figures: Vec<f64> = stdout.split_whitespace().flat_map(str::parse).collect();
     let [seconds, cpu_seconds, peak_mib] = figures[..] else {
-        return Err(failed(&told));
+        return Err(failed(&stdout));
     };
     Ok(Sample {
         figure: seconds * 1e3,

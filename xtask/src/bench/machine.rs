@@ -1,4 +1,4 @@
-//! The machine that a run was made on, in words.
+//! Describes the benchmark machine and measures its storage device.
 
 use std::{
     fs,
@@ -11,13 +11,14 @@ use std::{
 
 use crate::process::{root, run};
 
-/// Megabytes that are written and read to learn how much the device gives.
+/// Megabytes written and read to measure the device's throughput.
 const MEGABYTES: u64 = 1024;
 
-/// Appends that are made to learn how long the device takes.
+/// Number of appends used to measure the device's sync latency.
 const APPENDS: usize = 200;
 
-/// Processors, memory, kernel, and what a small append that is synced takes where the data lies.
+/// Describes the processors, memory and kernel, and the latency of a small synced append on the
+/// data device.
 pub(super) fn describe() -> String {
     let processors = thread::available_parallelism().map_or(0, usize::from);
     let model = first_line("/proc/cpuinfo", "model name");
@@ -29,7 +30,7 @@ pub(super) fn describe() -> String {
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let device = match synced_append() {
         Ok(microseconds) => format!("{microseconds:.0} us"),
-        Err(error) => format!("not known ({error})"),
+        Err(error) => format!("unknown ({error})"),
     };
     format!(
         "{processors} processors ({model}) that brokers and clients share, {:.0} GiB, Linux {}; an append of \
@@ -39,12 +40,12 @@ pub(super) fn describe() -> String {
     )
 }
 
-/// What stands behind the colon of the first line that begins so.
-fn first_line(file: &str, begins: &str) -> String {
+/// Returns the text after the colon on the first line that starts with `prefix`.
+fn first_line(file: &str, prefix: &str) -> String {
     let text = fs::read_to_string(file).unwrap_or_default();
-    let line = text.lines().find(|line| line.starts_with(begins));
-    let behind = line.and_then(|line| line.split_once(':'));
-    behind
+    let line = text.lines().find(|line| line.starts_with(prefix));
+    let parts = line.and_then(|line| line.split_once(':'));
+    parts
         .map(|(_, value)| value.trim().to_owned())
         .unwrap_or_default()
 }
@@ -53,51 +54,54 @@ fn first_line(file: &str, begins: &str) -> String {
 pub(super) fn synced_append() -> io::Result<f64> {
     let path = file("appends")?;
     let mut file = fs::File::create(&path)?;
-    let mut took = Vec::with_capacity(APPENDS);
+    let mut latencies = Vec::with_capacity(APPENDS);
     for _ in 0..APPENDS {
-        let begun = Instant::now();
+        let start_time = Instant::now();
         file.write_all(&[7; 4096])?;
         file.sync_data()?;
-        took.push(begun.elapsed().as_secs_f64() * 1e6);
+        latencies.push(start_time.elapsed().as_secs_f64() * 1e6);
     }
     drop(file);
     fs::remove_file(&path)?;
-    took.sort_by(f64::total_cmp);
-    Ok(took[APPENDS / 2])
+    latencies.sort_by(f64::total_cmp);
+    Ok(latencies[APPENDS / 2])
 }
 
-/// Bytes a second that the device takes from and gives to one who writes or reads a megabyte after the other, past the
-/// page cache.
+/// The device's sequential throughput in bytes per second, with 1 MiB direct I/O.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Direct {
+pub(super) struct DeviceThroughput {
     pub(super) written: f64,
     pub(super) read: f64,
 }
 
-/// Asks the device.
-pub(super) fn directly() -> io::Result<Direct> {
+/// Measures the device's throughput with `dd`.
+pub(super) fn measure_device() -> io::Result<DeviceThroughput> {
     let path = file("direct")?;
-    let copy = |from: String, to: String, how: &str| {
-        let begun = Instant::now();
+    let copy = |from: String, to: String, flags: &str| {
+        let start_time = Instant::now();
         let mut dd = Command::new("dd");
         dd.args([from, to, format!("count={MEGABYTES}")]);
-        run(dd.args(["bs=1M", how]).stderr(Stdio::null())).map_err(io::Error::other)?;
-        Ok::<_, io::Error>((MEGABYTES << 20) as f64 / begun.elapsed().as_secs_f64())
+        run(dd.args(["bs=1M", flags]).stderr(Stdio::null())).map_err(io::Error::other)?;
+        Ok::<_, io::Error>((MEGABYTES << 20) as f64 / start_time.elapsed().as_secs_f64())
     };
-    let own = path.display().to_string();
+    let scratch = path.display().to_string();
     let written = copy(
         "if=/dev/zero".into(),
-        format!("of={own}"),
+        format!("of={scratch}"),
         "oflag=direct,dsync",
     )?;
-    let read = copy(format!("if={own}"), "of=/dev/null".into(), "iflag=direct")?;
+    let read = copy(
+        format!("if={scratch}"),
+        "of=/dev/null".into(),
+        "iflag=direct",
+    )?;
     fs::remove_file(&path)?;
-    Ok(Direct { written, read })
+    Ok(DeviceThroughput { written, read })
 }
 
-/// A file where the brokers have theirs.
+/// The path of a scratch file on the same device as the brokers' data.
 fn file(name: &str) -> io::Result<PathBuf> {
-    let place = root().join("target").join("bench");
-    fs::create_dir_all(&place)?;
-    Ok(place.join(name))
+    let dir = root().join("target").join("bench");
+    fs::create_dir_all(&dir)?;
+    Ok(dir.join(name))
 }

@@ -1,24 +1,25 @@
-//! `cargo xtask bench`: Ottla beside other brokers in one run, on the user's own machine.
+//! `cargo xtask bench`: compares Ottla with other brokers in one run on the local machine.
 //!
-//! Each pair runs the same load on every broker, the order turned round each time (A B, B A, ...):
-//! what else the machine does then weighs on all alike. The loads come from clients that nobody here
-//! wrote ([`clients`]); each broker has its own defaults, which for Ottla means synced before
-//! acknowledged. Wall time on a shared machine is noisy, so ratios count and single figures do not:
-//! what CI holds is counted, not timed.
+//! Each round (a "pair") runs the same workload on every broker. The order alternates (A B, B A,
+//! ...), so that background load affects all brokers equally. The workloads come from third-party
+//! clients ([`clients`]). Each broker runs with its defaults, so Ottla syncs before it
+//! acknowledges. Wall time on a shared machine is noisy, so only the ratios are meaningful. CI
+//! enforces operation counts instead of timings.
 //!
-//! The rows are in [`rows`], how a broker is watched in [`usage`], the table in [`report`].
+//! [`rows`] defines the workloads, [`usage`] measures resource use, and [`report`] formats the
+//! table.
 
 #![allow(clippy::print_stdout, reason = "the table is the command's output")]
 
 mod clients;
 mod cluster;
+mod connection_pool;
 mod contenders;
 mod controller;
-mod crowd;
 mod history;
 mod loaders;
 mod machine;
-mod many;
+mod many_partitions;
 mod power;
 mod profile;
 mod report;
@@ -40,22 +41,23 @@ use crate::process::{Failure, root};
 const USAGE: &str = "\
 usage: cargo xtask bench [OPTION...]
 
-Runs the same loads on Ottla and on other brokers in turn, and prints a table.
+Runs the same workloads on Ottla and on other brokers in turn, and prints a table.
 
-  --against LIST  kafka (Apache Kafka, fetched from Maven Central), klite (the program that KLITE
-                  names, or the one on PATH), before (the other build of Ottla that BEFORE names),
-                  several with commas between them, or nobody (kafka)
-  --rows LIST     only these, with commas between them
-  --pairs N       how often each load runs on each broker (5)
-  --scale F       loads of F times the size: 0.1 for a quick look (1)
-  --json FILE     writes every figure of every run
-  --write         keeps the table in docs/benchmarks/side-by-side.md
-  --profile       tells for each row where Ottla spends its time (Linux's perf)
-  --list          prints the rows
+  --against LIST  comma-separated brokers to compare with, or `nobody` (kafka)
+                    kafka   Apache Kafka, fetched from Maven Central
+                    klite   the binary in $KLITE, or on PATH
+                    before  the build of Ottla in $BEFORE
+  --rows LIST     run only these comma-separated rows
+  --pairs N       run each workload N times on each broker (5)
+  --scale F       multiply the workload sizes by F, such as 0.1 for a quick run (1)
+  --json FILE     write every sample to FILE
+  --write         save the table in docs/benchmarks/side-by-side.md
+  --profile       profile Ottla in each row with Linux's perf
+  --list          print the rows
 ";
 
-/// Where the table is kept.
-const KEPT: &str = "docs/benchmarks/side-by-side.md";
+/// The file that `--write` updates.
+const RESULTS_PAGE: &str = "docs/benchmarks/side-by-side.md";
 
 #[derive(Debug, PartialEq)]
 struct Options {
@@ -94,7 +96,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         print!("{}", measured.profile.as_deref().unwrap_or_default());
         report.add(measured);
         if options.write {
-            kept(KEPT, &report.page())?;
+            write_page(RESULTS_PAGE, &report.page())?;
         }
     }
     println!("\n{}", report.table());
@@ -106,7 +108,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
 }
 
 /// Writes a page, and keeps the reasons section of the page that it replaces.
-fn kept(file: &str, page: &str) -> Result<(), Failure> {
+fn write_page(file: &str, page: &str) -> Result<(), Failure> {
     let path = root().join(file);
     let before = fs::read_to_string(&path).unwrap_or_default();
     let page = report::with_reasons(page, &before);
@@ -124,35 +126,41 @@ fn parse(arguments: &[String]) -> Result<Options, Failure> {
         profile: false,
         list: false,
     };
-    let wrong = || Failure::Usage(USAGE);
+    let invalid = || Failure::Usage(USAGE);
     let mut arguments = arguments.iter();
     while let Some(argument) = arguments.next() {
-        let mut value = || arguments.next().ok_or_else(wrong);
+        let mut value = || arguments.next().ok_or_else(invalid);
         match argument.as_str() {
             "--against" => {
                 let names = value()?.split(',').filter(|name| *name != "nobody");
-                let named = names.map(|name| Contender::named(name).ok_or_else(wrong));
+                let named = names.map(|name| Contender::named(name).ok_or_else(invalid));
                 options.against = named.collect::<Result<_, _>>()?;
             }
             "--rows" => {
-                let named = value()?.split(',').map(|id| rows::of(id).ok_or_else(wrong));
+                let named = value()?
+                    .split(',')
+                    .map(|id| rows::of(id).ok_or_else(invalid));
                 options.rows = named.collect::<Result<_, _>>()?;
             }
             "--pairs" => {
-                options.pairs = value()?.parse().ok().filter(|n| *n > 0).ok_or_else(wrong)?;
+                options.pairs = value()?
+                    .parse()
+                    .ok()
+                    .filter(|n| *n > 0)
+                    .ok_or_else(invalid)?;
             }
             "--scale" => {
                 let scale = value()?
                     .parse()
                     .ok()
                     .filter(|f: &f64| f.is_finite() && *f > 0.0);
-                options.scale = scale.ok_or_else(wrong)?;
+                options.scale = scale.ok_or_else(invalid)?;
             }
             "--json" => options.json = Some(PathBuf::from(value()?)),
             "--write" => options.write = true,
             "--profile" => options.profile = true,
             "--list" => options.list = true,
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         }
     }
     Ok(options)
@@ -167,23 +175,23 @@ mod tests {
     }
 
     #[test]
-    fn all_rows_run_against_kafka_unless_something_else_is_said() {
-        let options = parse(&[]).expect("nothing is right");
+    fn default_is_all_rows_against_kafka() {
+        let options = parse(&[]).expect("no arguments are valid");
         assert_eq!(options.against, [Contender::Kafka]);
         assert_eq!(options.rows.len(), ROWS.len());
-        let said = "--against klite,kafka --rows produce-1k,start --pairs 2 --scale 0.5 --json f";
-        let options = parse(&words(said)).expect("it is right");
+        let line = "--against klite,kafka --rows produce-1k,start --pairs 2 --scale 0.5 --json f";
+        let options = parse(&words(line)).expect("the input is valid");
         assert_eq!(options.against, [Contender::Klite, Contender::Kafka]);
         let ids: Vec<_> = options.rows.iter().map(|row| row.id).collect();
         assert_eq!(ids, ["produce-1k", "start"]);
         assert_eq!((options.pairs, options.scale), (2, 0.5));
-        let options = parse(&words("--against nobody")).expect("it is right");
+        let options = parse(&words("--against nobody")).expect("the input is valid");
         assert_eq!(options.against, []);
     }
 
     #[test]
-    fn what_is_unknown_or_senseless_is_refused_with_the_usage() {
-        for wrong in [
+    fn invalid_arguments_are_rejected_with_the_usage() {
+        for invalid in [
             "--rows none",
             "--against redpanda",
             "--pairs 0",
@@ -192,8 +200,8 @@ mod tests {
             "--json",
             "5",
         ] {
-            let refused = parse(&words(wrong));
-            assert!(matches!(refused, Err(Failure::Usage(_))), "{wrong}");
+            let result = parse(&words(invalid));
+            assert!(matches!(result, Err(Failure::Usage(_))), "{invalid}");
         }
     }
 }

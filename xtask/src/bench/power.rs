@@ -1,41 +1,43 @@
-//! All three brokers without power at once, under load: what they had acknowledged and nobody has any more.
+//! Cuts the power of all three brokers under load, and counts the acknowledged records that are
+//! lost.
 //!
-//! Their disks are those of `cargo xtask chaos`, and so is the client. What it was promised is only counted here; whether
-//! all of it holds is for the simulator's checkers there.
+//! The disks and the client are those of `cargo xtask chaos`. This benchmark only counts losses.
+//! That command checks the full guarantees with the simulator's checkers.
 
 use std::{fs, process::Command, rc::Rc};
 
 use super::{
     clients::TOPIC,
     contenders::Contender,
-    history::{Kept, kept},
+    history::{RecordCounts, count_losses},
     report::Sample,
     run::Bench,
 };
 use crate::{
     broker::Broker,
     chaos::{Client, Host},
-    interop::Place,
+    interop::InteropPaths,
     process::{Failure, run},
 };
 
-/// Records a second.
+/// Records per second.
 const RATE: &str = "5000";
-/// How long is written before: longer than ext4 lets the names and lengths of files be lost (5 s).
+/// How long the producer runs first. This exceeds the 5 s for which ext4 may lose file names and
+/// lengths.
 const BEFORE_SECONDS: &str = "10";
 
-/// Why no power can be lost here, if that is so.
-pub(super) fn unable(place: &Place) -> Option<&'static str> {
-    let none = host(place, 1).is_none();
-    none.then_some("it takes root, loop devices and mkfs.ext4")
+/// The reason that this machine cannot simulate a power loss, if any.
+pub(super) fn skip_reason(paths: &InteropPaths) -> Option<&'static str> {
+    let is_unavailable = host(paths, 1).is_none();
+    is_unavailable.then_some("requires root, loop devices and mkfs.ext4")
 }
 
-/// A host with an empty disk.
-fn host(place: &Place, number: usize) -> Option<Rc<Host>> {
-    let folder = place.installed().join(format!("power{number}"));
-    // An earlier one's.
-    let _ = fs::remove_dir_all(&folder);
-    Host::with_disk(&folder).map(Rc::new)
+/// Creates a host with an empty disk.
+fn host(paths: &InteropPaths, number: usize) -> Option<Rc<Host>> {
+    let dir = paths.installed().join(format!("power{number}"));
+    // Remove the directory of an earlier run.
+    let _ = fs::remove_dir_all(&dir);
+    Host::with_disk(&dir).map(Rc::new)
 }
 
 impl Bench {
@@ -44,33 +46,35 @@ impl Bench {
         contender: Contender,
         partitions: u32,
     ) -> Result<Sample, Failure> {
-        let hosts = (1..=3).map(|number| host(&self.place, number));
+        let hosts = (1..=3).map(|number| host(&self.paths, number));
         let hosts: Option<Vec<_>> = hosts.collect();
-        let hosts = hosts.ok_or_else(|| Failure::Found("there are no hosts with disks".into()))?;
-        let mut brokers = contender.start_three(&self.place, &hosts)?;
-        let bootstrap = self.make_replicated_topic(&brokers, partitions)?;
-        // As if they had been made long ago: Kafka's tool does not sync what it formats, and without that no broker starts.
+        let hosts =
+            hosts.ok_or_else(|| Failure::Found("failed to create hosts with disks".into()))?;
+        let mut brokers = contender.start_three(&self.paths, &hosts)?;
+        let bootstrap = self.create_replicated_topic(&brokers, partitions)?;
+        // Kafka's format tool does not sync its files, and a broker cannot start if they are lost.
         run(&mut Command::new("sync"))?;
         let (written, read) = ("power-written", "power-read");
-        let mut writer =
-            self.begin_to_write(Client::Librdkafka, written, &bootstrap, partitions, RATE)?;
+        let mut producer =
+            self.start_producer(Client::Librdkafka, written, &bootstrap, partitions, RATE)?;
         run(Command::new("sleep").arg(BEFORE_SECONDS))?;
-        // With one command: two that went on for a moment could acknowledge what the third never had.
+        // Kill all brokers with one command. Otherwise two could briefly continue, and acknowledge
+        // records that the third never received.
         let all = brokers.iter().map(|broker| broker.pid().to_string());
         run(Command::new("kill").arg("-9").args(all))?;
-        writer.tell_to_end();
+        producer.request_stop();
         brokers.iter_mut().for_each(Broker::kill);
         hosts.iter().try_for_each(|host| host.lose_power())?;
-        let brokers = Broker::spawn_all_again(&brokers)?;
-        writer.end()?;
-        let words = ["final", &bootstrap, TOPIC];
-        let reader = self
-            .clients()
-            .start(Client::Librdkafka, read, &words, &[])?;
-        reader.end()?;
+        let brokers = Broker::respawn_all(&brokers)?;
+        producer.end()?;
+        let args = ["final", &bootstrap, TOPIC];
+        let consumer = self.clients().start(Client::Librdkafka, read, &args, &[])?;
+        consumer.end()?;
         let (written, read) = (self.history(written)?, self.history(read)?);
-        let Kept { acknowledged, lost } = kept(&written, &read, partitions)
-            .ok_or_else(|| Failure::Found("not every partition can be read again".into()))?;
+        let RecordCounts { acknowledged, lost } = count_losses(&written, &read, partitions)
+            .ok_or_else(|| {
+                Failure::Found("some partitions are unreadable after the restart".into())
+            })?;
         let mut sample = Sample::of(lost as f64, &brokers[0]);
         sample.also = vec![("acknowledged", acknowledged as f64)];
         Ok(sample)

@@ -1,4 +1,4 @@
-//! Where a broker spends its time: what explains a row that falls short. Linux's `perf` looks at it.
+//! Profiles a broker with Linux's `perf`, to explain a row that misses its target.
 
 use std::{
     path::{Path, PathBuf},
@@ -7,25 +7,25 @@ use std::{
 
 use crate::process::{Failure, run};
 
-/// How often a second it looks: not in step with anything.
+/// Samples per second. The odd number avoids lockstep with periodic work.
 const FREQUENCY: &str = "499";
-/// How long it takes until it does.
-const BEGINS_SECONDS: &str = "0.5";
-/// Functions that take less, in percent, are not told.
-const LEAST: &str = "1.5";
-/// How many functions are told.
+/// Time for `perf` to start sampling.
+const STARTUP_SECONDS: &str = "0.5";
+/// Functions below this percentage are omitted.
+const PERCENT_MIN: &str = "1.5";
+/// Maximum number of functions reported.
 const LINES: usize = 14;
 
-/// `perf` while it looks.
+/// A running `perf record`.
 pub(super) struct Profile {
     perf: Child,
     file: PathBuf,
 }
 
 impl Profile {
-    /// Begins to look at everything: a process may yet have to start.
-    pub(super) fn begin(folder: &Path) -> Result<Self, Failure> {
-        let file = folder.join("perf.data");
+    /// Starts sampling all processors, because the broker may not have started yet.
+    pub(super) fn begin(dir: &Path) -> Result<Self, Failure> {
+        let file = dir.join("perf.data");
         let mut command = Command::new("perf");
         command
             .args(["record", "--quiet", "--all-cpus", "--freq", FREQUENCY])
@@ -36,20 +36,20 @@ impl Profile {
             .stderr(Stdio::null());
         let perf = command.spawn();
         let perf = perf.map_err(|error| Failure::Start("perf".into(), error))?;
-        run(Command::new("sleep").arg(BEGINS_SECONDS))?;
+        run(Command::new("sleep").arg(STARTUP_SECONDS))?;
         Ok(Self { perf, file })
     }
 
-    /// The functions that took most of a process's time, a line each.
+    /// Stops sampling. Returns the hottest functions of process `pid`, one per line.
     pub(super) fn end(mut self, pid: u32) -> Result<String, Failure> {
         let failed = |error| Failure::Start("perf".into(), error);
-        // It writes down what it has when it is interrupted.
+        // `perf` flushes its samples on SIGINT.
         run(Command::new("kill").args(["-INT", &self.perf.id().to_string()]))?;
         self.perf.wait().map_err(failed)?;
         let mut report = Command::new("perf");
         report
             .args(["report", "--stdio", "--no-children", "--sort", "symbol"])
-            .args(["--percentage", "relative", "--percent-limit", LEAST])
+            .args(["--percentage", "relative", "--percent-limit", PERCENT_MIN])
             .args(["--pid", &pid.to_string(), "--input"])
             .arg(&self.file);
         let report = report.output().map_err(failed)?;
@@ -57,12 +57,15 @@ impl Profile {
     }
 }
 
-/// The lines of a report that name functions. Behind them come columns for what was not asked for, with a dash in each.
+/// Extracts the function lines of a report, and trims the unused columns, which contain dashes.
 fn functions(report: &str) -> String {
     let lines = report.lines().map(str::trim_start);
     let lines = lines.map(|line| line.trim_end_matches([' ', '-']));
-    let told = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-    told.take(LINES).map(|line| format!("{line}\n")).collect()
+    let entries = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+    entries
+        .take(LINES)
+        .map(|line| format!("{line}\n"))
+        .collect()
 }
 
 #[cfg(test)]

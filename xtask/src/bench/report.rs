@@ -1,4 +1,4 @@
-//! What was measured: samples, their medians, and the table.
+//! Benchmark results: samples, their medians, and the table.
 
 use std::{fmt::Write as _, process::Command};
 
@@ -11,24 +11,24 @@ use super::{
 };
 use crate::process::root;
 
-/// Letters of a failure that stand in the table.
-const WHY_MAX: usize = 100;
+/// Maximum length of a failure message in the table, in characters.
+const FAILURE_CHARS_MAX: usize = 100;
 
-/// One load on one broker.
+/// One run of a workload on one broker.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Sample {
-    /// In the row's unit.
+    /// The main result, in the row's unit.
     pub(super) figure: f64,
-    /// Further figures in the same unit, with their names.
+    /// Additional named results in the same unit.
     pub(super) also: Vec<(&'static str, f64)>,
-    /// What the broker used for it.
+    /// The broker's resource use during the run.
     #[serde(flatten)]
     pub(super) used: Usage,
-    /// What the clients used.
+    /// CPU time of the clients during the run.
     pub(super) clients_cpu_seconds: f64,
-    /// The most memory the broker ever had.
+    /// The broker's peak resident memory.
     pub(super) peak_mib: f64,
-    /// Where it spent its time, if that was looked at.
+    /// The broker's profile, if profiling was enabled.
     #[serde(skip)]
     pub(super) profile: Option<String>,
 }
@@ -38,7 +38,7 @@ pub(super) struct Sample {
 pub(super) struct Column {
     pub(super) contender: Contender,
     pub(super) samples: Vec<Sample>,
-    /// Why there are no more.
+    /// The reason that this broker's runs were skipped or aborted.
     pub(super) failed: Option<String>,
 }
 
@@ -55,30 +55,35 @@ impl Column {
         median(self.samples.iter().map(of).collect())
     }
 
-    /// The figure's median, least and most.
+    /// Formats the median, minimum and maximum of the main result.
     fn figure(&self, unit: Unit) -> String {
-        let (mut least, mut most) = (f64::MAX, 0.0f64);
+        let (mut min, mut max) = (f64::MAX, 0.0f64);
         for sample in &self.samples {
-            (least, most) = (least.min(sample.figure), most.max(sample.figure));
+            (min, max) = (min.min(sample.figure), max.max(sample.figure));
         }
         let middle = self.median(|sample| sample.figure);
-        let told = |value: f64| match unit {
-            // Each of them counts.
+        let format_value = |value: f64| match unit {
+            // Record counts are shown exactly.
             Unit::Records => format!("{value:.0}"),
-            _ => short(value),
+            _ => format_short(value),
         };
-        let mut text = format!("{} ({}..{})", told(middle), told(least), told(most));
+        let mut text = format!(
+            "{} ({}..{})",
+            format_value(middle),
+            format_value(min),
+            format_value(max)
+        );
         let first = self.samples.first().map(|sample| &sample.also[..]);
         for (at, (name, _)) in first.unwrap_or_default().iter().enumerate() {
             let value = self.median(|sample| sample.also[at].1);
-            let _ = write!(text, ", {name} {}", told(value));
+            let _ = write!(text, ", {name} {}", format_value(value));
         }
         let _ = write!(text, " {}", unit.name());
         text
     }
 }
 
-/// A row, done.
+/// The results of one row.
 #[derive(Debug, Serialize)]
 pub(super) struct Measured {
     id: &'static str,
@@ -87,11 +92,11 @@ pub(super) struct Measured {
     #[serde(skip)]
     unit: Unit,
     columns: Vec<Column>,
-    /// What the client does without any broker, and the device without both.
+    /// Baselines: the client without a broker, and the raw device.
     alone: Vec<(&'static str, f64)>,
     /// Bytes of records in one sample.
     moved_bytes: Option<f64>,
-    /// Where Ottla spends its time in it, if that was looked at.
+    /// Ottla's profile for this row, if profiling was enabled.
     pub(super) profile: Option<String>,
 }
 
@@ -114,8 +119,8 @@ impl Measured {
         }
     }
 
-    /// How many times better Ottla is: the median over the pairs, each of which ran at one time. None if it cannot be
-    /// told in numbers, as that of nothing to something.
+    /// The factor by which Ottla is better: the median of the per-pair ratios. `None` if that is
+    /// not finite, as when only Ottla's result is zero.
     fn ratio(&self, other: &Column) -> Option<f64> {
         let own = self
             .columns
@@ -126,27 +131,27 @@ impl Measured {
         Some(median(ratios.collect())).filter(|ratio| ratio.is_finite())
     }
 
-    /// Its lines of the table.
+    /// Formats this row as table lines.
     pub(super) fn lines(&self) -> String {
         let mut text = String::new();
         let (id, name, target) = (self.id, self.name, self.target);
         for (at, column) in self.columns.iter().enumerate() {
-            let says = match at {
+            let label = match at {
                 0 => format!("{id} | {name}: {target}"),
                 _ => " | ".to_owned(),
             };
-            if let Some(why) = &column.failed {
-                let why: String = why
+            if let Some(reason) = &column.failed {
+                let reason: String = reason
                     .replace(['\n', '|'], " ")
                     .chars()
-                    .take(WHY_MAX)
+                    .take(FAILURE_CHARS_MAX)
                     .collect();
                 let title = column.contender.title();
-                let _ = writeln!(text, "| {says} | {title} | not done: {why} | | | | | |");
+                let _ = writeln!(text, "| {label} | {title} | not run: {reason} | | | | | |");
                 continue;
             }
             let gigabytes = self.moved_bytes.map(|bytes| bytes / 1e9);
-            let each = |of: fn(&Sample) -> f64| {
+            let per_gigabyte = |of: fn(&Sample) -> f64| {
                 gigabytes.map_or_else(String::new, |gb| format!("{:.2}", column.median(of) / gb))
             };
             let ratio = match column.contender {
@@ -155,25 +160,25 @@ impl Measured {
             };
             let _ = writeln!(
                 text,
-                "| {says} | {} | {} | {} | {} | {} | {:.0} | {} |",
+                "| {label} | {} | {} | {} | {} | {} | {:.0} | {} |",
                 column.contender.title(),
                 column.figure(self.unit),
-                each(|sample| sample.used.cpu_seconds),
-                each(|sample| sample.clients_cpu_seconds),
-                each(|sample| sample.used.written_bytes / 1e9),
+                per_gigabyte(|sample| sample.used.cpu_seconds),
+                per_gigabyte(|sample| sample.clients_cpu_seconds),
+                per_gigabyte(|sample| sample.used.written_bytes / 1e9),
                 column.median(|sample| sample.peak_mib),
                 ratio.map_or_else(String::new, |ratio| format!("{ratio:.2}")),
             );
         }
-        for (who, alone) in &self.alone {
-            let (alone, unit) = (short(*alone), self.unit.name());
-            let _ = writeln!(text, "| | | {who} | {alone} {unit} | | | | | |");
+        for (baseline, alone) in &self.alone {
+            let (alone, unit) = (format_short(*alone), self.unit.name());
+            let _ = writeln!(text, "| | | {baseline} | {alone} {unit} | | | | | |");
         }
         text
     }
 }
 
-/// Everything that was measured in one run.
+/// The results of a whole run.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
     machine: String,
@@ -185,7 +190,7 @@ pub(super) struct Report {
 
 impl Report {
     pub(super) fn new(machine: String, arguments: &[String], pairs: usize) -> Self {
-        // Where the figures went says nothing about them.
+        // Omit `--json`, which does not affect the results.
         let mut command = "cargo xtask bench".to_owned();
         let mut arguments = arguments.iter();
         while let Some(argument) = arguments.next() {
@@ -210,7 +215,7 @@ impl Report {
     }
 
     pub(super) fn table(&self) -> String {
-        let mut text = "| row | load, and what is wanted of Ottla | broker | median (least..most) | CPU s/GB | clients' CPU s/GB | GB written/GB | peak MiB | Ottla is better by |\n\
+        let mut text = "| row | workload and Ottla's target | broker | median (min..max) | CPU s/GB | clients' CPU s/GB | GB written/GB | peak MiB | Ottla is better by |\n\
                         | --- | --- | --- | --- | --- | --- | --- | --- | --- |\n"
             .to_owned();
         for row in &self.rows {
@@ -219,18 +224,19 @@ impl Report {
         text
     }
 
-    /// The page that is kept.
+    /// Formats the Markdown page that `--write` saves.
     pub(super) fn page(&self) -> String {
         format!(
-            "# Ottla beside other brokers\n\
-             Made by `{}` of commit {} (`KLITE` names the klite binary). {}.\n\n\
+            "# Ottla compared with other brokers\n\
+             Generated by `{}` at commit {} (`KLITE` names the klite binary). {}.\n\n\
              Each run starts a new JVM for Kafka, so the ratios overstate Ottla against a warmed-up Kafka.\n\n\
-             Every load runs {} times on each broker in turn, from an empty directory, the order turned round each\n\
-             time; each broker has its own defaults, so Ottla syncs before it acknowledges acks=all, and before a\n\
-             consumer sees a record. The client is librdkafka's `rdkafka_performance` (2.12.1), Kafka's own\n\
-             `producer-perf` where a row says Java, and its latency tool for end-to-end, which tells percentiles in\n\
-             whole milliseconds. CPU and bytes written are for each GB of records, of all brokers where there are three; ratios are medians over the pairs. Brokers and clients share the processors:\n\
-             where the CPU seconds of both fill the time, the client holds the rate back as much as the broker.\n\
+             Each workload runs {} times on each broker, from an empty directory and in alternating order.\n\
+             Each broker uses its defaults, so Ottla syncs before it acknowledges acks=all and before a\n\
+             consumer sees a record. The client is librdkafka's `rdkafka_performance` (2.12.1). Java rows\n\
+             use Kafka's own tools, and the end-to-end row uses its latency tool, which reports\n\
+             percentiles in whole milliseconds. CPU and bytes written are per GB of records, summed over\n\
+             all brokers. Ratios are medians over the pairs. Brokers and clients share the processors:\n\
+             if together they saturate the CPU, the client limits the rate as much as the broker does.\n\
              {}\n{}{}",
             self.command,
             self.commit,
@@ -242,17 +248,15 @@ impl Report {
         )
     }
 
-    /// That the loads were not as large as the rows say.
+    /// A note that the workloads were scaled, or an empty string.
     fn scaled(&self) -> &'static str {
         match self.command.contains("--scale") {
-            true => {
-                "Loads have the part of their size that `--scale` says: 10 GB are 5 with 0.5. Where single records are timed it\nleaves their number as it is.\n"
-            }
+            true => "Workload sizes are multiplied by `--scale`. Latency rows are not scaled.\n",
             false => "",
         }
     }
 
-    /// Where Ottla's time goes, row by row.
+    /// Formats Ottla's profile for each row.
     fn profiles(&self) -> String {
         let mut text = String::new();
         for row in &self.rows {
@@ -260,7 +264,7 @@ impl Report {
                 if text.is_empty() {
                     text.push_str(
                         "\n## Where Ottla's time goes\n\
-                         What Linux's `perf` saw in a further run of each row: shares of the broker's own processor time, `[k]` in the\n\
+                         Shares of the broker's CPU time, from `perf` in an extra run of each row. `[k]` marks the\n\
                          kernel.\n",
                     );
                 }
@@ -270,29 +274,29 @@ impl Report {
         text
     }
 
-    /// Every figure.
+    /// Formats every sample as JSON.
     pub(super) fn json(&self) -> String {
         serde_json::to_string_pretty(self).unwrap_or_default()
     }
 }
 
-/// The section of the page that is not generated: the reasons behind the figures.
+/// Heading of the page's non-generated section, which explains missed targets.
 const REASONS: &str = "\n## What holds back where a target is missed\n";
 const PROFILES: &str = "\n## Where Ottla's time goes\n";
 
 /// `page` with the reasons section of `before` after its table.
 pub(super) fn with_reasons(page: &str, before: &str) -> String {
-    let Some(begins) = before.find(REASONS) else {
+    let Some(start) = before.find(REASONS) else {
         return page.to_owned();
     };
-    let part = &before[begins..];
-    let ends = part[REASONS.len()..].find("\n## ");
-    let part = ends.map_or(part, |ends| &part[..REASONS.len() + ends]);
+    let part = &before[start..];
+    let end = part[REASONS.len()..].find("\n## ");
+    let part = end.map_or(part, |end| &part[..REASONS.len() + end]);
     let at = page.find(PROFILES).unwrap_or(page.len());
     [&page[..at], part, &page[at..]].concat()
 }
 
-/// The commit that was measured, and whether something was not committed.
+/// The measured commit, with a note if the tree has uncommitted changes.
 fn commit() -> String {
     let git = |arguments: &[&str]| {
         let output = Command::new("git")
@@ -311,7 +315,7 @@ fn commit() -> String {
     }
 }
 
-/// The one in the middle, or what lies between the two there.
+/// The median, or 0 for no values.
 pub(super) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;
@@ -322,8 +326,8 @@ pub(super) fn median(mut values: Vec<f64>) -> f64 {
     }
 }
 
-/// Three digits that count.
-fn short(value: f64) -> String {
+/// Formats a value with about three significant digits.
+fn format_short(value: f64) -> String {
     match value {
         v if v >= 1e6 => format!("{:.2} M", v / 1e6),
         v if v >= 1e4 => format!("{:.0} k", v / 1e3),
@@ -359,14 +363,17 @@ mod tests {
     fn the_reasons_section_survives_a_new_table() {
         let before = format!("# Page\nold\n{REASONS}why\n{PROFILES}old\n");
         let page = format!("# Page\nnew\n{PROFILES}new\n");
-        let kept = with_reasons(&page, &before);
-        assert_eq!(kept, format!("# Page\nnew\n{REASONS}why\n{PROFILES}new\n"));
+        let merged = with_reasons(&page, &before);
+        assert_eq!(
+            merged,
+            format!("# Page\nnew\n{REASONS}why\n{PROFILES}new\n")
+        );
         assert_eq!(with_reasons(&page, &page), page);
     }
 
     #[test]
-    fn a_row_tells_medians_spread_costs_and_how_many_times_better() {
-        let row = rows::of("produce-100").expect("it is there");
+    fn row_shows_median_range_costs_and_ratio() {
+        let row = rows::of("produce-100").expect("it exists");
         let columns = vec![
             column(Contender::Ottla, &[2e6, 1e6, 3e6]),
             column(Contender::Kafka, &[1e6, 1e6, 1e6]),
@@ -393,19 +400,19 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_could_not_do_it_says_so_and_the_others_stand() {
-        let row = rows::of("start").expect("it is there");
+    fn failed_broker_shows_its_reason_and_other_results_remain() {
+        let row = rows::of("start").expect("it exists");
         let mut klite = column(Contender::Klite, &[]);
-        klite.failed = Some("it said |\nnothing".into());
+        klite.failed = Some("exited |\nnothing".into());
         let columns = vec![column(Contender::Ottla, &[10.0]), klite];
         let lines = Measured::new(row, columns, Vec::new(), None).lines();
         assert!(lines.contains("| Ottla | 10.00 "), "{lines}");
-        assert!(lines.contains("| klite | not done: it said   nothing | | | | | |"));
+        assert!(lines.contains("| klite | not run: exited   nothing | | | | | |"));
     }
 
     #[test]
-    fn less_is_better_where_time_or_memory_counts() {
-        let row = rows::of("start").expect("it is there");
+    fn lower_is_better_for_time_and_memory() {
+        let row = rows::of("start").expect("it exists");
         let columns = vec![
             column(Contender::Ottla, &[10.0]),
             column(Contender::Kafka, &[1500.0]),
@@ -416,8 +423,8 @@ mod tests {
     }
 
     #[test]
-    fn no_lost_record_is_told_as_none_and_has_no_ratio_to_many() {
-        let row = rows::of("cluster-power").expect("it is there");
+    fn zero_lost_records_has_no_ratio_to_a_nonzero_count() {
+        let row = rows::of("cluster-power").expect("it exists");
         let against = |lost| {
             let columns = vec![
                 column(Contender::Ottla, &[0.0, 0.0]),
@@ -436,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn medians_of_even_counts_lie_between() {
+    fn median_of_an_even_count_is_the_midpoint() {
         assert_eq!(median(vec![4.0, 1.0, 2.0, 3.0]), 2.5);
         assert_eq!(median(Vec::new()), 0.0);
     }

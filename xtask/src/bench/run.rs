@@ -1,4 +1,4 @@
-//! Runs one row: every broker in turn, each time from nothing.
+//! Runs one row on each broker in turn, always from an empty directory.
 
 use std::{
     fs, io,
@@ -11,40 +11,40 @@ use rustix::fs::{Advice, fadvise};
 
 use super::{
     clients::{
-        Against, EndToEnd, Librdkafka, Ottla, TOPIC, end_to_end, produce_with_java, read_with_java,
+        EndToEnd, Librdkafka, Ottla, TOPIC, Target, end_to_end, produce_with_java, read_with_java,
     },
+    connection_pool::{ConnectionPool, quantile},
     contenders::{Contender, before, klite},
-    crowd::{Crowd, quantile},
     loaders,
-    machine::{Direct, directly, synced_append},
+    machine::{DeviceThroughput, measure_device, synced_append},
     power,
     profile::Profile,
     report::{Column, Measured, Sample, median},
-    rows::{Load, Reading, Row, Unit, Work, Writer, scaled},
+    rows::{Load, Producer, Reading, Row, Unit, Workload, scaled},
     stored,
-    usage::{Usage, clients_cpu_seconds, kinds_of_memory, peak_mib, resident_mib},
+    usage::{Usage, clients_cpu_seconds, memory_breakdown, peak_mib, resident_mib},
 };
 use crate::{
     broker::{Broker, program},
-    interop::Place,
+    interop::InteropPaths,
     process::{Failure, cargo, run},
 };
 
-/// How long a broker that has started is left alone before its memory is looked at.
-const SETTLES_SECONDS: &str = "5";
+/// How long a started broker idles before its memory is measured.
+const IDLE_SECONDS: &str = "5";
 
-/// A topic is made with so many partitions at most; it gets the others after that.
+/// Maximum partition count at topic creation. The remaining partitions are added afterwards.
 const PARTITIONS_AT_ONCE_MAX: u32 = 5_000;
 
-/// What a run needs.
+/// The tools and settings of a benchmark run.
 #[derive(Clone, Debug)]
 pub(super) struct Bench {
-    pub(super) place: Place,
+    pub(super) paths: InteropPaths,
     pub(super) librdkafka: Librdkafka,
     ottla: Ottla,
     contenders: Vec<Contender>,
     pub(super) scale: f64,
-    /// Whether `perf` looks at the broker.
+    /// Whether to profile the broker.
     profiles: bool,
 }
 
@@ -57,12 +57,12 @@ impl Bench {
         if contenders.contains(&Contender::Before) {
             before()?;
         }
-        let place = Place::new()?;
-        place.install(&["java", "python"])?;
+        let paths = InteropPaths::new()?;
+        paths.install(&["java", "python"])?;
         let librdkafka = Librdkafka::install()?;
         run(cargo().args(["build", "--release", "--package", "ottla"]))?;
         Ok(Self {
-            place,
+            paths,
             librdkafka,
             ottla: Ottla::install()?,
             contenders: contenders.to_vec(),
@@ -71,79 +71,82 @@ impl Bench {
         })
     }
 
-    /// Where Ottla spends its time in a row, or what its memory is, if that can be told of it: a run more, which does not
-    /// count.
+    /// Runs the row once more, outside the results, to get Ottla's CPU profile or memory breakdown.
+    /// Returns `None` for rows that do not support profiling.
     pub(super) fn profile(&self, row: &'static Row) -> Result<Option<String>, Failure> {
-        if let Work::FailOver(..)
-        | Work::Return(_)
-        | Work::Power
-        | Work::Many(_)
-        | Work::Metadata(_)
-        | Work::ToHadoop(_) = row.work
+        if let Workload::FailOver(..)
+        | Workload::CatchUp(_)
+        | Workload::PowerLoss
+        | Workload::ManyPartitions(_)
+        | Workload::Metadata(_)
+        | Workload::ToHadoop(_) = row.work
         {
             return Ok(None);
         }
-        let looking = Self {
+        let profiling = Self {
             profiles: true,
             ..self.clone()
         };
-        Ok(looking.sample(row, Contender::Ottla)?.profile)
+        Ok(profiling.sample(row, Contender::Ottla)?.profile)
     }
 
-    /// Runs a row on all, so many times.
+    /// Runs a row `pairs` times on every broker.
     pub(super) fn measure(&self, row: &'static Row, pairs: usize) -> Result<Measured, Failure> {
-        if let Work::ToHadoop(load) = &row.work {
+        if let Workload::ToHadoop(load) = &row.work {
             return loaders::measure(self, row, load, pairs);
         }
         let mut columns: Vec<_> = self.contenders.iter().map(|c| Column::new(*c)).collect();
         let missing = match row.work {
-            Work::Power => power::unable(&self.place),
+            Workload::PowerLoss => power::skip_reason(&self.paths),
             _ => None,
         };
         for column in &mut columns {
-            let unable = missing.or_else(|| column.contender.unable(row, self.scale));
-            column.failed = unable.map(str::to_owned);
+            let skip_reason = missing.or_else(|| column.contender.skip_reason(row, self.scale));
+            column.failed = skip_reason.map(str::to_owned);
         }
         let mut alone: Vec<(&'static str, Vec<f64>)> = Vec::new();
         for pair in 0..pairs {
-            for (who, rate) in self.alone(row)? {
-                match alone.iter_mut().find(|(known, _)| *known == who) {
+            for (label, rate) in self.baselines(row)? {
+                match alone.iter_mut().find(|(known, _)| *known == label) {
                     Some((_, rates)) => rates.push(rate),
-                    None => alone.push((who, vec![rate])),
+                    None => alone.push((label, vec![rate])),
                 }
             }
-            let mut turn: Vec<_> = columns.iter_mut().collect();
+            let mut order: Vec<_> = columns.iter_mut().collect();
             if pair % 2 == 1 {
-                turn.reverse();
+                order.reverse();
             }
-            for column in turn.into_iter().filter(|it| it.failed.is_none()) {
+            for column in order.into_iter().filter(|it| it.failed.is_none()) {
                 match self.sample(row, column.contender) {
                     Ok(sample) => column.samples.push(sample),
                     Err(failure) if column.contender == Contender::Ottla => return Err(failure),
-                    // The others' rows go on.
+                    // Continue with the other brokers.
                     Err(failure) => column.failed = Some(failure.to_string()),
                 }
             }
         }
-        let alone = alone.into_iter().map(|(who, rates)| (who, median(rates)));
+        let alone = alone
+            .into_iter()
+            .map(|(label, rates)| (label, median(rates)));
         let moved = row.moved(self.scale);
         Ok(Measured::new(row, columns, alone.collect(), moved))
     }
 
-    /// What no broker can better in a row: the rates of the client and of the device by themselves. Both vary with
-    /// what else the host does, so they are asked for beside each pair.
-    fn alone(&self, row: &Row) -> Result<Vec<(&'static str, f64)>, Failure> {
+    /// Measures the row's upper bounds: the rates of the client alone and of the device alone. Both
+    /// vary with the host's load, so they are measured with each pair.
+    fn baselines(&self, row: &Row) -> Result<Vec<(&'static str, f64)>, Failure> {
         const DEVICE: &str = "the device alone";
         let mut rates = Vec::new();
-        let direct = |load: &Load, rate: fn(Direct) -> f64| {
-            let direct = directly().ok();
+        let direct = |load: &Load, rate: fn(DeviceThroughput) -> f64| {
+            let direct = measure_device().ok();
             direct.map(|direct| (DEVICE, rate(direct) / f64::from(load.bytes)))
         };
         match &row.work {
-            Work::Produce(load) => {
-                // The client's own broker has few partitions: it says nothing of records that go to many at once.
-                if load.writer == Writer::Sticky
-                    || load.writer == Writer::Librdkafka && load.partitions <= 16
+            Workload::Produce(load) => {
+                // The mock broker has few partitions, so it is no baseline for records spread over
+                // many.
+                if load.producer == Producer::Sticky
+                    || load.producer == Producer::Librdkafka && load.partitions <= 16
                 {
                     rates.push(("the client alone", self.client_alone(load)?));
                 }
@@ -151,31 +154,33 @@ impl Bench {
                     rates.extend(direct(load, |direct| direct.written));
                 }
             }
-            Work::Synced { .. } | Work::Paced { .. } => {
-                if let Work::Synced {
+            Workload::Synced { .. } | Workload::Paced { .. } => {
+                if let Workload::Synced {
                     producers: 1,
                     records,
                     ..
                 } = row.work
                 {
-                    // What it takes where nothing is made durable.
-                    let rate = self.librdkafka.produce_in_turn(Against::Mock, 1, records)?;
+                    // The rate without any sync.
+                    let rate = self
+                        .librdkafka
+                        .produce_sequentially(Target::Mock, 1, records)?;
                     rates.push(("the client alone", rate));
                 }
-                let took = synced_append().ok();
-                rates.extend(took.map(|microseconds| {
-                    let a_second = 1e6 / microseconds;
+                let latency = synced_append().ok();
+                rates.extend(latency.map(|microseconds| {
+                    let per_second = 1e6 / microseconds;
                     (
                         DEVICE,
                         if row.unit() == Unit::Milliseconds {
-                            1e3 / a_second
+                            1e3 / per_second
                         } else {
-                            a_second
+                            per_second
                         },
                     )
                 }));
             }
-            Work::Read(load, reading) if *reading != Reading::Warm => {
+            Workload::Read(load, reading) if *reading != Reading::Warm => {
                 rates.extend(direct(load, |direct| direct.read));
             }
             _ => {}
@@ -183,193 +188,208 @@ impl Bench {
         Ok(rates)
     }
 
-    /// The client against the broker in its own process. That one has few partitions, which is as fast.
+    /// Measures the client against its mock broker. That broker has few partitions, which does not
+    /// affect this rate.
     fn client_alone(&self, load: &Load) -> Result<f64, Failure> {
         let records = scaled(load.records, self.scale);
-        self.librdkafka.produce(Against::Mock, load, records)
+        self.librdkafka.produce(Target::Mock, load, records)
     }
 
     fn sample(&self, row: &Row, contender: Contender) -> Result<Sample, Failure> {
-        // What the broker before it has left to the page cache must not slow down this one.
+        // Flush the previous broker's dirty pages, so that they do not slow this one down.
         rustix::fs::sync();
         match &row.work {
-            Work::Replicated(load) => self.replicated(contender, load),
-            Work::FailOver(end, client) => {
+            Workload::Replicated(load) => self.replicated(contender, load),
+            Workload::FailOver(end, client) => {
                 self.fail_over(contender, row.partitions(), *end, *client)
             }
-            Work::Return(load) => self.come_back(contender, load),
-            Work::Power => self.lose_power(contender, row.partitions()),
-            Work::Many(partitions) => self.many(contender, *partitions),
-            Work::Metadata(partitions) => self.metadata(contender, *partitions),
-            _ => self.sample_of_one(row, contender),
+            Workload::CatchUp(load) => self.catch_up(contender, load),
+            Workload::PowerLoss => self.lose_power(contender, row.partitions()),
+            Workload::ManyPartitions(partitions) => self.many_partitions(contender, *partitions),
+            Workload::Metadata(partitions) => self.metadata(contender, *partitions),
+            _ => self.sample_single_broker(row, contender),
         }
     }
 
-    fn sample_of_one(&self, row: &Row, contender: Contender) -> Result<Sample, Failure> {
-        // What others have left to be written would hold up who syncs.
+    fn sample_single_broker(&self, row: &Row, contender: Contender) -> Result<Sample, Failure> {
+        // Dirty pages of other processes would delay the broker's syncs.
         run(&mut Command::new("sync"))?;
         let partitions = row.partitions();
-        let broker = contender.start(&self.place, partitions)?;
+        let broker = contender.start(&self.paths, partitions)?;
         match &row.work {
-            Work::Replicated(_)
-            | Work::FailOver(..)
-            | Work::Return(_)
-            | Work::Power
-            | Work::Many(_)
-            | Work::Metadata(_)
-            | Work::ToHadoop(_) => Err(Failure::Found("it takes more than one".into())),
-            Work::Start => Ok(Sample::of(broker.started_in().as_secs_f64() * 1e3, &broker)),
-            Work::Idle => {
-                run(Command::new("sleep").arg(SETTLES_SECONDS))?;
+            Workload::Replicated(_)
+            | Workload::FailOver(..)
+            | Workload::CatchUp(_)
+            | Workload::PowerLoss
+            | Workload::ManyPartitions(_)
+            | Workload::Metadata(_)
+            | Workload::ToHadoop(_) => Err(Failure::Found(
+                "this row needs more than one process".into(),
+            )),
+            Workload::Start => Ok(Sample::of(
+                broker.startup_time().as_secs_f64() * 1e3,
+                &broker,
+            )),
+            Workload::Idle => {
+                run(Command::new("sleep").arg(IDLE_SECONDS))?;
                 Ok(self.memory_of(&broker))
             }
-            Work::Connections(count) => {
-                let crowd = Crowd::gather(&broker.address, *count);
-                let _crowd = crowd.map_err(|error| Failure::Start("connections".into(), error))?;
+            Workload::Connections(count) => {
+                let pool = ConnectionPool::open(&broker.address, *count);
+                let _pool = pool.map_err(|error| Failure::Start("connections".into(), error))?;
                 Ok(self.memory_of(&broker))
             }
-            Work::Crash { stored, load } => {
-                self.make_topic(contender, &broker, partitions)?;
-                // Kafka would look at the checksums of what nobody wrote, and throw it away.
+            Workload::Crash { stored, load } => {
+                self.create_topic(contender, &broker, partitions)?;
+                // Kafka would verify the checksums of the synthetic segments and discard them.
                 let broker = match (stored, contender) {
                     (0, _) | (_, Contender::Kafka) => broker,
                     (gigabytes, _) => stored::fill(broker, *gigabytes)?,
                 };
                 self.write(load, &broker, scaled(load.records, self.scale))?;
-                self.started(|| broker.crash_and_start())
+                self.measure_startup(|| broker.crash_and_restart())
                     .map(|(sample, _)| sample)
             }
-            Work::Stored(gigabytes) => {
-                self.make_topic(contender, &broker, partitions)?;
+            Workload::Stored(gigabytes) => {
+                self.create_topic(contender, &broker, partitions)?;
                 let broker = stored::fill(broker, *gigabytes)?;
-                let (mut sample, broker) = self.started(|| broker.start_again())?;
+                let (mut sample, broker) = self.measure_startup(|| broker.restart())?;
                 sample.also = stored::operations(&broker.address)?;
                 Ok(sample)
             }
-            Work::Crowd(connections, load) => {
-                self.make_topic(contender, &broker, partitions)?;
-                self.crowd(*connections, load, &broker)
+            Workload::ManyConnections(connections, load) => {
+                self.create_topic(contender, &broker, partitions)?;
+                self.request_latency(*connections, load, &broker)
             }
-            Work::Synced {
+            Workload::Synced {
                 producers, records, ..
             } => {
-                self.make_topic(contender, &broker, partitions)?;
-                self.touch(&broker, partitions)?;
-                self.watched(slice::from_ref(&broker), || {
-                    let against = Against::Broker(&broker.address);
+                self.create_topic(contender, &broker, partitions)?;
+                self.warm_up_partitions(&broker, partitions)?;
+                self.measure_usage(slice::from_ref(&broker), || {
+                    let target = Target::Broker(&broker.address);
                     self.librdkafka
-                        .produce_in_turn(against, *producers, *records)
+                        .produce_sequentially(target, *producers, *records)
                 })
             }
-            Work::EndToEnd { bytes, records } => {
-                self.make_topic(contender, &broker, partitions)?;
-                self.watched(slice::from_ref(&broker), || {
-                    end_to_end(&self.place, &broker.address, *bytes, *records)
+            Workload::EndToEnd { bytes, records } => {
+                self.create_topic(contender, &broker, partitions)?;
+                self.measure_usage(slice::from_ref(&broker), || {
+                    end_to_end(&self.paths, &broker.address, *bytes, *records)
                 })
             }
-            Work::Paced { a_second, records } => {
-                self.make_topic(contender, &broker, partitions)?;
-                self.watched(slice::from_ref(&broker), || {
-                    let took = self
+            Workload::Paced {
+                per_second,
+                records,
+            } => {
+                self.create_topic(contender, &broker, partitions)?;
+                self.measure_usage(slice::from_ref(&broker), || {
+                    let latency = self
                         .librdkafka
-                        .paced(&broker.address, *a_second, *records)?;
-                    Ok(Figures::quantiles(
-                        &took,
+                        .paced(&broker.address, *per_second, *records)?;
+                    Ok(Measurement::quantiles(
+                        &latency,
                         0.5,
                         &[("p99", 0.99), ("p99.9", 0.999)],
                     ))
                 })
             }
-            Work::Produce(load) => {
-                self.make_topic(contender, &broker, partitions)?;
-                self.touch(&broker, partitions)?;
+            Workload::Produce(load) => {
+                self.create_topic(contender, &broker, partitions)?;
+                self.warm_up_partitions(&broker, partitions)?;
                 self.write(load, &broker, scaled(load.records / 10, self.scale))?;
                 let records = scaled(load.records, self.scale);
-                self.watched(slice::from_ref(&broker), || {
+                self.measure_usage(slice::from_ref(&broker), || {
                     self.write(load, &broker, records)
                 })
             }
-            Work::Read(load, reading) => {
-                self.make_topic(contender, &broker, partitions)?;
+            Workload::Read(load, reading) => {
+                self.create_topic(contender, &broker, partitions)?;
                 let records = scaled(load.records, self.scale);
                 self.write(load, &broker, records)?;
                 let broker = match reading {
                     Reading::Cold | Reading::ColdGroup => {
-                        let broker = broker.start_again()?;
-                        forget(&broker.data).map_err(|e| Failure::Start("fadvise".into(), e))?;
+                        let broker = broker.restart()?;
+                        evict_from_page_cache(&broker.data)
+                            .map_err(|e| Failure::Start("fadvise".into(), e))?;
                         broker
                     }
                     Reading::Warm | Reading::Group | Reading::Java | Reading::Ottla => broker,
                 };
-                self.watched(slice::from_ref(&broker), || match reading {
+                self.measure_usage(slice::from_ref(&broker), || match reading {
                     Reading::Warm | Reading::Cold => self.librdkafka.read(&broker.address, records),
                     Reading::Group | Reading::ColdGroup => {
                         self.librdkafka.read_as_group(&broker.address, records)
                     }
-                    Reading::Java => read_with_java(&self.place, &broker.address, records),
+                    Reading::Java => read_with_java(&self.paths, &broker.address, records),
                     Reading::Ottla => self.ottla.read_as_group(&broker.address, records),
                 })
             }
         }
     }
 
-    /// How long small answers take beside a producer at full rate.
-    fn crowd(&self, connections: u32, load: &Load, broker: &Broker) -> Result<Sample, Failure> {
+    /// Measures the latency of small requests while a producer runs at its maximum rate.
+    fn request_latency(
+        &self,
+        connections: u32,
+        load: &Load,
+        broker: &Broker,
+    ) -> Result<Sample, Failure> {
         let failed = |error| Failure::Start("connections".into(), error);
-        let mut crowd = Crowd::gather(&broker.address, connections).map_err(failed)?;
+        let mut pool = ConnectionPool::open(&broker.address, connections).map_err(failed)?;
         let records = scaled(load.records, self.scale);
-        let (client, against) = (&self.librdkafka, Against::Broker(&broker.address));
-        self.watched(slice::from_ref(broker), || {
-            let (written, took) = thread::scope(|scope| {
-                let writing = scope.spawn(move || client.produce(against, load, records));
-                let took = crowd.ask_until(|| writing.is_finished());
-                (writing.join(), took)
+        let (client, target) = (&self.librdkafka, Target::Broker(&broker.address));
+        self.measure_usage(slice::from_ref(broker), || {
+            let (written, latency) = thread::scope(|scope| {
+                let writing = scope.spawn(move || client.produce(target, load, records));
+                let latency = pool.measure_until(|| writing.is_finished());
+                (writing.join(), latency)
             });
-            written.map_err(|_| Failure::Found("the producer's thread ended".into()))??;
-            let took = took.map_err(failed)?;
-            Ok(Figures::quantiles(
-                &took,
+            written.map_err(|_| Failure::Found("the producer thread panicked".into()))??;
+            let latency = latency.map_err(failed)?;
+            Ok(Measurement::quantiles(
+                &latency,
                 0.99,
                 &[("p50", 0.5), ("p99.9", 0.999)],
             ))
         })
     }
 
-    /// How long a broker took to start.
-    fn started(
+    /// Measures a broker's start-up time.
+    fn measure_startup(
         &self,
         start: impl FnOnce() -> Result<Broker, Failure>,
     ) -> Result<(Sample, Broker), Failure> {
-        let profile = self.look()?;
+        let profile = self.start_profile()?;
         let broker = start()?;
-        let mut sample = Sample::of(broker.started_in().as_secs_f64() * 1e3, &broker);
+        let mut sample = Sample::of(broker.startup_time().as_secs_f64() * 1e3, &broker);
         sample.profile = profile.map(|it| it.end(broker.pid())).transpose()?;
         Ok((sample, broker))
     }
 
-    /// The memory that a broker has now.
+    /// Measures a broker's resident memory.
     fn memory_of(&self, broker: &Broker) -> Sample {
         let mut sample = Sample::of(resident_mib(broker.pid()), broker);
-        sample.profile = self.profiles.then(|| kinds_of_memory(broker.pid()));
+        sample.profile = self.profiles.then(|| memory_breakdown(broker.pid()));
         sample
     }
 
-    /// Begins to look where brokers spend their time, if that is asked for.
-    fn look(&self) -> Result<Option<Profile>, Failure> {
-        let begin = || Profile::begin(self.place.installed());
+    /// Starts `perf` if profiling is enabled.
+    fn start_profile(&self) -> Result<Option<Profile>, Failure> {
+        let begin = || Profile::begin(self.paths.installed());
         self.profiles.then(begin).transpose()
     }
 
-    /// Does something with brokers, and takes down what they used meanwhile.
-    pub(super) fn watched<F: Into<Figures>>(
+    /// Runs `work`, and records the brokers' resource use during it.
+    pub(super) fn measure_usage<F: Into<Measurement>>(
         &self,
         brokers: &[Broker],
         work: impl FnOnce() -> Result<F, Failure>,
     ) -> Result<Sample, Failure> {
-        let profile = self.look()?;
+        let profile = self.start_profile()?;
         let used = || brokers.iter().map(|broker| Usage::of(broker.pid())).sum();
         let (before, clients): (Usage, f64) = (used(), clients_cpu_seconds());
-        let Figures { figure, also } = work()?.into();
+        let Measurement { figure, also } = work()?.into();
         let after: Usage = used();
         let mut sample = Sample::of(figure, &brokers[0]);
         sample.also = also;
@@ -381,52 +401,58 @@ impl Bench {
         Ok(sample)
     }
 
-    /// Writes something to nearly every partition: files may be made for the first record, which is not what is
-    /// measured.
-    fn touch(&self, broker: &Broker, partitions: u32) -> Result<(), Failure> {
+    /// Produces to nearly every partition. The first record may create files, which must not be
+    /// part of the measurement.
+    fn warm_up_partitions(&self, broker: &Broker, partitions: u32) -> Result<(), Failure> {
         let load = Load {
             partitions,
             bytes: 100,
             records: u64::from(partitions) * 5,
             acks: "-1",
-            writer: Writer::Librdkafka,
+            producer: Producer::Librdkafka,
         };
         self.write(&load, broker, load.records).map(drop)
     }
 
     fn write(&self, load: &Load, broker: &Broker, records: u64) -> Result<f64, Failure> {
         let address = &broker.address;
-        match load.writer {
-            Writer::Librdkafka | Writer::Sticky => {
-                let against = Against::Broker(address);
-                self.librdkafka.produce(against, load, records)
+        match load.producer {
+            Producer::Librdkafka | Producer::Sticky => {
+                let target = Target::Broker(address);
+                self.librdkafka.produce(target, load, records)
             }
-            Writer::Java => produce_with_java(&self.place, address, load, records),
-            Writer::Ottla => self.ottla.produce(address, load, records),
+            Producer::Java => produce_with_java(&self.paths, address, load, records),
+            Producer::Ottla => self.ottla.produce(address, load, records),
         }
     }
 
-    pub(super) fn make_topic(
+    pub(super) fn create_topic(
         &self,
         contender: Contender,
         broker: &Broker,
         partitions: u32,
     ) -> Result<(), Failure> {
-        if contender.makes_topics_itself() {
+        if contender.auto_creates_topics() {
             let record = Load {
                 partitions,
                 bytes: 100,
                 records: 1,
                 acks: "-1",
-                writer: Writer::Librdkafka,
+                producer: Producer::Librdkafka,
             };
             return self.write(&record, broker, 1).map(drop);
         }
-        // Kafka makes no more at once.
+        // Kafka limits the partitions that one request can create.
         let first = partitions.min(PARTITIONS_AT_ONCE_MAX);
-        let topics = |what: &str, partitions: u32| {
+        let topics = |subcommand: &str, partitions: u32| {
             run(program()
-                .args(["topic", what, TOPIC, "--bootstrap-server", &broker.address])
+                .args([
+                    "topic",
+                    subcommand,
+                    TOPIC,
+                    "--bootstrap-server",
+                    &broker.address,
+                ])
                 .args(["--partitions", &partitions.to_string()])
                 .stdout(Stdio::null()))
         };
@@ -438,36 +464,36 @@ impl Bench {
     }
 }
 
-/// Takes what lies in a folder out of the page cache, and leaves the programs there.
-fn forget(folder: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
+/// Evicts the files under `dir` from the page cache. Binaries stay cached.
+fn evict_from_page_cache(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_dir() {
-            forget(&path)?;
+            evict_from_page_cache(&path)?;
             continue;
         }
-        // A broker that has just started removes some of them.
+        // A broker deletes some files just after start-up.
         let file = match fs::File::open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             opened => opened?,
         };
-        // What is not on the device yet stays.
+        // Dirty pages cannot be evicted.
         file.sync_all()?;
         fadvise(&file, 0, None, Advice::DontNeed)?;
     }
     Ok(())
 }
 
-/// What was measured at once, in the row's unit.
+/// The results of one measurement, in the row's unit.
 #[derive(Debug)]
-pub(super) struct Figures {
-    /// The row's figure.
+pub(super) struct Measurement {
+    /// The main result.
     pub(super) figure: f64,
-    /// Further ones, with their names.
+    /// Additional named results.
     pub(super) also: Vec<(&'static str, f64)>,
 }
 
-impl From<f64> for Figures {
+impl From<f64> for Measurement {
     fn from(figure: f64) -> Self {
         Self {
             figure,
@@ -476,17 +502,21 @@ impl From<f64> for Figures {
     }
 }
 
-impl From<EndToEnd> for Figures {
-    fn from(took: EndToEnd) -> Self {
+impl From<EndToEnd> for Measurement {
+    fn from(latency: EndToEnd) -> Self {
         Self {
-            figure: took.mean,
-            also: vec![("p50", took.p50), ("p99", took.p99), ("p99.9", took.p999)],
+            figure: latency.mean,
+            also: vec![
+                ("p50", latency.p50),
+                ("p99", latency.p99),
+                ("p99.9", latency.p999),
+            ],
         }
     }
 }
 
-impl Figures {
-    /// Of sorted values.
+impl Measurement {
+    /// Takes the quantiles `figure` and `also` of sorted values.
     fn quantiles(sorted: &[f64], figure: f64, also: &[(&'static str, f64)]) -> Self {
         let also = also
             .iter()
@@ -499,7 +529,7 @@ impl Figures {
 }
 
 impl Sample {
-    /// A figure, and what the broker used in all.
+    /// Combines a result with the broker's total resource use.
     pub(super) fn of(figure: f64, broker: &Broker) -> Self {
         Self {
             figure,

@@ -1,9 +1,10 @@
-//! A partition that holds a great deal, and what single operations on it take.
+//! Builds a very large partition, and measures single operations on it.
 //!
-//! Nobody writes a terabyte for a benchmark. Each segment made here begins with one batch that is nearly
-//! as long as the segment, whose record is a hole in the file; behind it lie small batches that can be
-//! read, with true checksums, offsets and times. What a broker looks at when it starts, appends, fetches
-//! or looks up a time is as it would be: names, lengths, indexes and the batches asked for.
+//! Writing a terabyte would take too long, so the segments are sparse files. Each starts with one
+//! batch that is almost as long as the segment and whose payload is a hole. Small batches with
+//! valid checksums, offsets and timestamps follow it. Everything that a broker reads to start,
+//! append, fetch or look up a timestamp is realistic: file names, lengths, indexes and the
+//! requested batches.
 
 use std::{
     fs::{self, File},
@@ -14,45 +15,45 @@ use std::{
     time::{Instant, SystemTime, UNIX_EPOCH},
 };
 
-use super::{clients::TOPIC, crowd::quantile};
+use super::{clients::TOPIC, connection_pool::quantile};
 use crate::{broker::Broker, process::Failure};
 
-/// Small batches in a segment, each of one record.
+/// Number of small single-record batches in a segment.
 const SMALL_BATCHES: i64 = 255;
 
-/// Offsets of a segment.
+/// Number of offsets in a segment.
 const OFFSETS: i64 = SMALL_BATCHES + 1;
 
-/// What a small record carries.
+/// Value size of a small record.
 const VALUE_BYTES: usize = 1000;
 
-/// Kafka's `log.segment.bytes`, with room for what is written to the last one.
+/// Kafka's `log.segment.bytes`, minus space for appends to the last segment.
 const SEGMENT_BYTES: u64 = (1 << 30) - (4 << 20);
 
 /// Kafka's `log.index.interval.bytes`.
 const INDEX_INTERVAL: u64 = 4096;
 
-/// How often each operation is done.
-const TIMES: i64 = 1000;
+/// Repetitions of each operation.
+const ITERATIONS: i64 = 1000;
 
-/// Stops a broker, puts so many segments of a GiB into its partition, and starts it. This start may have more to do
-/// than any other.
+/// Stops a broker, writes `segments` segments of 1 GiB into its partition, and restarts it. This
+/// first start may do more work than later ones.
 pub(super) fn fill(mut broker: Broker, segments: u32) -> Result<Broker, Failure> {
     let failed = |error: io::Error| Failure::Start("a stored partition".into(), error);
     broker.end().map_err(Failure::Found)?;
-    let folder = broker.data.join(format!("{TOPIC}-0"));
+    let dir = broker.data.join(format!("{TOPIC}-0"));
     let end = i64::from(segments) * OFFSETS;
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.map_or(0, |now| now.as_millis() as i64);
     for at in 0..i64::from(segments) {
-        segment(&folder, at * OFFSETS, now - end).map_err(failed)?;
+        segment(&dir, at * OFFSETS, now - end).map_err(failed)?;
     }
-    checkpoints(&broker.data, &folder, end).map_err(failed)?;
-    broker.spawn_again()
+    checkpoints(&broker.data, &dir, end).map_err(failed)?;
+    broker.respawn()
 }
 
-/// What the broker wrote down of an empty partition becomes what it would of this one.
-fn checkpoints(data: &Path, folder: &Path, end: i64) -> io::Result<()> {
+/// Updates the empty partition's checkpoints and producer snapshot to the log end offset `end`.
+fn checkpoints(data: &Path, dir: &Path, end: i64) -> io::Result<()> {
     for name in [
         "recovery-point-offset-checkpoint",
         "replication-offset-checkpoint",
@@ -61,21 +62,21 @@ fn checkpoints(data: &Path, folder: &Path, end: i64) -> io::Result<()> {
         let (old, new) = (format!("{TOPIC} 0 0\n"), format!("{TOPIC} 0 {end}\n"));
         fs::write(data.join(name), text.replace(&old, &new))?;
     }
-    // No producers.
-    let snapshot = folder.join(format!("{:020}.snapshot", 0));
+    // The snapshot has no producers, so it only needs a new name.
+    let snapshot = dir.join(format!("{:020}.snapshot", 0));
     if snapshot.exists() {
-        fs::rename(snapshot, folder.join(format!("{end:020}.snapshot")))?;
+        fs::rename(snapshot, dir.join(format!("{end:020}.snapshot")))?;
     }
     Ok(())
 }
 
-/// Writes one segment; the record at each offset is as many milliseconds younger than `epoch`.
-fn segment(folder: &Path, base: i64, epoch: i64) -> io::Result<()> {
-    let file = |suffix: &str| File::create(folder.join(format!("{base:020}.{suffix}")));
+/// Writes one segment. Each record's timestamp is `epoch` plus its offset, in milliseconds.
+fn segment(dir: &Path, base: i64, epoch: i64) -> io::Result<()> {
+    let file = |suffix: &str| File::create(dir.join(format!("{base:020}.{suffix}")));
     let log = file("log")?;
     let small = batch(0, 0, VALUE_BYTES).len() as u64;
     let first = SEGMENT_BYTES - small * SMALL_BATCHES as u64;
-    // The length counts what comes behind it.
+    // The batch length counts the bytes after the length field.
     let mut hole = batch(base, epoch + base, 0);
     hole[8..12].copy_from_slice(&(first as u32 - 12).to_be_bytes());
     log.write_all_at(&hole, 0)?;
@@ -103,11 +104,12 @@ fn segment(folder: &Path, base: i64, epoch: i64) -> io::Result<()> {
 
 /// A batch of one record whose value is `bytes` zeros.
 fn batch(offset: i64, timestamp: i64, bytes: usize) -> Vec<u8> {
-    // Attributes, time and offset as at the batch, no key, the value, no headers.
+    // Attributes, zero timestamp and offset deltas, null key, the value, no headers.
     let mut record = vec![0, 0, 0, 1];
     record.extend(varint(bytes));
     record.resize(record.len() + bytes + 1, 0);
-    // Attributes, last offset delta, first and last time, no producer (id, epoch, sequence), one record.
+    // Attributes, last offset delta, base and max timestamp, no producer (ID, epoch, sequence), one
+    // record.
     let mut body = [
         &[0; 6][..],
         &timestamp.to_be_bytes(),
@@ -119,7 +121,7 @@ fn batch(offset: i64, timestamp: i64, bytes: usize) -> Vec<u8> {
     body.extend(varint(record.len()));
     body.extend(record);
     let mut batch = offset.to_be_bytes().to_vec();
-    // Leader epoch, magic and checksum are counted too.
+    // The length includes the leader epoch, magic byte and checksum.
     batch.extend((body.len() as u32 + 9).to_be_bytes());
     batch.extend([0, 0, 0, 0, 2]);
     batch.extend(crc32c(&body).to_be_bytes());
@@ -127,7 +129,7 @@ fn batch(offset: i64, timestamp: i64, bytes: usize) -> Vec<u8> {
     batch
 }
 
-/// A number that is not negative, as records have them: zigzag, seven bits a byte, the lowest first.
+/// Encodes a non-negative number as a zigzag varint.
 fn varint(number: usize) -> Vec<u8> {
     let mut left = number << 1;
     let mut bytes = Vec::new();
@@ -139,7 +141,7 @@ fn varint(number: usize) -> Vec<u8> {
     bytes
 }
 
-/// Castagnoli's checksum, a bit at a time: there is little to be summed.
+/// Bitwise CRC-32C, which is fast enough for this little data.
 fn crc32c(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(!0, |sum, byte| {
         (0..8).fold(sum ^ u32::from(*byte), |sum, _| {
@@ -148,55 +150,61 @@ fn crc32c(bytes: &[u8]) -> u32 {
     })
 }
 
-/// The median of each operation, in milliseconds: a fetch of the newest record, one of a record
-/// somewhere, a look-up of a time somewhere, an append.
+/// Returns the median latency in milliseconds of four operations: fetching the latest record,
+/// fetching a random record, looking up a random timestamp, and appending.
 pub(super) fn operations(address: &str) -> Result<Vec<(&'static str, f64)>, Failure> {
     let failed =
         |error: io::Error| Failure::Start("operations on a stored partition".into(), error);
     let mut client = Client::connect(address).map_err(failed)?;
     let (end, newest) = client.ends().map_err(failed)?;
-    // The first of a segment is a hole, and what is looked up there is found by reading it.
-    let somewhere = |turn: i64| {
-        let segment = turn
+    // Pick offsets in the second half of a segment. A lookup near the start would read the sparse
+    // batch.
+    let random_offset = |iteration: i64| {
+        let segment = iteration
             .wrapping_mul(0x5851_f42d_4c95_7f2d)
             .rem_euclid(end / OFFSETS);
-        segment * OFFSETS + OFFSETS / 2 + turn % (OFFSETS / 2)
+        segment * OFFSETS + OFFSETS / 2 + iteration % (OFFSETS / 2)
     };
     let mut measure =
         |name, operation: &dyn Fn(&mut Client, i64) -> io::Result<()>| -> io::Result<_> {
-            let mut took = Vec::new();
-            // The first time they open files, of which a terabyte has more than a gigabyte.
-            for turn in (0..TIMES).chain(0..TIMES) {
-                let begun = Instant::now();
-                operation(&mut client, turn)?;
-                took.push(begun.elapsed().as_secs_f64() * 1e3);
+            let mut latencies = Vec::new();
+            // The first pass is a warm-up. It opens files, and a larger partition has more of them.
+            for iteration in (0..ITERATIONS).chain(0..ITERATIONS) {
+                let start_time = Instant::now();
+                operation(&mut client, iteration)?;
+                latencies.push(start_time.elapsed().as_secs_f64() * 1e3);
             }
-            let mut took = took.split_off(TIMES as usize);
-            took.sort_by(f64::total_cmp);
-            Ok((name, quantile(&took, 0.5)))
+            let mut latencies = latencies.split_off(ITERATIONS as usize);
+            latencies.sort_by(f64::total_cmp);
+            Ok((name, quantile(&latencies, 0.5)))
         };
-    let taken: io::Result<_> = (|| {
+    let medians: io::Result<_> = (|| {
         Ok(vec![
             measure("newest", &|client, _| client.fetch(end - 1))?,
-            measure("old", &|client, turn| client.fetch(somewhere(turn)))?,
-            measure("by time", &|client, turn| {
-                let wanted = somewhere(turn);
-                let found = client.offset_of(newest - (end - 1 - wanted))?;
-                expect(found == wanted, "another offset was found for a time")
+            measure("old", &|client, iteration| {
+                client.fetch(random_offset(iteration))
+            })?,
+            measure("by time", &|client, iteration| {
+                let expected = random_offset(iteration);
+                let found = client.offset_of(newest - (end - 1 - expected))?;
+                expect(
+                    found == expected,
+                    "timestamp lookup returned the wrong offset",
+                )
             })?,
             measure("append", &|client, _| client.append())?,
         ])
     })();
-    taken.map_err(failed)
+    medians.map_err(failed)
 }
 
-fn expect(right: bool, what: &str) -> io::Result<()> {
-    right
+fn expect(condition: bool, message: &str) -> io::Result<()> {
+    condition
         .then_some(())
-        .ok_or_else(|| io::Error::other(what.to_owned()))
+        .ok_or_else(|| io::Error::other(message.to_owned()))
 }
 
-/// A connection that asks for the one partition, in versions without tagged fields.
+/// A minimal client for partition 0, using non-flexible protocol versions.
 struct Client(TcpStream);
 
 impl Client {
@@ -206,9 +214,9 @@ impl Client {
         Ok(Self(stream))
     }
 
-    /// Sends a request: the fields before its only topic, and the partition's behind its number. Gives the answer
-    /// behind that number.
-    fn ask(
+    /// Sends a request. `before` holds the fields before the topic array, and `partition` the
+    /// fields after the partition index. Returns the response bytes after the partition index.
+    fn request(
         &mut self,
         api: [u8; 4],
         before: &[u8],
@@ -216,7 +224,7 @@ impl Client {
         skip: usize,
     ) -> io::Result<Vec<u8>> {
         let topic = [&(TOPIC.len() as u16).to_be_bytes()[..], TOPIC.as_bytes()].concat();
-        // Correlation id 1, no client id; one topic with one partition, number 0.
+        // Correlation ID 1, null client ID, and one topic with partition 0.
         let one = 1_u32.to_be_bytes();
         let parts = [
             &api[..],
@@ -234,61 +242,65 @@ impl Client {
         self.0.write_all(&request)?;
         let mut len = [0; 4];
         self.0.read_exact(&mut len)?;
-        let mut answer = vec![0; u32::from_be_bytes(len) as usize];
-        self.0.read_exact(&mut answer)?;
-        let answer = answer.split_off((skip + 12 + topic.len() + 4).min(answer.len()));
+        let mut response = vec![0; u32::from_be_bytes(len) as usize];
+        self.0.read_exact(&mut response)?;
+        let response = response.split_off((skip + 12 + topic.len() + 4).min(response.len()));
         expect(
-            answer.starts_with(&[0, 0]),
-            "the broker refused an operation",
+            response.starts_with(&[0, 0]),
+            "the broker returned an error",
         )?;
-        Ok(answer)
+        Ok(response)
     }
 
-    /// ListOffsets 1.
+    /// Sends ListOffsets v1. Returns the timestamp and offset.
     fn list(&mut self, time: i64) -> io::Result<(i64, i64)> {
-        let answer = self.ask([0, 2, 0, 1], &[0xff; 4], &time.to_be_bytes(), 0)?;
-        Ok((number(&answer, 2)?, number(&answer, 10)?))
+        let response = self.request([0, 2, 0, 1], &[0xff; 4], &time.to_be_bytes(), 0)?;
+        Ok((number(&response, 2)?, number(&response, 10)?))
     }
 
     fn offset_of(&mut self, time: i64) -> io::Result<i64> {
         Ok(self.list(time)?.1)
     }
 
-    /// The log's end, and the time of its last record.
+    /// Returns the log end offset and the timestamp of the last record.
     fn ends(&mut self) -> io::Result<(i64, i64)> {
         let end = self.list(-1)?.1;
-        let answer = self.fetched(end - 1)?;
-        // Behind error, high watermark, stable offset, no aborted transactions and length, in the batch's header.
-        Ok((end, number(&answer, 26 + 35)?))
+        let response = self.fetch_raw(end - 1)?;
+        // Skip the error code, high watermark, last stable offset, aborted transactions and length.
+        // Then read the max timestamp from the batch header.
+        Ok((end, number(&response, 26 + 35)?))
     }
 
-    /// Fetch 4, of one batch.
-    fn fetched(&mut self, offset: i64) -> io::Result<Vec<u8>> {
-        let most = [0_u32, 1, 1].map(u32::to_be_bytes).concat();
-        let before = [&[0xff; 4][..], &most, &[0]].concat();
+    /// Sends Fetch v4 for one batch.
+    fn fetch_raw(&mut self, offset: i64) -> io::Result<Vec<u8>> {
+        let limits = [0_u32, 1, 1].map(u32::to_be_bytes).concat();
+        let before = [&[0xff; 4][..], &limits, &[0]].concat();
         let partition = [&offset.to_be_bytes()[..], &1_u32.to_be_bytes()].concat();
-        self.ask([0, 1, 0, 4], &before, &partition, 4)
+        self.request([0, 1, 0, 4], &before, &partition, 4)
     }
 
     fn fetch(&mut self, offset: i64) -> io::Result<()> {
-        let answer = self.fetched(offset)?;
-        expect(number(&answer, 26)? == offset, "another batch was fetched")
+        let response = self.fetch_raw(offset)?;
+        expect(
+            number(&response, 26)? == offset,
+            "fetch returned the wrong batch",
+        )
     }
 
-    /// Produce 3, acks=1.
+    /// Sends Produce v3 with acks=1.
     fn append(&mut self) -> io::Result<()> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let batch = batch(0, now.map_or(0, |now| now.as_millis() as i64), 100);
         let records = [&(batch.len() as u32).to_be_bytes()[..], &batch].concat();
         let before = [&[0xff; 2][..], &[0, 1], &10_000_u32.to_be_bytes()].concat();
-        self.ask([0, 0, 0, 3], &before, &records, 0).map(drop)
+        self.request([0, 0, 0, 3], &before, &records, 0).map(drop)
     }
 }
 
 fn number(bytes: &[u8], at: usize) -> io::Result<i64> {
     let number = bytes.get(at..).and_then(<[u8]>::first_chunk);
     let number = number.copied().map(i64::from_be_bytes);
-    number.ok_or_else(|| io::Error::other("an answer is too short"))
+    number.ok_or_else(|| io::Error::other("truncated response"))
 }
 
 #[cfg(test)]
@@ -296,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checksums_and_varints_are_those_of_the_records_format() {
+    fn checksum_and_varint_match_the_record_format() {
         // From RFC 3720, B.4.
         assert_eq!(crc32c(&[0; 32]), 0x8a91_36aa);
         assert_eq!(
@@ -307,23 +319,26 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_is_as_long_as_said_and_its_indexes_name_batches() {
-        let folder = std::env::temp_dir().join(format!("ottla-stored-{}", std::process::id()));
-        fs::create_dir_all(&folder).expect("a folder");
-        segment(&folder, 512, 1_000_000).expect("it is written");
-        let read = |suffix| fs::read(folder.join(format!("{:020}.{suffix}", 512)));
-        let offsets = read("index").expect("it is there");
-        let log = File::open(folder.join(format!("{:020}.log", 512))).expect("it is there");
-        assert_eq!(log.metadata().expect("it is open").len(), SEGMENT_BYTES);
+    fn segment_has_the_configured_length_and_its_index_points_at_batches() {
+        let dir = std::env::temp_dir().join(format!("ottla-stored-{}", std::process::id()));
+        fs::create_dir_all(&dir).expect("a directory");
+        segment(&dir, 512, 1_000_000).expect("the segment is written");
+        let read = |suffix| fs::read(dir.join(format!("{:020}.{suffix}", 512)));
+        let offsets = read("index").expect("it exists");
+        let log = File::open(dir.join(format!("{:020}.log", 512))).expect("it exists");
+        assert_eq!(
+            log.metadata().expect("metadata is readable").len(),
+            SEGMENT_BYTES
+        );
         for entry in offsets.chunks(8) {
             let [relative, position] =
                 [0, 4].map(|at| u32::from_be_bytes(*entry[at..].first_chunk().expect("a number")));
             let mut offset = [0; 8];
             log.read_exact_at(&mut offset, position.into())
-                .expect("it is within");
+                .expect("the position is in the file");
             assert_eq!(i64::from_be_bytes(offset), 512 + i64::from(relative));
         }
         assert!(offsets.len() > 300);
-        fs::remove_dir_all(&folder).expect("it is there");
+        fs::remove_dir_all(&dir).expect("it exists");
     }
 }

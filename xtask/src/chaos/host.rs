@@ -1,4 +1,5 @@
-//! Hosts on one machine: network and mount namespaces that end with whoever made them.
+//! Emulates hosts on one machine with network and mount namespaces. The namespaces end when this
+//! process exits.
 
 use std::{
     ffi::OsStr,
@@ -14,20 +15,20 @@ use crate::process::Failure;
 
 /// `EXT4_IOC_SHUTDOWN` (`linux/fs/ext4/ext4.h`).
 const SHUTDOWN: Opcode = opcode::read::<u32>(b'X', 125);
-/// `EXT4_GOING_FLAGS_NOLOGFLUSH`: what the journal holds in memory is lost as well.
-const WITHOUT_ITS_JOURNAL: u32 = 2;
-/// The file that a disk lies in has holes where nothing was written.
+/// `EXT4_GOING_FLAGS_NOLOGFLUSH`: also discards the journal's unflushed contents.
+const NO_LOG_FLUSH: u32 = 2;
+/// Size of a disk image. The image is a sparse file.
 const DISK_BYTES: u64 = 16 << 30;
-/// An Ethernet address that nobody has: what is sent there is lost without a word.
-const NOBODY: &str = "02:00:00:00:00:01";
+/// An unused Ethernet address. Frames sent to it are dropped silently.
+const BLACK_HOLE_MAC: &str = "02:00:00:00:00:01";
 
-/// A host with an address of its own and, if it was given one, a disk.
+/// A host with its own address and, optionally, its own disk.
 pub(crate) struct Host {
     /// Holds the namespaces until its standard input is closed.
     holder: Child,
     /// Its address in [`Lan`].
     pub(super) address: String,
-    /// The device that leads to the others.
+    /// The network interface that connects to the other hosts.
     device: &'static str,
     disk: Option<Disk>,
 }
@@ -38,21 +39,21 @@ struct Disk {
 }
 
 impl Host {
-    /// One that shares this machine's network and has a disk of its own, in a file of `folder`; `None` if this process may
-    /// not make it.
-    pub(crate) fn with_disk(folder: &Path) -> Option<Self> {
-        let mut host = Self::apart(&["--mount"], "127.0.0.1".into(), "lo")?;
-        host.add_disk(folder)?;
+    /// Creates a host that shares this machine's network and has its own disk image in `dir`.
+    /// Returns `None` if the process lacks the privileges.
+    pub(crate) fn with_disk(dir: &Path) -> Option<Self> {
+        let mut host = Self::with_namespaces(&["--mount"], "127.0.0.1".into(), "lo")?;
+        host.add_disk(dir)?;
         Some(host)
     }
 
-    /// `None` if this process may not make one.
+    /// Returns `None` if the process may not create namespaces.
     fn new(address: String, device: &'static str) -> Option<Self> {
-        Self::apart(&["--net", "--mount"], address, device)
+        Self::with_namespaces(&["--net", "--mount"], address, device)
     }
 
-    /// One with namespaces of these kinds.
-    fn apart(kinds: &[&str], address: String, device: &'static str) -> Option<Self> {
+    /// Creates a host with the namespaces that the `unshare` flags in `kinds` select.
+    fn with_namespaces(kinds: &[&str], address: String, device: &'static str) -> Option<Self> {
         let mut holder = Command::new("unshare")
             .args(kinds)
             .args(["--propagation", "private"])
@@ -63,18 +64,18 @@ impl Host {
             .spawn()
             .ok()?;
         let mut line = String::new();
-        let told = holder.stdout.take()?;
+        let stdout = holder.stdout.take()?;
         let host = Self {
             holder,
             address,
             device,
             disk: None,
         };
-        BufReader::new(told).read_line(&mut line).ok()?;
+        BufReader::new(stdout).read_line(&mut line).ok()?;
         (line == "ready\n").then_some(host)
     }
 
-    /// A command that runs there, in the root directory.
+    /// Builds a command that runs on this host, in its root directory.
     pub(super) fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["--target", &self.holder.id().to_string()]);
@@ -82,7 +83,7 @@ impl Host {
         command
     }
 
-    /// The same, or one that runs here where there is no host.
+    /// Builds a command that runs on `host`, or locally if there is none.
     pub(super) fn command_on(host: Option<&Self>, program: impl AsRef<OsStr>) -> Command {
         match host {
             Some(host) => host.command(program),
@@ -90,48 +91,50 @@ impl Host {
         }
     }
 
-    /// The same for a command that has its words and its environment, and nothing else yet.
-    pub(crate) fn moved_to(host: Option<&Self>, command: Command) -> Command {
+    /// Rewrites `command` to run on `host`. Only its arguments and environment are preserved.
+    pub(crate) fn wrap_command(host: Option<&Self>, command: Command) -> Command {
         let Some(host) = host else {
             return command;
         };
-        let mut there = host.command(command.get_program());
-        there.args(command.get_args());
+        let mut wrapped = host.command(command.get_program());
+        wrapped.args(command.get_args());
         let set = command.get_envs();
-        there.envs(set.filter_map(|(name, value)| Some((name, value?))));
-        there
+        wrapped.envs(set.filter_map(|(name, value)| Some((name, value?))));
+        wrapped
     }
 
-    /// A folder on its disk, if it has one.
+    /// The data directory on the host's disk, if it has a disk.
     pub(crate) fn data(&self) -> Option<PathBuf> {
         let disk = self.disk.as_ref()?;
         Some(disk.mounted.join("data"))
     }
 
-    /// Whether `words` could be carried out there.
-    fn does(&self, words: &str) -> bool {
-        let mut words = words.split(' ');
-        let mut command = self.command(words.next().unwrap_or_default());
+    /// Runs the space-separated command line on this host, and returns whether it succeeded.
+    fn try_run(&self, line: &str) -> bool {
+        let mut line = line.split(' ');
+        let mut command = self.command(line.next().unwrap_or_default());
         let quiet = command
-            .args(words)
+            .args(line)
             .stdout(Stdio::null())
             .stderr(Stdio::null());
         quiet.status().is_ok_and(|status| status.success())
     }
 
-    /// From now on nothing that this host sends to the other arrives, or it does again.
-    pub(super) fn deafen(&self, other: &Self, deaf: bool) {
+    /// Starts or stops dropping all packets from this host to `other`.
+    pub(super) fn drop_packets_to(&self, other: &Self, enabled: bool) {
         let (to, device) = (&other.address, self.device);
-        self.does(&match deaf {
-            true => format!("ip neigh replace {to} lladdr {NOBODY} dev {device} nud permanent"),
+        self.try_run(&match enabled {
+            true => {
+                format!("ip neigh replace {to} lladdr {BLACK_HOLE_MAC} dev {device} nud permanent")
+            }
             false => format!("ip neigh del {to} dev {device}"),
         });
     }
 
-    /// From now on it sends so many megabits a second, or as much as it can.
-    pub(super) fn slow(&self, megabits: Option<u64>) {
+    /// Limits the host's outbound rate to `megabits` per second, or removes the limit.
+    pub(super) fn limit_rate(&self, megabits: Option<u64>) {
         let device = self.device;
-        self.does(&match megabits {
+        self.try_run(&match megabits {
             Some(rate) => format!(
                 "tc qdisc replace dev {device} root tbf rate {rate}mbit burst 64kb latency 500ms"
             ),
@@ -139,44 +142,45 @@ impl Host {
         });
     }
 
-    /// Gives it an ext4 in a file of `folder`, and says where it is mounted.
-    fn add_disk(&mut self, folder: &Path) -> Option<()> {
+    /// Creates and mounts an ext4 image in `dir`.
+    fn add_disk(&mut self, dir: &Path) -> Option<()> {
         let disk = Disk {
-            image: folder.join("image"),
-            mounted: folder.join("disk"),
+            image: dir.join("image"),
+            mounted: dir.join("disk"),
         };
         fs::create_dir_all(&disk.mounted).ok()?;
         let image = fs::File::create(&disk.image).ok()?;
         image.set_len(DISK_BYTES).ok()?;
-        let made = self.does(&format!("mkfs.ext4 -q -F {}", disk.image.display()));
+        let formatted = self.try_run(&format!("mkfs.ext4 -q -F {}", disk.image.display()));
         self.disk = Some(disk);
-        (made && self.mount()).then_some(())
+        (formatted && self.mount()).then_some(())
     }
 
     fn mount(&self) -> bool {
         self.disk.as_ref().is_some_and(|disk| {
             let (image, mounted) = (disk.image.display(), disk.mounted.display());
-            self.does(&format!("mount -o loop {image} {mounted}"))
+            self.try_run(&format!("mount -o loop {image} {mounted}"))
         })
     }
 
-    /// What was neither synced nor written back by chance is gone, and the power is back. Nobody may have anything
-    /// open there.
+    /// Simulates a power loss and remounts the disk. Data that was neither synced nor written back
+    /// is lost. No process may have a file open on the disk.
     pub(crate) fn lose_power(&self) -> Result<(), Failure> {
         let Some(disk) = &self.disk else {
             return Ok(());
         };
         let mounted = disk.mounted.display();
-        let failed = |error| Failure::Start(format!("the loss of power of {mounted}"), error);
+        let failed =
+            |error| Failure::Start(format!("the simulated power loss of {mounted}"), error);
         let root = format!("/proc/{}/root{mounted}", self.holder.id());
         let root = fs::File::open(root).map_err(failed)?;
         // SAFETY: the opcode takes a pointer to a `u32` that it only reads.
-        let asked = unsafe { ioctl(&root, Setter::<SHUTDOWN, u32>::new(WITHOUT_ITS_JOURNAL)) };
-        asked.map_err(|error| failed(error.into()))?;
+        let result = unsafe { ioctl(&root, Setter::<SHUTDOWN, u32>::new(NO_LOG_FLUSH)) };
+        result.map_err(|error| failed(error.into()))?;
         drop(root);
-        match self.does(&format!("umount {mounted}")) && self.mount() {
+        match self.try_run(&format!("umount {mounted}")) && self.mount() {
             true => Ok(()),
-            false => Err(Failure::Found(format!("{mounted} cannot be mounted again"))),
+            false => Err(Failure::Found(format!("failed to remount {mounted}"))),
         }
     }
 }
@@ -188,39 +192,40 @@ impl Drop for Host {
     }
 }
 
-/// Hosts that reach one another: the first is for clients, and has the bridge between them.
+/// A network of hosts. The clients' host also holds the bridge.
 pub(super) struct Lan {
     pub(super) clients: Host,
     pub(super) nodes: Vec<Host>,
 }
 
 impl Lan {
-    /// So many nodes with a disk each in a folder of `folders`; `None` if this process may not make them.
-    pub(super) fn new(folders: &[PathBuf]) -> Option<Self> {
+    /// Creates one node per entry of `dirs`, with its disk image there. Returns `None` if the
+    /// process lacks the privileges.
+    pub(super) fn new(dirs: &[PathBuf]) -> Option<Self> {
         let clients = Host::new("10.77.0.1".into(), "lan")?;
-        let done = |host: &Host, all: &[String]| all.iter().all(|words| host.does(words));
+        let run_all = |host: &Host, all: &[String]| all.iter().all(|line| host.try_run(line));
         let bridge = [
             "ip link add lan type bridge",
             "ip address add 10.77.0.1/24 dev lan",
             "ip link set lan up",
             "ip link set lo up",
         ];
-        done(&clients, &bridge.map(str::to_owned)).then_some(())?;
+        run_all(&clients, &bridge.map(str::to_owned)).then_some(())?;
         let mut nodes = Vec::new();
-        for (number, folder) in (1..).zip(folders) {
+        for (number, dir) in (1..).zip(dirs) {
             let mut node = Host::new(format!("10.77.0.{}", 10 + number), "eth0")?;
             let pid = node.holder.id();
-            let cable = [
+            let veth = [
                 format!("ip link add node{number} type veth peer name eth0 netns {pid}"),
                 format!("ip link set node{number} master lan up"),
             ];
-            let own = [
+            let interface = [
                 format!("ip address add {}/24 dev eth0", node.address),
                 "ip link set eth0 up".to_owned(),
                 "ip link set lo up".to_owned(),
             ];
-            (done(&clients, &cable) && done(&node, &own)).then_some(())?;
-            node.add_disk(folder)?;
+            (run_all(&clients, &veth) && run_all(&node, &interface)).then_some(())?;
+            node.add_disk(dir)?;
             nodes.push(node);
         }
         Some(Self { clients, nodes })

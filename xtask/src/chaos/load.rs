@@ -1,4 +1,4 @@
-//! The clients that nobody here wrote, and what they note down (`xtask/interop/chaos`).
+//! Runs the third-party clients in `xtask/interop/chaos`, which record their histories.
 
 use std::{
     fs::File,
@@ -7,29 +7,30 @@ use std::{
     time::Duration,
 };
 
-use super::{host::Host, trouble::within};
-use crate::{interop::Place, process::Failure};
+use super::{fault::poll_until, host::Host};
+use crate::{interop::InteropPaths, process::Failure};
 
-/// What is outstanding ends within two minutes, or the client says so itself and ends.
-const END_MAX: Duration = Duration::from_secs(300);
+/// Timeout for a client to exit. Its in-flight requests complete within two minutes, or it reports
+/// a failure and exits.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Which client.
+/// The client library to use.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Client {
     Librdkafka,
     Java,
 }
 
-/// Starts clients where they reach the cluster.
+/// Starts clients on a host that can reach the cluster.
 pub(crate) struct Clients<'a> {
-    pub(crate) place: &'a Place,
+    pub(crate) paths: &'a InteropPaths,
     pub(crate) host: Option<&'a Host>,
-    /// Where their histories go.
-    pub(crate) folder: &'a Path,
+    /// Directory for the clients' histories.
+    pub(crate) dir: &'a Path,
 }
 
-/// A client that runs until it is told to end.
-pub(crate) struct Running {
+/// A client process. It runs until its standard input closes.
+pub(crate) struct ClientProcess {
     child: Child,
     name: String,
     errors: PathBuf,
@@ -38,43 +39,43 @@ pub(crate) struct Running {
 impl Clients<'_> {
     /// The file of a client's history.
     pub(crate) fn history(&self, name: &str) -> PathBuf {
-        self.folder.join(format!("{name}.history"))
+        self.dir.join(format!("{name}.history"))
     }
 
-    /// Starts one; its words come before the file of its history, and `more` behind that.
+    /// Starts a client. Its arguments are `args`, then the history file, then `extra_args`.
     pub(crate) fn start(
         &self,
         client: Client,
         name: &str,
-        words: &[&str],
-        more: &[&str],
-    ) -> Result<Running, Failure> {
+        args: &[&str],
+        extra_args: &[&str],
+    ) -> Result<ClientProcess, Failure> {
         let failed = |error| Failure::Start(name.to_owned(), error);
         let on = |program: PathBuf| Host::command_on(self.host, program);
-        let sources = self.place.sources().join("chaos");
+        let sources = self.paths.sources().join("chaos");
         let mut command = match client {
             Client::Librdkafka => {
-                let mut command = on(self.place.installed().join("venv/bin/python"));
+                let mut command = on(self.paths.installed().join("venv/bin/python"));
                 command.arg(sources.join("load.py"));
                 command
             }
             Client::Java => {
-                let mut command = on(self.place.kafka());
+                let mut command = on(self.paths.kafka());
                 command.arg("java").arg(sources.join("Load.java"));
                 command
             }
         };
-        let errors = self.folder.join(format!("{name}.err"));
+        let errors = self.dir.join(format!("{name}.err"));
         let child = command
-            .args(words)
+            .args(args)
             .arg(self.history(name))
-            .args(more)
+            .args(extra_args)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(File::create(&errors).map_err(failed)?)
             .spawn()
             .map_err(failed)?;
-        Ok(Running {
+        Ok(ClientProcess {
             child,
             name: name.to_owned(),
             errors,
@@ -82,32 +83,32 @@ impl Clients<'_> {
     }
 }
 
-impl Running {
-    /// Whether it has ended by itself.
-    pub(crate) fn has_ended(&mut self) -> bool {
+impl ClientProcess {
+    /// Whether the process has exited.
+    pub(crate) fn has_exited(&mut self) -> bool {
         !matches!(self.child.try_wait(), Ok(None))
     }
 
-    /// Tells it to end, without waiting for it.
-    pub(crate) fn tell_to_end(&mut self) {
+    /// Asks the client to stop, without waiting.
+    pub(crate) fn request_stop(&mut self) {
         drop(self.child.stdin.take());
     }
 
-    /// Waits until it has ended as it should.
+    /// Stops the client, and fails unless it exits successfully.
     pub(crate) fn end(mut self) -> Result<(), Failure> {
-        self.tell_to_end();
-        let ended = within(END_MAX, || self.child.try_wait().ok()?);
-        let how = match ended {
+        self.request_stop();
+        let status = poll_until(EXIT_TIMEOUT, || self.child.try_wait().ok()?);
+        let reason = match status {
             Some(status) if status.success() => return Ok(()),
-            Some(status) => format!("ended with {status}"),
-            None => "does not end".to_owned(),
+            Some(status) => format!("exited with {status}"),
+            None => "did not exit in time".to_owned(),
         };
         let (name, errors) = (&self.name, self.errors.display());
-        Err(Failure::Found(format!("{name} {how}: see {errors}")))
+        Err(Failure::Found(format!("{name} {reason}: see {errors}")))
     }
 }
 
-impl Drop for Running {
+impl Drop for ClientProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();

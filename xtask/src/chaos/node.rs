@@ -1,4 +1,4 @@
-//! A broker and controller of the cluster, as a process on a host of its own or on loopback.
+//! A combined broker and controller process, on its own host or on loopback.
 
 use std::{
     fs::File,
@@ -7,18 +7,18 @@ use std::{
     time::Duration,
 };
 
-use super::{host::Host, trouble::within};
+use super::{fault::poll_until, host::Host};
 use crate::process::{Failure, root, run};
 
-/// Longer than a broker takes to hand over what it leads and to end, on a busy machine.
-const STOP_MAX: Duration = Duration::from_secs(90);
+/// Timeout for a controlled shutdown. It allows for a busy machine.
+const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Where a node listens.
+/// A node's listener addresses.
 #[derive(Clone, Debug)]
 pub(super) struct Address {
-    /// For clients.
+    /// The client listener.
     pub(super) clients: String,
-    /// For the other nodes.
+    /// The controller listener.
     pub(super) controllers: String,
 }
 
@@ -26,13 +26,13 @@ pub(super) struct Address {
 pub(super) struct Node {
     /// Its `node.id`.
     pub(super) id: usize,
-    folder: PathBuf,
+    dir: PathBuf,
     running: Option<Child>,
 }
 
 impl Node {
-    /// A node with its properties and data in `folder`.
-    pub(super) fn new(id: usize, folder: &Path, all: &[Address]) -> Result<Self, Failure> {
+    /// Writes the node's properties into `dir`, which also holds its data.
+    pub(super) fn new(id: usize, dir: &Path, all: &[Address]) -> Result<Self, Failure> {
         let controllers: Vec<&str> = all.iter().map(|address| &*address.controllers).collect();
         let address = &all[id - 1];
         let properties = format!(
@@ -50,23 +50,24 @@ impl Node {
             controllers.join(","),
             address.clients,
             address.controllers,
-            folder.display()
+            dir.display()
         );
-        let file = folder.join("node.properties");
+        let file = dir.join("node.properties");
         std::fs::write(&file, properties)
             .map_err(|error| Failure::Start(file.display().to_string(), error))?;
         Ok(Self {
             id,
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             running: None,
         })
     }
 
-    /// Makes an empty directory fit for it: the first node is the first controller, the others join.
+    /// Formats the log directory. The first node is the initial voter, and the others join the
+    /// quorum.
     pub(super) fn format(&self, host: Option<&Host>, is_first: bool) -> Result<(), Failure> {
         let mut command = self.command(host);
         command.args(["storage", "format", "--cluster-id", "chaos", "--config"]);
-        command.arg(self.folder.join("node.properties"));
+        command.arg(self.dir.join("node.properties"));
         command.arg(match is_first {
             true => "--standalone",
             false => "--no-initial-controllers",
@@ -74,10 +75,11 @@ impl Node {
         run(command.stdout(Stdio::null()))
     }
 
-    /// It gets an empty disk in place of its own, and is to copy everything from the others.
+    /// Wipes and reformats the log directory. The node must then replicate everything from the
+    /// others.
     pub(super) fn replace_disk(&self, host: Option<&Host>) -> Result<(), Failure> {
         let mut command = Host::command_on(host, "rm");
-        run(command.arg("-r").arg(self.folder.join("disk/data")))?;
+        run(command.arg("-r").arg(self.dir.join("disk/data")))?;
         self.format(host, false)
     }
 
@@ -85,24 +87,22 @@ impl Node {
         Host::command_on(host, root().join("target/release/ottla"))
     }
 
-    /// Starts it on what it left; its words go on in the same file.
+    /// Starts the node on its existing data. Its output is appended to the same log file.
     pub(super) fn start(&mut self, host: Option<&Host>) -> Result<(), Failure> {
         let failed = |error| Failure::Start("ottla".into(), error);
         let log = File::options()
             .create(true)
             .append(true)
-            .open(self.folder.join("log"))
+            .open(self.dir.join("log"))
             .map_err(failed)?;
         let mut command = self.command(host);
-        command
-            .arg("server")
-            .arg(self.folder.join("node.properties"));
+        command.arg("server").arg(self.dir.join("node.properties"));
         let command = command.stdin(Stdio::null()).stdout(Stdio::null());
         self.running = Some(command.stderr(log).spawn().map_err(failed)?);
         Ok(())
     }
 
-    /// `-9`, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub(super) fn kill(&mut self) {
         if let Some(mut running) = self.running.take() {
             let _ = running.kill();
@@ -110,7 +110,7 @@ impl Node {
         }
     }
 
-    /// Sends it a signal of this name.
+    /// Sends the signal `name`, such as `TERM`.
     pub(super) fn signal(&self, name: &str) {
         if let Some(running) = &self.running {
             let mut command = Command::new("kill");
@@ -120,32 +120,32 @@ impl Node {
         }
     }
 
-    /// Stops it as it should be stopped, and says what went wrong.
+    /// Performs a clean shutdown. Fails on a timeout or an unsuccessful exit.
     pub(super) fn stop(&mut self) -> Result<(), Failure> {
         self.signal("TERM");
         let Some(mut running) = self.running.take() else {
             return Ok(());
         };
-        let Some(status) = within(STOP_MAX, || running.try_wait().ok()?) else {
+        let Some(status) = poll_until(STOP_TIMEOUT, || running.try_wait().ok()?) else {
             let _ = running.kill();
             let _ = running.wait();
-            return Err(self.wrong("does not end when told to"));
+            return Err(self.failure("did not exit after SIGTERM"));
         };
         match status.success() {
             true => Ok(()),
-            false => Err(self.wrong(&format!("ended with {status}"))),
+            false => Err(self.failure(&format!("exited with {status}"))),
         }
     }
 
-    /// Whether it has ended without having been told to.
-    pub(super) fn has_ended(&mut self) -> Option<Failure> {
+    /// Returns a failure if the process has exited unexpectedly.
+    pub(super) fn has_exited(&mut self) -> Option<Failure> {
         let status = self.running.as_mut()?.try_wait().ok()??;
-        Some(self.wrong(&format!("ended by itself with {status}")))
+        Some(self.failure(&format!("exited unexpectedly with {status}")))
     }
 
-    fn wrong(&self, what: &str) -> Failure {
-        let log = self.folder.join("log");
-        Failure::Found(format!("node {} {what}: see {}", self.id, log.display()))
+    fn failure(&self, message: &str) -> Failure {
+        let log = self.dir.join("log");
+        Failure::Found(format!("node {} {message}: see {}", self.id, log.display()))
     }
 }
 

@@ -1,8 +1,8 @@
-//! The system calls of a release build, by strace: kcat writes one batch at a time, so many and then
-//! twice as many; the difference is what the batches took, without connections and topics.
+//! Counts the system calls of a release build with strace. kcat produces N batches one at a time,
+//! and then 2N. The difference is the cost of N batches, without connection and topic setup.
 //!
-//! Those that move bytes or sync them depend on the broker alone. How often a thread goes to sleep and
-//! is woken between two of them depends on the scheduler as well, so the two are told apart.
+//! Calls that move or sync bytes depend only on the broker. Calls that park and wake threads also
+//! depend on the scheduler, so the two groups are counted separately.
 
 use std::{
     fs,
@@ -14,14 +14,14 @@ use std::{
 use super::{Counts, Unit, install};
 use crate::{
     broker::Broker,
-    interop::Place,
+    interop::InteropPaths,
     process::{self, Failure, cargo},
 };
 
 const BATCHES: usize = 500;
 
-/// What a thread calls to sleep, to wait for a socket and to wake another (an eventfd takes a `write`;
-/// sockets and files here take `writev`, `sendto` and `pwritev`).
+/// System calls that park a thread, wait for a socket or wake another thread. An eventfd uses
+/// `write`, while sockets and files use `writev`, `sendto` and `pwritev`.
 const HAND_OVERS: [&str; 6] = [
     "epoll_pwait",
     "epoll_wait",
@@ -34,28 +34,28 @@ const HAND_OVERS: [&str; 6] = [
 pub(super) fn count() -> Result<Counts, Failure> {
     install(&[("strace", "strace"), ("kcat", "kcat -V")])?;
     process::run(cargo().args(["build", "--quiet", "--release"]))?;
-    let place = Place::new()?;
-    let broker = Broker::start(&place)?;
-    // The topic is made, and everything has been used once.
+    let paths = InteropPaths::new()?;
+    let broker = Broker::start(&paths)?;
+    // Warm up: create the topic and exercise every path once.
     write(&broker, BATCHES / 10)?;
-    let once = traced(&broker, place.installed(), BATCHES)?;
-    let twice = traced(&broker, place.installed(), 2 * BATCHES)?;
+    let once = traced(&broker, paths.installed(), BATCHES)?;
+    let twice = traced(&broker, paths.installed(), 2 * BATCHES)?;
     broker.stop().map_err(Failure::Found)?;
-    let took = |more: u64, less: u64| (more as f64 - less as f64) / BATCHES as f64;
+    let per_batch = |more: u64, less: u64| (more as f64 - less as f64) / BATCHES as f64;
     let what = "produce of 1 record of 100 B, acks=all, one in flight".to_owned();
     Ok(Counts::from([
         (
             (what.clone(), Unit::SystemCalls),
-            took(twice.work, once.work),
+            per_batch(twice.work, once.work),
         ),
         (
             (what, Unit::HandOvers),
-            took(twice.hand_overs, once.hand_overs),
+            per_batch(twice.hand_overs, once.hand_overs),
         ),
     ]))
 }
 
-/// So many batches, each sent when the one before it was answered.
+/// Produces `batches` batches with one in flight at a time.
 fn write(broker: &Broker, batches: usize) -> Result<(), Failure> {
     let failed = |error| Failure::Start("kcat".into(), error);
     let mut kcat = Command::new("kcat")
@@ -79,19 +79,19 @@ fn write(broker: &Broker, batches: usize) -> Result<(), Failure> {
     }
 }
 
-/// System calls by what they are for.
+/// System call counts by purpose.
 #[derive(Debug, PartialEq, Eq)]
 struct Calls {
-    /// Those that move bytes or sync them.
+    /// Calls that move or sync bytes.
     work: u64,
-    /// Those of [`HAND_OVERS`].
+    /// Calls in [`HAND_OVERS`].
     hand_overs: u64,
 }
 
-/// The system calls of the broker while so many batches are written.
-fn traced(broker: &Broker, folder: &Path, batches: usize) -> Result<Calls, Failure> {
+/// Counts the broker's system calls while `batches` batches are produced.
+fn traced(broker: &Broker, dir: &Path, batches: usize) -> Result<Calls, Failure> {
     let failed = |error| Failure::Start("strace".into(), error);
-    let summary = folder.join("strace.txt");
+    let summary = dir.join("strace.txt");
     let mut strace = Command::new("strace")
         .args(["-f", "-c", "-U", "calls,name", "-o"])
         .arg(&summary)
@@ -101,32 +101,32 @@ fn traced(broker: &Broker, folder: &Path, batches: usize) -> Result<Calls, Failu
         .map_err(failed)?;
     let attached = wait_until_attached(&mut strace);
     let written = attached.and_then(|()| write(broker, batches));
-    // It detaches and writes its summary when it is interrupted.
+    // On SIGINT, strace detaches and writes its summary.
     process::run(Command::new("kill").args(["-INT", &strace.id().to_string()]))?;
     strace.wait().map_err(failed)?;
     written?;
     let text = fs::read_to_string(&summary).map_err(failed)?;
-    calls(&text).ok_or_else(|| Failure::Found(format!("strace does not say how many: {text}")))
+    calls(&text).ok_or_else(|| Failure::Found(format!("failed to parse strace's summary: {text}")))
 }
 
-/// It says so of each thread, on its standard error.
+/// Waits for strace to report on standard error that it has attached.
 fn wait_until_attached(strace: &mut Child) -> Result<(), Failure> {
-    let mut said = String::new();
+    let mut output = String::new();
     if let Some(stderr) = strace.stderr.take() {
         let mut lines = BufReader::new(stderr);
-        while lines.read_line(&mut said).is_ok_and(|read| read > 0) {
-            if said.contains(" attached") {
-                // The rest is read by nobody, and is short.
+        while lines.read_line(&mut output).is_ok_and(|read| read > 0) {
+            if output.contains(" attached") {
+                // Keep the pipe open. The remaining output is short, so it need not be read.
                 strace.stderr = Some(lines.into_inner());
                 return Ok(());
             }
         }
     }
-    let said = said.trim().to_owned();
-    Err(Failure::Start("strace".into(), io::Error::other(said)))
+    let output = output.trim().to_owned();
+    Err(Failure::Start("strace".into(), io::Error::other(output)))
 }
 
-/// From strace's table of calls and names, which a line with their total ends.
+/// Parses strace's summary table, which ends with a `total` line.
 fn calls(summary: &str) -> Option<Calls> {
     let mut calls = Calls {
         work: 0,
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn work_and_hand_overs_are_told_apart_in_a_summary() {
+    fn summary_separates_io_calls_from_scheduling_calls() {
         let summary = "    calls syscall\n--------- ----------------\n      500 fdatasync\n      \
                        900 futex\n      501 writev\n       99 write\n---------\n     2000 total\n";
         let expected = Calls {

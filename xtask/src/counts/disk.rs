@@ -1,4 +1,4 @@
-//! What the broker asks of the simulated disk: `ottla-sim counts`.
+//! Counts the broker's operations on the simulated disk, with `ottla-sim counts`.
 
 use std::{collections::BTreeMap, process::Command};
 
@@ -8,7 +8,7 @@ use super::{Counts, Unit};
 use crate::{process::Failure, sim};
 
 #[derive(Deserialize)]
-struct Took {
+struct DiskCost {
     operations: f64,
     bytes: f64,
 }
@@ -19,15 +19,15 @@ pub(super) fn count() -> Result<Counts, Failure> {
         .output()
         .map_err(|error| Failure::Start("ottla-sim".into(), error))?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        return Err(Failure::Found(said));
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        return Err(Failure::Found(stderr));
     }
-    let counts: BTreeMap<String, Took> = serde_json::from_slice(&output.stdout)
+    let counts: BTreeMap<String, DiskCost> = serde_json::from_slice(&output.stdout)
         .map_err(|error| Failure::Found(format!("ottla-sim counts: {error}")))?;
-    let counts = counts.into_iter().flat_map(|(what, took)| {
+    let counts = counts.into_iter().flat_map(|(what, cost)| {
         [
-            ((what.clone(), Unit::DiskOperations), took.operations),
-            ((what, Unit::DiskBytes), took.bytes),
+            ((what.clone(), Unit::DiskOperations), cost.operations),
+            ((what, Unit::DiskBytes), cost.bytes),
         ]
     });
     Ok(counts.collect())

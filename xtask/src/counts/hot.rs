@@ -1,8 +1,8 @@
-//! The hot functions under valgrind: `core/examples/counted.rs`.
+//! Measures the hot functions under valgrind, with `core/examples/counted.rs`.
 //!
-//! Each is run so many times and twice as many; the difference is what the repetitions took, without
-//! the program's start and the case's own preparations. callgrind counts instructions, dhat what is
-//! allocated and, in its mode for it, what `memcpy` and its like copy.
+//! Each case runs N and 2N times. The difference is the cost of N iterations, without program
+//! start-up and setup. callgrind counts instructions. dhat counts allocations and, in copy mode,
+//! the bytes that `memcpy` and similar functions copy.
 
 use std::process::{Command, Stdio};
 
@@ -12,8 +12,8 @@ use crate::process::{self, Failure, cargo, root};
 const CASES: [(&str, &str); 7] = [
     ("append-small", "append of 1 record of 100 B, acks=all"),
     ("append-batch", "append of 100 records of 100 B, acks=all"),
-    ("fetch-tail", "deciding a fetch at the end"),
-    ("fetch-old", "deciding a fetch of an old batch"),
+    ("fetch-tail", "planning a fetch at the log end"),
+    ("fetch-old", "planning a fetch of an old batch"),
     (
         "decode-produce",
         "decoding a produce request for 16 partitions",
@@ -22,15 +22,15 @@ const CASES: [(&str, &str); 7] = [
     ("read-records", "reading a batch of 100 records"),
 ];
 
-const TIMES: u64 = 1_000;
+const ITERATIONS: u64 = 1_000;
 
-/// A tool of valgrind's, and which of its figures are whose.
+/// A valgrind tool, and the unit of each number that it reports.
 struct Tool {
     arguments: &'static [&'static str],
     figures: &'static [(Figure, Unit)],
 }
 
-/// Where a figure stands in what the tool says at its end.
+/// Selects a number in the tool's summary.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Figure {
     /// `Collected : N`
@@ -60,7 +60,7 @@ const TOOLS: [Tool; 3] = [
 
 pub(super) fn count() -> Result<Counts, Failure> {
     install(&[("valgrind", "valgrind")])?;
-    // With the broker, or the crates that it shares with this would be built anew with other features.
+    // Include the broker package. Otherwise the shared crates are rebuilt with different features.
     process::run(
         cargo()
             .args(["build", "--quiet", "--release", "--package", "ottla"])
@@ -69,10 +69,13 @@ pub(super) fn count() -> Result<Counts, Failure> {
     let mut counts = Counts::new();
     for (case, what) in CASES {
         for tool in &TOOLS {
-            let (once, twice) = (run(tool, case, TIMES)?, run(tool, case, 2 * TIMES)?);
+            let (once, twice) = (
+                run(tool, case, ITERATIONS)?,
+                run(tool, case, 2 * ITERATIONS)?,
+            );
             for (figure, unit) in tool.figures {
-                let took = figure.find(&twice)? - figure.find(&once)?;
-                counts.insert((what.to_owned(), *unit), took / TIMES as f64);
+                let cost = figure.find(&twice)? - figure.find(&once)?;
+                counts.insert((what.to_owned(), *unit), cost / ITERATIONS as f64);
             }
         }
     }
@@ -94,8 +97,8 @@ fn run(tool: &Tool, case: &str, times: u64) -> Result<String, Failure> {
 }
 
 impl Figure {
-    fn find(self, said: &str) -> Result<f64, Failure> {
-        let lines = said.lines().filter_map(|line| line.split_once("== "));
+    fn find(self, summary: &str) -> Result<f64, Failure> {
+        let lines = summary.lines().filter_map(|line| line.split_once("== "));
         let found = lines.map(|(_, words)| words).find_map(|words| {
             let words: Vec<&str> = words.split_whitespace().collect();
             match (self, &words[..]) {
@@ -107,7 +110,8 @@ impl Figure {
                 _ => None,
             }
         });
-        found.ok_or_else(|| Failure::Found(format!("valgrind does not say {self:?}: {said}")))
+        found
+            .ok_or_else(|| Failure::Found(format!("failed to parse valgrind's summary: {summary}")))
     }
 }
 
@@ -116,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_found_in_what_valgrind_says() {
+    fn figures_are_parsed_from_valgrind_summaries() {
         let callgrind = "==7== Events    : Ir\n==7== Collected : 123456\n==7== \n";
         assert_eq!(Figure::Collected.find(callgrind).ok(), Some(123_456.0));
         let dhat = "==7== Total:     1,234,567 bytes in 8,901 blocks\n==7== At t-gmax: 5 bytes in 1 blocks\n";

@@ -1,36 +1,36 @@
-//! `cargo xtask counts`: what the fast path costs, counted and not timed.
+//! `cargo xtask counts`: measures the cost of the fast path with counters instead of timers.
 //!
-//! Wall time on a shared machine is noise, so CI cannot hold it. What it holds is counted: instructions,
-//! allocations and copied bytes of the hot functions under valgrind ([`hot`]), the system calls of a
-//! release build ([`calls`]), and what the broker asks of the simulated disk ([`disk`]). Each count has a
-//! limit in `docs/benchmarks/counts.toml` ([`kept`]): one that is exceeded fails, and a limit is moved
-//! by `--write`, with the reason beside it.
+//! Wall time on a shared machine is too noisy for CI. CI instead checks the instructions,
+//! allocations and copied bytes of the hot functions under valgrind ([`hot`]), the system calls of
+//! a release build ([`calls`]), and the broker's operations on the simulated disk ([`disk`]). Each
+//! count has a limit in `docs/benchmarks/counts.toml` ([`limits`]), and exceeding it fails the
+//! command. `--write` updates the limits and records the reason.
 
 #![allow(clippy::print_stdout, reason = "the table is the command's output")]
 
 mod calls;
 mod disk;
 mod hot;
-mod kept;
+mod limits;
 
 use std::collections::BTreeMap;
 
-use self::kept::{Kept, Verdict};
+use self::limits::{Limits, Verdict};
 use crate::process::Failure;
 
 const USAGE: &str = "\
 usage: cargo xtask counts [OPTION...]
 
-Counts instructions, allocations, copies, system calls and disk operations, and fails where one is
-above its limit in docs/benchmarks/counts.toml. Needs valgrind, strace and kcat, and installs them by
-apt-get where it is root.
+Counts instructions, allocations, copies, system calls and disk operations. Fails if a count
+exceeds its limit in docs/benchmarks/counts.toml. Needs valgrind, strace and kcat, and installs
+them with apt-get when run as root.
 
-  --only LIST     of hot, calls, disk: only these, with commas between them; one that cannot be counted fails
-  --write REASON  makes what is counted now the limit, where it differs, for this reason
+  --only LIST     count only these comma-separated groups (hot, calls, disk); fail if one cannot run
+  --write REASON  set each limit that differs to the measured count, and record REASON
 ";
 
-/// What is counted, and by how much a count may be off: a compiler's next release or a timer moves
-/// some of them a little.
+/// The unit of a count. Some units have a tolerance, because compiler releases and timers change
+/// them slightly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Unit {
     Instructions,
@@ -57,15 +57,15 @@ impl Unit {
         }
     }
 
-    /// Of a hundred.
-    fn slack(self) -> f64 {
+    /// The allowed deviation from the limit, in percent.
+    fn tolerance(self) -> f64 {
         match self {
-            // Which memcpy the C library takes depends on the processor.
+            // The C library selects its `memcpy` by processor model.
             Self::Instructions => 10.0,
             Self::BytesCopied => 5.0,
             Self::SystemCalls => 30.0,
-            // Shown, not held: whether a thread still looks for work when the next piece comes, or sleeps and
-            // must be woken, is the scheduler's to say (13 to 19 calls for the same binary).
+            // Reported but not enforced. The scheduler decides whether a thread is still polling
+            // when work arrives or must be woken (13 to 19 calls for the same binary).
             Self::HandOvers => f64::INFINITY,
             Self::Allocations | Self::BytesAllocated | Self::DiskOperations | Self::DiskBytes => {
                 0.0
@@ -74,10 +74,10 @@ impl Unit {
     }
 }
 
-/// Counts by what was done and in which unit.
+/// Counts, keyed by operation and unit.
 type Counts = BTreeMap<(String, Unit), f64>;
 
-/// Someone who counts.
+/// A function that measures one group of counts.
 type Counter = fn() -> Result<Counts, Failure>;
 
 const COUNTERS: [(&str, Counter); 3] = [
@@ -100,7 +100,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         if options.only.is_empty() || options.only.iter().any(|only| only == name) {
             match count() {
                 Ok(more) => counts.extend(more),
-                // Where nothing may be traced or installed, the rest is still held, unless this was asked for by name.
+                // If this machine forbids tracing or installing, still check the other groups. A
+                // group named by `--only` must succeed.
                 Err(Failure::Start(program, error)) if options.only.is_empty() => {
                     println!("NOT COUNTED ({name}): {program}: {error}");
                 }
@@ -108,28 +109,28 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
             }
         }
     }
-    let mut kept = Kept::read()?;
+    let mut limits = Limits::read()?;
     if let Some(reason) = &options.write {
-        kept.take(&counts, reason);
-        return kept.write();
+        limits.update(&counts, reason);
+        return limits.write();
     }
     let mut above = Vec::new();
-    let mut held = 0;
+    let mut passed = 0;
     for ((what, unit), count) in &counts {
-        let verdict = kept.judge(what, *unit, *count);
+        let verdict = limits.check(what, *unit, *count);
         println!("{count:>12.1}  {:<16} {what:<52} {verdict}", unit.name());
         match verdict {
             Verdict::Above { .. } | Verdict::Unknown => above.push(what.as_str()),
-            Verdict::Within | Verdict::Below { .. } => held += 1,
+            Verdict::Within | Verdict::Below { .. } => passed += 1,
         }
     }
     if above.is_empty() {
-        println!("{held} passed, 0 failed");
+        println!("{passed} passed, 0 failed");
         return Ok(());
     }
     above.dedup();
     Err(Failure::Found(format!(
-        "above its limit, or without one: {}; if that is as it should be: cargo xtask counts --write REASON",
+        "over the limit or without a limit: {}; if this is intended, run cargo xtask counts --write REASON",
         above.join("; ")
     )))
 }
@@ -154,7 +155,7 @@ impl Options {
     }
 }
 
-/// Installs what is missing of Debian's packages, as root.
+/// Installs missing Debian packages, which requires root.
 fn install(programs: &[(&str, &str)]) -> Result<(), Failure> {
     use std::process::Command;
     let missing = programs
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn options_are_read_and_wrong_ones_refused() {
+    fn valid_options_are_parsed_and_invalid_ones_rejected() {
         assert_eq!(parse(&[]), Some(Options::default()));
         let parsed = parse(&["--only", "hot,disk", "--write", "a copy less"]);
         let options = Options {
@@ -191,13 +192,13 @@ mod tests {
             write: Some("a copy less".into()),
         };
         assert_eq!(parsed, Some(options));
-        for wrong in [
+        for invalid in [
             &["--only", "cold"][..],
             &["--write"],
             &["--write", " "],
             &["hot", "disk"],
         ] {
-            assert_eq!(parse(wrong), None, "{wrong:?}");
+            assert_eq!(parse(invalid), None, "{invalid:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The binaries: without a library of the system's, and without the paths of the machine that built them.
+//! Builds statically linked binaries that contain no paths of the build machine.
 
 use std::{
     env,
@@ -14,40 +14,42 @@ use crate::{
     sim::{self, executable},
 };
 
-/// Where everything seems to have been built.
+/// The path that replaces the source directory in the binaries.
 pub(super) const SOURCES: &str = "/ottla";
 
-/// How a release is built.
+/// The target and compiler flags of a release build.
 pub(super) struct Build<'a> {
     release: &'a Release,
-    /// What rustc calls the kind of machine.
+    /// The rustc target triple.
     pub(super) triple: String,
     flags: Vec<String>,
     c_flags: String,
 }
 
 impl<'a> Build<'a> {
-    /// With musl, which is made to be linked in. Where its target or its C compiler cannot be had, with glibc, which cannot
-    /// look names of hosts up without its files.
+    /// Selects musl, which is designed for static linking. If its target or C compiler is
+    /// unavailable, falls back to glibc, whose host name resolution needs its shared files at run
+    /// time.
     pub(super) fn new(release: &'a Release) -> Result<Self, Failure> {
-        let of = |c_library| format!("{}-unknown-linux-{c_library}", env::consts::ARCH);
-        let mut triple = of("musl");
+        let triple_for = |c_library| format!("{}-unknown-linux-{c_library}", env::consts::ARCH);
+        let mut triple = triple_for("musl");
         let mut rustup = Command::new("rustup");
-        let there = run(rustup
+        let has_musl = run(rustup
             .args(["target", "add", &triple])
             .stderr(Stdio::null()))
         .is_ok()
-            && (compiles() || apt_get(&["musl-tools"]).is_ok() && compiles());
-        if !there {
-            triple = of("gnu");
-            println!("musl cannot be had here: glibc is linked in");
+            && (has_musl_compiler() || apt_get(&["musl-tools"]).is_ok() && has_musl_compiler());
+        if !has_musl {
+            triple = triple_for("gnu");
+            println!("musl is unavailable; linking glibc statically");
         }
         let home = env::var_os("CARGO_HOME").map(PathBuf::from);
         let home = home.or_else(|| Some(env::home_dir()?.join(".cargo")));
-        // Of those that fit the last counts: the sources lie where they are built. What libraries generate there names the
-        // place, and with it symbols would change.
+        // The last matching prefix wins, so the source directory comes after the build directory
+        // that contains it. Generated code refers to the build directory, which would otherwise
+        // change the symbols.
         let maps = [
-            (Some(release.folder.clone()), "/built"),
+            (Some(release.dir.clone()), "/built"),
             (Some(release.root.clone()), SOURCES),
             (home, "/cargo"),
         ];
@@ -72,9 +74,9 @@ impl<'a> Build<'a> {
         })
     }
 
-    /// Builds the three binaries and copies them to a folder.
-    pub(super) fn binaries(&self, folder: &Path) -> Result<(), Failure> {
-        fs::create_dir_all(folder).map_err(at(folder))?;
+    /// Builds the three binaries and copies them to `dir`.
+    pub(super) fn binaries(&self, dir: &Path) -> Result<(), Failure> {
+        fs::create_dir_all(dir).map_err(at(dir))?;
         let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         cargo
             .args([
@@ -86,26 +88,26 @@ impl<'a> Build<'a> {
             ])
             .arg(self.release.root.join("Cargo.toml"))
             .arg("--target-dir")
-            .arg(&self.release.folder)
+            .arg(&self.release.dir)
             .args(["--package", "ottla", "--package", "ottla-load"])
             .arg("--message-format=json-render-diagnostics");
-        self.build(cargo, &[], &["ottla", "ottla-load"], folder)?;
-        let simulator = sim::build_command(&self.release.root, &self.release.folder.join("sim"));
-        self.build(simulator, &["--cfg", "madsim"], &[sim::PROGRAM], folder)
+        self.build(cargo, &[], &["ottla", "ottla-load"], dir)?;
+        let simulator = sim::build_command(&self.release.root, &self.release.dir.join("sim"));
+        self.build(simulator, &["--cfg", "madsim"], &[sim::PROGRAM], dir)
     }
 
     fn build(
         &self,
         mut cargo: Command,
-        more: &[&str],
+        extra_flags: &[&str],
         names: &[&str],
-        folder: &Path,
+        dir: &Path,
     ) -> Result<(), Failure> {
         let flags = self
             .flags
             .iter()
             .map(String::as_str)
-            .chain(more.iter().copied());
+            .chain(extra_flags.iter().copied());
         let flags: Vec<&str> = flags.collect();
         let output = cargo
             .env("CARGO_BUILD_TARGET", &self.triple)
@@ -115,7 +117,7 @@ impl<'a> Build<'a> {
             )
             .env("CFLAGS", &self.c_flags)
             .env("CARGO_INCREMENTAL", "0")
-            // The allocator, which is written in C, says when it was compiled: this long after 1970.
+            // The allocator's C code embeds its compile time. Fix that at the Unix epoch.
             .env("SOURCE_DATE_EPOCH", "0")
             .stdout(Stdio::piped())
             .spawn()
@@ -125,16 +127,16 @@ impl<'a> Build<'a> {
             return Err(Failure::Status("cargo build".into(), output.status.code()));
         }
         for name in names {
-            let (made, copy) = (executable(&output, name)?, folder.join(name));
-            fs::copy(&made, &copy).map_err(at(&copy))?;
+            let (built, copy) = (executable(&output, name)?, dir.join(name));
+            fs::copy(&built, &copy).map_err(at(&copy))?;
         }
         Ok(())
     }
 }
 
 /// Whether there is a C compiler for musl.
-fn compiles() -> bool {
+fn has_musl_compiler() -> bool {
     let mut compiler = Command::new("musl-gcc");
-    let told = compiler.arg("--version").output();
-    told.is_ok_and(|told| told.status.success())
+    let output = compiler.arg("--version").output();
+    output.is_ok_and(|output| output.status.success())
 }

@@ -1,17 +1,17 @@
-//! `cargo xtask dist`: the tests, then a release archive of which the binaries need nothing but the kernel.
+//! `cargo xtask dist`: runs the tests, then builds a release archive of static binaries.
 //!
-//! What is released is the commit, of which a clone is built, and not the folder as it happens to be. The same commit gives
-//! the same bytes wherever that is done: paths are left out, and every time is the commit's. `--twice` shows it.
+//! The release is built from a clone of the last commit, not from the working tree. The build is
+//! reproducible: paths are remapped, and all timestamps are the commit's. `--twice` verifies this.
 
 #![allow(
     clippy::print_stdout,
-    reason = "where the archive is is the command's output"
+    reason = "the archive's path is the command's output"
 )]
 
 mod build;
 mod notices;
 mod pack;
-mod trial;
+mod smoke_test;
 
 use std::{
     env, fs,
@@ -26,27 +26,28 @@ use crate::{
 
 const USAGE: &str = "usage: cargo xtask dist [--no-tests] [--no-trial] [--twice]";
 
-/// What is released.
+/// The inputs of a release build.
 struct Release {
-    /// Where it is built.
-    folder: PathBuf,
-    /// The sources.
+    /// The build directory.
+    dir: PathBuf,
+    /// The root of the cloned sources.
     root: PathBuf,
-    /// Seconds since 1970: the commit's, or what SOURCE_DATE_EPOCH says.
+    /// The commit time in seconds since 1970, used as `SOURCE_DATE_EPOCH`.
     time: String,
 }
 
 impl Release {
-    /// Of the last commit.
-    fn new(folder: PathBuf) -> Result<Self, Failure> {
-        let sources = folder.join("sources");
+    /// Checks out the last commit under `dir`.
+    fn new(dir: PathBuf) -> Result<Self, Failure> {
+        let sources = dir.join("sources");
         fs::create_dir_all(&sources).map_err(at(&sources))?;
-        let git = |words: &[&str]| {
+        let git = |args: &[&str]| {
             let mut git = Command::new("git");
-            git.current_dir(&sources).args(words);
+            git.current_dir(&sources).args(args);
             git
         };
-        // What has not changed since the last release keeps its time, and is not compiled again.
+        // Reuse the checkout, so that unchanged files keep their modification times and are not
+        // recompiled.
         run(&mut git(&["init", "--quiet"]))?;
         run(git(&["fetch", "--quiet"]).arg(root()).arg("HEAD"))?;
         run(&mut git(&[
@@ -59,13 +60,13 @@ impl Release {
         run(&mut git(&["clean", "--quiet", "-xdff"]))?;
         let time = output(&mut git(&["log", "-1", "--format=%ct"]))?;
         Ok(Self {
-            folder,
+            dir,
             root: sources,
             time: time.trim().to_owned(),
         })
     }
 
-    /// `ottla-VERSION-linux-ARCH`, of the archive and of the folder in it.
+    /// `ottla-VERSION-linux-ARCH`: the name of the archive and of its top-level directory.
     fn name() -> String {
         format!(
             "ottla-{}-linux-{}",
@@ -77,31 +78,31 @@ impl Release {
     /// Builds everything and packs it.
     fn make(&self) -> Result<PathBuf, Failure> {
         let build = build::Build::new(self)?;
-        let folder = self.folder.join(Self::name());
-        empty(&folder)?;
-        build.binaries(&folder.join("bin"))?;
-        pack::help(&folder)?;
-        pack::files(&self.root, &folder)?;
-        notices::write(self, &build, &folder)?;
-        pack::archive(self, &folder)
+        let dir = self.dir.join(Self::name());
+        empty(&dir)?;
+        build.binaries(&dir.join("bin"))?;
+        pack::help(&dir)?;
+        pack::files(&self.root, &dir)?;
+        notices::write(self, &build, &dir)?;
+        pack::archive(self, &dir)
     }
 }
 
-/// Makes a folder, without what was in it.
-fn empty(folder: &Path) -> Result<(), Failure> {
-    if folder.exists() {
-        fs::remove_dir_all(folder).map_err(at(folder))?;
+/// Creates an empty directory, removing any existing contents.
+fn empty(dir: &Path) -> Result<(), Failure> {
+    if dir.exists() {
+        fs::remove_dir_all(dir).map_err(at(dir))?;
     }
-    fs::create_dir_all(folder).map_err(at(folder))
+    fs::create_dir_all(dir).map_err(at(dir))
 }
 
-/// What went wrong with a file.
+/// Adds the path to an I/O error.
 fn at(path: &Path) -> impl FnOnce(std::io::Error) -> Failure {
     let path = path.display().to_string();
     move |error| Failure::Start(path, error)
 }
 
-/// Runs the tests, makes the archive and tries it.
+/// Runs the tests, builds the archive and smoke-tests it.
 pub(crate) fn dist(arguments: &[String]) -> Result<(), Failure> {
     let (mut tests, mut trial, mut twice) = (true, true, false);
     for argument in arguments {
@@ -117,33 +118,33 @@ pub(crate) fn dist(arguments: &[String]) -> Result<(), Failure> {
     }
     let archive = Release::new(root().join("target/dist"))?.make()?;
     if trial {
-        trial::run_trial(&archive)?;
+        smoke_test::run_smoke_test(&archive)?;
     }
     if twice {
-        again(&archive)?;
+        verify_reproducible(&archive)?;
     }
     println!("{}", archive.display());
     Ok(())
 }
 
-/// Makes the archive once more in another folder.
-fn again(archive: &Path) -> Result<(), Failure> {
-    let elsewhere = env::temp_dir().join(format!("ottla-dist-{}", std::process::id()));
-    let second = Release::new(elsewhere.clone())?.make()?;
+/// Builds the archive again in another directory, and compares the two.
+fn verify_reproducible(archive: &Path) -> Result<(), Failure> {
+    let second_dir = env::temp_dir().join(format!("ottla-dist-{}", std::process::id()));
+    let second = Release::new(second_dir.clone())?.make()?;
     let same = run(Command::new("cmp").arg(archive).arg(&second));
     let same = same.map_err(|_| {
         let files = differing(archive, &second).join(", ");
         Failure::Found(format!(
-            "the same sources gave two archives, which differ in: {files}"
+            "the build is not reproducible; these files differ: {files}"
         ))
     });
-    let removed = fs::remove_dir_all(&elsewhere).map_err(at(&elsewhere));
+    let removed = fs::remove_dir_all(&second_dir).map_err(at(&second_dir));
     same.and(removed)?;
-    println!("ok the_same_sources_give_the_same_bytes_in_two_folders");
+    println!("ok builds_in_two_directories_are_identical");
     Ok(())
 }
 
-/// The files that are not the same in two archives, by the sums that lie beside those.
+/// Lists the files whose checksums differ between two archives.
 fn differing(first: &Path, second: &Path) -> Vec<String> {
     let sums = |archive: &Path| {
         let list = archive.with_file_name(Release::name()).join("SHA256SUMS");

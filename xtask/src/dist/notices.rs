@@ -1,4 +1,5 @@
-//! Whose work is in the binaries: the licences of all libraries, and a list of them for programs (CycloneDX).
+//! Writes the third-party notices: the licences of all libraries, and a CycloneDX SBOM for each
+//! binary.
 
 use std::{
     fs,
@@ -12,28 +13,28 @@ use super::{
 };
 use crate::process::{Failure, run};
 
-/// Pinned, so that the same sources give the same text.
+/// The versions are pinned, so that the output is reproducible.
 const TOOLS: [(&str, &str, &[&str]); 2] = [
     ("cargo-about", "0.9.1", &["--features", "cli"]),
     ("cargo-cyclonedx", "0.5.9", &[]),
 ];
 
-/// What a list is called before it is packed.
-const LIST: &str = "ottla.cdx";
+/// The file name that `cargo-cyclonedx` writes, without its extension.
+const SBOM_NAME: &str = "ottla.cdx";
 
-/// What is packed, and the folder of its crate.
+/// The packaged binaries, each with its crate's directory.
 const CRATES: [(&str, &str); 3] = [
     ("ottla", "server"),
     ("ottla-load", "client/load"),
     ("ottla-sim", "sim"),
 ];
 
-pub(super) fn write(release: &Release, build: &Build<'_>, folder: &Path) -> Result<(), Failure> {
+pub(super) fn write(release: &Release, build: &Build<'_>, dir: &Path) -> Result<(), Failure> {
     let tools = tools()?;
-    licences(release, &tools, folder)?;
-    let lists = folder.join("sbom");
-    fs::create_dir_all(&lists).map_err(at(&lists))?;
-    // It writes beside every Cargo.toml of the workspace.
+    licences(release, &tools, dir)?;
+    let sbom_dir = dir.join("sbom");
+    fs::create_dir_all(&sbom_dir).map_err(at(&sbom_dir))?;
+    // The tool writes an SBOM next to every Cargo.toml in the workspace.
     run(Command::new(tools.join("cargo-cyclonedx"))
         .current_dir(&release.root)
         .args([
@@ -45,23 +46,24 @@ pub(super) fn write(release: &Release, build: &Build<'_>, folder: &Path) -> Resu
             "1.5",
             "--no-build-deps",
         ])
-        .args(["--target", &build.triple, "--override-filename", LIST])
+        .args(["--target", &build.triple, "--override-filename", SBOM_NAME])
         .env("SOURCE_DATE_EPOCH", &release.time))?;
-    let here = release.root.display().to_string();
+    let source_root = release.root.display().to_string();
     for (name, source) in CRATES {
-        let made = release.root.join(source).join(format!("{LIST}.json"));
-        let list = fs::read_to_string(&made)
-            .map_err(at(&made))?
-            .replace(&here, SOURCES);
-        let copy = lists.join(format!("{name}.cdx.json"));
-        fs::write(&copy, list).map_err(at(&copy))?;
+        let generated = release.root.join(source).join(format!("{SBOM_NAME}.json"));
+        let sbom = fs::read_to_string(&generated)
+            .map_err(at(&generated))?
+            .replace(&source_root, SOURCES);
+        let copy = sbom_dir.join(format!("{name}.cdx.json"));
+        fs::write(&copy, sbom).map_err(at(&copy))?;
     }
     Ok(())
 }
 
-fn licences(release: &Release, tools: &Path, folder: &Path) -> Result<(), Failure> {
-    let own = release.root.join("xtask/dist");
-    // The build has fetched what it needs. What reads the licences wants to see the libraries of all systems.
+fn licences(release: &Release, tools: &Path, dir: &Path) -> Result<(), Failure> {
+    let config_dir = release.root.join("xtask/dist");
+    // The build fetched only this platform's dependencies, but `cargo-about` needs those of all
+    // platforms.
     run(crate::process::cargo()
         .current_dir(&release.root)
         .args(["fetch", "--quiet", "--locked"]))?;
@@ -76,21 +78,21 @@ fn licences(release: &Release, tools: &Path, folder: &Path) -> Result<(), Failur
             "--fail",
             "--config",
         ])
-        .arg(own.join("about.toml"))
+        .arg(config_dir.join("about.toml"))
         .arg("--output-file")
-        .arg(folder.join("LICENCES-OF-LIBRARIES.txt"))
-        .arg(own.join("licences.hbs")))
+        .arg(dir.join("LICENCES-OF-LIBRARIES.txt"))
+        .arg(config_dir.join("licences.hbs")))
 }
 
-/// The folder of the tools, which are built once.
+/// Installs the tools if necessary, and returns their directory.
 fn tools() -> Result<PathBuf, Failure> {
-    let folder = crate::process::root().join("target/tools");
-    for (tool, version, words) in TOOLS {
+    let dir = crate::process::root().join("target/tools");
+    for (tool, version, args) in TOOLS {
         run(crate::process::cargo()
             .args(["install", "--quiet", "--locked", "--root"])
-            .arg(&folder)
+            .arg(&dir)
             .args([tool, "--version", version])
-            .args(words))?;
+            .args(args))?;
     }
-    Ok(folder.join("bin"))
+    Ok(dir.join("bin"))
 }

@@ -1,4 +1,4 @@
-//! What is in the archive beside the binaries, and the archive itself.
+//! Collects the archive's supporting files and creates the archive.
 
 use std::{
     fs,
@@ -9,7 +9,7 @@ use std::{
 use super::{Release, at};
 use crate::process::{Failure, output, run};
 
-/// Files of the sources, and where they are in the archive.
+/// Source files, each with its path in the archive.
 const FILES: [(&str, &str); 5] = [
     ("LICENSE", "LICENSE"),
     ("xtask/dist/README.md", "README.md"),
@@ -18,9 +18,9 @@ const FILES: [(&str, &str); 5] = [
     ("xtask/dist/ottla.service", "config/ottla.service"),
 ];
 
-/// Documents and scenarios, which are where they are in the sources, so that what points from one to the other does there too. Of a
-/// folder all files.
-const KEPT: [&str; 6] = [
+/// Documents and scenarios that keep their source paths, so that relative links still work. A
+/// directory includes all of its files.
+const COPIED_AS_IS: [&str; 6] = [
     "docs/operations.md",
     "docs/loading.md",
     "docs/adr",
@@ -29,14 +29,14 @@ const KEPT: [&str; 6] = [
     "scenarios",
 ];
 
-/// Manual pages and completion scripts, which the binaries write themselves.
-pub(super) fn help(folder: &Path) -> Result<(), Failure> {
-    let (manual, completions) = (folder.join("man/man1"), folder.join("completions"));
+/// Has the binaries generate their manual pages and completion scripts.
+pub(super) fn help(dir: &Path) -> Result<(), Failure> {
+    let (manual, completions) = (dir.join("man/man1"), dir.join("completions"));
     for new in [&manual, &completions] {
         fs::create_dir_all(new).map_err(at(new))?;
     }
     for name in ["ottla", "ottla-load", "ottla-sim"] {
-        run(Command::new(folder.join("bin").join(name))
+        run(Command::new(dir.join("bin").join(name))
             .arg("help-files")
             .arg(&completions))?;
     }
@@ -52,40 +52,41 @@ pub(super) fn help(folder: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Configuration, documents and scenarios.
-pub(super) fn files(root: &Path, folder: &Path) -> Result<(), Failure> {
-    let mut kept = Vec::new();
-    for name in KEPT {
+/// Copies the configuration, documents and scenarios.
+pub(super) fn files(root: &Path, dir: &Path) -> Result<(), Failure> {
+    let mut copies = Vec::new();
+    for name in COPIED_AS_IS {
         let path = root.join(name);
         if path.is_file() {
-            kept.push((name.to_owned(), name.to_owned()));
+            copies.push((name.to_owned(), name.to_owned()));
             continue;
         }
         for file in fs::read_dir(&path).map_err(at(&path))?.flatten() {
             let name = format!("{name}/{}", file.file_name().to_string_lossy());
-            kept.push((name.clone(), name));
+            copies.push((name.clone(), name));
         }
     }
     let named = FILES.map(|(from, to)| (from.to_owned(), to.to_owned()));
-    for (from, to) in named.into_iter().chain(kept) {
-        let (from, to) = (root.join(from), folder.join(to));
-        let parent = to.parent().unwrap_or(folder);
+    for (from, to) in named.into_iter().chain(copies) {
+        let (from, to) = (root.join(from), dir.join(to));
+        let parent = to.parent().unwrap_or(dir);
         fs::create_dir_all(parent).map_err(at(parent))?;
         fs::copy(&from, &to).map_err(at(&from))?;
     }
     Ok(())
 }
 
-/// Packs a folder, with the sums of its files in it and its own beside it.
-pub(super) fn archive(release: &Release, folder: &Path) -> Result<PathBuf, Failure> {
-    let sums = output(Command::new("sh").current_dir(folder).args([
+/// Creates the archive of `dir`. It contains the checksums of its files, and its own checksum is
+/// written next to it.
+pub(super) fn archive(release: &Release, dir: &Path) -> Result<PathBuf, Failure> {
+    let sums = output(Command::new("sh").current_dir(dir).args([
         "-c",
         "find . -type f -print0 | LC_ALL=C sort -z | xargs -0 sha256sum",
     ]))?;
-    let list = folder.join("SHA256SUMS");
+    let list = dir.join("SHA256SUMS");
     fs::write(&list, sums).map_err(at(&list))?;
     let name = Release::name();
-    let archive = release.folder.join(format!("{name}.tar.gz"));
+    let archive = release.dir.join(format!("{name}.tar.gz"));
     let file = fs::File::create(&archive).map_err(at(&archive))?;
     let mut tar = Command::new("tar");
     let mut tar = tar
@@ -103,11 +104,11 @@ pub(super) fn archive(release: &Release, folder: &Path) -> Result<PathBuf, Failu
             &format!("--mtime=@{}", release.time),
         ])
         .arg("--directory")
-        .args([&release.folder, Path::new(&name)])
+        .args([&release.dir, Path::new(&name)])
         .stdout(Stdio::piped())
         .spawn()
         .map_err(|error| Failure::Start("tar".into(), error))?;
-    // Its own name and time are left out.
+    // Omit the file name and timestamp from the gzip header.
     let mut gzip = Command::new("gzip");
     gzip.args(["-9", "--no-name"]).stdout(file);
     run(gzip.stdin(tar.stdout.take().map_or_else(Stdio::null, Stdio::from)))?;
@@ -118,11 +119,8 @@ pub(super) fn archive(release: &Release, folder: &Path) -> Result<PathBuf, Failu
         return Err(Failure::Status("tar".into(), packed.code()));
     }
     let mut sum = Command::new("sha256sum");
-    let sum = output(
-        sum.current_dir(&release.folder)
-            .arg(format!("{name}.tar.gz")),
-    )?;
-    let beside = release.folder.join(format!("{name}.tar.gz.sha256"));
-    fs::write(&beside, sum).map_err(at(&beside))?;
+    let sum = output(sum.current_dir(&release.dir).arg(format!("{name}.tar.gz")))?;
+    let checksum_file = release.dir.join(format!("{name}.tar.gz.sha256"));
+    fs::write(&checksum_file, sum).map_err(at(&checksum_file))?;
     Ok(archive)
 }

@@ -1,49 +1,49 @@
-//! How long a check took, by the clock that only goes on and by the one that is set.
+//! Times a check with both the monotonic clock and the wall clock.
 //!
-//! Kafka's Java clients measure their time-outs by the wall clock. Where a machine's is set half a minute
-//! forward, as on a virtual machine that was paused, whatever waits just then has timed out: a fault of the
-//! machine's, which looks like a broker that did not answer.
+//! Kafka's Java clients measure timeouts with the wall clock. If it jumps forward by half a minute,
+//! as on a resumed virtual machine, every pending operation times out. That looks like an
+//! unresponsive broker, but is a fault of the machine.
 
 use std::{
     fmt,
     time::{Duration, Instant, SystemTime},
 };
 
-/// A clock that differs by more was set.
-const SET_MIN: Duration = Duration::from_secs(2);
+/// A larger difference between the two clocks counts as a jump.
+const JUMP_MIN: Duration = Duration::from_secs(2);
 
 /// Both clocks at one moment.
 pub(super) struct Clocks {
-    steady: Instant,
+    monotonic: Instant,
     wall: SystemTime,
 }
 
 impl Clocks {
     pub(super) fn read() -> Self {
         Self {
-            steady: Instant::now(),
+            monotonic: Instant::now(),
             wall: SystemTime::now(),
         }
     }
 
-    /// Whether the wall clock was set since.
-    pub(super) fn were_set(&self) -> bool {
-        let should_be = self.wall + self.steady.elapsed();
-        let off = match SystemTime::now().duration_since(should_be) {
+    /// Whether the wall clock has jumped since this reading.
+    pub(super) fn has_jumped(&self) -> bool {
+        let expected = self.wall + self.monotonic.elapsed();
+        let skew = match SystemTime::now().duration_since(expected) {
             Ok(ahead) => ahead,
             Err(behind) => behind.duration(),
         };
-        off > SET_MIN
+        skew > JUMP_MIN
     }
 }
 
 impl fmt::Display for Clocks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let seconds = self.steady.elapsed().as_secs_f64();
+        let seconds = self.monotonic.elapsed().as_secs_f64();
         write!(f, "{seconds:.1} s")?;
-        if self.were_set() {
+        if self.has_jumped() {
             let wall = self.wall.elapsed().unwrap_or_default().as_secs_f64();
-            write!(f, ", {wall:.1} s by the wall clock, which was set")?;
+            write!(f, ", {wall:.1} s by the wall clock, which jumped")?;
         }
         Ok(())
     }
@@ -54,12 +54,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wall_clock_that_was_set_forward_or_back_is_noticed() {
+    fn forward_and_backward_clock_jumps_are_detected() {
         let now = Clocks::read();
-        let (steady, hour) = (now.steady, Duration::from_secs(3600));
-        assert!(!now.were_set());
+        let (monotonic, hour) = (now.monotonic, Duration::from_secs(3600));
+        assert!(!now.has_jumped());
         for wall in [now.wall - hour, now.wall + hour] {
-            assert!(Clocks { steady, wall }.were_set());
+            assert!(Clocks { monotonic, wall }.has_jumped());
         }
     }
 }

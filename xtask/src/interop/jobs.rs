@@ -1,4 +1,4 @@
-//! Which suites run beside each other.
+//! Groups the suites into jobs that run concurrently.
 
 use std::{
     panic::resume_unwind,
@@ -10,31 +10,32 @@ use std::{
 };
 
 use super::{
-    CLUSTER, CONFIGS, HADOOP, KAFKA_DIR, KILLS, PICTURE, Place, TAKEOVER, Tally, WIRE, kills,
-    loader,
+    CLUSTER, CONFIGS, HADOOP, InteropPaths, KAFKA_DIR, KILLS, PICTURE, TAKEOVER, Tally, WIRE,
+    kills, loader,
 };
 use crate::{
     broker::Broker,
     process::{Failure, root},
 };
 
-/// Suites with a broker, or with brokers of their own, in the order in which they are begun: the longest first.
-const APART: [&str; 6] = [HADOOP, KAFKA_DIR, TAKEOVER, CLUSTER, KILLS, CONFIGS];
+/// Suites that do not share a broker with others, in start order: the longest first.
+const ISOLATED: [&str; 6] = [HADOOP, KAFKA_DIR, TAKEOVER, CLUSTER, KILLS, CONFIGS];
 
-/// The suites that need a broker, as they are run: those of a job one after the other.
-pub(super) fn of(suites: &[&'static str], is_elsewhere: bool) -> Vec<Vec<&'static str>> {
-    let known = [&APART[..], &[WIRE, PICTURE]].concat();
-    let together = suites.iter().filter(|suite| !known.contains(suite));
-    let mut jobs = vec![together.copied().collect::<Vec<_>>()];
-    let apart = APART.into_iter().filter(|suite| suites.contains(suite));
-    let apart = apart.filter(|suite| !is_elsewhere || *suite == HADOOP);
-    jobs.extend(apart.map(|suite| vec![suite]));
+/// Groups the suites that need a broker into jobs. The suites of one job run sequentially.
+pub(super) fn of(suites: &[&'static str], is_external: bool) -> Vec<Vec<&'static str>> {
+    let known = [&ISOLATED[..], &[WIRE, PICTURE]].concat();
+    let shared = suites.iter().filter(|suite| !known.contains(suite));
+    let mut jobs = vec![shared.copied().collect::<Vec<_>>()];
+    let isolated = ISOLATED.into_iter().filter(|suite| suites.contains(suite));
+    let isolated = isolated.filter(|suite| !is_external || *suite == HADOOP);
+    jobs.extend(isolated.map(|suite| vec![suite]));
     jobs.retain(|job| !job.is_empty());
     jobs
 }
 
-impl Place {
-    /// Runs two at a time: they wait for brokers half of the time. What all but the first say comes when they are done.
+impl InteropPaths {
+    /// Runs two jobs at a time, because they spend half of their time waiting for brokers. Every
+    /// job except the first buffers its output until it finishes.
     pub(super) fn run_jobs(
         &self,
         jobs: &[Vec<&str>],
@@ -49,21 +50,23 @@ impl Place {
                 let Some(job) = jobs.get(at) else {
                     return Ok(());
                 };
-                let mut own = Tally {
-                    held: (at > 0).then(String::new),
+                let mut job_tally = Tally {
+                    buffer: (at > 0).then(String::new),
                     ..Tally::default()
                 };
-                let done = self.run_job(job, against, &mut own);
+                let done = self.run_job(job, against, &mut job_tally);
                 let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
-                tally.add(own);
+                tally.add(job_tally);
                 done?;
             }
         };
         thread::scope(|scope| {
-            let beside = scope.spawn(work);
-            let here = work();
-            let beside = beside.join().unwrap_or_else(|panic| resume_unwind(panic));
-            here.and(beside)
+            let background = scope.spawn(work);
+            let foreground = work();
+            let background = background
+                .join()
+                .unwrap_or_else(|panic| resume_unwind(panic));
+            foreground.and(background)
         })
     }
 
@@ -77,8 +80,8 @@ impl Place {
         let first = suites.first().copied().unwrap_or_default();
         match (first, against) {
             (KAFKA_DIR | CONFIGS | CLUSTER | TAKEOVER, _) => {
-                let folder = self.installed.join(first);
-                return self.run_suites(suites, &binary.to_string_lossy(), Some(&folder), tally);
+                let dir = self.installed.join(first);
+                return self.run_suites(suites, &binary.to_string_lossy(), Some(&dir), tally);
             }
             (KILLS, _) => {
                 kills(&binary, tally);
@@ -90,10 +93,10 @@ impl Place {
         if let Some(address) = against {
             return self.run_suites(suites, address, None, tally);
         }
-        let broker = Broker::start_beside(self, first)?;
+        let broker = Broker::start_for_check(self, first)?;
         let data = broker.data.clone();
         self.run_suites(suites, &broker.address, Some(&data), tally)?;
-        tally.count("the_broker_stops_cleanly_when_told", broker.stop());
+        tally.count("broker_shuts_down_cleanly", broker.stop());
         Ok(())
     }
 }
@@ -104,8 +107,8 @@ mod tests {
 
     #[test]
     fn suites_that_share_a_broker_are_one_job_and_the_others_one_each() {
-        let wanted = ["python", WIRE, KILLS, "java", HADOOP, CLUSTER];
-        let jobs = of(&wanted, false);
+        let suites = ["python", WIRE, KILLS, "java", HADOOP, CLUSTER];
+        let jobs = of(&suites, false);
         assert_eq!(
             jobs,
             [
@@ -115,7 +118,7 @@ mod tests {
                 vec![KILLS]
             ]
         );
-        let jobs = of(&wanted, true);
+        let jobs = of(&suites, true);
         assert_eq!(jobs, [vec!["python", "java"], vec![HADOOP]]);
         assert!(of(&[WIRE], false).is_empty());
     }

@@ -1,7 +1,7 @@
-//! The suite `picture`: pages of the simulator, opened in headless Chromium.
+//! The `picture` suite: opens the simulator's timeline view in headless Chromium.
 //!
-//! It lies here and not among the tests because it needs a browser; its screenshots are left in
-//! `target/interop/picture/` to be looked at.
+//! It is an interop suite because it needs a browser. It leaves screenshots in
+//! `target/interop/picture/` for inspection.
 
 use std::{
     fs,
@@ -9,17 +9,17 @@ use std::{
     process::{Command, Stdio},
 };
 
-use super::{PICTURE, Place, Tally};
+use super::{InteropPaths, PICTURE, Tally};
 use crate::{
     process::{Failure, apt_get, run},
     sim,
 };
 
-/// The seed of the story that the browser is shown.
+/// The seed of the scenario that the browser displays.
 const SEED: &str = "3";
 
-impl Place {
-    /// Chromium by apt-get, and what drives it by npm.
+impl InteropPaths {
+    /// Installs Chromium with apt-get, and its driver with npm.
     pub(super) fn install_browser(&self) -> Result<(), Failure> {
         if Command::new("chromium").arg("--version").output().is_err() {
             apt_get(&["--no-install-recommends", "chromium", "fonts-dejavu-core"])?;
@@ -29,31 +29,31 @@ impl Place {
             .args(["ci", "--silent", "--no-audit", "--no-fund"]))
     }
 
-    /// Makes the pages and opens them.
+    /// Generates the pages and opens them.
     pub(super) fn picture(&self, tally: &mut Tally) -> Result<(), Failure> {
-        let folder = self.installed.join(PICTURE);
+        let dir = self.installed.join(PICTURE);
         let failed = |error| Failure::Start(PICTURE.into(), error);
-        fs::create_dir_all(&folder).map_err(failed)?;
-        let pages = self.pages(&folder)?;
-        tally.say(format_args!("-- {PICTURE}"));
+        fs::create_dir_all(&dir).map_err(failed)?;
+        let pages = self.pages(&dir)?;
+        tally.print(format_args!("-- {PICTURE}"));
         let script = self.sources.join(PICTURE).join("picture.js");
         let browser = || {
             let mut browser = Command::new("node");
-            browser.arg(&script).args(&pages).arg(&folder);
+            browser.arg(&script).args(&pages).arg(&dir);
             browser
         };
         self.count(PICTURE, browser, tally)
     }
 
-    /// The page of a run that fails, and that of the run made by hand, which loses a record.
-    fn pages(&self, folder: &std::path::Path) -> Result<[PathBuf; 2], Failure> {
-        let pages = [folder.join("run.html"), folder.join("hand.html")];
+    /// Generates two pages: one for a failing run, and one for a synthetic run that loses a record.
+    fn pages(&self, dir: &std::path::Path) -> Result<[PathBuf; 2], Failure> {
+        let pages = [dir.join("run.html"), dir.join("hand.html")];
         for page in &pages {
-            // An old page must not stand for one that was not made.
+            // A stale page must not hide a failure to generate the new one.
             let _ = fs::remove_file(page);
         }
         let failed = |error| Failure::Start("ottla-sim".into(), error);
-        // It fails, as it should; that the page is there is what counts.
+        // The run is expected to fail. Only the page matters.
         Command::new(sim::build()?)
             .arg("replay")
             .arg(self.sources.join(PICTURE).join("story.toml"))
@@ -71,7 +71,7 @@ impl Place {
             .stdout(Stdio::null()))?;
         match pages.iter().find(|page| !page.exists()) {
             Some(missing) => Err(Failure::Found(format!(
-                "{} was not made",
+                "{} was not generated",
                 missing.display()
             ))),
             None => Ok(pages),

@@ -1,17 +1,18 @@
-//! Finding the function that a piece of Rust source is in, by its braces: comments, strings and characters are passed
-//! over, and nothing else is understood.
+//! Finds the function that contains a piece of Rust source, by matching braces. The scanner skips
+//! comments, strings and character literals, and parses nothing else.
 
 use std::ops::Range;
 
-/// The innermost function whose body holds all of `piece`, in bytes between its braces. None if there is none, or
-/// if it cannot end in two places: a `const fn` asks for nothing at run time, and what is returned as `impl` is one
-/// type.
+/// Returns the byte range between the braces of the innermost function that contains `piece`.
+/// Returns `None` if there is none, or if the function cannot have a second body. A `const fn`
+/// cannot check the mutant switch at run time, and an `impl Trait` result must have a single type.
 pub(super) fn around(source: &str, piece: &Range<usize>) -> Option<Range<usize>> {
-    let holds = |body: &&Body| body.range.start <= piece.start && piece.end <= body.range.end;
+    let contains_piece =
+        |body: &&Body| body.range.start <= piece.start && piece.end <= body.range.end;
     let bodies = bodies(source);
     let innermost = bodies
         .iter()
-        .filter(holds)
+        .filter(contains_piece)
         .min_by_key(|body| body.range.len())?;
     innermost.can_return.then(|| innermost.range.clone())
 }
@@ -22,9 +23,9 @@ struct Body {
     can_return: bool,
 }
 
-/// What the scan is in the middle of.
+/// A bracket that the scanner has opened.
 enum Open {
-    /// A function's body, from here on.
+    /// A function body, which begins at `start`.
     Function { start: usize, can_return: bool },
     /// Any other bracket.
     Other,
@@ -33,7 +34,7 @@ enum Open {
 fn bodies(source: &str) -> Vec<Body> {
     let bytes = source.as_bytes();
     let (mut bodies, mut open) = (Vec::new(), Vec::new());
-    // Where the last `fn` stands whose body has not begun, and how deep.
+    // The position and nesting depth of the last `fn` whose body has not started.
     let mut signature: Option<(usize, usize)> = None;
     let mut at = 0;
     while let Some(&byte) = bytes.get(at) {
@@ -87,7 +88,7 @@ fn word(bytes: &[u8], at: usize) -> usize {
     at + bytes[at..].iter().take_while(is_in).count()
 }
 
-/// The end of a comment, string or character that begins at `at`.
+/// Returns the end of the comment, string or character literal that starts at `at`, if any.
 fn skipped(source: &str, at: usize) -> Option<usize> {
     let rest = &source[at..];
     let upto = |found: Option<usize>| Some(found.map_or(source.len(), |end| at + end));
@@ -112,7 +113,7 @@ fn skipped(source: &str, at: usize) -> Option<usize> {
     }
     match rest.as_bytes() {
         [b'"', ..] => upto(closed(rest, b'"')),
-        // Else it is a lifetime.
+        // A quote that does not start a character literal starts a lifetime.
         [b'\'', b'\\', ..] => upto(closed(rest, b'\'')),
         [b'\'', ..] => {
             let mut letters = rest.char_indices().skip(2);
@@ -123,7 +124,7 @@ fn skipped(source: &str, at: usize) -> Option<usize> {
     }
 }
 
-/// Behind the next such quote that is not escaped.
+/// Returns the position after the next unescaped `quote`.
 fn closed(text: &str, quote: u8) -> Option<usize> {
     let mut bytes = text.bytes().enumerate().skip(1);
     while let Some((at, byte)) = bytes.next() {
@@ -141,12 +142,12 @@ mod tests {
     use super::*;
 
     fn found(source: &str) -> Option<&str> {
-        let at = source.find("HERE").expect("it is there");
+        let at = source.find("HERE").expect("it exists");
         around(source, &(at..at + 4)).map(|body| &source[body])
     }
 
     #[test]
-    fn the_innermost_function_is_found_past_what_only_looks_like_braces() {
+    fn innermost_function_is_found_despite_braces_in_literals_and_comments() {
         let source = r##"
 impl<T> A<T> where T: Fn(u8) -> u8 {
     fn other(&self) { 1 }
@@ -155,14 +156,14 @@ impl<T> A<T> where T: Fn(u8) -> u8 {
         /* } */ HERE; match x { _ => {} }
     }
 }"##;
-        let body = found(source).expect("it is in one");
+        let body = found(source).expect("the marker is in a function");
         assert!(body.starts_with("\n        let x") && body.ends_with("{} }\n    "));
         let nested = "fn a() { fn b() { HERE } b() }";
         assert_eq!(found(nested), Some(" HERE "));
     }
 
     #[test]
-    fn what_is_in_no_function_or_cannot_end_in_two_places_is_not_found() {
+    fn constants_const_fns_and_impl_trait_functions_are_not_found() {
         for source in [
             "const A: u8 = HERE;",
             "trait B { fn a(&self); const C: [u8; 1] = { HERE }; }",

@@ -1,4 +1,4 @@
-//! A mutant's file.
+//! The TOML format of a mutant.
 
 use std::{
     fs,
@@ -9,44 +9,47 @@ use serde::Deserialize;
 
 use crate::{process::Failure, sim::PROGRAM};
 
-/// Seeds that a mutant is fuzzed with if nothing else is said.
+/// Default number of fuzzing seeds per mutant.
 pub(super) const SEEDS: u64 = 200;
 
-/// A mutant as its file says.
+/// A deliberate bug, and the checks that must detect it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Mutant {
     /// The file's name without `.toml`.
     #[serde(skip)]
     pub(super) name: String,
-    /// Which bug it is, in one sentence.
-    pub(super) says: String,
-    /// The source file, from the root of the tree.
+    /// The bug, in one sentence.
+    #[serde(alias = "says")]
+    pub(super) description: String,
+    /// The source file, relative to the workspace root.
     pub(super) file: String,
-    /// A piece of its text that is there exactly once.
+    /// Text that occurs exactly once in the source file.
     pub(super) find: String,
-    /// What stands there instead.
+    /// The replacement for `find`.
     pub(super) replace: String,
-    /// The invariants of which one should catch it.
+    /// The invariants that should catch the mutant. One violation is enough.
     #[serde(default)]
     pub(super) invariant: Invariants,
-    /// A test that should fail, in place of all runs: where nothing that the simulator has time for would show it.
+    /// A unit test that should fail, instead of any simulator run. Used when no simulation of
+    /// practical length would expose the bug.
     pub(super) test: Option<Test>,
-    /// An example application of the simulator that should fail, in place of scenarios and of the fuzzing.
+    /// An example application of the simulator that should fail, instead of scenarios and fuzzing.
     pub(super) example: Option<String>,
-    /// A scenario that should fail, from the root of the tree or beside this file: run before the
-    /// fuzzing.
+    /// A scenario that should fail. It runs before fuzzing. The path is relative to the workspace
+    /// root or to the mutant's file.
     pub(super) scenario: Option<PathBuf>,
-    /// Other scenarios that must fail with it, from the root of the tree: what shows that they can.
-    #[serde(default)]
-    pub(super) stories: Vec<PathBuf>,
-    /// Each scenario is run with seed 1 and on up to this one, until it fails.
+    /// Further scenarios that must fail with this mutant, relative to the workspace root. They
+    /// prove that those scenarios can fail.
+    #[serde(default, alias = "stories")]
+    pub(super) scenarios: Vec<PathBuf>,
+    /// Each scenario runs with seeds 1 up to this number, until it fails.
     #[serde(default = "scenario_seeds")]
     pub(super) scenario_seeds: u64,
-    /// At most so many seeds.
+    /// Maximum number of fuzzing seeds.
     #[serde(default = "seeds")]
     pub(super) seeds: u64,
-    /// Whether the seeds draw clusters of several nodes.
+    /// Whether fuzzing generates multi-node clusters.
     #[serde(default)]
     pub(super) cluster: bool,
 }
@@ -55,9 +58,9 @@ pub(super) struct Mutant {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Test {
-    /// The package that it is in.
+    /// The package that contains the test.
     pub(super) package: String,
-    /// Its path there.
+    /// The test's module path and name.
     pub(super) path: String,
 }
 
@@ -88,45 +91,44 @@ fn seeds() -> u64 {
     SEEDS
 }
 
-/// Any change of the broker's timing gives each seed another history: a story that fails in every second one must still be found to fail.
-/// What is not needed is not run.
+/// Any change in the broker's timing changes the history of every seed. A scenario that fails for
+/// only half of its seeds must still be detected. Seeds after the first failure do not run.
 fn scenario_seeds() -> u64 {
     20
 }
 
 impl Mutant {
-    /// The executable that it should fail in.
+    /// The executable that should fail with this mutant.
     pub(super) fn program(&self) -> &str {
         self.example.as_deref().unwrap_or(PROGRAM)
     }
 
-    /// Reads a file's text. The error names line, key and what was expected.
+    /// Parses a mutant file. The error includes the line, the key and the expected value.
     pub(super) fn parse(name: &str, text: &str) -> Result<Self, String> {
         let mut mutant: Self = toml::from_str(text).map_err(|error| error.to_string())?;
         name.clone_into(&mut mutant.name);
         if mutant.find.is_empty() || mutant.find == mutant.replace {
-            return Err("`find` must be some text, and `replace` another".to_owned());
+            return Err("`find` must be non-empty and differ from `replace`".to_owned());
         }
         if mutant.invariant.names().is_empty() == mutant.test.is_none() {
-            return Err("either `invariant` or `test` must say what catches it".to_owned());
+            return Err("exactly one of `invariant` and `test` must be set".to_owned());
         }
         Ok(mutant)
     }
 
-    /// The source with the mutant in it.
+    /// Returns `source` with the mutant applied.
     pub(super) fn apply(&self, source: &str) -> Result<String, String> {
         match source.matches(&self.find).count() {
             1 => Ok(source.replacen(&self.find, &self.replace, 1)),
             count => Err(format!(
-                "mutant {}: its `find` is {count} times in {}, expected once: bring it up to date \
-                 with the source",
+                "mutant {}: `find` occurs {count} times in {}, expected once; update the mutant",
                 self.name, self.file
             )),
         }
     }
 }
 
-/// The mutants of a folder, by name.
+/// Reads all mutants in `dir`, sorted by name.
 pub(super) fn read_all(dir: &Path) -> Result<Vec<Mutant>, Failure> {
     let failed = |error| Failure::Start(dir.display().to_string(), error);
     let mut mutants = Vec::new();
@@ -139,13 +141,13 @@ pub(super) fn read_all(dir: &Path) -> Result<Vec<Mutant>, Failure> {
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
         let mut mutant = Mutant::parse(&name, &text)
             .map_err(|error| Failure::Found(format!("{}: {error}", path.display())))?;
-        let beside = mutant.scenario.as_ref().map(|scenario| dir.join(scenario));
-        mutant.scenario = beside.filter(|path| path.exists()).or(mutant.scenario);
+        let sibling = mutant.scenario.as_ref().map(|scenario| dir.join(scenario));
+        mutant.scenario = sibling.filter(|path| path.exists()).or(mutant.scenario);
         mutants.push(mutant);
     }
     if mutants.is_empty() {
         return Err(Failure::Found(format!(
-            "{} holds no mutant: expected are files that end in .toml",
+            "no mutants in {}: expected .toml files",
             dir.display()
         )));
     }
@@ -159,8 +161,8 @@ mod tests {
     use crate::process::root;
 
     #[test]
-    fn every_shipped_mutant_applies_to_the_source_and_names_what_catches_it() {
-        let mutants = read_all(&root().join("mutants")).expect("they are right");
+    fn every_shipped_mutant_applies_and_names_an_existing_check() {
+        let mutants = read_all(&root().join("mutants")).expect("the mutants are valid");
         assert!(mutants.len() >= 40, "{} are shipped", mutants.len());
         for mutant in mutants {
             let name = &mutant.name;
@@ -169,7 +171,7 @@ mod tests {
             if let Err(error) = mutant.apply(&source) {
                 panic!("{error}");
             }
-            for scenario in mutant.scenario.iter().chain(&mutant.stories) {
+            for scenario in mutant.scenario.iter().chain(&mutant.scenarios) {
                 assert!(root().join(scenario).exists(), "{name}: no {scenario:?}");
             }
             let check = root().join("sim/src/check");
@@ -177,33 +179,38 @@ mod tests {
                 let known = ["panic", "run", "expect", "process", "application"]
                     .contains(&invariant.as_str())
                     || check.join(format!("{invariant}.rs")).exists();
-                assert!(known, "{name}: there is no invariant {invariant}");
+                assert!(known, "{name}: unknown invariant {invariant}");
             }
             if let Some(Test { path, .. }) = &mutant.test {
                 let function = path.rsplit("::").next().unwrap_or(path);
                 let file = root().join(&mutant.file);
-                // Its module's tests, or those of the one around it.
-                let folders = file.ancestors().skip(1).take(2);
-                let tests = folders.flat_map(|folder| {
-                    let tests = fs::read_dir(folder.join("tests")).into_iter().flatten();
-                    let tests = tests.map(|entry| entry.expect("it can be read").path());
-                    tests.chain([folder.join("tests.rs")])
+                // Search the tests of the file's module and of its parent module.
+                let dirs = file.ancestors().skip(1).take(2);
+                let tests = dirs.flat_map(|dir| {
+                    let tests = fs::read_dir(dir.join("tests")).into_iter().flatten();
+                    let tests = tests.map(|entry| entry.expect("the entry is readable").path());
+                    tests.chain([dir.join("tests.rs")])
                 });
                 let mut files = tests.chain([file.clone()]);
-                let is_there = files.any(|file| {
+                let exists = files.any(|file| {
                     let text = fs::read_to_string(file).unwrap_or_default();
                     text.contains(&format!("fn {function}("))
                 });
-                assert!(is_there, "{name}: there is no test {path}");
+                assert!(exists, "{name}: unknown test {path}");
             }
         }
     }
 
-    /// What rot or a stray write leaves is met by a checksum, by two checks of offsets and by the reader's
-    /// own, and clients of a wiped broker are told by an error of the topic, of its id or of the offset. A replica that was
-    /// taken in by what it had in an earlier life is put out again by its leader, which sees it lag. One with an empty disk is
-    /// known by its directory, by its having said no goodbye, and by what it says of itself. No single mutant breaks these.
-    const BY_MORE_THAN_ONE_CHECK: [&str; 5] = [
+    /// Scenarios that no single mutant breaks, because redundant checks protect them:
+    ///
+    /// - A checksum, two offset checks and the consumer's own check detect bit rot and misdirected
+    ///   writes.
+    /// - Clients of a wiped broker get an error for the topic, its ID or the offset.
+    /// - If a replica joins the ISR based on its previous broker epoch, the leader sees it lag and
+    ///   removes it.
+    /// - A replica with an empty disk is recognized by its directory ID, by its unclean shutdown,
+    ///   and by the state that it reports.
+    const REDUNDANTLY_PROTECTED: [&str; 5] = [
         "bit-rot-at-rest.toml",
         "cluster-eligible-replica-returns-empty.toml",
         "misdirected-write.toml",
@@ -213,15 +220,15 @@ mod tests {
 
     #[test]
     fn every_shipped_scenario_is_named_by_a_mutant_that_should_break_it() {
-        let mutants = read_all(&root().join("mutants")).expect("they are right");
-        let scenarios = fs::read_dir(root().join("scenarios")).expect("there are some");
+        let mutants = read_all(&root().join("mutants")).expect("the mutants are valid");
+        let scenarios = fs::read_dir(root().join("scenarios")).expect("the directory exists");
         for scenario in scenarios {
-            let name = scenario.expect("it can be read").file_name();
-            if BY_MORE_THAN_ONE_CHECK.iter().any(|story| name == *story) {
+            let name = scenario.expect("the entry is readable").file_name();
+            if REDUNDANTLY_PROTECTED.iter().any(|exempt| name == *exempt) {
                 continue;
             }
             let named = |mutant: &Mutant| {
-                let mut paths = mutant.scenario.iter().chain(&mutant.stories);
+                let mut paths = mutant.scenario.iter().chain(&mutant.scenarios);
                 paths.any(|path| path.file_name() == Some(&name))
             };
             assert!(mutants.iter().any(named), "no mutant breaks {name:?}");
@@ -229,7 +236,7 @@ mod tests {
     }
 
     const TEXT: &str = "\
-says = 'One.'
+description = 'One.'
 file = 'a.rs'
 find = '''
     one();
@@ -239,33 +246,46 @@ invariant = ['lost_write', 'stuck_operation']
 ";
 
     #[test]
-    fn a_text_that_is_not_there_once_is_refused_with_how_often_it_is() {
-        let mutant = Mutant::parse("m", TEXT).expect("it is right");
+    fn non_unique_find_is_rejected_with_its_match_count() {
+        let mutant = Mutant::parse("m", TEXT).expect("the input is valid");
         assert_eq!(mutant.seeds, SEEDS);
         assert_eq!(mutant.invariant.names().len(), 2);
         assert_eq!(mutant.apply("{\n    one();\n}\n"), Ok("{\n}\n".into()));
         for (source, times) in [("", "0 times"), ("    one();\n    one();\n", "2 times")] {
-            let error = mutant.apply(source).expect_err("it is not there once");
+            let error = mutant.apply(source).expect_err("the match is not unique");
             assert!(error.contains(times) && error.contains("a.rs"), "{error}");
         }
     }
 
     #[test]
-    fn a_mutant_is_for_invariants_or_for_a_test() {
-        let (text, _) = TEXT.split_once("invariant").expect("it is there");
+    fn says_and_stories_are_aliases_of_description_and_scenarios() {
+        let current = format!("{TEXT}scenarios = ['a.toml']\n");
+        let mutant = Mutant::parse("m", &current).expect("the input is valid");
+        assert_eq!(mutant.description, "One.");
+        assert_eq!(mutant.scenarios, [PathBuf::from("a.toml")]);
+
+        let released = current
+            .replace("description =", "says =")
+            .replace("scenarios =", "stories =");
+        assert_eq!(Mutant::parse("m", &released), Ok(mutant));
+    }
+
+    #[test]
+    fn mutant_requires_either_invariants_or_a_test() {
+        let (text, _) = TEXT.split_once("invariant").expect("it exists");
         let test = "test = { package = 'p', path = 'a::b' }\n";
-        let mutant = Mutant::parse("m", &format!("{text}{test}")).expect("it is right");
+        let mutant = Mutant::parse("m", &format!("{text}{test}")).expect("the input is valid");
         assert_eq!(mutant.test.map(|test| test.path).as_deref(), Some("a::b"));
-        for wrong in [text.to_owned(), format!("{TEXT}{test}")] {
-            let error = Mutant::parse("m", &wrong).expect_err("one of both");
+        for invalid in [text.to_owned(), format!("{TEXT}{test}")] {
+            let error = Mutant::parse("m", &invalid).expect_err("exactly one is required");
             assert!(error.contains("`test`"), "{error}");
         }
     }
 
     #[test]
-    fn a_wrong_file_is_refused_with_line_and_key() {
+    fn unknown_key_is_rejected_with_its_line() {
         let error = Mutant::parse("m", &format!("{TEXT}seed = 3\n"));
-        let error = error.expect_err("there is no such key");
+        let error = error.expect_err("the key is unknown");
         assert!(
             error.contains("line 8") && error.contains("seed"),
             "{error}"

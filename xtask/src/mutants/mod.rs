@@ -1,50 +1,50 @@
-//! `cargo xtask mutants`: bugs planted one at a time, to see that the simulator finds them.
+//! `cargo xtask mutants`: injects bugs one at a time, to verify that the simulator detects them.
 //!
-//! A mutant is a small TOML file (`file`, [`file::Mutant`]): a piece of a source file's text, what
-//! breaks it, and the invariant that should catch it. They are planted in a copy of the tree (`tree`), all that
-//! can be in one build (`together`, `body`), each is fuzzed within a budget of seeds, and its failure is shrunk
-//! (`trial`). A few that no run would show are left to a unit test (`tested`). What came of it is printed and, with
-//! `--write`, kept in `docs/mutants.md` (`table`). A mutant that survives is a hole in the checks or in the workloads:
-//! the command fails.
+//! A mutant is a small TOML file ([`file::Mutant`]) that gives a piece of source text, its faulty
+//! replacement, and the invariant that should catch it. Mutants are applied to a copy of the tree
+//! (`tree`), as many as possible in one build (`combined`, `body`). Each is fuzzed within a seed
+//! budget, and its failure is shrunk (`runner`). A unit test checks the few that no simulation
+//! would expose (`unit_test`).
+//!
+//! The command prints the results, and `--write` saves them in `target/mutants.md` (`table`). A
+//! surviving mutant indicates a gap in the checks or the workloads, and fails the command.
 
-#![allow(
-    clippy::print_stdout,
-    reason = "what became of the mutants is the command's output"
-)]
+#![allow(clippy::print_stdout, reason = "the results are the command's output")]
 
 mod body;
+mod combined;
 mod file;
+mod runner;
 mod table;
-mod tested;
-mod together;
 mod tree;
-mod trial;
+mod unit_test;
 
 use std::{collections::BTreeMap, fs, path::PathBuf};
 
-use self::{file::Mutant, table::Table, tree::Tree, trial::Fuzz};
+use self::{file::Mutant, runner::FuzzOptions, table::Table, tree::Tree};
 use crate::process::{Failure, root};
 
 const USAGE: &str = "\
 usage: cargo xtask mutants [OPTION...] [NAME...]
 
-Plants the mutants in a copy of the tree (target/mutants), builds it, fuzzes with each alive in its turn
-until a check fails, and shrinks the failure. Fails if one survives, does not apply or does not build.
+Applies the mutants to a copy of the tree (target/mutants) and builds it. Fuzzes each mutant until
+a check fails, then shrinks the failure. Fails if a mutant survives, does not apply or does not
+build. Invariants in parentheses caught a mutant but are not the ones that its file names.
 
-  NAME...        only these (file names without .toml)
-  --dir DIR      the folder they are in (mutants/)
-  --list         prints their names and sentences, and applies none
-  --seeds N      fuzzes each with so many seeds at most, whatever its file says (200)
-  --jobs N       seeds at a time (all cores)
-  --no-shrink    does not shrink what was found
+  NAME...        run only these mutants (file names without .toml)
+  --dir DIR      read the mutants from DIR (mutants/)
+  --list         print names and descriptions without running anything
+  --seeds N      fuzz each mutant with at most N seeds, overriding its file (200)
+  --jobs N       run N seeds concurrently (one per core)
+  --no-shrink    do not shrink failures
   --shrink-seconds N
-                 takes what is smallest after so many seconds of shrinking (60)
-  --keep         builds each by itself, and leaves its simulator as target/mutants/kept/NAME
-  --write        keeps the table in docs/mutants.md; rows of mutants that are not run stay
+                 stop shrinking after N seconds (60)
+  --keep         build each mutant separately, and save its simulator as target/mutants/kept/NAME
+  --write        save the table in target/mutants.md, keeping the rows of mutants that did not run
 ";
 
-/// Where the table is kept.
-const TABLE: &str = "docs/mutants.md";
+/// The file that `--write` updates.
+const TABLE: &str = "target/mutants.md";
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
@@ -52,7 +52,7 @@ struct Options {
     names: Vec<String>,
     list: bool,
     write: bool,
-    fuzz: Fuzz,
+    fuzz: FuzzOptions,
 }
 
 /// Runs `cargo xtask mutants ARGUMENTS`.
@@ -67,15 +67,15 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         let longest = mutants.iter().map(|mutant| mutant.name.len()).max();
         for mutant in &mutants {
             let width = longest.unwrap_or(0);
-            println!("{:width$}  {}", mutant.name, mutant.says);
+            println!("{:width$}  {}", mutant.name, mutant.description);
         }
         return Ok(());
     }
     try_all(mutants, &options)
 }
 
-/// The table that is kept, without the rows of mutants that are no longer shipped.
-fn kept_table(options: &Options) -> Result<Table, Failure> {
+/// Loads the saved table, without the rows of mutants that have been removed.
+fn load_table(options: &Options) -> Result<Table, Failure> {
     let mut table = match fs::read_to_string(root().join(TABLE)) {
         Ok(text) if options.write => Table::parse(&text),
         _ => Table::default(),
@@ -86,60 +86,62 @@ fn kept_table(options: &Options) -> Result<Table, Failure> {
     Ok(table)
 }
 
-/// Tries one after the other. A table that is to be kept is written after each, so that a long run
-/// may be interrupted.
+/// Runs the mutants in sequence. `--write` saves the table after each, so that a long run can be
+/// interrupted.
 fn try_all(mut mutants: Vec<Mutant>, options: &Options) -> Result<(), Failure> {
-    // Those of one crate follow one another: fewer crates are built anew.
+    // Group the mutants by crate, to rebuild fewer crates.
     mutants.sort_by(|a, b| (&a.file, &a.name).cmp(&(&b.file, &b.name)));
-    let kept = root().join(TABLE);
-    let mut table = kept_table(options)?;
+    let path = root().join(TABLE);
+    let mut table = load_table(options)?;
     let tree = Tree::open()?;
     let built = match options.fuzz.keep {
         true => BTreeMap::new(),
-        false => together::build(&tree, &mutants)?,
+        false => combined::build(&tree, &mutants)?,
     };
-    // What is there is tried first.
+    // Run the mutants of the combined build first.
     mutants.sort_by_key(|mutant| !built.contains_key(&mutant.name));
-    let mut bad = Vec::new();
+    let mut uncaught = Vec::new();
     for (at, mutant) in mutants.iter().enumerate() {
         println!("[{}/{}] {}", at + 1, mutants.len(), mutant.name);
         let verdict = match (&mutant.test, built.get(&mutant.name)) {
-            (Some(test), _) => tested::try_one(&tree, mutant, test)?,
-            (None, Some(simulator)) => trial::look(&tree, simulator, mutant, &options.fuzz)?,
-            (None, None) => trial::try_one(&tree, mutant, &options.fuzz)?,
+            (Some(test), _) => unit_test::try_one(&tree, mutant, test)?,
+            (None, Some(simulator)) => {
+                runner::find_failure(&tree, simulator, mutant, &options.fuzz)?
+            }
+            (None, None) => runner::try_one(&tree, mutant, &options.fuzz)?,
         };
         println!("    {verdict}");
         if !verdict.is_caught() {
-            bad.push(mutant.name.clone());
+            uncaught.push(mutant.name.clone());
         }
         table.set(mutant, &verdict);
         if options.write {
             let text = table.page();
-            fs::write(&kept, text).map_err(|error| Failure::Start(TABLE.into(), error))?;
+            fs::write(&path, text).map_err(|error| Failure::Start(TABLE.into(), error))?;
         }
     }
     println!("\n{}", table.text());
-    match bad.len() {
+    match uncaught.len() {
         0 => Ok(()),
         count => Err(Failure::Found(format!(
             "{count} of {} mutants were not caught: {}",
             mutants.len(),
-            bad.join(", ")
+            uncaught.join(", ")
         ))),
     }
 }
 
-/// The mutants of these names, or all.
+/// Selects the named mutants, or all if `names` is empty.
 fn selected(all: Vec<Mutant>, names: &[String]) -> Result<Vec<Mutant>, Failure> {
     for name in names {
         if !all.iter().any(|mutant| mutant.name == *name) {
             return Err(Failure::Found(format!(
-                "there is no mutant {name}; --list names those there are"
+                "unknown mutant {name}; --list shows all mutants"
             )));
         }
     }
-    let wanted = |mutant: &Mutant| names.is_empty() || names.contains(&mutant.name);
-    Ok(all.into_iter().filter(wanted).collect())
+    let is_selected = |mutant: &Mutant| names.is_empty() || names.contains(&mutant.name);
+    Ok(all.into_iter().filter(is_selected).collect())
 }
 
 fn parse(arguments: &[String]) -> Result<Options, Failure> {
@@ -171,15 +173,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_and_names_are_told_apart() {
+    fn options_and_names_are_parsed_in_any_order() {
         let words = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
-        let options = parse(&words("--seeds 7 a --dir /x --write b")).expect("it is right");
+        let options = parse(&words("--seeds 7 a --dir /x --write b")).expect("the input is valid");
         assert_eq!(options.names, ["a", "b"]);
         assert_eq!(options.fuzz.seeds, Some(7));
         assert_eq!(options.dir, Some(PathBuf::from("/x")));
         assert!(options.write && !options.list);
-        for wrong in ["--seeds", "--seeds many", "--what"] {
-            assert!(matches!(parse(&words(wrong)), Err(Failure::Usage(_))));
+        for invalid in ["--seeds", "--seeds many", "--what"] {
+            assert!(matches!(parse(&words(invalid)), Err(Failure::Usage(_))));
         }
     }
 }

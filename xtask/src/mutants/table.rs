@@ -1,15 +1,15 @@
-//! What became of the mutants, as text and as `docs/mutants.md`.
+//! Formats the mutant results for the terminal and for `target/mutants.md`.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use super::{
     file::{Mutant, SEEDS},
-    trial::Verdict,
+    runner::Verdict,
 };
 
 const COLUMNS: [&str; 7] = [
     "mutant",
-    "what it breaks",
+    "description",
     "caught by",
     "seed",
     "seeds",
@@ -17,34 +17,9 @@ const COLUMNS: [&str; 7] = [
     "faults when shrunk",
 ];
 
-const HEAD: &str = "\
-# Mutants
+const HEAD: &str = "# Mutants\n\n";
 
-Bugs planted in the broker and its client, one at a time, and what the simulator made of each. This
-page is made by `cargo xtask mutants --write`, which tries the files of `mutants/`; `--dir` takes a
-folder from anywhere, names choose among them, `--list` says what they are. A mutant that survives is
-a hole in the checks or in the workloads.
-
-A file holds, in TOML: `says` (the bug, in one sentence), `file` (from the root of the tree), `find`
-(a piece of its text that is there once) and `replace`, `invariant` (the name of what should catch it,
-or a list of which one should), and if wanted `scenario` (a file that should fail, run before the
-fuzzing), `stories` (other scenarios that must fail with it: each of `scenarios/` is named by some
-mutant), `scenario_seeds` (with seed 1 and on up to this one; 20), `seeds` (the budget, 200) and `cluster` (whether they draw clusters
-of several nodes); or `example` (an application of `sim/examples/` that should fail, in place of all that). Where no run that the
-simulator has time for would show it, `test` names the `package` and `path` of a unit test that should fail, in place of
-`invariant`. Text of several lines stands between `'''`.
-
-All of them are in one simulator, each in a second body of its function, and one is alive at a time; what cannot
-be there is built by itself. A seed is one of `cargo sim fuzz`, or that of the scenario which is named; the seconds
-are without the build. What stands in brackets is not among the invariants that the mutant's file names, but
-failed. One that a story which it names lets pass is not counted as caught. With `--no-shrink` the last column stays
-as it was.
-
-What catches a mutant by luck stops doing so when the broker's timing changes. Run all of them before a release.
-
-";
-
-/// Rows by mutant; without the mutant's name.
+/// Result rows, keyed by mutant name.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Table {
     rows: BTreeMap<String, Row>,
@@ -52,11 +27,11 @@ pub(super) struct Table {
 
 type Row = [String; COLUMNS.len() - 1];
 
-/// How the second cell of a row begins whose mutant passed all runs, or the runs of a story that it names.
+/// Prefix of the "caught by" cell if the mutant passed all runs, or passed one of its scenarios.
 const SURVIVED: &str = "SURVIVED";
 
 impl Table {
-    /// Reads the rows of a page.
+    /// Parses the rows of a saved page.
     pub(super) fn parse(page: &str) -> Self {
         let mut rows = BTreeMap::new();
         for line in page.lines() {
@@ -73,7 +48,7 @@ impl Table {
         Self { rows }
     }
 
-    /// Forgets the rows of all other mutants.
+    /// Removes the rows of mutants that are not in `mutants`.
     pub(super) fn keep_only(&mut self, mutants: &[Mutant]) {
         self.rows
             .retain(|name, _| mutants.iter().any(|mutant| mutant.name == *name));
@@ -104,10 +79,10 @@ impl Table {
                 let shrunk_before = || self.rows.get(&mutant.name).map(|row| row[5].clone());
                 let faults = catch.faults.map(|faults| faults.to_string());
                 [
-                    match (&catch.unbroken[..], catch.expected) {
+                    match (&catch.passed_scenarios[..], catch.expected) {
                         ([], true) => names,
                         ([], false) => format!("({names})"),
-                        (stories, _) => format!("{SURVIVED} {}", stories.join(", ")),
+                        (scenarios, _) => format!("{SURVIVED} {}", scenarios.join(", ")),
                     },
                     match &catch.scenario {
                         Some(scenario) => format!("{} of {scenario}", catch.seed),
@@ -119,13 +94,13 @@ impl Table {
                 ]
             }
         };
-        // A bar would end the cell.
-        let says = mutant.says.replace('|', "/");
-        let row = [says, caught, seed, seeds, seconds, faults];
+        // A vertical bar would end the Markdown cell.
+        let description = mutant.description.replace('|', "/");
+        let row = [description, caught, seed, seeds, seconds, faults];
         self.rows.insert(mutant.name.clone(), row);
     }
 
-    /// The page of the documentation.
+    /// Formats the Markdown page.
     pub(super) fn page(&self) -> String {
         let mut text = format!("{HEAD}{}\n\n", self.summary());
         let _ = writeln!(text, "| {} |", COLUMNS.join(" | "));
@@ -136,7 +111,7 @@ impl Table {
         text
     }
 
-    /// The table for a terminal, without the sentences.
+    /// Formats the table for a terminal, without the descriptions.
     pub(super) fn text(&self) -> String {
         let mut lines = vec![[0, 2, 3, 4, 5, 6].map(|column| COLUMNS[column].to_owned())];
         for (name, [_, caught, seed, seeds, seconds, faults]) in &self.rows {
@@ -160,14 +135,14 @@ impl Table {
         let number = |text: &String| text.parse::<u64>().ok();
         let is_caught = |row: &&Row| number(&row[3]).is_some() && !row[1].starts_with(SURVIVED);
         let caught: Vec<&Row> = self.rows.values().filter(is_caught).collect();
-        let soon = |row: &&&Row| number(&row[3]).is_some_and(|seeds| seeds <= SEEDS);
-        // The examples' own simulations have no story that could be shrunk.
+        let within_budget = |row: &&&Row| number(&row[3]).is_some_and(|seeds| seeds <= SEEDS);
+        // Example applications have no scenario to shrink.
         let shrunk = || caught.iter().filter_map(|row| number(&row[5]));
         format!(
-            "{} of {} mutants are caught, {} within {SEEDS} seeds; {} of {} stories shrink to three faults or fewer.",
+            "{} of {} mutants are caught, {} within {SEEDS} seeds; {} of {} failures shrink to three faults or fewer.",
             caught.len(),
             self.rows.len(),
-            caught.iter().filter(soon).count(),
+            caught.iter().filter(within_budget).count(),
             shrunk().filter(|faults| *faults <= 3).count(),
             shrunk().count(),
         )
@@ -177,11 +152,11 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mutants::trial::Catch;
+    use crate::mutants::runner::Catch;
 
     fn mutant(name: &str) -> Mutant {
-        let text = "says='A | b.'\nfile='f'\nfind='x'\nreplace=''\ninvariant='lost_write'";
-        Mutant::parse(name, text).expect("it is right")
+        let text = "description='A | b.'\nfile='f'\nfind='x'\nreplace=''\ninvariant='lost_write'";
+        Mutant::parse(name, text).expect("the input is valid")
     }
 
     fn catch() -> Catch {
@@ -192,16 +167,16 @@ mod tests {
             seed: 12,
             seeds: 12,
             seconds: 3,
-            unbroken: Vec::new(),
+            passed_scenarios: Vec::new(),
             faults: Some(1),
         }
     }
 
     #[test]
-    fn a_mutant_that_one_of_its_stories_lets_pass_is_not_counted_as_caught() {
+    fn mutant_that_passes_one_of_its_scenarios_is_not_counted_as_caught() {
         let mut table = Table::default();
         let mut catch = catch();
-        catch.unbroken.push("scenarios/a.toml".into());
+        catch.passed_scenarios.push("scenarios/a.toml".into());
         table.set(&mutant("one"), &Verdict::Caught(catch));
         let page = table.page();
         assert!(page.contains("0 of 1 mutants are caught"), "{page}");
@@ -209,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_without_shrinking_keeps_how_small_the_story_became_before() {
+    fn run_without_shrinking_keeps_the_previous_fault_count() {
         let mut table = Table::default();
         table.set(&mutant("one"), &Verdict::Caught(catch()));
         let mut again = catch();
@@ -219,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_read_back_and_its_other_rows_stay() {
+    fn page_round_trips_and_updates_keep_other_rows() {
         let mut table = Table::default();
         let caught = Verdict::Caught(catch());
         table.set(&mutant("one"), &caught);
@@ -230,7 +205,7 @@ mod tests {
         table.set(&mutant("two"), &survived);
         let page = table.page();
         assert!(
-            page.contains("1 of 2 mutants are caught, 1 within 200 seeds; 1 of 1 stories shrink")
+            page.contains("1 of 2 mutants are caught, 1 within 200 seeds; 1 of 1 failures shrink")
         );
         let mut again = Table::parse(&page);
         assert_eq!(again, table);

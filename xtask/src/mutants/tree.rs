@@ -1,8 +1,8 @@
-//! The copy of the tree that mutants are planted in, `target/mutants/tree`.
+//! The copy of the source tree that mutants are applied to, `target/mutants/tree`.
 //!
-//! It has a target directory of its own beside it, so that building one mutant after another builds
-//! only what differs. A file is written only if its contents differ, for the same reason. A run that
-//! was interrupted leaves its mutant there: the next one puts the file right before anything else.
+//! The copy has its own target directory, and a file is written only if its contents differ, so
+//! that each build is incremental. An interrupted run leaves its mutant in the copy. The next run
+//! restores the file first.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,36 +13,36 @@ use std::{
 use super::file::Mutant;
 use crate::process::{Failure, root};
 
-/// What is no source, by the beginning of its name.
+/// Name prefixes of files and directories that are not copied.
 const SKIPPED: [&str; 4] = ["target", ".git", "node_modules", "ottla-data"];
 
-/// The copy, as this process alone uses it.
+/// The copy of the tree, locked for this process.
 #[derive(Debug)]
 pub(super) struct Tree {
     source: PathBuf,
     copy: PathBuf,
     target: PathBuf,
-    /// Held while this lives.
+    /// Holds the lock until drop.
     _lock: fs::File,
 }
 
 impl Tree {
-    /// Makes the copy, or makes it equal to the tree.
+    /// Creates the copy, or synchronizes it with the source tree.
     pub(super) fn open() -> Result<Self, Failure> {
-        let place = root().join("target").join("mutants");
-        let failed = |error| Failure::Start(place.display().to_string(), error);
-        fs::create_dir_all(&place).map_err(failed)?;
-        let lock = fs::File::create(place.join("lock")).map_err(failed)?;
+        let dir = root().join("target").join("mutants");
+        let failed = |error| Failure::Start(dir.display().to_string(), error);
+        fs::create_dir_all(&dir).map_err(failed)?;
+        let lock = fs::File::create(dir.join("lock")).map_err(failed)?;
         if lock.try_lock().is_err() {
             return Err(Failure::Found(format!(
                 "{} is in use by another run of this command",
-                place.display()
+                dir.display()
             )));
         }
         let tree = Self {
             source: root(),
-            copy: place.join("tree"),
-            target: place.join("target"),
+            copy: dir.join("tree"),
+            target: dir.join("target"),
             _lock: lock,
         };
         sync(&tree.source, &tree.copy).map_err(failed)?;
@@ -54,22 +54,22 @@ impl Tree {
         &self.copy
     }
 
-    /// Where it is built.
+    /// The copy's cargo target directory.
     pub(super) fn target(&self) -> &Path {
         &self.target
     }
 
-    /// A file as it is.
+    /// Reads a file from the unmodified source tree.
     pub(super) fn original(&self, file: &str) -> Result<String, Failure> {
         fs::read_to_string(self.source.join(file))
             .map_err(|error| Failure::Start(file.to_owned(), error))
     }
 
-    /// Does something while files of the copy have other contents.
+    /// Runs `action` with `files` replaced in the copy, then restores them.
     pub(super) fn with_files<T>(
         &self,
         files: &BTreeMap<String, String>,
-        act: impl FnOnce() -> T,
+        action: impl FnOnce() -> T,
     ) -> Result<T, Failure> {
         let write = |file: &str, contents: &str| {
             fs::write(self.copy.join(file), contents)
@@ -78,18 +78,18 @@ impl Tree {
         for (file, contents) in files {
             write(file, contents)?;
         }
-        let done = act();
+        let result = action();
         for file in files.keys() {
             write(file, &self.original(file)?)?;
         }
-        Ok(done)
+        Ok(result)
     }
 
-    /// Does something while a mutant is in the copy. The inner error says why it does not apply.
+    /// Runs `action` with `mutant` applied. The inner error explains why the mutant does not apply.
     pub(super) fn with<T>(
         &self,
         mutant: &Mutant,
-        act: impl FnOnce() -> T,
+        action: impl FnOnce() -> T,
     ) -> Result<Result<T, String>, Failure> {
         let mutated = match self.original(&mutant.file) {
             Ok(source) => mutant.apply(&source),
@@ -97,17 +97,17 @@ impl Tree {
         };
         match mutated {
             Ok(mutated) => self
-                .with_files(&BTreeMap::from([(mutant.file.clone(), mutated)]), act)
+                .with_files(&BTreeMap::from([(mutant.file.clone(), mutated)]), action)
                 .map(Ok),
             Err(error) => Ok(Err(error)),
         }
     }
 }
 
-/// Makes `to` hold what `from` holds, and nothing else.
+/// Makes `to` an exact copy of `from`.
 fn sync(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
-    let mut kept = BTreeSet::new();
+    let mut copied = BTreeSet::new();
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -117,20 +117,20 @@ fn sync(from: &Path, to: &Path) -> io::Result<()> {
         {
             continue;
         }
-        let (source, place) = (entry.path(), to.join(&name));
+        let (source, copy) = (entry.path(), to.join(&name));
         if entry.file_type()?.is_dir() {
-            sync(&source, &place)?;
+            sync(&source, &copy)?;
         } else {
             let contents = fs::read(&source)?;
-            if fs::read(&place).ok().as_ref() != Some(&contents) {
-                fs::write(&place, contents)?;
+            if fs::read(&copy).ok().as_ref() != Some(&contents) {
+                fs::write(&copy, contents)?;
             }
         }
-        kept.insert(name);
+        copied.insert(name);
     }
     for entry in fs::read_dir(to)? {
         let entry = entry?;
-        if kept.contains(&entry.file_name()) {
+        if copied.contains(&entry.file_name()) {
             continue;
         }
         match entry.file_type()?.is_dir() {
@@ -146,11 +146,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_becomes_equal_and_what_is_equal_is_not_written() {
-        let place = std::env::temp_dir().join(format!("ottla-mutants-{}", std::process::id()));
-        let (from, to) = (place.join("from"), place.join("to"));
+    fn sync_mirrors_the_source_and_skips_unchanged_files() {
+        let dir = std::env::temp_dir().join(format!("ottla-mutants-{}", std::process::id()));
+        let (from, to) = (dir.join("from"), dir.join("to"));
         let write = |path: PathBuf, text: &str| {
-            fs::create_dir_all(path.parent().expect("it has one")).expect("a folder");
+            fs::create_dir_all(path.parent().expect("the path has a parent")).expect("a directory");
             fs::write(path, text).expect("a file");
         };
         write(from.join("a.rs"), "same");
@@ -160,11 +160,11 @@ mod tests {
         write(to.join("b/c.rs"), "old");
         write(to.join("gone/d.rs"), "old");
         let before = fs::metadata(to.join("a.rs")).and_then(|file| file.modified());
-        sync(&from, &to).expect("it works");
+        sync(&from, &to).expect("the sync succeeds");
         let after = fs::metadata(to.join("a.rs")).and_then(|file| file.modified());
         assert_eq!(before.expect("a time"), after.expect("a time"));
-        assert_eq!(fs::read(to.join("b/c.rs")).expect("it is there"), b"new");
+        assert_eq!(fs::read(to.join("b/c.rs")).expect("it exists"), b"new");
         assert!(!to.join("gone").exists() && !to.join("target").exists());
-        fs::remove_dir_all(place).expect("it can be removed");
+        fs::remove_dir_all(dir).expect("the directory is removed");
     }
 }

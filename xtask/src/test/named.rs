@@ -1,16 +1,17 @@
-//! `cargo xtask test NAME`: the tests of that name, in whichever crate they are, in the simulator or not.
+//! `cargo xtask test NAME`: runs the tests and scenarios that match a name, in any crate, including
+//! the simulator.
 //!
-//! Nothing is built that has none of them: where a test is, its source says.
+//! The command searches the sources first, and builds only the crates that have a matching test.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use super::{play, stories};
+use super::{run_scenarios, scenario_files};
 use crate::{
     process::{self, Failure, cargo, root},
     sim,
 };
 
-/// Folders of crates and their packages, the inner ones first.
+/// Crate directories and their packages. A nested crate comes before its parent.
 const PACKAGES: [(&str, &str); 8] = [
     ("core/wire", "ottla-wire"),
     ("core", "ottla-core"),
@@ -23,18 +24,18 @@ const PACKAGES: [(&str, &str); 8] = [
 ];
 const SIMULATOR: &str = "ottla-sim";
 
-/// Runs every test and story that has `name` in its own.
+/// Runs every test and scenario whose name contains `name`.
 pub(super) fn run(name: &str) -> Result<(), Failure> {
     let packages: BTreeSet<&str> = PACKAGES
         .iter()
-        .filter(|(folder, _)| {
+        .filter(|(dir, _)| {
             let inner = PACKAGES.iter().map(|(other, _)| *other);
-            let inner: Vec<_> = inner.filter(|other| other.len() > folder.len()).collect();
-            has_test(&root().join(folder), &inner, name)
+            let inner: Vec<_> = inner.filter(|other| other.len() > dir.len()).collect();
+            has_test(&root().join(dir), &inner, name)
         })
         .map(|(_, package)| *package)
         .collect();
-    let mut files = stories()?;
+    let mut files = scenario_files()?;
     files.retain(|file| {
         file.file_stem()
             .is_some_and(|stem| stem.to_string_lossy().contains(name))
@@ -52,14 +53,14 @@ pub(super) fn run(name: &str) -> Result<(), Failure> {
     }
     match files.is_empty() {
         true => Ok(()),
-        false => play(&files),
+        false => run_scenarios(&files),
     }
 }
 
-/// Whether a source file below `folder`, but for `others`, has a test of that name. Those of macros and properties are found
-/// as well: any function counts whose file has tests.
-fn has_test(folder: &Path, others: &[&str], name: &str) -> bool {
-    let Ok(entries) = fs::read_dir(folder) else {
+/// Whether a source file under `dir`, excluding the directories `others`, has a matching test. Any
+/// function in a file with tests counts, so that macro-generated and property tests are found too.
+fn has_test(dir: &Path, others: &[&str], name: &str) -> bool {
+    let Ok(entries) = fs::read_dir(dir) else {
         return false;
     };
     entries.flatten().any(|entry| {
@@ -70,28 +71,29 @@ fn has_test(folder: &Path, others: &[&str], name: &str) -> bool {
         }
         let is_rust = path.extension().is_some_and(|end| end == "rs");
         let text = is_rust.then(|| fs::read_to_string(&path).unwrap_or_default());
-        text.is_some_and(|text| names(&text, name))
+        text.is_some_and(|text| declares_test(&text, name))
     })
 }
 
-/// Where the cases are listed of which `conformance_suite!` makes a test each.
+/// The file that lists the cases of `conformance_suite!`.
 const CASES: &str = "io/src/conformance/mod.rs";
 
-fn names(text: &str, name: &str) -> bool {
-    let any = |fits: fn(&str) -> bool| text.lines().any(|line| fits(line.trim_start()));
+fn declares_test(text: &str, name: &str) -> bool {
+    let any = |predicate: fn(&str) -> bool| text.lines().any(|line| predicate(line.trim_start()));
     let is_named = |line: &str| {
         let function = line.split_once("fn ").map(|(_, rest)| rest.split('('));
         function.is_some_and(|mut words| words.next().is_some_and(|own| own.contains(name)))
     };
     // The privileged tests have their own harness, which lists them by path.
     let is_listed = text.lines().any(|line| line.contains(name)) && any(lists_trials);
-    (any(makes_a_test) && text.lines().any(is_named))
+    (any(is_test_marker) && text.lines().any(is_named))
         || is_listed
         || (any(runs_the_cases) && is_case(name))
 }
 
-/// Whether a line is `#[test]`, `#[tokio::test(..)]` and the like, or begins properties.
-fn makes_a_test(line: &str) -> bool {
+/// Whether a line is a test attribute, such as `#[test]` or `#[tokio::test(..)]`, or starts a
+/// `proptest!` block.
+fn is_test_marker(line: &str) -> bool {
     let attribute = line.strip_prefix("#[").unwrap_or_default();
     let path = attribute.split([']', '(']).next().unwrap_or_default();
     path.rsplit("::").next() == Some("test") || line.contains("proptest!")
@@ -105,14 +107,14 @@ fn runs_the_cases(line: &str) -> bool {
     line.starts_with("ottla_io::conformance_suite!")
 }
 
-/// Whether a case has that in its name: each stands on a line by itself.
+/// Whether a conformance case contains `name`. Each case is listed on its own line.
 fn is_case(name: &str) -> bool {
     let listed = fs::read_to_string(root().join(CASES)).unwrap_or_default();
-    let mut alone = listed.lines().map(str::trim).filter(|line| {
+    let mut cases = listed.lines().map(str::trim).filter(|line| {
         let is_in_names = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
         line.chars().all(is_in_names)
     });
-    alone.any(|case| case.contains(name))
+    cases.any(|case| case.contains(name))
 }
 
 #[cfg(test)]
@@ -120,30 +122,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_test_is_found_in_its_own_package_and_in_no_other() {
-        let own = "a_test_is_found_in_its_own_package_and_in_no_other";
+    fn test_is_found_only_in_its_own_package() {
+        let own = "test_is_found_only_in_its_own_package";
         assert!(has_test(&root().join("xtask"), &[], own));
         assert!(!has_test(&root().join("core"), &["core/wire"], own));
-        assert!(!names("fn helper() {}", "helper"));
-        assert!(names("#[test]\nfn a_test_of_it() {}", "test_of"));
+        assert!(!declares_test("fn helper() {}", "helper"));
+        assert!(declares_test("#[test]\nfn a_test_of_it() {}", "test_of"));
     }
 
     #[test]
     fn a_test_is_found_whatever_its_attribute_is() {
         for attribute in ["#[tokio::test]", "    #[tokio::test(start_paused = true)]"] {
             let text = format!("{attribute}\nasync fn a_test_of_it() {{}}");
-            assert!(names(&text, "test_of"), "{attribute}");
+            assert!(declares_test(&text, "test_of"), "{attribute}");
         }
-        assert!(!names("#[cfg(test)]\nfn helper() {}", "helper"));
+        assert!(!declares_test("#[cfg(test)]\nfn helper() {}", "helper"));
     }
 
     #[test]
     fn a_case_is_found_where_the_conformance_suite_is_run_and_nowhere_else() {
-        let case = "rename_moves_a_folder_with_what_is_in_it";
-        let with_it = PACKAGES
-            .map(|(folder, package)| has_test(&root().join(folder), &[], case).then_some(package));
-        let with_it: Vec<_> = with_it.into_iter().flatten().collect();
-        assert_eq!(with_it, ["ottla-io", SIMULATOR]);
+        let case = "rename_moves_a_directory_with_its_contents";
+        let packages = PACKAGES
+            .map(|(dir, package)| has_test(&root().join(dir), &[], case).then_some(package));
+        let packages: Vec<_> = packages.into_iter().flatten().collect();
+        assert_eq!(packages, ["ottla-io", SIMULATOR]);
         assert!(!is_case("macro_export"));
     }
 }

@@ -1,19 +1,19 @@
-//! Elections among nodes that crash, on a network that loses, repeats and reorders.
+//! Elections among nodes that crash, on a network that drops, duplicates and reorders messages.
 //!
-//! Invariants, looked at whenever they could break (`world.rs`):
-//! * `OneLeaderAnEpoch`;
-//! * `LeaderCompleteness`: whoever leads has all that was ever settled;
-//! * `LogMatching`: what is settled is never cut, nor settled otherwise;
-//! * `Convergence`: when nothing fails any more, one leads, all follow, and all is settled.
+//! `world.rs` checks these invariants wherever they could break:
+//! * Election safety: an epoch has at most one leader.
+//! * Leader completeness: a leader has every committed record.
+//! * Log matching: a committed record is never truncated or replaced.
+//! * Convergence: once faults stop, all nodes follow one leader and its whole log is committed.
 
-mod newcomers;
-mod past;
+mod empty_voters;
+mod stale_epochs;
 mod world;
 
 use ottla_wire::Uuid;
 use proptest::prelude::*;
 
-use self::world::{TIMING, Told, World};
+use self::world::{PartitionRole, TIMING, World};
 use super::*;
 use crate::partition::Ticket;
 
@@ -21,25 +21,25 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
-    fn one_leads_an_epoch_with_all_that_was_settled_whatever_fails(
+    fn one_leader_per_epoch_with_all_committed_records_under_random_faults(
         seed in any::<u64>(),
         count in 1..=5_usize,
         crashes in 0..=30_usize,
         steps in 0..4000_usize,
     ) {
         let mut world = World::new(count, seed);
-        (0..steps).for_each(|_| something_happens(&mut world, crashes));
+        (0..steps).for_each(|_| random_step(&mut world, crashes));
         (0..count).for_each(|at| world.restart(at));
         let end = world.now.after(Duration::from_secs(20));
         while !world.has_converged() {
-            world.settle_down(Duration::from_millis(10));
-            prop_assert!(world.now < end, "nobody leads, or not all follow");
+            world.run_without_faults(Duration::from_millis(10));
+            prop_assert!(world.now < end, "the quorum did not converge on a leader");
         }
     }
 }
 
-/// One step of a run in which anything may fail.
-fn something_happens(world: &mut World, crashes: usize) {
+/// Performs one random step, which may be a fault.
+fn random_step(world: &mut World, crashes: usize) {
     let at = world.below(world.nodes.len());
     match world.below(100) {
         0..35 => world.deliver(),
@@ -50,7 +50,7 @@ fn something_happens(world: &mut World, crashes: usize) {
         75..85 => world.append(at),
         85..96 => {
             let millis = world.below(100) as u64;
-            world.pass(Duration::from_millis(millis));
+            world.advance(Duration::from_millis(millis));
         }
         96 => world.fail_sync(at),
         97 => world.restart(at),
@@ -59,46 +59,46 @@ fn something_happens(world: &mut World, crashes: usize) {
     }
 }
 
-/// Three nodes, one of which leads.
-fn three(seed: u64) -> (World, usize) {
+/// A three-node quorum and the index of its leader.
+fn three_voters(seed: u64) -> (World, usize) {
     let mut world = World::new(3, seed);
-    world.settle_down(Duration::from_secs(10));
+    world.run_without_faults(Duration::from_secs(10));
     let leader = world.leader().unwrap();
     (world, leader)
 }
 
-/// Nothing fails any more until all have the same log, and all of it is settled.
+/// Runs without faults until all nodes have the same, fully committed log.
 fn converge(world: &mut World) {
     let end = world.now.after(Duration::from_secs(20));
     while !world.has_converged() {
-        world.settle_down(Duration::from_millis(10));
-        assert!(world.now < end, "nobody leads, or not all follow");
+        world.run_without_faults(Duration::from_millis(10));
+        assert!(world.now < end, "the quorum did not converge on a leader");
     }
 }
 
 #[test]
-fn nobody_leads_by_records_that_were_not_durable_and_are_lost_before_the_votes_are_counted() {
+fn candidate_does_not_win_with_unsynced_records_lost_during_the_election() {
     for (seed, lost_after) in (0..20).flat_map(|seed| (0..12).map(move |after| (seed, after))) {
-        let (mut world, leader) = three(seed);
+        let (mut world, leader) = three_voters(seed);
         let [other, last] = [(leader + 1) % 3, (leader + 2) % 3];
         world.append(leader);
         world.sync(leader);
-        // Both have the record, and only one of them for good: it is settled.
+        // Both followers have the record, but only one has synced it. That commits it.
         for at in [other, last, other] {
             world.fetch(at);
-            while !world.is_silent() {
+            while !world.is_network_idle() {
                 world.deliver();
             }
             world.sync(other);
         }
-        assert_eq!(world.settled.len(), world.nodes[other].log.len());
+        assert_eq!(world.committed.len(), world.nodes[other].log.len());
         world.crash(leader);
         let mut delivered = 0;
         while world.leader().is_none() {
-            world.pass(Duration::from_millis(1));
+            world.advance(Duration::from_millis(1));
             world.write_state(last);
             world.sync(other);
-            while !world.is_silent() {
+            while !world.is_network_idle() {
                 if delivered == lost_after {
                     world.fail_sync(last);
                 }
@@ -112,87 +112,88 @@ fn nobody_leads_by_records_that_were_not_durable_and_are_lost_before_the_votes_a
 }
 
 #[test]
-fn a_voter_that_copies_on_while_its_vote_is_written_down_does_not_give_it_to_a_shorter_log() {
-    let mut settled = 0;
+fn voter_that_replicates_while_persisting_its_vote_rejects_a_shorter_log() {
+    let mut committed = 0;
     for seed in 0..20 {
-        let (mut world, leader) = three(seed);
+        let (mut world, leader) = three_voters(seed);
         let [other, last] = [(leader + 1) % 3, (leader + 2) % 3];
         let epoch = world.nodes[last].election.state().epoch;
         for at in [other, last] {
             world.input(at, Input::LeaderLost { epoch });
         }
         while world.nodes[last].election.state().epoch == epoch {
-            world.pass(Duration::from_millis(1));
+            world.advance(Duration::from_millis(1));
             world.write_state(other);
-            // The leader hears nothing of it.
+            // The leader does not receive the Vote request.
             world.lose(other, leader);
             world.deliver();
         }
         world.append(leader);
         world.sync_log(leader);
-        let before = world.settled.len();
+        let before = world.committed.len();
         for _ in 0..3 {
             world.fetch(last);
-            while !world.is_silent() {
+            while !world.is_network_idle() {
                 world.deliver();
             }
             world.sync_log(last);
         }
-        // Not where it asked for votes itself.
-        settled += usize::from(world.settled.len() > before);
+        // Nothing is committed in the runs where this voter became a candidate itself.
+        committed += usize::from(world.committed.len() > before);
         converge(&mut world);
     }
-    assert!(settled > 5, "{settled}");
+    assert!(committed > 5, "{committed}");
 }
 
-/// All that is on its way arrives.
+/// Delivers every message in flight.
 fn deliver_all(world: &mut World) {
-    while !world.is_silent() {
+    while !world.is_network_idle() {
         world.deliver();
     }
 }
 
-/// Who comes to lead of those that are up, while nobody copies anything.
+/// Runs without replication until a leader is elected, and returns it.
 fn elected(world: &mut World) -> usize {
     let end = world.now.after(Duration::from_secs(20));
     loop {
         (0..world.nodes.len()).for_each(|at| world.write_state(at));
-        if !world.is_silent() {
+        if !world.is_network_idle() {
             world.deliver();
         } else if let Some(leader) = world.leader() {
             return leader;
         } else {
-            world.pass(Duration::from_millis(1));
-            assert!(world.now < end, "nobody leads");
+            world.advance(Duration::from_millis(1));
+            assert!(world.now < end, "no leader was elected");
         }
     }
 }
 
-/// One copies what its leader gives at a time, for good.
+/// The follower fetches once and syncs the records.
 fn copy(world: &mut World, at: usize) {
     world.fetch(at);
     deliver_all(world);
     world.sync(at);
 }
 
-/// One tells its leader what it has, and is given nothing.
+/// The follower reports its log end in a fetch, and the response is lost.
 fn report(world: &mut World, at: usize, leader: usize) {
     world.fetch(at);
     world.deliver();
     world.lose(leader, at);
 }
 
-/// Raft's figure 8 up to (c), of five nodes. The first leads and has a change that only the second has copied; then the last leads, and
-/// has a record of its own there, which nobody copies; then the first leads again, and the third copies the change. Gives these four, and
-/// the change.
+/// Sets up figure 8 of the Raft paper up to (c), with five nodes. `first` leads and replicates a
+/// change only to `second`. Then `last` leads and appends a record that is not replicated. Then
+/// `first` leads again and replicates the change to `third`. Returns those four nodes and the
+/// change.
 fn figure_8(seed: u64) -> (World, [usize; 4], Vec<(i32, u64)>) {
     let mut world = World::new(5, seed);
-    world.settle_down(Duration::from_secs(10));
+    world.run_without_faults(Duration::from_secs(10));
     deliver_all(&mut world);
     let first = world.leader().unwrap();
     let second = (first + 1) % 5;
     let before = world.nodes[first].log.len();
-    // As many as are copied at a time: the record with which an epoch begins comes later.
+    // Exactly one fetch's worth, so that the next epoch's first record needs another fetch.
     (0..3).for_each(|_| world.append(first));
     world.sync(first);
     copy(&mut world, second);
@@ -208,7 +209,7 @@ fn figure_8(seed: u64) -> (World, [usize; 4], Vec<(i32, u64)>) {
     world.restart(first);
     assert_eq!(elected(&mut world), first, "no other has the change");
     world.nodes[second].up = true;
-    // It is told under which epoch.
+    // It learns the new epoch.
     copy(&mut world, second);
     report(&mut world, second, first);
     let third = (0..5).find(|at| ![first, second, last].contains(at));
@@ -220,10 +221,10 @@ fn figure_8(seed: u64) -> (World, [usize; 4], Vec<(i32, u64)>) {
 }
 
 #[test]
-fn a_change_of_an_earlier_epoch_that_a_majority_has_is_not_settled_and_may_be_lost() {
+fn old_epoch_record_on_a_majority_is_uncommitted_and_may_be_lost() {
     for seed in 0..20 {
         let (mut world, [first, second, _, last], change) = figure_8(seed);
-        assert!(!world.settled.contains(&change[0]), "seed {seed}");
+        assert!(!world.committed.contains(&change[0]), "seed {seed}");
         world.crash(first);
         world.nodes[second].up = false;
         world.restart(last);
@@ -231,12 +232,12 @@ fn a_change_of_an_earlier_epoch_that_a_majority_has_is_not_settled_and_may_be_lo
         world.nodes[second].up = true;
         world.restart(first);
         converge(&mut world);
-        assert!(!world.settled.contains(&change[0]), "seed {seed}");
+        assert!(!world.committed.contains(&change[0]), "seed {seed}");
     }
 }
 
 #[test]
-fn a_change_of_an_earlier_epoch_is_settled_with_the_first_record_of_the_leaders_own() {
+fn old_epoch_record_commits_with_the_first_record_of_the_current_epoch() {
     for seed in 0..20 {
         let (mut world, [first, second, third, last], change) = figure_8(seed);
         world.sync(first);
@@ -244,87 +245,87 @@ fn a_change_of_an_earlier_epoch_is_settled_with_the_first_record_of_the_leaders_
             copy(&mut world, at);
             report(&mut world, at, first);
         }
-        assert!(world.settled.contains(&change[0]), "seed {seed}");
+        assert!(world.committed.contains(&change[0]), "seed {seed}");
         world.crash(first);
         world.restart(last);
         assert_ne!(elected(&mut world), last, "seed {seed}");
         world.restart(first);
         converge(&mut world);
-        assert!(world.settled.contains(&change[0]), "seed {seed}");
+        assert!(world.committed.contains(&change[0]), "seed {seed}");
     }
 }
 
-/// How long it takes until somebody leads again.
-fn without_a_leader(world: &mut World) -> Duration {
+/// The time until a leader is elected.
+fn time_to_elect(world: &mut World) -> Duration {
     let before = world.now;
     while world.leader().is_none() {
-        world.settle_down(Duration::from_millis(1));
+        world.run_without_faults(Duration::from_millis(1));
         assert!(world.now.since(before) < Duration::from_secs(60));
     }
     world.now.since(before)
 }
 
 #[test]
-fn a_leader_that_dies_has_a_successor_in_a_tenth_of_a_second() {
+fn crashed_leader_is_replaced_within_100_ms() {
     for seed in 0..100 {
-        let (mut world, leader) = three(seed);
+        let (mut world, leader) = three_voters(seed);
         world.crash(leader);
-        let took = without_a_leader(&mut world);
+        let took = time_to_elect(&mut world);
         assert!(took < Duration::from_millis(100), "seed {seed}: {took:?}");
     }
 }
 
 #[test]
-fn a_leader_that_resigns_is_followed_by_whom_it_names() {
+fn resigning_leader_is_replaced_by_its_preferred_successor() {
     for seed in 0..20 {
-        let (mut world, leader) = three(seed);
-        let successors: Vec<_> = world.nodes[leader].election.others().collect();
+        let (mut world, leader) = three_voters(seed);
+        let successors: Vec<_> = world.nodes[leader].election.other_voters().collect();
         let next = successors[1].id as usize;
         let successors = successors.into_iter().rev().collect();
         world.input(leader, Input::Resign { successors });
-        world.settle_down(Duration::from_millis(20));
-        assert_eq!(world.nodes[next].told, Told::Lead, "seed {seed}");
+        world.run_without_faults(Duration::from_millis(20));
+        assert_eq!(world.nodes[next].role, PartitionRole::Lead, "seed {seed}");
     }
 }
 
 #[test]
-fn a_leader_that_yields_is_followed_and_leads_again_when_another_yields_to_it() {
+fn yielding_leader_is_replaced_and_can_be_elected_again() {
     for seed in 0..20 {
-        let (mut world, first) = three(seed);
+        let (mut world, first) = three_voters(seed);
         let all: Vec<_> = world.nodes.iter().map(|node| node.election.me).collect();
         let successors = all.iter().filter(|key| **key != all[first]).copied();
         let successors = successors.collect();
         world.input(first, Input::Yield { successors });
-        world.settle_down(Duration::from_millis(20));
+        world.run_without_faults(Duration::from_millis(20));
         let next = world.leader().unwrap_or(first);
         assert_ne!(next, first, "seed {seed}");
         let successors = Vec::from([all[first]]);
         world.input(next, Input::Yield { successors });
-        world.settle_down(Duration::from_millis(20));
+        world.run_without_faults(Duration::from_millis(20));
         assert_eq!(world.leader(), Some(first), "seed {seed}");
     }
 }
 
 #[test]
-fn a_leader_that_yields_leads_on_where_nobody_can_take_over() {
+fn yielding_leader_stays_if_no_successor_can_win() {
     for seed in 0..20 {
         let mut world = World::new(2, seed);
-        world.settle_down(Duration::from_secs(5));
+        world.run_without_faults(Duration::from_secs(5));
         let first = world.leader().unwrap();
         let epoch = world.nodes[first].election.state().epoch;
         let successors = Vec::from([world.nodes[1 - first].election.me]);
         world.input(first, Input::Yield { successors });
-        world.settle_down(Duration::from_secs(5));
+        world.run_without_faults(Duration::from_secs(5));
         assert_eq!(world.leader(), Some(first), "seed {seed}");
         assert_eq!(world.nodes[first].election.state().epoch, epoch);
     }
 }
 
 #[test]
-fn a_leader_that_yields_says_for_a_while_that_it_would_vote_for_another() {
-    let (mut world, first) = three(3);
-    let others: Vec<_> = (0..3).filter(|at| *at != first).collect();
-    let successors = others.iter().map(|at| world.nodes[*at].election.me);
+fn yielding_leader_grants_pre_votes_during_the_handover_period() {
+    let (mut world, first) = three_voters(3);
+    let other_voters: Vec<_> = (0..3).filter(|at| *at != first).collect();
+    let successors = other_voters.iter().map(|at| world.nodes[*at].election.me);
     let successors = successors.collect::<Vec<_>>();
     let mut would_vote = |yields: bool, later: Duration| {
         let (now, log) = (
@@ -361,66 +362,66 @@ fn a_leader_that_yields_says_for_a_while_that_it_would_vote_for_another() {
 }
 
 #[test]
-fn one_that_was_cut_off_disturbs_nobody_when_it_comes_back() {
-    let (mut world, leader) = three(1);
+fn isolated_voter_does_not_disrupt_the_leader_when_it_returns() {
+    let (mut world, leader) = three_voters(1);
     let epoch = world.nodes[leader].election.state().epoch;
     let lost = (leader + 1) % 3;
-    // It hears nothing for a minute, and asks for votes in vain.
+    // The node is isolated for a minute.
     world.nodes[lost].up = false;
-    world.settle_down(Duration::from_secs(60));
+    world.run_without_faults(Duration::from_secs(60));
     world.nodes[lost].up = true;
-    world.settle_down(Duration::from_secs(5));
+    world.run_without_faults(Duration::from_secs(5));
     assert_eq!(world.leader(), Some(leader));
     assert_eq!(world.nodes[leader].election.state().epoch, epoch);
 }
 
 #[test]
-fn a_leader_that_no_majority_fetches_from_resigns() {
-    let (mut world, leader) = three(2);
+fn leader_resigns_without_fetches_from_a_majority() {
+    let (mut world, leader) = three_voters(2);
     for other in 0..3 {
         if other != leader {
             world.crash(other);
         }
     }
-    world.settle_down(Duration::from_secs(5));
-    assert_eq!(world.nodes[leader].told, Told::Nothing);
+    world.run_without_faults(Duration::from_secs(5));
+    assert_eq!(world.nodes[leader].role, PartitionRole::Unattached);
 }
 
 #[test]
-fn alone_it_leads_at_once_and_never_wakes_again() {
+fn sole_voter_leads_immediately_and_sets_no_timer() {
     let mut world = World::new(1, 0);
-    world.pass(Duration::ZERO);
+    world.advance(Duration::ZERO);
     assert_eq!(
-        world.nodes[0].told,
-        Told::Nothing,
+        world.nodes[0].role,
+        PartitionRole::Unattached,
         "its vote is not durable"
     );
     world.sync(0);
-    assert_eq!(world.nodes[0].told, Told::Lead);
+    assert_eq!(world.nodes[0].role, PartitionRole::Lead);
     assert_eq!(world.nodes[0].election.next_timer(), None);
 }
 
-/// What one of two nodes says to the other, and what the other answers, until neither has anything to say.
-fn talk(now: Instant, nodes: &mut [(Election, LogEnd); 2], from: usize, said: Vec<Output>) {
-    let mut said: VecDeque<_> = said.into_iter().map(|output| (from, output)).collect();
-    while let Some((at, output)) = said.pop_front() {
+/// Exchanges requests and responses between two nodes until neither sends more.
+fn exchange(now: Instant, nodes: &mut [(Election, LogEnd); 2], from: usize, outputs: Vec<Output>) {
+    let mut outputs: VecDeque<_> = outputs.into_iter().map(|output| (from, output)).collect();
+    while let Some((at, output)) = outputs.pop_front() {
         let mut out = Vec::new();
         let (input, to) = match output {
             Output::Persist { id, .. } => (Input::Persisted { id }, at),
             Output::Send { request, .. } => {
                 let (other, log) = &mut nodes[1 - at];
-                let asked = Input::Asked {
+                let request_input = Input::Asked {
                     from: Ticket(0),
                     request: request.clone(),
                 };
                 let mut replies = Vec::new();
-                other.step(now, *log, asked, &mut replies);
-                // What it promised is written down before it answers.
-                while let Some(place) = replies
+                other.step(now, *log, request_input, &mut replies);
+                // The vote is persisted before the response is sent.
+                while let Some(index) = replies
                     .iter()
                     .position(|output| matches!(output, Output::Persist { .. }))
                 {
-                    let Output::Persist { id, .. } = replies.remove(place) else {
+                    let Output::Persist { id, .. } = replies.remove(index) else {
                         unreachable!()
                     };
                     other.step(now, *log, Input::Persisted { id }, &mut replies);
@@ -443,7 +444,7 @@ fn talk(now: Instant, nodes: &mut [(Election, LogEnd); 2], from: usize, said: Ve
         };
         let (node, log) = &mut nodes[to];
         node.step(now, *log, input, &mut out);
-        said.extend(out.into_iter().map(|output| (to, output)));
+        outputs.extend(out.into_iter().map(|output| (to, output)));
     }
 }
 
@@ -455,12 +456,12 @@ fn key(id: i32) -> ReplicaKey {
 }
 
 #[test]
-fn a_leader_that_leaves_the_voters_does_not_count_itself_among_those_who_follow() {
+fn removed_leader_does_not_count_itself_in_check_quorum() {
     let (log, alone) = (LogEnd::default(), Vec::from([key(1)]));
     let state = ElectionState::default();
     let mut leader = Election::new(Instant(0), key(1), alone, state, TIMING, Seed([7, 7]));
     let mut now = Instant(0);
-    let mut act = |now, input| {
+    let mut drive = |now, input| {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
             let mut out = Vec::new();
@@ -472,7 +473,7 @@ fn a_leader_that_leaves_the_voters_does_not_count_itself_among_those_who_follow(
         }
         leader.is_leader()
     };
-    assert!(act(now, Input::Timer));
+    assert!(drive(now, Input::Timer));
     let voters = Vec::from([key(2), key(3)]);
     let is_leaving = true;
     let input = Input::Voters {
@@ -480,18 +481,18 @@ fn a_leader_that_leaves_the_voters_does_not_count_itself_among_those_who_follow(
         voters,
         is_leaving,
     };
-    assert!(act(now, input));
-    // One of two is no majority.
+    assert!(drive(now, input));
+    // One of two voters is not a majority.
     for _ in 0..20 {
         now = now.after(TIMING.fetch / 4);
-        act(now, Input::Fetched { by: key(2) });
-        act(now, Input::Timer);
+        drive(now, Input::Fetched { by: key(2) });
+        drive(now, Input::Timer);
     }
-    assert!(!act(now, Input::Timer));
+    assert!(!drive(now, Input::Timer));
 }
 
 #[test]
-fn a_leader_that_died_with_its_own_removal_leads_again_until_that_is_settled() {
+fn voter_with_its_own_uncommitted_removal_can_be_elected() {
     let (removed, stays) = (key(1), key(2));
     let node = |me, voters| {
         let seed = Seed([7, 7]);
@@ -505,7 +506,7 @@ fn a_leader_that_died_with_its_own_removal_leads_again_until_that_is_settled() {
         )
     };
     let log = |offset| LogEnd { epoch: 1, offset };
-    // Only the one that was removed has the record that says so.
+    // Only the removed voter has the record of its removal.
     let mut nodes = [
         (node(removed, Vec::from([stays])), log(2)),
         (node(stays, Vec::from([removed, stays])), log(1)),
@@ -520,18 +521,18 @@ fn a_leader_that_died_with_its_own_removal_leads_again_until_that_is_settled() {
     let end = Instant(0).after(Duration::from_secs(20));
     let mut now = Instant(0);
     while !nodes[0].0.is_leader() && now < end {
-        let due = nodes.iter().filter_map(|(node, _)| node.next_timer()).min();
-        now = due.unwrap_or(end);
+        let deadline = nodes.iter().filter_map(|(node, _)| node.next_timer()).min();
+        now = deadline.unwrap_or(end);
         for at in [0, 1] {
             let (node, log) = &mut nodes[at];
             let mut out = Vec::new();
             node.step(now, *log, Input::Timer, &mut out);
-            talk(now, &mut nodes, at, out);
+            exchange(now, &mut nodes, at, out);
         }
     }
     assert!(nodes[0].0.is_leader());
     assert!(!nodes[1].0.is_leader());
-    // When it is settled it stands no more, though nobody else may answer.
+    // Once the removal is committed, the node starts no election, even if no other voter responds.
     nodes[0].0.step(
         now,
         log(3),

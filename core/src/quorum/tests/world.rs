@@ -1,4 +1,4 @@
-//! A few nodes with logs, and a network and disks that lose what they may lose.
+//! A model quorum: nodes with logs, a lossy network, and disks that lose unsynced writes.
 
 use alloc::{
     collections::{BTreeMap, VecDeque},
@@ -20,20 +20,20 @@ pub(super) const TIMING: Timing = Timing {
     lost: Duration::from_millis(50),
 };
 
-/// A record: its epoch, and a value that no other has.
+/// A record: its epoch and a unique value.
 type Record = (i32, u64);
 
 #[derive(Clone, Debug)]
 enum Message {
-    Asked(Request),
-    Answered(Request, Answer),
+    Request(Request),
+    Response(Request, ElectionResponse),
     Fetch {
         epoch: i32,
         offset: usize,
         last_epoch: i32,
     },
     Fetched(i32, Fetched),
-    Refused,
+    ConnectionRefused,
 }
 
 #[derive(Clone, Debug)]
@@ -43,21 +43,22 @@ enum Fetched {
         records: Vec<Record>,
         high_watermark: i64,
     },
-    /// The log that asked ended there; one that ends elsewhere by now asks again.
+    /// Carries the fetcher's log end, so that the fetcher can ignore a response that is out of
+    /// date.
     Diverging(LogEnd, EndOffset),
-    Elsewhere(Option<i32>),
+    NotLeader(Option<i32>),
 }
 
-/// What the partition of a node was told to be.
+/// The role that the election last assigned to the node's partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Told {
-    Nothing,
+pub(super) enum PartitionRole {
+    Unattached,
     Lead,
     Follow(i32),
 }
 
-/// What a node without a quorum-state begins with.
-const NOTHING: ElectionState = ElectionState {
+/// The state of a node without a `quorum-state` file.
+const INITIAL_STATE: ElectionState = ElectionState {
     epoch: 0,
     voted: None,
     leader: None,
@@ -66,7 +67,7 @@ const NOTHING: ElectionState = ElectionState {
 
 pub(super) struct Node {
     pub(super) election: Election,
-    pub(super) told: Told,
+    pub(super) role: PartitionRole,
     pub(super) up: bool,
     pub(super) log: Vec<Record>,
     synced: usize,
@@ -80,7 +81,7 @@ impl Node {
         Self::end_at(&self.log)
     }
 
-    /// The end that a vote goes by: what lies behind it may be lost.
+    /// The log end used for voting. Records after it may still be lost.
     fn durable_end(&self) -> LogEnd {
         Self::end_at(&self.log[..self.synced])
     }
@@ -111,16 +112,16 @@ pub(super) struct World {
     pub(super) now: Instant,
     pub(super) nodes: Vec<Node>,
     network: Vec<(usize, usize, Message)>,
-    /// Who asked what, by ticket.
-    asked: Vec<(usize, Request)>,
-    chance: Seed,
+    /// The sender and the request, indexed by ticket.
+    requests: Vec<(usize, Request)>,
+    rng: Seed,
     values: u64,
-    /// What was settled anywhere, which must be so for ever.
-    pub(super) settled: Vec<Record>,
-    /// Who led in which epoch.
+    /// The longest prefix that any node has committed. It must never change.
+    pub(super) committed: Vec<Record>,
+    /// The leader of each epoch.
     pub(super) leaders: BTreeMap<i32, usize>,
-    /// Whether links and nodes may fail.
-    pub(super) calm: bool,
+    /// Whether the network is reliable and delivers in order.
+    pub(super) is_reliable: bool,
 }
 
 fn key(node: usize) -> ReplicaKey {
@@ -139,30 +140,30 @@ impl World {
     pub(super) fn new(count: usize, seed: u64) -> Self {
         let now = Instant(0);
         let nodes = (0..count).map(|me| Node {
-            election: start(now, me, count, NOTHING, seed ^ me as u64),
-            told: Told::Nothing,
+            election: start(now, me, count, INITIAL_STATE, seed ^ me as u64),
+            role: PartitionRole::Unattached,
             up: true,
             log: Vec::new(),
             synced: 0,
             replication: Replication::new(me as i32, Policy::Majority, 0, 0),
             writing: VecDeque::new(),
-            written: NOTHING,
+            written: INITIAL_STATE,
         });
         Self {
             now,
             nodes: nodes.collect(),
             network: Vec::new(),
-            asked: Vec::new(),
-            chance: Seed([seed, !seed]),
+            requests: Vec::new(),
+            rng: Seed([seed, !seed]),
             values: 0,
-            settled: Vec::new(),
+            committed: Vec::new(),
             leaders: BTreeMap::new(),
-            calm: false,
+            is_reliable: false,
         }
     }
 
     pub(super) fn below(&mut self, end: usize) -> usize {
-        self.chance.below(end)
+        self.rng.below(end)
     }
 
     pub(super) fn input(&mut self, at: usize, input: Input) {
@@ -190,27 +191,27 @@ impl World {
                 candidate,
             } => {
                 answer.accepted &= candidate.is_none_or(|log| node.durable_end() <= log);
-                let (asker, request) = self.asked[to.0 as usize].clone();
-                let answer = Message::Answered(request, answer);
-                self.network.push((at, asker, answer));
+                let (sender, request) = self.requests[to.0 as usize].clone();
+                let answer = Message::Response(request, answer);
+                self.network.push((at, sender, answer));
             }
             Output::Send { to, request } => {
                 self.network
-                    .push((at, to.id as usize, Message::Asked(request)));
+                    .push((at, to.id as usize, Message::Request(request)));
             }
             Output::Lead { epoch } => {
                 let before = self.leaders.insert(epoch, at);
                 assert_eq!(before, None, "two leaders of epoch {epoch}");
-                let has_all = node.log.starts_with(&self.settled);
+                let has_all = node.log.starts_with(&self.committed);
                 assert!(
                     has_all,
-                    "the leader of epoch {epoch} lacks what was settled"
+                    "the leader of epoch {epoch} lacks committed records"
                 );
                 assert_eq!(
                     node.written.epoch, epoch,
-                    "it leads before it is written down"
+                    "became leader before its epoch was persisted"
                 );
-                node.told = Told::Lead;
+                node.role = PartitionRole::Lead;
                 let members: Vec<_> = (0..count).map(|id| (id, true)).collect();
                 let (synced, end) = (node.synced as i64, node.log.len() as i64);
                 let led = node.replication.lead(now, epoch, &members, synced, end);
@@ -218,12 +219,12 @@ impl World {
                 self.append(at);
             }
             Output::Follow { epoch, leader } => {
-                node.told = Told::Follow(leader);
+                node.role = PartitionRole::Follow(leader);
                 node.replication.follow(epoch, leader).unwrap();
             }
             Output::Detach { epoch } => {
-                node.told = Told::Nothing;
-                // Told again of the epoch it is in, it leads or follows no more.
+                node.role = PartitionRole::Unattached;
+                // A `Detach` within the current epoch changes only the partition's role.
                 if epoch > node.replication.epoch() {
                     node.replication.detach(epoch).unwrap();
                 }
@@ -231,16 +232,16 @@ impl World {
         }
     }
 
-    /// The leader writes one record more.
+    /// Appends one record if the node is leader.
     pub(super) fn append(&mut self, at: usize) {
         let node = &mut self.nodes[at];
-        if node.up && node.told == Told::Lead {
+        if node.up && node.role == PartitionRole::Lead {
             self.values += 1;
             node.log.push((node.replication.epoch(), self.values));
         }
     }
 
-    /// A node's log and state are made durable.
+    /// Syncs the node's election state and log.
     pub(super) fn sync(&mut self, at: usize) {
         if !self.nodes[at].up {
             return;
@@ -249,19 +250,19 @@ impl World {
         self.sync_log(at);
     }
 
-    /// A node's log is made durable, and its state is not.
+    /// Syncs only the node's log.
     pub(super) fn sync_log(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         if !node.up {
             return;
         }
         node.synced = node.log.len();
-        if node.told == Told::Lead {
-            self.made_durable(at, at, self.nodes[at].synced);
+        if node.role == PartitionRole::Lead {
+            self.on_durable_end(at, at, self.nodes[at].synced);
         }
     }
 
-    /// A node's state is made durable, and its log is not.
+    /// Syncs only the node's election state.
     pub(super) fn write_state(&mut self, at: usize) {
         while let Some((id, state)) = self.nodes[at].writing.pop_front() {
             self.nodes[at].written = state;
@@ -269,34 +270,38 @@ impl World {
         }
     }
 
-    fn made_durable(&mut self, leader: usize, replica: usize, end: usize) {
+    fn on_durable_end(&mut self, leader: usize, replica: usize, end: usize) {
         let node = &mut self.nodes[leader];
         let log_end = node.log.len() as i64;
         let replication = &mut node.replication;
-        if let Some(settled) =
-            replication.made_durable(self.now, replica as i32, end as i64, log_end)
+        if let Some(committed) =
+            replication.on_durable_end(self.now, replica as i32, end as i64, log_end)
         {
-            let settled = &node.log[..settled as usize];
-            let known = self.settled.len().min(settled.len());
-            assert_eq!(settled[..known], self.settled[..known], "settled twice");
-            if settled.len() > known {
-                self.settled = settled.to_vec();
+            let committed = &node.log[..committed as usize];
+            let known = self.committed.len().min(committed.len());
+            assert_eq!(
+                committed[..known],
+                self.committed[..known],
+                "conflicting commits"
+            );
+            if committed.len() > known {
+                self.committed = committed.to_vec();
             }
         }
     }
 
-    /// A follower asks its leader for more; one without a leader asks anybody who leads.
+    /// Sends a fetch to the node's leader, or to a random node if it has none.
     pub(super) fn fetch(&mut self, at: usize) {
         let count = self.nodes.len();
-        let anybody = self.below(count);
+        let random_node = self.below(count);
         let node = &self.nodes[at];
-        // What it says it has must be durable (KIP-595).
-        if !node.up || node.synced < node.log.len() || node.told == Told::Lead {
+        // The fetch offset must be durable (KIP-595).
+        if !node.up || node.synced < node.log.len() || node.role == PartitionRole::Lead {
             return;
         }
-        let to = match node.told {
-            Told::Follow(leader) => leader as usize,
-            _ => anybody,
+        let to = match node.role {
+            PartitionRole::Follow(leader) => leader as usize,
+            _ => random_node,
         };
         let fetch = Message::Fetch {
             epoch: node.replication.epoch(),
@@ -308,49 +313,49 @@ impl World {
         }
     }
 
-    /// Whether nothing is on its way.
-    pub(super) fn is_silent(&self) -> bool {
+    /// Whether no message is in flight.
+    pub(super) fn is_network_idle(&self) -> bool {
         self.network.is_empty()
     }
 
-    /// What one has sent another is lost.
+    /// Drops the messages in flight from one node to another.
     pub(super) fn lose(&mut self, from: usize, to: usize) {
         self.network
             .retain(|message| (message.0, message.1) != (from, to));
     }
 
-    /// A message arrives, or does not, or does so twice.
+    /// Delivers, drops or duplicates one message.
     pub(super) fn deliver(&mut self) {
         if self.network.is_empty() {
             return;
         }
-        let at = match self.calm {
+        let at = match self.is_reliable {
             true => 0,
             false => self.below(self.network.len()),
         };
-        let (from, to, message) = match !self.calm && self.below(20) == 0 {
+        let (from, to, message) = match !self.is_reliable && self.below(20) == 0 {
             true => self.network[at].clone(),
             false => self.network.remove(at),
         };
-        if !self.calm && self.below(8) == 0 {
+        if !self.is_reliable && self.below(8) == 0 {
             return;
         }
         if self.nodes[to].up {
             self.arrive(from, to, message);
-        } else if !matches!(message, Message::Refused) {
-            self.network.push((to, from, Message::Refused));
+        } else if !matches!(message, Message::ConnectionRefused) {
+            self.network.push((to, from, Message::ConnectionRefused));
         }
     }
 
     fn arrive(&mut self, from: usize, to: usize, message: Message) {
         match message {
-            Message::Asked(request) => {
-                let ticket = Ticket(self.asked.len() as u64);
-                self.asked.push((from, request.clone()));
+            Message::Request(request) => {
+                let ticket = Ticket(self.requests.len() as u64);
+                self.requests.push((from, request.clone()));
                 let from = ticket;
                 self.input(to, Input::Asked { from, request });
             }
-            Message::Answered(request, answer) => {
+            Message::Response(request, answer) => {
                 let voter = key(from);
                 self.input(
                     to,
@@ -365,11 +370,11 @@ impl World {
                 epoch,
                 offset,
                 last_epoch,
-            } => self.serve(to, from, epoch, offset, last_epoch),
-            Message::Fetched(epoch, fetched) => self.take(to, from, epoch, fetched),
-            Message::Refused => {
+            } => self.on_fetch(to, from, epoch, offset, last_epoch),
+            Message::Fetched(epoch, fetched) => self.on_fetch_response(to, from, epoch, fetched),
+            Message::ConnectionRefused => {
                 let node = &self.nodes[to];
-                if node.told == Told::Follow(from as i32) {
+                if node.role == PartitionRole::Follow(from as i32) {
                     let epoch = node.replication.epoch();
                     self.input(to, Input::LeaderLost { epoch });
                 }
@@ -377,28 +382,28 @@ impl World {
         }
     }
 
-    fn serve(&mut self, at: usize, to: usize, epoch: i32, offset: usize, last_epoch: i32) {
+    fn on_fetch(&mut self, at: usize, to: usize, epoch: i32, offset: usize, last_epoch: i32) {
         let node = &self.nodes[at];
         let current = node.replication.epoch();
-        let fetched = if node.told != Told::Lead || epoch != current {
-            let leader = match node.told {
-                Told::Lead => Some(at as i32),
-                Told::Follow(leader) => Some(leader),
-                Told::Nothing => None,
+        let fetched = if node.role != PartitionRole::Lead || epoch != current {
+            let leader = match node.role {
+                PartitionRole::Lead => Some(at as i32),
+                PartitionRole::Follow(leader) => Some(leader),
+                PartitionRole::Unattached => None,
             };
-            Fetched::Elsewhere(leader)
+            Fetched::NotLeader(leader)
         } else {
             self.input(at, Input::Fetched { by: key(to) });
             let node = &self.nodes[at];
             let end = node.end_of(last_epoch);
             if offset > 0 && (end.epoch != last_epoch || end.end_offset < offset as i64) {
-                let asked = LogEnd {
+                let fetch_end = LogEnd {
                     epoch: last_epoch,
                     offset: offset as i64,
                 };
-                Fetched::Diverging(asked, end)
+                Fetched::Diverging(fetch_end, end)
             } else {
-                self.made_durable(at, to, offset);
+                self.on_durable_end(at, to, offset);
                 let node = &self.nodes[at];
                 Fetched::Records {
                     offset,
@@ -411,19 +416,20 @@ impl World {
             .push((at, to, Message::Fetched(current, fetched)));
     }
 
-    fn take(&mut self, at: usize, from: usize, epoch: i32, fetched: Fetched) {
-        if let Fetched::Elsewhere(leader) = fetched {
+    fn on_fetch_response(&mut self, at: usize, from: usize, epoch: i32, fetched: Fetched) {
+        if let Fetched::NotLeader(leader) = fetched {
             let node = &self.nodes[at];
-            if epoch == node.replication.epoch() && node.told == Told::Follow(from as i32) {
+            if epoch == node.replication.epoch() && node.role == PartitionRole::Follow(from as i32)
+            {
                 self.input(at, Input::LeaderLost { epoch });
             }
             return self.input(at, Input::HeardOf { epoch, leader });
         }
         let node = &mut self.nodes[at];
-        if epoch != node.replication.epoch() || node.told != Told::Follow(from as i32) {
+        if epoch != node.replication.epoch() || node.role != PartitionRole::Follow(from as i32) {
             return;
         }
-        let settled = match &fetched {
+        let committed = match &fetched {
             Fetched::Records { high_watermark, .. } => Some(*high_watermark),
             _ => None,
         };
@@ -435,50 +441,64 @@ impl World {
             } if offset == node.log.len() => {
                 node.log.extend(records);
                 node.replication
-                    .leader_settled(high_watermark, node.synced as i64);
+                    .on_leader_high_watermark(high_watermark, node.synced as i64);
             }
-            Fetched::Diverging(asked, end) if asked == node.end() => {
+            Fetched::Diverging(fetch_end, end) if fetch_end == node.end() => {
                 let own = node.end_of(end.epoch).end_offset.min(end.end_offset);
-                let common = node.log.iter().zip(&self.settled);
-                let common = common.take_while(|(here, settled)| here == settled);
-                assert!(common.count() as i64 <= own, "what is settled is cut");
+                let common = node.log.iter().zip(&self.committed);
+                let common = common.take_while(|(here, committed)| here == committed);
+                assert!(
+                    common.count() as i64 <= own,
+                    "committed records are truncated"
+                );
                 node.log.truncate(own as usize);
                 node.synced = node.synced.min(node.log.len());
                 node.replication.truncated(own);
             }
             _ => {}
         }
-        self.input(at, Input::LeaderAnswered { epoch, settled });
+        self.input(
+            at,
+            Input::LeaderAnswered {
+                epoch,
+                settled: committed,
+            },
+        );
     }
 
-    /// The node loses power, and what it had not made durable.
+    /// Simulates a power loss, which discards unsynced writes.
     pub(super) fn crash(&mut self, at: usize) {
-        let kept = self.below(2);
+        let write_completed = self.below(2);
         let node = &mut self.nodes[at];
         node.up = false;
-        node.told = Told::Nothing;
+        node.role = PartitionRole::Unattached;
         node.log.truncate(node.synced);
-        // The file is replaced whole, and the last one may have made it without a word.
-        if let Some((_, state)) = node.writing.drain(..).next().filter(|_| kept == 1) {
+        // The file is replaced atomically, and a write may have completed without being confirmed.
+        if let Some((_, state)) = node
+            .writing
+            .drain(..)
+            .next()
+            .filter(|_| write_completed == 1)
+        {
             node.written = state;
         }
     }
 
-    /// A node that is down gets an empty disk. That takes so long that nothing is on its way any more, and whoever led has
-    /// noticed that he is not followed.
+    /// Gives a stopped node an empty disk. This takes long enough for messages in flight to be
+    /// gone, and for a leader without a majority to resign.
     pub(super) fn replace_disk(&mut self, at: usize) {
-        self.pass(Duration::from_secs(60));
+        self.advance(Duration::from_secs(60));
         (0..self.nodes.len()).for_each(|at| self.write_state(at));
         self.network.clear();
         let node = &mut self.nodes[at];
-        (node.log, node.synced, node.written) = (Vec::new(), 0, NOTHING);
+        (node.log, node.synced, node.written) = (Vec::new(), 0, INITIAL_STATE);
     }
 
-    /// A sync of the node's log fails, not that of its state: the log is opened anew, without what was not durable. (One that
-    /// leads would lead no more.)
+    /// Fails a sync of the log but not of the election state. The log is reopened without its
+    /// unsynced records. Leaders are skipped, since a leader would resign.
     pub(super) fn fail_sync(&mut self, at: usize) {
         let node = &mut self.nodes[at];
-        if node.up && node.told != Told::Lead {
+        if node.up && node.role != PartitionRole::Lead {
             node.log.truncate(node.synced);
             node.replication.truncated(node.synced as i64);
             self.write_state(at);
@@ -495,23 +515,23 @@ impl World {
         }
     }
 
-    /// Time goes by, and timers go off.
-    pub(super) fn pass(&mut self, time: Duration) {
+    /// Advances the clock and fires the expired timers.
+    pub(super) fn advance(&mut self, time: Duration) {
         self.now = self.now.after(time);
         for at in 0..self.nodes.len() {
-            let due = self.nodes[at].election.next_timer();
-            if due.is_some_and(|due| due <= self.now) {
+            let deadline = self.nodes[at].election.next_timer();
+            if deadline.is_some_and(|deadline| deadline <= self.now) {
                 self.input(at, Input::Timer);
             }
         }
     }
 
-    /// Nothing fails any more, for so long.
-    pub(super) fn settle_down(&mut self, time: Duration) {
-        self.calm = true;
+    /// Runs without faults for `time`.
+    pub(super) fn run_without_faults(&mut self, time: Duration) {
+        self.is_reliable = true;
         let end = self.now.after(time);
         while self.now < end {
-            self.pass(Duration::from_millis(1));
+            self.advance(Duration::from_millis(1));
             for at in 0..self.nodes.len() {
                 self.sync(at);
                 self.fetch(at);
@@ -522,18 +542,18 @@ impl World {
         }
     }
 
-    /// Whether one leads, all follow, and all that is in its log is settled and everywhere.
+    /// Whether all nodes follow one leader and have the same, fully committed log.
     pub(super) fn has_converged(&self) -> bool {
-        let same = |node: &Node| node.log == self.settled;
+        let same = |node: &Node| node.log == self.committed;
         self.leader().is_some() && self.nodes.iter().all(same)
     }
 
-    /// Who leads, as far as the nodes that are up are told; none if they do not agree.
+    /// The leader, if all running nodes agree on one.
     pub(super) fn leader(&self) -> Option<usize> {
-        let leads = |node: &Node| node.up && node.told == Told::Lead;
+        let leads = |node: &Node| node.up && node.role == PartitionRole::Lead;
         let leader = self.nodes.iter().position(leads)?;
         let follows = |(at, node): (usize, &Node)| {
-            !node.up || at == leader || node.told == Told::Follow(leader as i32)
+            !node.up || at == leader || node.role == PartitionRole::Follow(leader as i32)
         };
         let agreed = self.nodes.iter().enumerate().all(follows);
         agreed.then_some(leader)

@@ -5,25 +5,25 @@ use alloc::vec::Vec;
 use super::{DecodeError, Decoder, EncodeError, Encoder};
 use crate::{Str, Uuid};
 
-/// What the generator emits for each struct, nested ones included.
+/// The codec of a generated struct, top-level or nested.
 pub trait Struct: Sized {
-    /// The struct's name at Kafka.
+    /// The struct's name in Kafka's schema.
     const STRUCT_NAME: &'static str;
-    /// The first version, and from there on the fewest bytes that the struct takes in each.
+    /// The first version, and the minimum encoded size in bytes for each version from that one.
     const MIN_SIZES: (i16, &'static [u16]);
-    /// Reads the struct in a version that the message has.
+    /// Decodes the struct. `version` must be a valid version of the message.
     fn read(d: &mut Decoder, version: i16) -> Result<Self, DecodeError>;
-    /// Writes the struct in a version that the message has.
+    /// Encodes the struct. `version` must be a valid version of the message.
     fn write(&self, e: &mut Encoder, version: i16) -> Result<(), EncodeError>;
 }
 
-/// What an array may hold.
+/// A type that can be an array element.
 pub trait Element: Sized {
-    /// The fewest bytes that one takes; never less than one.
+    /// The minimum encoded size of an element in bytes; at least 1.
     fn min_size(flex: bool, version: i16) -> usize;
-    /// Reads one.
+    /// Decodes one element. `flex` selects compact lengths.
     fn read(d: &mut Decoder, flex: bool, version: i16) -> Result<Self, DecodeError>;
-    /// Writes one.
+    /// Encodes one element. `flex` selects compact lengths, and `at` names the field in errors.
     fn write(
         &self,
         e: &mut Encoder,
@@ -103,12 +103,12 @@ fixed_elements! {
 }
 
 impl Decoder {
-    /// An array that must be there.
+    /// Reads a non-nullable array.
     pub fn array<T: Element>(&mut self, flex: bool, version: i16) -> Result<Vec<T>, DecodeError> {
         Ok(self.opt_array(flex, false, version)?.unwrap_or_default())
     }
 
-    /// An array, or null where that is allowed.
+    /// Reads an array. Null is an error unless `nullable` is set.
     pub fn opt_array<T: Element>(
         &mut self,
         flex: bool,
@@ -140,7 +140,7 @@ impl Decoder {
         Ok(Some(elements))
     }
 
-    /// A struct behind a byte that is negative for null, where that is allowed.
+    /// Reads a struct. If `nullable` is set, a marker byte precedes it and is negative for null.
     pub fn opt_struct<T: Struct>(
         &mut self,
         nullable: bool,
@@ -152,7 +152,8 @@ impl Decoder {
         T::read(self, version).map(Some)
     }
 
-    /// A struct in a tagged field: there the byte is zero for null.
+    /// Reads a struct in a tagged field. If `nullable` is set, a marker precedes it and is zero for
+    /// null.
     pub fn opt_tagged_struct<T: Struct>(
         &mut self,
         nullable: bool,
@@ -166,7 +167,7 @@ impl Decoder {
 }
 
 impl Encoder {
-    /// An array that must be there.
+    /// Writes a non-nullable array.
     pub fn array<T: Element>(
         &mut self,
         flex: bool,
@@ -180,7 +181,7 @@ impl Encoder {
             .try_for_each(|element| element.write(self, flex, version, at))
     }
 
-    /// An array, or null where that is allowed.
+    /// Writes an array. `None` is an error unless `nullable` is set.
     pub fn opt_array<T: Element>(
         &mut self,
         flex: bool,
@@ -195,21 +196,22 @@ impl Encoder {
         }
     }
 
-    /// A struct behind the byte 1, or `null_marker` where null is allowed.
+    /// Writes a struct. If `nullable` is set, a marker byte comes first: 1, or `null_marker` for
+    /// null.
     pub fn opt_struct<T: Struct>(
         &mut self,
         nullable: bool,
         null_marker: i8,
-        one: Option<&T>,
+        value: Option<&T>,
         version: i16,
         at: &'static str,
     ) -> Result<(), EncodeError> {
-        match one {
-            Some(one) => {
+        match value {
+            Some(value) => {
                 if nullable {
                     self.i8(1);
                 }
-                one.write(self, version)
+                value.write(self, version)
             }
             None if nullable => {
                 self.i8(null_marker);

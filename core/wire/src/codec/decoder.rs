@@ -1,13 +1,17 @@
-//! [`Decoder`]: reads a frame that a stranger sent.
+//! [`Decoder`] reads untrusted frames.
 //!
-//! Three rules keep a hostile frame from costing more than it is worth. Each length is compared with
-//! the bytes at hand before anything is sliced or reserved. An array of `n` elements is refused
-//! unless `n` times the smallest element of that version fits into what remains. And all that one
-//! frame makes us allocate is charged against a budget in proportion to its length, because a wire
-//! element of two bytes may be a struct of sixty. Strings and byte fields are slices of the frame.
+//! Three rules bound the cost of a malicious frame:
 //!
-//! A string that is not UTF-8 is read as Kafka reads it, with U+FFFD for what is none: there are clients
-//! that name themselves in Latin-1, and some that keep bytes with their offsets.
+//! - Each length is checked against the remaining bytes before any slicing or allocation.
+//! - An array of `n` elements is rejected unless `n` minimum-size elements fit in the remaining
+//!   bytes.
+//! - All allocations for a frame are charged to a budget proportional to its length, because a
+//!   two-byte element on the wire may decode to a 60-byte struct.
+//!
+//! Strings and byte fields are slices of the frame.
+//!
+//! As in Kafka, invalid UTF-8 in a string is replaced with U+FFFD. Some clients send Latin-1 client
+//! IDs, and some store binary data in offset metadata.
 
 use alloc::string::String;
 
@@ -16,127 +20,127 @@ use bytes::Bytes;
 use super::varint::{self, VarintError};
 use crate::{Str, Uuid};
 
-/// How many bytes of memory each byte of a frame may claim.
+/// The allocation budget per byte of a frame.
 ///
-/// The densest frames in real use (lists of partitions, of topic ids) need five to eight; a list of
-/// names of two letters needs fourteen.
+/// The densest real frames (lists of partitions or topic IDs) need a factor of five to eight. A
+/// list of two-letter names needs fourteen.
 pub const ALLOCATION_FACTOR: usize = 16;
 
-/// What any frame may claim, however short it is.
+/// The allocation budget that every frame gets in addition, in bytes.
 pub const ALLOCATION_FLOOR: usize = 1 << 20;
 
-/// Why a message could not be read.
+/// The reason that a message could not be decoded. Positions are byte offsets in the frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// The frame ends before the value does.
-    #[error("{needed} bytes are needed at {at}, {remaining} remain")]
+    /// The frame ends in the middle of a value.
+    #[error("truncated value at byte {at}: need {needed} bytes, {remaining} remain")]
     Short {
-        /// Where the value begins.
+        /// Position of the value.
         at: usize,
-        /// How many bytes it needs.
+        /// Size of the value in bytes.
         needed: usize,
-        /// How many there are.
+        /// Bytes remaining in the frame.
         remaining: usize,
     },
-    /// A length is negative and not the one that means null.
-    #[error("the length {length} at {at} is negative")]
+    /// A length is negative, and is not the null marker -1.
+    #[error("negative length {length} at byte {at}")]
     NegativeLength {
-        /// Where the length lies.
+        /// Position of the length field.
         at: usize,
-        /// What it says.
+        /// The decoded length.
         length: i64,
     },
-    /// A string is longer than Kafka lets any be, which a compact length could say.
-    #[error("the string at {at} has {length} bytes, {max} are allowed")]
+    /// A string exceeds Kafka's maximum of 32,767 bytes. A compact length can express more.
+    #[error("string at byte {at} has {length} bytes; the maximum is {max}")]
     StringTooLong {
-        /// Where the text begins.
+        /// Position of the string's first byte.
         at: usize,
-        /// How long it is.
+        /// Length of the string in bytes.
         length: usize,
-        /// The longest that is allowed.
+        /// Maximum length in bytes.
         max: usize,
     },
-    /// An array claims more elements than the bytes at hand could hold.
+    /// An array declares more elements than the remaining bytes can hold.
     #[error(
-        "{count} elements of at least {min_size} bytes are claimed at {at}, {remaining} bytes remain"
+        "array at byte {at} has {count} elements of at least {min_size} bytes; {remaining} remain"
     )]
     ArrayTooLong {
-        /// Where the elements begin.
+        /// Position of the first element.
         at: usize,
-        /// How many are claimed.
+        /// The declared element count.
         count: usize,
-        /// The smallest that one can be.
+        /// Minimum size of an element in bytes.
         min_size: usize,
-        /// How many bytes there are.
+        /// Bytes remaining in the frame.
         remaining: usize,
     },
-    /// The frame would take more memory than its length justifies.
-    #[error("{needed} more bytes of memory are wanted at {at}, {allowed} are left to the frame")]
+    /// Decoding would exceed the frame's allocation budget.
+    #[error("allocation budget exceeded at byte {at}: need {needed} bytes, {allowed} remain")]
     TooLarge {
-        /// Where the value begins.
+        /// Position of the value.
         at: usize,
-        /// How much memory it needs.
+        /// Bytes of memory that the value needs.
         needed: usize,
-        /// How much the frame may still claim.
+        /// Bytes remaining in the budget.
         allowed: usize,
     },
-    /// Null where this version does not allow it.
-    #[error("null is not allowed at {at}")]
+    /// A field is null, but is not nullable in this version.
+    #[error("null in a non-nullable field at byte {at}")]
     Null {
-        /// Where it lies.
+        /// Position just after the null marker.
         at: usize,
     },
-    /// A varint has more bits than its type.
-    #[error("the varint at {at} is too long")]
+    /// A varint overflows its type.
+    #[error("varint at byte {at} is too long")]
     Varint {
-        /// Where it begins.
+        /// Position of the varint.
         at: usize,
     },
-    /// A tagged field is longer than the value in it.
-    #[error("a tagged field ends at {end}, its value at {at}")]
+    /// A tagged field's declared length exceeds the size of its value.
+    #[error("tagged field ends at byte {end}, but its value ends at byte {at}")]
     TagLength {
-        /// Where the value ends.
+        /// End position of the value.
         at: usize,
-        /// Where the field should.
+        /// Declared end position of the field.
         end: usize,
     },
-    /// Bytes are left behind the message.
-    #[error("{remaining} bytes are left at {at}, behind the message")]
+    /// The frame has trailing bytes after the message.
+    #[error("{remaining} trailing bytes after the message, at byte {at}")]
     Trailing {
-        /// Where the message ends.
+        /// End position of the message.
         at: usize,
-        /// How many bytes follow.
+        /// Number of trailing bytes.
         remaining: usize,
     },
-    /// The message has no such version.
-    #[error("{message} has versions {min} to {max}, not {version}")]
+    /// The version is outside the message's supported range.
+    #[error("unsupported {message} version {version} (supported: {min} to {max})")]
     UnsupportedVersion {
-        /// The name of the message.
+        /// The message's name, such as `FetchRequest`.
         message: &'static str,
-        /// The version asked for.
+        /// The requested version.
         version: i16,
-        /// The oldest there is.
+        /// The lowest supported version.
         min: i16,
-        /// The newest there is.
+        /// The highest supported version.
         max: i16,
     },
-    /// A record names a type that is not known here.
-    #[error("there is no record of type {key}")]
+    /// A record has an unknown type ID.
+    #[error("unknown record type {key}")]
     UnknownRecordType {
-        /// The number of the type.
+        /// The record type ID.
         key: i16,
     },
-    /// A metadata record is framed in a way that is not known here.
-    #[error("the frame of a metadata record has version {got}, not {expected}")]
+    /// A metadata record has an unknown frame version.
+    #[error("unsupported metadata record frame version {got} (expected {expected})")]
     FrameVersion {
-        /// The only version known.
+        /// The only supported frame version.
         expected: u32,
-        /// What the frame says.
+        /// The record's frame version.
         got: u32,
     },
 }
 
-/// Reads values one after the other from a frame. See the module's documentation for its rules.
+/// Reads values sequentially from an untrusted frame, with bounds checks and an allocation budget.
 #[derive(Debug)]
 pub struct Decoder {
     frame: Bytes,
@@ -146,7 +150,7 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Reads `frame` from its first byte.
+    /// Creates a decoder with the default allocation budget for the length of `frame`.
     pub fn new(frame: Bytes) -> Self {
         let budget = frame
             .len()
@@ -155,7 +159,7 @@ impl Decoder {
         Decoder::with_budget(frame, budget)
     }
 
-    /// Like [`Decoder::new`], with a bound on the memory that the frame may claim.
+    /// Like [`Decoder::new`], with an explicit allocation budget in bytes.
     pub fn with_budget(frame: Bytes, budget: usize) -> Self {
         Decoder {
             at: 0,
@@ -165,24 +169,24 @@ impl Decoder {
         }
     }
 
-    /// How many bytes are left.
+    /// Number of unread bytes in the frame, or in the current tagged field.
     pub fn remaining(&self) -> usize {
         self.end - self.at
     }
 
-    /// How many bytes have been read.
+    /// Number of bytes read so far.
     pub fn position(&self) -> usize {
         self.at
     }
 
-    /// All that is left, as a slice of the frame.
+    /// Consumes the remaining bytes and returns them without copying.
     pub fn rest(&mut self) -> Bytes {
         let rest = self.frame.slice(self.at..self.end);
         self.at = self.end;
         rest
     }
 
-    /// Fails unless everything has been read.
+    /// Returns an error if any bytes remain unread.
     pub fn finish(&self) -> Result<(), DecodeError> {
         match self.remaining() {
             0 => Ok(()),
@@ -193,7 +197,7 @@ impl Decoder {
         }
     }
 
-    /// Charges `needed` bytes of memory to the frame.
+    /// Charges `needed` bytes to the allocation budget.
     pub(super) fn charge(&mut self, needed: usize) -> Result<(), DecodeError> {
         self.budget = self
             .budget
@@ -206,7 +210,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// Moves past `needed` bytes and gives where they began.
+    /// Skips `needed` bytes and returns their start position.
     fn take(&mut self, needed: usize) -> Result<usize, DecodeError> {
         let (at, remaining) = (self.at, self.remaining());
         if needed > remaining {
@@ -233,68 +237,68 @@ impl Decoder {
         Ok(*bytes)
     }
 
-    /// The next `length` bytes, as a slice of the frame.
+    /// Reads `length` bytes without copying.
     pub fn slice(&mut self, length: usize) -> Result<Bytes, DecodeError> {
         let at = self.take(length)?;
         Ok(self.frame.slice(at..at + length))
     }
 
-    /// One byte; any but zero is true, as for Kafka.
+    /// Reads a `BOOLEAN`. As in Kafka, any non-zero byte is true.
     pub fn bool(&mut self) -> Result<bool, DecodeError> {
         Ok(self.i8()? != 0)
     }
 
-    /// One byte.
+    /// Reads an `INT8`.
     pub fn i8(&mut self) -> Result<i8, DecodeError> {
         self.fixed().map(i8::from_be_bytes)
     }
 
-    /// Two bytes.
+    /// Reads a big-endian `INT16`.
     pub fn i16(&mut self) -> Result<i16, DecodeError> {
         self.fixed().map(i16::from_be_bytes)
     }
 
-    /// Two bytes.
+    /// Reads a big-endian `UINT16`.
     pub fn u16(&mut self) -> Result<u16, DecodeError> {
         self.fixed().map(u16::from_be_bytes)
     }
 
-    /// Four bytes.
+    /// Reads a big-endian `INT32`.
     pub fn i32(&mut self) -> Result<i32, DecodeError> {
         self.fixed().map(i32::from_be_bytes)
     }
 
-    /// Four bytes.
+    /// Reads a big-endian `UINT32`.
     pub fn u32(&mut self) -> Result<u32, DecodeError> {
         self.fixed().map(u32::from_be_bytes)
     }
 
-    /// Eight bytes.
+    /// Reads a big-endian `INT64`.
     pub fn i64(&mut self) -> Result<i64, DecodeError> {
         self.fixed().map(i64::from_be_bytes)
     }
 
-    /// Eight bytes.
+    /// Reads a big-endian `FLOAT64`.
     pub fn f64(&mut self) -> Result<f64, DecodeError> {
         self.fixed().map(f64::from_be_bytes)
     }
 
-    /// Sixteen bytes.
+    /// Reads a 16-byte `UUID`.
     pub fn uuid(&mut self) -> Result<Uuid, DecodeError> {
         self.fixed().map(Uuid)
     }
 
-    /// An unsigned varint.
+    /// Reads an `UNSIGNED_VARINT`.
     pub fn uvarint(&mut self) -> Result<u32, DecodeError> {
         self.varint_with(varint::read_u32)
     }
 
-    /// A zigzag varint of 32 bits.
+    /// Reads a zigzag-encoded 32-bit `VARINT`.
     pub fn varint(&mut self) -> Result<i32, DecodeError> {
         self.varint_with(varint::read_i32)
     }
 
-    /// A zigzag varint of 64 bits.
+    /// Reads a zigzag-encoded 64-bit `VARLONG`.
     pub fn varlong(&mut self) -> Result<i64, DecodeError> {
         self.varint_with(varint::read_i64)
     }
@@ -318,7 +322,7 @@ impl Decoder {
         }
     }
 
-    /// A length: compact, or of the given width. `None` is null.
+    /// Reads a length: compact if `flex`, else 16 bits if `short`, else 32 bits. `None` means null.
     pub(super) fn length(&mut self, flex: bool, short: bool) -> Result<Option<usize>, DecodeError> {
         let at = self.at;
         if flex {
@@ -336,7 +340,7 @@ impl Decoder {
         }
     }
 
-    /// Refuses null where it is not allowed.
+    /// Rejects a null unless `allowed` is set.
     pub(super) fn null(&self, allowed: bool) -> Result<(), DecodeError> {
         if allowed {
             Ok(())
@@ -345,20 +349,20 @@ impl Decoder {
         }
     }
 
-    /// A string that must be there.
+    /// Reads a non-nullable string.
     pub fn str(&mut self, flex: bool) -> Result<Str, DecodeError> {
         Ok(self.opt_str(flex, false)?.unwrap_or_default())
     }
 
-    /// A string, or null where that is allowed.
+    /// Reads a string. Null is an error unless `nullable` is set.
     pub fn opt_str(&mut self, flex: bool, nullable: bool) -> Result<Option<Str>, DecodeError> {
         let Some(length) = self.length(flex, true)? else {
             self.null(nullable)?;
             return Ok(None);
         };
         let at = self.at;
-        // Kafka bounds a string so even where its length is compact. What is kept of it would not fit
-        // into a record whose strings are plain.
+        // Kafka applies this limit to compact strings too. A longer string could not be stored
+        // later in a record with 16-bit string lengths.
         let max = i16::MAX as usize;
         if length > max {
             return Err(DecodeError::StringTooLong { at, length, max });
@@ -366,18 +370,18 @@ impl Decoder {
         let bytes = self.slice(length)?;
         match Str::from_utf8(bytes) {
             Ok(text) => Ok(Some(text)),
-            Err(_) => self.replaced(at, length).map(Some),
+            Err(_) => self.lossy_string(at, length).map(Some),
         }
     }
 
-    /// A copy of the text at `at`, with U+FFFD for what is no UTF-8 in it. That makes it longer.
+    /// Copies the string at `at` and replaces invalid UTF-8 with U+FFFD, which can make it longer.
     #[cold]
-    fn replaced(&mut self, at: usize, length: usize) -> Result<Str, DecodeError> {
+    fn lossy_string(&mut self, at: usize, length: usize) -> Result<Str, DecodeError> {
         let bytes = self.frame.slice(at..at + length);
         let pieces = || {
             bytes.utf8_chunks().flat_map(|chunk| {
-                let is_whole = chunk.invalid().is_empty();
-                [chunk.valid(), if is_whole { "" } else { "\u{fffd}" }]
+                let is_valid = chunk.invalid().is_empty();
+                [chunk.valid(), if is_valid { "" } else { "\u{fffd}" }]
             })
         };
         let (length, max) = (pieces().map(str::len).sum(), i16::MAX as usize);
@@ -390,12 +394,12 @@ impl Decoder {
         Ok(Str::from(text))
     }
 
-    /// Bytes that must be there.
+    /// Reads a non-nullable byte field without copying.
     pub fn bytes(&mut self, flex: bool) -> Result<Bytes, DecodeError> {
         Ok(self.opt_bytes(flex, false)?.unwrap_or_default())
     }
 
-    /// Bytes, or null where that is allowed.
+    /// Reads a byte field without copying. Null is an error unless `nullable` is set.
     pub fn opt_bytes(&mut self, flex: bool, nullable: bool) -> Result<Option<Bytes>, DecodeError> {
         match self.length(flex, false)? {
             Some(length) => self.slice(length).map(Some),
@@ -403,14 +407,15 @@ impl Decoder {
         }
     }
 
-    /// Bounds what is read to the next `length` bytes, and gives the bound that was.
+    /// Limits reads to the next `length` bytes, and returns the previous limit.
     pub(super) fn enter(&mut self, length: usize) -> Result<usize, DecodeError> {
         let at = self.take(length)?;
         self.at = at;
         Ok(core::mem::replace(&mut self.end, at + length))
     }
 
-    /// Takes the bound back that [`Decoder::enter`] gave; all within it must have been read.
+    /// Restores the limit that [`Decoder::enter`] returned. Fails if bytes before the current limit
+    /// are unread.
     pub(super) fn leave(&mut self, end: usize) -> Result<(), DecodeError> {
         if self.at != self.end {
             return Err(DecodeError::TagLength {

@@ -1,8 +1,8 @@
-//! [`Encoder`]: writes a message as pieces.
+//! [`Encoder`] writes a message as a list of buffers for a vectored write.
 //!
-//! Everything small goes into one buffer; a byte field of [`SHARE_FROM`] bytes or more (records,
-//! mostly) is kept as the slice it is, and its place in the buffer noted. [`Encoder::finish`] then
-//! cuts the buffer at those places, so that a payload is never copied between log and socket.
+//! Small values go into one buffer. For a byte field of at least [`SHARE_FROM`] bytes (usually
+//! records), the encoder keeps a reference and notes its position. [`Encoder::finish`] splits the
+//! buffer at those positions, so payloads are never copied between the log and the socket.
 
 use alloc::vec::Vec;
 
@@ -11,78 +11,78 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::varint;
 use crate::{Str, Uuid};
 
-/// From this size on a byte field is passed on as a slice. Below, one copy is cheaper than one more
-/// piece in a vectored write.
+/// Byte fields of at least this size are shared instead of copied. For smaller fields, a copy is
+/// cheaper than another buffer in a vectored write.
 pub const SHARE_FROM: usize = 1024;
 
-/// The first size of a frame's buffer: most answers are smaller.
-const FRAME_ROOM: usize = 256;
+/// Initial capacity of a frame's buffer. Most responses fit in it.
+const FRAME_CAPACITY: usize = 256;
 
-/// Why a message could not be written.
+/// The reason that a message could not be encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeError {
-    /// A field is set that this version does not have, and that may not be dropped silently.
-    #[error("{field} is set, but version {version} does not have it")]
+    /// A non-ignorable field is set, but does not exist in this version.
+    #[error("{field} is set, but does not exist in version {version}")]
     Lacks {
-        /// The struct and the field.
+        /// The field's name, as `Struct.field`.
         field: &'static str,
-        /// The version to be written.
+        /// The version being encoded.
         version: i16,
     },
-    /// A field is null that this version does not allow to be.
+    /// A field is null, but is not nullable in this version.
     #[error("{field} is null, which this version does not allow")]
     Null {
-        /// The struct and the field.
+        /// The field's name, as `Struct.field`.
         field: &'static str,
     },
-    /// A field is longer than its length can say.
-    #[error("{field} has a length of {length}, {max} is the most")]
+    /// A field exceeds the maximum length of its type.
+    #[error("{field} has length {length}; the maximum is {max}")]
     TooLong {
-        /// The struct and the field.
+        /// The field's name, as `Struct.field`.
         field: &'static str,
-        /// How long it is.
+        /// The actual length, in bytes or array elements.
         length: usize,
-        /// How long it may be.
+        /// The maximum length.
         max: usize,
     },
     /// Unknown tagged fields are not in ascending order, or one has the tag of a known field.
-    #[error("the tag {tag} does not belong behind {previous}")]
+    #[error("tag {tag} is out of order after tag {previous}")]
     TagOrder {
-        /// The tag out of order.
+        /// The out-of-order tag.
         tag: u32,
-        /// The one before it.
+        /// The preceding tag.
         previous: u32,
     },
-    /// The message has no such version.
-    #[error("{message} has versions {min} to {max}, not {version}")]
+    /// The version is outside the message's supported range.
+    #[error("unsupported {message} version {version} (supported: {min} to {max})")]
     UnsupportedVersion {
-        /// The name of the message.
+        /// The message's name, such as `FetchRequest`.
         message: &'static str,
-        /// The version asked for.
+        /// The requested version.
         version: i16,
-        /// The oldest there is.
+        /// The lowest supported version.
         min: i16,
-        /// The newest there is.
+        /// The highest supported version.
         max: i16,
     },
 }
 
-/// The error for a set field that a version lacks.
+/// Builds the error for a field that is set but does not exist in `version`.
 pub(crate) fn lacks(field: &'static str, version: i16) -> EncodeError {
     EncodeError::Lacks { field, version }
 }
 
-/// Writes values one after the other. See the module's documentation.
+/// Writes values sequentially. Large byte fields are shared instead of copied.
 #[derive(Debug, Default)]
 pub struct Encoder {
     buffer: BytesMut,
-    /// Slices, and where in the buffer each belongs; in order.
+    /// Shared slices, each with its insertion position in `buffer`, in order.
     shared: Vec<(usize, Bytes)>,
     shared_len: usize,
     framed: bool,
 }
 
-/// Where a tagged field begins, and so where its length goes.
+/// The start of a tagged field's value, where its length is inserted afterwards.
 #[derive(Debug)]
 #[must_use]
 pub struct TagStart {
@@ -92,12 +92,13 @@ pub struct TagStart {
 }
 
 impl Encoder {
-    /// An empty one.
+    /// Creates an encoder without a length prefix.
     pub fn new() -> Self {
         Encoder::default()
     }
 
-    /// One that already holds `buffer`, to reuse its memory or to go on behind a header.
+    /// Creates an encoder that appends to `buffer`, to reuse its memory or to continue after a
+    /// header.
     pub fn with_buffer(buffer: BytesMut) -> Self {
         Encoder {
             buffer,
@@ -105,10 +106,11 @@ impl Encoder {
         }
     }
 
-    /// One whose result begins with its own length in four bytes, as frames on a socket do.
+    /// Creates an encoder whose output starts with a four-byte length prefix, like a frame on a
+    /// socket.
     pub fn framed() -> Self {
         let mut e = Encoder {
-            buffer: BytesMut::with_capacity(FRAME_ROOM),
+            buffer: BytesMut::with_capacity(FRAME_CAPACITY),
             framed: true,
             ..Encoder::default()
         };
@@ -116,7 +118,7 @@ impl Encoder {
         e
     }
 
-    /// How many bytes have been written.
+    /// Number of bytes written, including shared slices.
     pub fn len(&self) -> usize {
         self.buffer.len() + self.shared_len
     }
@@ -126,20 +128,21 @@ impl Encoder {
         self.len() == 0
     }
 
-    /// Cuts the buffer at the slices.
+    /// Fills in the length prefix, if any, and splits the buffer around the shared slices.
     pub fn finish(mut self) -> Pieces {
         let len = self.len();
         if self.framed {
-            // A frame has less than 2^31 bytes, as each field in it has; the server bounds it far below.
+            // Like each of its fields, a frame is shorter than 2^31 bytes. The server's limit is
+            // far lower.
             let length = i32::try_from(len - 4).unwrap_or(i32::MAX);
             self.buffer[..4].copy_from_slice(&length.to_be_bytes());
         }
         let mut pieces = Vec::with_capacity(2 * self.shared.len() + 1);
-        let mut cut = 0;
+        let mut split_at = 0;
         for (at, slice) in self.shared {
-            if at > cut {
-                pieces.push(self.buffer.split_to(at - cut).freeze());
-                cut = at;
+            if at > split_at {
+                pieces.push(self.buffer.split_to(at - split_at).freeze());
+                split_at = at;
             }
             pieces.push(slice);
         }
@@ -149,12 +152,13 @@ impl Encoder {
         Pieces { pieces, len }
     }
 
-    /// Copies bytes in, without a length.
+    /// Copies `bytes` to the output, without a length prefix.
     pub fn put_slice(&mut self, bytes: &[u8]) {
         self.buffer.put_slice(bytes);
     }
 
-    /// Takes bytes in, without a length: as a slice where that is worth it.
+    /// Appends `bytes` without a length prefix. Shares them if they are at least [`SHARE_FROM`]
+    /// long.
     pub fn put_bytes(&mut self, bytes: &Bytes) {
         if bytes.len() < SHARE_FROM {
             self.buffer.put_slice(bytes);
@@ -164,62 +168,62 @@ impl Encoder {
         }
     }
 
-    /// One byte, 1 for true.
+    /// Writes a `BOOLEAN`: one byte, 1 for true.
     pub fn bool(&mut self, value: bool) {
         self.buffer.put_u8(u8::from(value));
     }
 
-    /// One byte.
+    /// Writes an `INT8`.
     pub fn i8(&mut self, value: i8) {
         self.buffer.put_i8(value);
     }
 
-    /// Two bytes.
+    /// Writes a big-endian `INT16`.
     pub fn i16(&mut self, value: i16) {
         self.buffer.put_i16(value);
     }
 
-    /// Two bytes.
+    /// Writes a big-endian `UINT16`.
     pub fn u16(&mut self, value: u16) {
         self.buffer.put_u16(value);
     }
 
-    /// Four bytes.
+    /// Writes a big-endian `INT32`.
     pub fn i32(&mut self, value: i32) {
         self.buffer.put_i32(value);
     }
 
-    /// Four bytes.
+    /// Writes a big-endian `UINT32`.
     pub fn u32(&mut self, value: u32) {
         self.buffer.put_u32(value);
     }
 
-    /// Eight bytes.
+    /// Writes a big-endian `INT64`.
     pub fn i64(&mut self, value: i64) {
         self.buffer.put_i64(value);
     }
 
-    /// Eight bytes.
+    /// Writes a big-endian `FLOAT64`.
     pub fn f64(&mut self, value: f64) {
         self.buffer.put_f64(value);
     }
 
-    /// Sixteen bytes.
+    /// Writes a 16-byte `UUID`.
     pub fn uuid(&mut self, value: Uuid) {
         self.buffer.put_slice(&value.0);
     }
 
-    /// An unsigned varint.
+    /// Writes an `UNSIGNED_VARINT`.
     pub fn uvarint(&mut self, value: u32) {
         self.put_varint(u64::from(value));
     }
 
-    /// A zigzag varint of 32 bits.
+    /// Writes a zigzag-encoded 32-bit `VARINT`.
     pub fn varint(&mut self, value: i32) {
         self.put_varint(varint::zigzag(i64::from(value)));
     }
 
-    /// A zigzag varint of 64 bits.
+    /// Writes a zigzag-encoded 64-bit `VARLONG`.
     pub fn varlong(&mut self, value: i64) {
         self.put_varint(varint::zigzag(value));
     }
@@ -229,7 +233,7 @@ impl Encoder {
         self.buffer.put_slice(&bytes[..len]);
     }
 
-    /// A length: compact, or of the given width.
+    /// Writes a length: compact if `flex`, else 16 bits if `short`, else 32 bits.
     pub(super) fn length(
         &mut self,
         flex: bool,
@@ -237,7 +241,7 @@ impl Encoder {
         length: usize,
         field: &'static str,
     ) -> Result<(), EncodeError> {
-        // Kafka bounds a string so even where its length is compact, and reads lengths as `int`.
+        // Kafka applies the 16-bit limit to compact strings too, and reads other lengths as `int`.
         let max = if short {
             i16::MAX as usize
         } else {
@@ -254,7 +258,7 @@ impl Encoder {
         Ok(())
     }
 
-    /// The length that means null, where that is allowed.
+    /// Writes the null marker, or fails if the field is not nullable.
     pub(super) fn null(
         &mut self,
         flex: bool,
@@ -271,14 +275,14 @@ impl Encoder {
         Ok(())
     }
 
-    /// A string that must be there. `at` names the field in an error.
+    /// Writes a non-nullable string. `at` names the field in errors.
     pub fn str(&mut self, flex: bool, text: &Str, at: &'static str) -> Result<(), EncodeError> {
         self.length(flex, true, text.len(), at)?;
         self.buffer.put_slice(text.as_bytes());
         Ok(())
     }
 
-    /// A string, or null where that is allowed.
+    /// Writes a string. `None` is an error unless `nullable` is set.
     pub fn opt_str(
         &mut self,
         flex: bool,
@@ -292,7 +296,7 @@ impl Encoder {
         }
     }
 
-    /// Bytes that must be there.
+    /// Writes a non-nullable byte field.
     pub fn bytes(
         &mut self,
         flex: bool,
@@ -304,7 +308,7 @@ impl Encoder {
         Ok(())
     }
 
-    /// Bytes, or null where that is allowed.
+    /// Writes a byte field. `None` is an error unless `nullable` is set.
     pub fn opt_bytes(
         &mut self,
         flex: bool,
@@ -318,7 +322,7 @@ impl Encoder {
         }
     }
 
-    /// Begins something whose length goes before it.
+    /// Marks the start of a value whose length is inserted afterwards.
     pub(super) fn start(&self) -> TagStart {
         TagStart {
             at: self.buffer.len(),
@@ -327,7 +331,7 @@ impl Encoder {
         }
     }
 
-    /// Puts the length of all that was written since `start` before it.
+    /// Inserts, at `start`, the number of bytes written since then.
     pub(super) fn insert_length(&mut self, start: TagStart) {
         let length = self.buffer.len() - start.at + self.shared_len - start.shared_len;
         let (bytes, len) = varint::encode_u64(length as u64);
@@ -341,7 +345,8 @@ impl Encoder {
     }
 }
 
-/// A message as it goes to a socket: small pieces of header between shared slices of payload.
+/// An encoded message, ready for a vectored write: small encoded buffers interleaved with shared
+/// payload slices.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pieces {
     pieces: Vec<Bytes>,
@@ -349,22 +354,22 @@ pub struct Pieces {
 }
 
 impl Pieces {
-    /// How many bytes all pieces hold.
+    /// Total length of all pieces in bytes.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
+    /// Whether the message has no bytes.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The pieces in order; none is empty.
+    /// Iterates over the pieces in order. No piece is empty.
     pub fn iter(&self) -> core::slice::Iter<'_, Bytes> {
         self.pieces.iter()
     }
 
-    /// Adds a piece behind the others.
+    /// Appends a piece, unless it is empty.
     pub fn push(&mut self, piece: Bytes) {
         if !piece.is_empty() {
             self.len += piece.len();
@@ -372,7 +377,7 @@ impl Pieces {
         }
     }
 
-    /// All in one; copies unless there is one piece only.
+    /// Concatenates the pieces. Copies only if there is more than one.
     pub fn into_bytes(mut self) -> Bytes {
         if self.pieces.len() <= 1 {
             return self.pieces.pop().unwrap_or_default();

@@ -1,22 +1,22 @@
-//! The traits of a whole message.
+//! Traits of top-level messages.
 
 use bytes::Bytes;
 
 use super::{DecodeError, Decoder, EncodeError, Encoder, Pieces, Struct};
 use crate::messages::ApiKey;
 
-/// A message, record or header that has a table of its own.
+/// A top-level schema type: a request, response, record or header.
 pub trait Message: Struct {
-    /// Kafka's name of it, as `FetchRequest`.
+    /// Kafka's name for the message, such as `FetchRequest`.
     const NAME: &'static str = Self::STRUCT_NAME;
-    /// The oldest version.
+    /// The lowest version that can be encoded and decoded.
     const MIN_VERSION: i16;
-    /// The newest version.
+    /// The highest version that can be encoded and decoded.
     const MAX_VERSION: i16;
-    /// The first flexible version (KIP-482); `i16::MAX` where there is none.
+    /// The first flexible version (KIP-482), or `i16::MAX` if no version is flexible.
     const FLEXIBLE_FROM: i16;
 
-    /// Reads one; what follows it is left.
+    /// Decodes one message, and leaves any following bytes unread.
     fn decode(d: &mut Decoder, version: i16) -> Result<Self, DecodeError> {
         let (min, max) = (Self::MIN_VERSION, Self::MAX_VERSION);
         if !(min..=max).contains(&version) {
@@ -30,7 +30,8 @@ pub trait Message: Struct {
         Self::read(d, version)
     }
 
-    /// Writes one.
+    /// Appends the message to `e`. Fails if `version` is unsupported or cannot represent the
+    /// message.
     fn encode(&self, e: &mut Encoder, version: i16) -> Result<(), EncodeError> {
         let (min, max) = (Self::MIN_VERSION, Self::MAX_VERSION);
         if !(min..=max).contains(&version) {
@@ -44,7 +45,7 @@ pub trait Message: Struct {
         self.write(e, version)
     }
 
-    /// Reads one that takes all of `bytes`.
+    /// Decodes one message, and rejects trailing bytes.
     fn decode_exact(bytes: Bytes, version: i16) -> Result<Self, DecodeError> {
         let mut d = Decoder::new(bytes);
         let message = Self::decode(&mut d, version)?;
@@ -52,14 +53,14 @@ pub trait Message: Struct {
         Ok(message)
     }
 
-    /// Writes one into pieces of its own.
+    /// Encodes the message without copying large byte fields.
     fn to_pieces(&self, version: i16) -> Result<Pieces, EncodeError> {
         let mut e = Encoder::new();
         self.encode(&mut e, version)?;
         Ok(e.finish())
     }
 
-    /// Writes one into bytes of its own.
+    /// Encodes the message into one contiguous buffer.
     fn to_bytes(&self, version: i16) -> Result<Bytes, EncodeError> {
         Ok(self.to_pieces(version)?.into_bytes())
     }
@@ -67,14 +68,14 @@ pub trait Message: Struct {
 
 /// The body of a request.
 pub trait ApiRequest: Message {
-    /// Which API it asks for.
+    /// The request's API key.
     const KEY: ApiKey;
-    /// What answers it.
+    /// The matching response type.
     type Response: ApiResponse;
 }
 
 /// The body of a response.
 pub trait ApiResponse: Message {
-    /// Which API it answers.
+    /// The API key of the matching request.
     const KEY: ApiKey;
 }

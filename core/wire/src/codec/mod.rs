@@ -1,9 +1,9 @@
-//! What the generated codecs are made of: the primitive types of Kafka's protocol, read from a
-//! [`Decoder`] and written to an [`Encoder`], and the traits of a message.
+//! Building blocks of the generated codecs: the message traits, and the primitive types of Kafka's
+//! protocol in [`Decoder`] and [`Encoder`].
 //!
-//! A message is *flexible* from some version on (KIP-482): its lengths are then unsigned varints of
-//! the length plus one, where null is zero, and every struct ends in tagged fields. Both forms of
-//! each primitive lie here, side by side, and nowhere else.
+//! In a *flexible* version (KIP-482), a length is an unsigned varint of the length plus one, zero
+//! means null, and every struct ends with tagged fields. Only this module implements the flexible
+//! and non-flexible forms of each primitive.
 
 mod array;
 mod decoder;
@@ -18,7 +18,7 @@ pub use encoder::{EncodeError, Encoder, Pieces, SHARE_FROM};
 pub use message::{ApiRequest, ApiResponse, Message};
 pub use tagged::RawTaggedField;
 
-/// What every generated module sees.
+/// Imports for every generated module.
 pub(crate) mod prelude {
     pub(crate) use super::encoder::lacks;
     pub(crate) use super::{

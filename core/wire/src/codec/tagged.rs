@@ -1,5 +1,5 @@
-//! Tagged fields (KIP-482): optional fields behind a struct, each with its number and its length,
-//! so that a reader can keep those it does not know and pass them on.
+//! Tagged fields (KIP-482): optional fields at the end of a struct. Each has a tag and a length, so
+//! a decoder can preserve unknown fields and forward them.
 
 use alloc::vec::Vec;
 
@@ -8,22 +8,22 @@ use bytes::Bytes;
 use super::encoder::TagStart;
 use super::{DecodeError, Decoder, EncodeError, Encoder};
 
-/// A tagged field that is not in the tables.
+/// A tagged field that the schema does not define.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RawTaggedField {
-    /// Its number.
+    /// The tag, unique within its struct.
     pub tag: u32,
-    /// Its value.
+    /// The encoded value, without its length prefix.
     pub data: Bytes,
 }
 
 impl Decoder {
-    /// How many tagged fields follow.
+    /// Reads the number of tagged fields that follow.
     pub fn tag_count(&mut self) -> Result<usize, DecodeError> {
         let at = self.position();
         let count = self.uvarint()? as usize;
         let remaining = self.remaining();
-        // A number and a length, one byte each at the least.
+        // Each field needs at least one byte for its tag and one for its length.
         if count > remaining / 2 {
             return Err(DecodeError::ArrayTooLong {
                 at,
@@ -35,19 +35,20 @@ impl Decoder {
         Ok(count)
     }
 
-    /// Enters a tagged field: its number, and the bound for [`Decoder::end_tag`].
+    /// Starts reading a tagged field. Returns its tag, and the limit to pass to
+    /// [`Decoder::end_tag`].
     pub fn begin_tag(&mut self) -> Result<(u32, usize), DecodeError> {
         let tag = self.uvarint()?;
         let length = self.uvarint()? as usize;
         Ok((tag, self.enter(length)?))
     }
 
-    /// Leaves a tagged field, of which all must have been read.
+    /// Finishes a tagged field. Fails if part of it is unread.
     pub fn end_tag(&mut self, end: usize) -> Result<(), DecodeError> {
         self.leave(end)
     }
 
-    /// Keeps the tagged field that was entered as it is.
+    /// Finishes the current tagged field by appending its raw bytes to `fields`.
     pub fn unknown_tag(
         &mut self,
         tag: u32,
@@ -60,7 +61,7 @@ impl Decoder {
         self.leave(end)
     }
 
-    /// The tagged fields of a struct that has none of its own.
+    /// Reads the tagged fields of a struct that has no known tags.
     pub fn unknown_tags(&mut self, fields: &mut Vec<RawTaggedField>) -> Result<(), DecodeError> {
         for _ in 0..self.tag_count()? {
             let (tag, end) = self.begin_tag()?;
@@ -70,7 +71,7 @@ impl Decoder {
     }
 }
 
-/// The tagged fields of one struct that are still to be written.
+/// The unknown tagged fields of a struct that have not been written yet.
 #[derive(Debug)]
 pub struct RestOfTags<'a> {
     fields: &'a [RawTaggedField],
@@ -78,7 +79,7 @@ pub struct RestOfTags<'a> {
 }
 
 impl Encoder {
-    /// Begins the tagged fields of a struct: `known` ones, and those kept.
+    /// Writes the number of tagged fields: `known` plus the unknown `fields`.
     pub fn begin_tags<'a>(
         &mut self,
         known: usize,
@@ -91,30 +92,30 @@ impl Encoder {
         })
     }
 
-    /// Begins a known field, behind all kept ones of smaller numbers.
+    /// Starts a known field, after writing all unknown fields with lower tags.
     pub fn begin_tag(
         &mut self,
         tag: u32,
         rest: &mut RestOfTags<'_>,
     ) -> Result<TagStart, EncodeError> {
         self.tags_below(rest, |next| next < tag)?;
-        in_order(rest, tag)?;
+        check_order(rest, tag)?;
         self.uvarint(tag);
         Ok(self.start())
     }
 
-    /// Ends a known field: its length goes before it.
+    /// Finishes a known field by inserting its length.
     pub fn end_tag(&mut self, start: TagStart) -> Result<(), EncodeError> {
         self.insert_length(start);
         Ok(())
     }
 
-    /// Writes the kept fields that are left.
+    /// Writes the remaining unknown fields.
     pub fn rest_of_tags(&mut self, mut rest: RestOfTags<'_>) -> Result<(), EncodeError> {
         self.tags_below(&mut rest, |_| true)
     }
 
-    /// The tagged fields of a struct that has none of its own.
+    /// Writes the tagged fields of a struct that has no known tags.
     pub fn unknown_tags(&mut self, fields: &[RawTaggedField]) -> Result<(), EncodeError> {
         let rest = self.begin_tags(0, fields)?;
         self.rest_of_tags(rest)
@@ -129,7 +130,7 @@ impl Encoder {
             if !below(field.tag) {
                 break;
             }
-            in_order(rest, field.tag)?;
+            check_order(rest, field.tag)?;
             rest.fields = others;
             self.uvarint(field.tag);
             self.length_of_tag(field.data.len())?;
@@ -149,8 +150,8 @@ impl Encoder {
     }
 }
 
-/// Refuses a tag that does not come behind the one before it.
-fn in_order(rest: &mut RestOfTags<'_>, tag: u32) -> Result<(), EncodeError> {
+/// Rejects a tag that is not greater than the previous one.
+fn check_order(rest: &mut RestOfTags<'_>, tag: u32) -> Result<(), EncodeError> {
     if let Some(previous) = rest.previous.filter(|&previous| previous >= tag) {
         return Err(EncodeError::TagOrder { tag, previous });
     }

@@ -1,27 +1,28 @@
-//! Variable-length integers: seven bits a byte, least significant first, the top bit of each byte
-//! set where another follows. Signed ones are zigzagged first, so that small negatives are short.
+//! Variable-length integers. Each byte holds seven bits, least significant first, and its top bit
+//! is set if another byte follows. Signed values are zigzag-encoded first, so that small negative
+//! numbers are short.
 //!
-//! An unsigned varint is read strictly: at most five bytes (ten for 64 bits), and no bit beyond the
-//! type's width, as Kafka reads it too.
+//! As in Kafka, decoding is strict: a varint has at most five bytes (ten for 64 bits), and must not
+//! overflow its type.
 
-/// The most bytes of a 32-bit varint.
+/// Maximum encoded length of a 32-bit varint in bytes.
 pub const MAX_LEN_32: usize = 5;
-/// The most bytes of a 64-bit varint.
+/// Maximum encoded length of a 64-bit varint in bytes.
 pub const MAX_LEN_64: usize = 10;
 
 /// Why a varint could not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VarintError {
-    /// The bytes end within the number.
+    /// The input ends in the middle of the varint.
     Short,
-    /// The number has more bits than its type.
+    /// The varint overflows its type.
     TooLong,
 }
 
-/// Reads an unsigned varint from the head of `bytes`: its value and its length.
+/// Reads an unsigned varint from the start of `bytes`. Returns its value and its encoded length.
 #[inline]
 pub fn read_u32(bytes: &[u8]) -> Result<(u32, usize), VarintError> {
-    match short(bytes) {
+    match read_short(bytes) {
         Some(read) => Ok(read),
         None => {
             let (value, len) = read(bytes, MAX_LEN_32)?;
@@ -40,16 +41,17 @@ pub fn read_i32(bytes: &[u8]) -> Result<(i32, usize), VarintError> {
 /// Reads a zigzag varint of 64 bits.
 #[inline]
 pub fn read_i64(bytes: &[u8]) -> Result<(i64, usize), VarintError> {
-    let (value, len) = match short(bytes) {
+    let (value, len) = match read_short(bytes) {
         Some((value, len)) => (u64::from(value), len),
         None => read(bytes, MAX_LEN_64)?,
     };
     Ok(((value >> 1) as i64 ^ -((value & 1) as i64), len))
 }
 
-/// One of one or two bytes, as nearly all of a record's are: read in place, without a loop.
+/// Fast path without a loop for one- and two-byte varints, which covers nearly all varints in
+/// records.
 #[inline]
-fn short(bytes: &[u8]) -> Option<(u32, usize)> {
+fn read_short(bytes: &[u8]) -> Option<(u32, usize)> {
     match *bytes {
         [only, ..] if only < 0x80 => Some((u32::from(only), 1)),
         [first, last, ..] if last < 0x80 => {
@@ -79,7 +81,7 @@ fn read(bytes: &[u8], max_len: usize) -> Result<(u64, usize), VarintError> {
     })
 }
 
-/// A varint as bytes, and how many of them count.
+/// Encodes an unsigned varint. Returns a buffer and the number of bytes used.
 pub fn encode_u64(mut value: u64) -> ([u8; MAX_LEN_64], usize) {
     let mut bytes = [0; MAX_LEN_64];
     let mut len = 0;
@@ -94,18 +96,18 @@ pub fn encode_u64(mut value: u64) -> ([u8; MAX_LEN_64], usize) {
     }
 }
 
-/// Zigzags a 64-bit number; a 32-bit one gives the same bytes when widened first.
+/// Zigzag-encodes a 64-bit number. A sign-extended 32-bit number gives the 32-bit encoding.
 pub const fn zigzag(value: i64) -> u64 {
     (value << 1 ^ value >> 63) as u64
 }
 
-/// How many bytes an unsigned varint takes.
+/// Encoded length of an unsigned varint in bytes.
 pub const fn len_u64(value: u64) -> usize {
     let bits = 64 - (value | 1).leading_zeros() as usize;
     bits.div_ceil(7)
 }
 
-/// How many bytes a zigzag varint takes.
+/// Encoded length of a zigzag varint in bytes.
 pub const fn len_i64(value: i64) -> usize {
     len_u64(zigzag(value))
 }
@@ -115,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_width_comes_back() {
+    fn every_width_round_trips() {
         for shift in 0..64 {
             for value in [
                 1i64 << shift,
@@ -134,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_wider_than_their_type_are_refused() {
+    fn varints_that_overflow_their_type_are_rejected() {
         assert_eq!(read_u32(&[0xff, 0xff, 0xff, 0xff, 0x0f]), Ok((u32::MAX, 5)));
         assert_eq!(
             read_u32(&[0xff, 0xff, 0xff, 0xff, 0x1f]),

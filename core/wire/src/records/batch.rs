@@ -1,110 +1,112 @@
-//! A batch as it lies in memory, the splitting of many, and what may be written into one in place.
+//! Record batches in memory: splitting a buffer into batches, validation, and in-place header
+//! updates.
 
 use bytes::Bytes;
 
 use super::header::at;
 use super::{BatchHeader, Compression, HEADER_LEN, LOG_OVERHEAD, MAGIC, TimestampType, crc32c};
 
-/// What is wrong with a batch, and where in the input it begins.
+/// The reason that a batch is invalid, with the batch's position in the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
-    /// The input ends within the batch: a torn write, or a fetch that was cut at its limit.
+    /// The input ends in the middle of the batch: a torn write, or a fetch response truncated at
+    /// its size limit.
     #[error("the batch at {position} needs {needed} bytes, {remaining} remain")]
     TooShort {
-        /// Where the batch begins.
+        /// Byte position of the batch in the input.
         position: usize,
-        /// How long it is, as far as its bytes say.
+        /// The batch's declared size, or the header size if the header is incomplete.
         needed: usize,
-        /// How many bytes there are.
+        /// Bytes remaining in the input.
         remaining: usize,
     },
-    /// A message set of format 0 or 1, which Kafka 4 no longer has.
-    #[error("the batch at {position} is of the old format {magic}")]
+    /// A message set of format v0 or v1, which Kafka 4 does not support.
+    #[error("the batch at {position} uses the unsupported message format v{magic}")]
     OldMagic {
-        /// Where it begins.
+        /// Byte position of the message set in the input.
         position: usize,
-        /// 0 or 1.
+        /// The magic byte: 0 or 1.
         magic: i8,
     },
-    /// No known format.
-    #[error("the batch at {position} has the magic {magic}")]
+    /// The magic byte matches no known format.
+    #[error("the batch at {position} has unknown magic byte {magic}")]
     BadMagic {
-        /// Where it begins.
+        /// Byte position of the batch in the input.
         position: usize,
-        /// What stands in its place.
+        /// The unknown magic byte.
         magic: i8,
     },
-    /// The length cannot be that of a batch.
-    #[error("the batch at {position} claims a length of {length}")]
+    /// The declared length is too small for a batch header.
+    #[error("the batch at {position} has invalid length {length}")]
     BadLength {
-        /// Where it begins.
+        /// Byte position of the batch in the input.
         position: usize,
-        /// What it claims.
+        /// The declared length.
         length: i32,
     },
     /// The checksum does not match.
     #[error(
-        "the batch at {position} has the checksum {expected:08x}, its bytes have {computed:08x}"
+        "the batch at {position} is corrupt (stored checksum {expected:08x}, computed {computed:08x})"
     )]
     BadCrc {
-        /// Where it begins.
+        /// Byte position of the batch in the input.
         position: usize,
-        /// What its header says.
+        /// The CRC stored in the header.
         expected: u32,
-        /// What its bytes give.
+        /// The CRC computed from the batch's bytes.
         computed: u32,
     },
-    /// The codec is none of Kafka's.
-    #[error("the batch at {position} has the unknown compression {code}")]
+    /// The compression type is unknown.
+    #[error("the batch at {position} has unknown compression type {code}")]
     BadCompression {
-        /// Where it begins.
+        /// Byte position of the batch in the input.
         position: usize,
-        /// The codec's number.
+        /// The compression type ID.
         code: u8,
     },
-    /// The number of records does not go with the offsets.
+    /// The record count is inconsistent with the offset range.
     #[error("the batch at {position} has {count} records up to offset delta {last_offset_delta}")]
     BadCount {
-        /// Where it begins.
+        /// Byte position of the batch in the input.
         position: usize,
-        /// How many it claims.
+        /// The declared record count.
         count: i32,
-        /// The last offset from the base.
+        /// The last offset, relative to the base offset.
         last_offset_delta: i32,
     },
-    /// The base offset is negative, or the last does not fit.
-    #[error("the batch at {position} has the offsets {base_offset} + {last_offset_delta}")]
+    /// The base offset is negative, or the last offset overflows.
+    #[error("the batch at {position} has invalid offset range {base_offset} + {last_offset_delta}")]
     BadOffset {
-        /// Where it begins.
+        /// Byte position of the batch in the input.
         position: usize,
-        /// The first offset.
+        /// The base offset in the header.
         base_offset: i64,
-        /// The last from the first.
+        /// The last offset, relative to the base offset.
         last_offset_delta: i32,
     },
-    /// The producer's id, epoch and sequence do not go together.
+    /// The producer ID, epoch and sequence are inconsistent.
     #[error(
-        "the batch at {position} has the producer {producer_id}, epoch {producer_epoch}, sequence {base_sequence}"
+        "the batch at {position} has inconsistent producer ID {producer_id}, epoch {producer_epoch}, sequence {base_sequence}"
     )]
     BadProducer {
-        /// Where it begins.
+        /// Byte position of the batch in the input.
         position: usize,
-        /// The producer.
+        /// The producer ID in the header.
         producer_id: i64,
-        /// Its epoch.
+        /// The producer epoch in the header.
         producer_epoch: i16,
         /// The first sequence number.
         base_sequence: i32,
     },
     /// A producer sent a control batch, which only brokers write.
-    #[error("the batch at {position} is a control batch, from a producer")]
+    #[error("the batch at {position} is a control batch, which producers must not send")]
     Control {
-        /// Where it begins.
+        /// Byte position of the batch in the input.
         position: usize,
     },
 }
 
-/// One batch: its header, read, and all of its bytes.
+/// A record batch: its parsed header and all of its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch<B> {
     bytes: B,
@@ -112,11 +114,11 @@ pub struct Batch<B> {
     position: usize,
 }
 
-/// A batch that shares the bytes it was split from.
+/// A batch that shares the buffer it was split from.
 pub type BatchView = Batch<Bytes>;
 
 impl<B: AsRef<[u8]>> Batch<B> {
-    /// The header.
+    /// The parsed header.
     pub fn header(&self) -> &BatchHeader {
         &self.header
     }
@@ -126,12 +128,12 @@ impl<B: AsRef<[u8]>> Batch<B> {
         self.bytes.as_ref()
     }
 
-    /// Where in the split input the batch begins.
+    /// Byte position of the batch in the input it was split from.
     pub fn position(&self) -> usize {
         self.position
     }
 
-    /// How long it is, header included.
+    /// Size of the batch in bytes, including the header.
     pub fn size(&self) -> usize {
         self.bytes().len()
     }
@@ -146,12 +148,12 @@ impl<B: AsRef<[u8]>> Batch<B> {
         self.header.last_offset()
     }
 
-    /// The offset behind the batch.
+    /// The first offset after the batch.
     pub fn next_offset(&self) -> i64 {
         self.header.next_offset()
     }
 
-    /// How the records are compressed.
+    /// The compression type, or an error if its ID is unknown.
     pub fn compression(&self) -> Result<Compression, BatchError> {
         let position = self.position;
         self.header
@@ -163,12 +165,12 @@ impl<B: AsRef<[u8]>> Batch<B> {
             })
     }
 
-    /// The records as they lie there, compressed or not.
+    /// The bytes after the header: the records, possibly compressed.
     pub fn payload(&self) -> &[u8] {
         &self.bytes()[HEADER_LEN..]
     }
 
-    /// Compares the checksum with the bytes.
+    /// Verifies the CRC in the header against the batch's bytes.
     pub fn check_crc(&self) -> Result<(), BatchError> {
         let (expected, computed) = (self.header.crc, crc32c(&self.bytes()[at::ATTRIBUTES..]));
         if expected != computed {
@@ -181,13 +183,14 @@ impl<B: AsRef<[u8]>> Batch<B> {
         Ok(())
     }
 
-    /// Checks all that must hold of a batch in a log, the checksum included; the records are not read.
+    /// Validates a batch from a log: CRC, compression type, record count and offsets. Does not
+    /// parse the records.
     pub fn validate(&self) -> Result<(), BatchError> {
         self.check_crc()?;
         self.compression()?;
         let (header, position) = (&self.header, self.position);
         let (count, last_offset_delta) = (header.records_count, header.last_offset_delta);
-        // Compaction may drop records, and all of them, but it keeps the offsets.
+        // Compaction may remove some or all records, but preserves the offset range.
         if count < 0 || last_offset_delta < 0 || i64::from(count) > i64::from(last_offset_delta) + 1
         {
             return Err(BatchError::BadCount {
@@ -211,8 +214,8 @@ impl<B: AsRef<[u8]>> Batch<B> {
         Ok(())
     }
 
-    /// Checks all that must hold of a batch that a producer sends, the checksum included: records for
-    /// all of its offsets, no control batch, and a sequence number where there is a producer's id.
+    /// Validates a batch from a producer. In addition to [`Batch::validate`], it requires a record
+    /// at every offset, no control flag, and a sequence number if the batch has a producer ID.
     pub fn validate_produced(&self) -> Result<(), BatchError> {
         self.validate()?;
         let (header, position) = (&self.header, self.position);
@@ -246,9 +249,9 @@ impl<B: AsRef<[u8]>> Batch<B> {
 }
 
 impl BatchView {
-    /// Reads the one batch at the head of `bytes`; what follows it is ignored.
+    /// Parses the first batch in `bytes`, and ignores the rest.
     pub fn new(bytes: &Bytes) -> Result<Self, BatchError> {
-        let header = head(bytes, 0)?;
+        let header = read_header(bytes, 0)?;
         Ok(Batch {
             bytes: bytes.slice(..header.size()),
             header,
@@ -256,18 +259,18 @@ impl BatchView {
         })
     }
 
-    /// The bytes, header included.
+    /// The batch as a shared buffer, including the header.
     pub fn shared(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// The records as they lie there, compressed or not.
+    /// Like [`Batch::payload`], as a shared buffer.
     pub fn shared_payload(&self) -> Bytes {
         self.bytes.slice(HEADER_LEN..)
     }
 
-    /// The batch at another offset and epoch: a new head of 21 bytes, and the rest as it is. For
-    /// bytes that are shared; [`stamp`] is for those that are not.
+    /// Returns the batch with a new base offset and leader epoch, as a new 21-byte prefix and the
+    /// unchanged remainder. Use [`stamp`] instead if the buffer is mutable.
     pub fn stamped(&self, base_offset: i64, leader_epoch: i32) -> [Bytes; 2] {
         let mut head = [0; at::ATTRIBUTES];
         head.copy_from_slice(&self.bytes[..at::ATTRIBUTES]);
@@ -279,8 +282,8 @@ impl BatchView {
     }
 }
 
-/// Reads the header at `position` and checks that the batch lies there in full.
-fn head(bytes: &[u8], position: usize) -> Result<BatchHeader, BatchError> {
+/// Parses the header at `position`, and checks that the whole batch is present.
+fn read_header(bytes: &[u8], position: usize) -> Result<BatchHeader, BatchError> {
     let rest = &bytes[position..];
     let remaining = rest.len();
     let too_short = |needed| BatchError::TooShort {
@@ -288,7 +291,7 @@ fn head(bytes: &[u8], position: usize) -> Result<BatchHeader, BatchError> {
         needed,
         remaining,
     };
-    // The magic lies at the same place in every format.
+    // The magic byte has the same position in every format version.
     let Some(&magic) = rest.get(at::MAGIC) else {
         return Err(too_short(HEADER_LEN));
     };
@@ -308,7 +311,7 @@ fn head(bytes: &[u8], position: usize) -> Result<BatchHeader, BatchError> {
     Ok(header)
 }
 
-/// The batches in some bytes, one after the other. The first error is the last item.
+/// Iterator over the batches in a buffer. It ends after the first error.
 #[derive(Clone, Debug)]
 pub struct Batches<B> {
     bytes: B,
@@ -316,7 +319,7 @@ pub struct Batches<B> {
     failed: bool,
 }
 
-/// Splits shared bytes into batches that share them. Checksums are for each batch to check.
+/// Splits a shared buffer into batches without copying. Does not verify CRCs.
 pub fn batches(bytes: Bytes) -> Batches<Bytes> {
     Batches {
         bytes,
@@ -335,7 +338,7 @@ pub fn batches_in(bytes: &[u8]) -> Batches<&[u8]> {
 }
 
 impl<B: AsRef<[u8]>> Batches<B> {
-    /// Where the next batch begins: behind the last good one.
+    /// Position of the next batch, which is the end of the last valid one.
     pub fn position(&self) -> usize {
         self.position
     }
@@ -346,7 +349,7 @@ impl<B: AsRef<[u8]>> Batches<B> {
         if self.failed || position == bytes.len() {
             return None;
         }
-        let header = head(bytes, position);
+        let header = read_header(bytes, position);
         match &header {
             Ok(header) => self.position += header.size(),
             Err(_) => self.failed = true,
@@ -383,27 +386,27 @@ impl<'a> Iterator for Batches<&'a [u8]> {
     }
 }
 
-/// Writes the offset and the leader's epoch into the head of a batch (its first 21 bytes suffice).
-/// The checksum does not cover them.
+/// Sets the base offset and leader epoch of a batch in place. The first 21 bytes of the batch
+/// suffice, because the CRC does not cover these fields.
 ///
 /// # Panics
-/// If there are fewer than 16 bytes; split them first.
+/// If `batch` is shorter than 16 bytes. Split the input into batches first.
 pub fn stamp(batch: &mut [u8], base_offset: i64, leader_epoch: i32) {
     batch[at::BASE_OFFSET..at::BATCH_LENGTH].copy_from_slice(&base_offset.to_be_bytes());
     batch[at::LEADER_EPOCH..at::MAGIC].copy_from_slice(&leader_epoch.to_be_bytes());
 }
 
-/// Writes what the timestamps mean and the largest into a batch that lies there in full, and its new
-/// checksum: the leader's clock, where the topic asks for that.
+/// Sets the timestamp type and max timestamp of a complete batch in place, and recomputes its CRC.
+/// The leader uses this for topics with `LogAppendTime`.
 ///
 /// # Panics
-/// If there are fewer bytes than a header; split them first.
-pub fn stamp_timestamp(batch: &mut [u8], of: TimestampType, max_timestamp: i64) {
+/// If `batch` is shorter than a header. Split the input into batches first.
+pub fn stamp_timestamp(batch: &mut [u8], timestamp_type: TimestampType, max_timestamp: i64) {
     let old = super::Attributes(i16::from_be_bytes([
         batch[at::ATTRIBUTES],
         batch[at::ATTRIBUTES + 1],
     ]));
-    let attributes = old.with_timestamp_type(of).0;
+    let attributes = old.with_timestamp_type(timestamp_type).0;
     batch[at::ATTRIBUTES..at::LAST_OFFSET_DELTA].copy_from_slice(&attributes.to_be_bytes());
     batch[at::MAX_TIMESTAMP..at::PRODUCER_ID].copy_from_slice(&max_timestamp.to_be_bytes());
     let crc = crc32c(&batch[at::ATTRIBUTES..]);

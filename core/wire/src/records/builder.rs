@@ -1,4 +1,4 @@
-//! [`BatchBuilder`]: makes a batch of records.
+//! [`BatchBuilder`] encodes records into a batch.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -9,47 +9,47 @@ use super::{
 };
 use crate::codec::varint;
 
-/// Why a record does not go into a batch.
+/// The reason that a record cannot be appended to a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BuildError {
-    /// The offset does not follow those before it, or lies too far from the first.
+    /// The offset is not greater than the previous one, or is too far from the base offset.
     #[error(
-        "the offset {got} cannot follow in a batch that begins at {base_offset} and goes on at {least}"
+        "invalid offset {got} for a batch with base offset {base_offset} and next offset {least}"
     )]
     Offset {
-        /// The batch's first offset.
+        /// The batch's base offset.
         base_offset: i64,
-        /// The least that is possible.
+        /// The lowest offset allowed.
         least: i64,
-        /// The record's.
+        /// The record's offset.
         got: i64,
     },
-    /// The timestamp is too far from the batch's first.
+    /// The delta between the timestamp and the batch's base timestamp overflows.
     #[error("the timestamp {got} is too far from {base}")]
     Timestamp {
-        /// The batch's first.
+        /// The batch's base timestamp.
         base: i64,
-        /// The record's.
+        /// The record's timestamp.
         got: i64,
     },
-    /// The batch would have more bytes than its length can say.
+    /// The batch would exceed the maximum of its 32-bit length field.
     #[error("the batch would have {length} bytes")]
     TooLong {
-        /// How long it would be.
+        /// The resulting size in bytes.
         length: usize,
     },
 }
 
-/// Collects records into a batch, in the very bytes that the batch will have.
+/// Encodes records directly into the buffer of a batch.
 ///
-/// The setters say what a broker or a producer must know of the batch as a whole; a fresh builder
-/// makes a plain, uncompressed batch at offset 0 of no particular producer.
+/// The setters fill in the batch header. By default the batch is uncompressed, starts at offset 0,
+/// and has no producer ID.
 #[derive(Clone, Debug)]
 pub struct BatchBuilder {
-    /// Room for the header, then the records.
+    /// Space reserved for the header, followed by the records.
     buffer: BytesMut,
     header: BatchHeader,
-    /// What the next record's offset delta is, unless it says otherwise.
+    /// The default, and lowest allowed, offset delta of the next record.
     next_delta: i32,
     append_time: Option<i64>,
     delete_horizon: Option<i64>,
@@ -62,12 +62,13 @@ impl Default for BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// An empty one.
+    /// Creates an empty builder with a new buffer.
     pub fn new() -> Self {
         Self::with_buffer(BytesMut::new())
     }
 
-    /// An empty one that fills the memory of `buffer`, whatever it held.
+    /// Creates an empty builder that reuses the memory of `buffer`. Existing contents are
+    /// discarded.
     pub fn with_buffer(mut buffer: BytesMut) -> Self {
         buffer.clear();
         buffer.put_bytes(0, HEADER_LEN);
@@ -93,8 +94,9 @@ impl BatchBuilder {
         }
     }
 
-    /// An empty one for some of the records of another batch, as compaction makes it: all but the
-    /// records themselves, their compression and their timestamps is that batch's, its last offset too.
+    /// Creates an empty builder for a subset of another batch's records, as compaction needs. It
+    /// keeps all fields of `header`, including the last offset, except for the record count,
+    /// compression and record timestamps.
     pub fn like(header: &BatchHeader) -> Self {
         let mut new = Self::new();
         new.delete_horizon = header.delete_horizon();
@@ -111,21 +113,21 @@ impl BatchBuilder {
         new
     }
 
-    /// The offset of the first record.
+    /// Sets the base offset, from which record offsets are encoded as deltas.
     #[must_use]
     pub fn base_offset(mut self, offset: i64) -> Self {
         self.header.base_offset = offset;
         self
     }
 
-    /// The epoch of the leader that appends the batch.
+    /// Sets the epoch of the leader that appends the batch.
     #[must_use]
     pub fn leader_epoch(mut self, epoch: i32) -> Self {
         self.header.partition_leader_epoch = epoch;
         self
     }
 
-    /// The idempotent producer, and the sequence number of the first record.
+    /// Sets the idempotent producer's ID and epoch, and the first record's sequence number.
     #[must_use]
     pub fn producer(mut self, id: i64, epoch: i16, base_sequence: i32) -> Self {
         self.header.producer_id = id;
@@ -134,14 +136,14 @@ impl BatchBuilder {
         self
     }
 
-    /// Whether the batch belongs to a transaction.
+    /// Sets whether the batch belongs to a transaction.
     #[must_use]
     pub fn transactional(mut self, on: bool) -> Self {
         self.header.attributes = self.header.attributes.with_transactional(on);
         self
     }
 
-    /// Whether it is a control batch.
+    /// Sets whether the batch is a control batch.
     #[must_use]
     pub fn control(mut self, on: bool) -> Self {
         self.header.attributes = self.header.attributes.with_control(on);
@@ -152,31 +154,32 @@ impl BatchBuilder {
         self.header.attributes = self.header.attributes.with_control(true);
     }
 
-    /// The time at which the leader appends the batch, which is then every record's.
+    /// Sets the timestamp type to `LogAppendTime`, which gives every record the timestamp `time`.
     #[must_use]
     pub fn log_append_time(mut self, time: i64) -> Self {
         self.append_time = Some(time);
         self
     }
 
-    /// From when on compaction may drop the tombstones. Before the first record only.
+    /// Sets the time from which compaction may remove tombstones. Call this before appending
+    /// records.
     #[must_use]
     pub fn delete_horizon(mut self, time: i64) -> Self {
         self.delete_horizon = Some(time);
         self
     }
 
-    /// How many records there are.
+    /// Number of records appended so far.
     pub fn count(&self) -> usize {
         self.header.records_count as usize
     }
 
-    /// Whether there are none.
+    /// Whether no record has been appended.
     pub fn is_empty(&self) -> bool {
         self.header.records_count == 0
     }
 
-    /// How long the batch is so far, uncompressed.
+    /// Current uncompressed size of the batch in bytes, including the header.
     pub fn size(&self) -> usize {
         self.buffer.len()
     }
@@ -186,7 +189,7 @@ impl BatchBuilder {
         self.header.base_offset + i64::from(self.next_delta)
     }
 
-    /// How long the batch would be with one more record, at most.
+    /// Upper bound on the uncompressed size after appending this record.
     pub fn size_with(
         &self,
         key: Option<&[u8]>,
@@ -206,7 +209,8 @@ impl BatchBuilder {
         self.push_at(self.next_offset(), timestamp, key, value, &[])
     }
 
-    /// Adds a record with headers at an offset that need not be the next, but not one before it.
+    /// Appends a record with headers at `offset`, which must be at least
+    /// [`BatchBuilder::next_offset`].
     pub fn push_at(
         &mut self,
         offset: i64,
@@ -287,14 +291,14 @@ impl BatchBuilder {
         }
     }
 
-    /// The batch, uncompressed.
+    /// Finishes the batch without compression.
     pub fn build(mut self) -> Bytes {
         let header = self.finished_header(self.buffer.len(), Compression::None);
         seal(&mut self.buffer, header);
         self.buffer.freeze()
     }
 
-    /// The batch with its records compressed by `compress`, which is given them as they are.
+    /// Finishes the batch, and calls `compress` to compress the encoded records.
     pub fn build_with<E>(
         self,
         compression: Compression,
@@ -304,17 +308,17 @@ impl BatchBuilder {
             return Ok(self.build());
         }
         let payload = compress(&self.buffer[HEADER_LEN..])?;
-        let mut whole = BytesMut::with_capacity(HEADER_LEN + payload.len());
-        whole.put_bytes(0, HEADER_LEN);
-        whole.put_slice(&payload);
-        let header = self.finished_header(whole.len(), compression);
-        seal(&mut whole, header);
-        Ok(whole.freeze())
+        let mut batch = BytesMut::with_capacity(HEADER_LEN + payload.len());
+        batch.put_bytes(0, HEADER_LEN);
+        batch.put_slice(&payload);
+        let header = self.finished_header(batch.len(), compression);
+        seal(&mut batch, header);
+        Ok(batch.freeze())
     }
 
     fn finished_header(&self, size: usize, compression: Compression) -> BatchHeader {
         let mut header = self.header;
-        let of = if self.append_time.is_some() {
+        let timestamp_type = if self.append_time.is_some() {
             TimestampType::LogAppendTime
         } else {
             TimestampType::CreateTime
@@ -322,18 +326,18 @@ impl BatchBuilder {
         header.attributes = header
             .attributes
             .with_compression(compression)
-            .with_timestamp_type(of)
+            .with_timestamp_type(timestamp_type)
             .with_delete_horizon(self.delete_horizon.is_some());
         header.base_timestamp = self.delete_horizon.unwrap_or(header.base_timestamp);
         header.max_timestamp = self.append_time.unwrap_or(header.max_timestamp);
-        // Each record was refused that would make the batch longer than this can say.
+        // `push_at` rejects any record that would overflow this length.
         header.batch_length = (size - LOG_OVERHEAD) as i32;
         header.last_offset_delta = header.last_offset_delta.max(0);
         header
     }
 }
 
-/// Writes the header into the room that was left for it, and the checksum of all.
+/// Writes the header into its reserved space, and computes the CRC.
 fn seal(batch: &mut [u8], header: BatchHeader) {
     let mut bytes = [0; HEADER_LEN];
     header.write(&mut bytes);
@@ -342,7 +346,7 @@ fn seal(batch: &mut [u8], header: BatchHeader) {
     batch[at::CRC..at::ATTRIBUTES].copy_from_slice(&crc.to_be_bytes());
 }
 
-/// How long a record is behind its length.
+/// Encoded size of a record, excluding its length prefix.
 fn body_len(
     timestamp_delta: i64,
     delta: i32,

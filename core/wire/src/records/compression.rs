@@ -1,8 +1,9 @@
-//! The four codecs of Kafka, each in the framing that its clients write and read.
+//! Kafka's four compression codecs, each with the framing that Kafka clients use.
 //!
-//! Decompression is always bounded, since a few bytes can claim gigabytes: at most `max` bytes come
-//! out, and memory grows with what really comes out. The codecs work on streams, which needs std;
-//! that is why they lie behind a feature and the machines of the core do without them.
+//! A few compressed bytes can expand to gigabytes, so decompression is always bounded. The output
+//! is limited to `max` bytes, and memory grows only with the actual output. The codec libraries
+//! need std, so this module requires the `compression` feature, which the core state machines do
+//! not use.
 
 extern crate std;
 
@@ -19,52 +20,53 @@ use super::{BatchBuilder, BatchView, Compression, HEADER_LEN, gzip};
 /// Why bytes could not be compressed or decompressed.
 #[derive(Debug, thiserror::Error)]
 pub enum CompressionError {
-    /// More comes out than was allowed.
-    #[error("{codec} data gives more than {max} bytes")]
+    /// The output exceeds the caller's limit.
+    #[error("{codec} data decompresses to more than {max} bytes")]
     TooLarge {
-        /// The codec.
+        /// The compression type of the input.
         codec: Compression,
-        /// How much was allowed.
+        /// The limit in bytes.
         max: usize,
     },
-    /// The bytes are not what the codec makes.
+    /// The codec rejects the data.
     #[error("bad {codec} data: {error}")]
     Corrupt {
-        /// The codec.
+        /// The compression type in use.
         codec: Compression,
-        /// What it says.
+        /// The codec's error.
         error: io::Error,
     },
-    /// The batch names a codec that is none of Kafka's.
-    #[error("there is no compression {code}")]
+    /// The batch has an unknown compression type.
+    #[error("unknown compression type {code}")]
     Unknown {
-        /// The codec's number.
+        /// The compression type ID.
         code: u8,
     },
 }
 
-/// Where the Java library's stream of Snappy blocks begins: its magic, then two versions.
+/// Magic bytes of snappy-java's (xerial) stream header. Two version fields follow them.
 pub(super) const XERIAL_MAGIC: [u8; 8] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0];
 pub(super) const XERIAL_HEADER_LEN: usize = 16;
-/// How much the Java library puts into a block.
+/// snappy-java's uncompressed block size.
 const XERIAL_BLOCK: usize = 32 * 1024;
-/// A Snappy element of three bytes yields at most 64.
+/// A three-byte Snappy element expands to at most 64 bytes.
 pub(super) const SNAPPY_MAX_RATIO: usize = 22;
-/// The largest window that Kafka's zstd reads, as a power of two.
+/// Base-2 logarithm of the largest window that Kafka's zstd decoder accepts.
 pub(super) const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 
-/// A context that a large batch has grown beyond this is not kept.
-const ZSTD_KEPT_MAX: usize = 4 << 20;
+/// A context that has grown beyond this many bytes is not reused.
+const ZSTD_CONTEXT_BYTES_MAX: usize = 4 << 20;
 
 std::thread_local! {
-    // To make a context costs more than a small batch. None outlives its thread.
+    // Each thread reuses its contexts, because creating one costs more than processing a small
+    // batch.
     static ZSTD_DECODER: RefCell<DCtx<'static>> = RefCell::default();
     static ZSTD_ENCODER: RefCell<zstd::bulk::Compressor<'static>> = RefCell::default();
     static SNAPPY_ENCODER: RefCell<snap::raw::Encoder> = RefCell::new(snap::raw::Encoder::new());
     static LZ4_ENCODER: RefCell<FrameEncoder<Vec<u8>>> = RefCell::new(lz4_encoder());
 }
 
-/// Undoes `codec`; at most `max` bytes come out.
+/// Decompresses `input`. Fails if the output exceeds `max` bytes.
 pub fn decompress(
     codec: Compression,
     input: &[u8],
@@ -84,16 +86,16 @@ pub fn decompress(
         Compression::Zstd => ZSTD_DECODER.with_borrow_mut(|context| {
             context
                 .reset(ResetDirective::SessionAndParameters)
-                .map_err(|_| corrupt(io::Error::other("the decoder cannot be used again")))?;
+                .map_err(|_| corrupt(io::Error::other("failed to reset the decoder")))?;
             let mut decoder = zstd::stream::read::Decoder::with_context(input, context);
             decoder
                 .window_log_max(ZSTD_WINDOW_LOG_MAX)
                 .map_err(corrupt)?;
-            let done = read_bounded(codec, decoder, max);
-            if context.sizeof() > ZSTD_KEPT_MAX {
+            let result = read_bounded(codec, decoder, max);
+            if context.sizeof() > ZSTD_CONTEXT_BYTES_MAX {
                 *context = DCtx::default();
             }
-            done
+            result
         }),
     }
 }
@@ -113,7 +115,7 @@ fn read_bounded(
     Ok(out)
 }
 
-/// Reads one raw block, or the Java library's stream of blocks; `None` is too large.
+/// Decompresses one raw block or a xerial stream. Returns `None` if the output exceeds `max`.
 fn snappy(input: &[u8], max: usize) -> Result<Option<Vec<u8>>, CompressionError> {
     let mut out = Vec::new();
     let fits = if input.starts_with(&XERIAL_MAGIC) {
@@ -131,7 +133,7 @@ fn snappy(input: &[u8], max: usize) -> Result<Option<Vec<u8>>, CompressionError>
 fn snappy_stream(mut input: &[u8], max: usize, out: &mut Vec<u8>) -> io::Result<bool> {
     let short = || io::Error::from(io::ErrorKind::UnexpectedEof);
     while !input.is_empty() {
-        // Streams may be joined, each with its header.
+        // Streams may be concatenated, each with its own header.
         if input.starts_with(&XERIAL_MAGIC) {
             input = input.get(XERIAL_HEADER_LEN..).ok_or_else(short)?;
             continue;
@@ -166,27 +168,28 @@ fn snappy_block(block: &[u8], max: usize, out: &mut Vec<u8>) -> io::Result<bool>
     Ok(true)
 }
 
-/// Applies `codec` at a level of its own, or at Kafka's default. Snappy and this LZ4 have no levels.
+/// Compresses `input` at `level`, or at Kafka's default level. Snappy and this LZ4 implementation
+/// ignore the level.
 pub fn compress(
     codec: Compression,
     level: Option<i32>,
     input: &[u8],
 ) -> Result<Vec<u8>, CompressionError> {
-    let done = match codec {
+    let result = match codec {
         Compression::None => Ok(input.to_vec()),
         Compression::Gzip => gzip::compress(input, gzip_level(level)),
         Compression::Snappy => to_snappy_stream(input),
         Compression::Lz4 => to_lz4_frame(input),
         Compression::Zstd => ZSTD_ENCODER.with_borrow_mut(|encoder| {
             encoder.set_compression_level(level.unwrap_or(zstd::DEFAULT_COMPRESSION_LEVEL))?;
-            let done = encoder.compress(input);
-            if encoder.context_mut().sizeof() > ZSTD_KEPT_MAX {
+            let result = encoder.compress(input);
+            if encoder.context_mut().sizeof() > ZSTD_CONTEXT_BYTES_MAX {
                 *encoder = zstd::bulk::Compressor::default();
             }
-            done
+            result
         }),
     };
-    done.map_err(|error| CompressionError::Corrupt { codec, error })
+    result.map_err(|error| CompressionError::Corrupt { codec, error })
 }
 
 pub(super) fn gzip_level(level: Option<i32>) -> flate2::Compression {
@@ -199,7 +202,7 @@ pub(super) fn gzip_level(level: Option<i32>) -> flate2::Compression {
 pub(super) fn to_snappy_stream(input: &[u8]) -> io::Result<Vec<u8>> {
     let mut out = Vec::with_capacity(XERIAL_HEADER_LEN + input.len() / 2);
     out.extend_from_slice(&XERIAL_MAGIC);
-    // Its own version, and the oldest that reads it.
+    // The format version and the minimum compatible version.
     out.extend_from_slice(&1u32.to_be_bytes());
     out.extend_from_slice(&1u32.to_be_bytes());
     SNAPPY_ENCODER.with_borrow_mut(|encoder| {
@@ -213,7 +216,7 @@ pub(super) fn to_snappy_stream(input: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 pub(super) fn lz4_encoder() -> FrameEncoder<Vec<u8>> {
-    // Kafka's own reader wants independent blocks, and writes them of this size.
+    // Kafka's reader requires independent blocks, and its writer uses this block size.
     let info = FrameInfo::new()
         .block_mode(BlockMode::Independent)
         .block_size(BlockSize::Max64KB);
@@ -222,7 +225,7 @@ pub(super) fn lz4_encoder() -> FrameEncoder<Vec<u8>> {
 
 fn to_lz4_frame(input: &[u8]) -> io::Result<Vec<u8>> {
     LZ4_ENCODER.with_borrow_mut(|encoder| {
-        // An encoder that has made a frame makes none of nothing.
+        // A reused encoder emits no frame for empty input.
         if input.is_empty() {
             *encoder = lz4_encoder();
         }
@@ -234,7 +237,8 @@ fn to_lz4_frame(input: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 impl BatchView {
-    /// The records, decompressed where they are compressed, else shared; at most `max` bytes.
+    /// Returns the encoded records, decompressed to at most `max` bytes. The records of an
+    /// uncompressed batch are shared without copying.
     pub fn records(&self, max: usize) -> Result<Bytes, CompressionError> {
         match self.header().attributes.compression() {
             Ok(Compression::None) => Ok(self.shared().slice(HEADER_LEN..)),
@@ -245,7 +249,7 @@ impl BatchView {
 }
 
 impl BatchBuilder {
-    /// The batch, its records compressed.
+    /// Finishes the batch, and compresses its records with `codec`.
     pub fn build_compressed(
         self,
         codec: Compression,
@@ -256,10 +260,7 @@ impl BatchBuilder {
 }
 
 #[cfg(test)]
-#[allow(
-    clippy::unwrap_used,
-    reason = "a test fails where something went wrong"
-)]
+#[allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 mod tests {
     use std::vec;
 
@@ -273,30 +274,31 @@ mod tests {
     ];
 
     #[test]
-    fn what_was_left_in_the_middle_or_was_no_data_does_not_show_in_what_comes_next() {
+    fn failed_decompression_does_not_affect_later_calls() {
         let plain: Vec<u8> = (0..300_000_u32).map(|at| (at % 251 / 7) as u8).collect();
         for codec in CODECS {
-            let packed = compress(codec, None, &plain).unwrap();
+            let compressed = compress(codec, None, &plain).unwrap();
             for _ in 0..3 {
                 assert!(
-                    decompress(codec, &packed, plain.len() - 1).is_err(),
+                    decompress(codec, &compressed, plain.len() - 1).is_err(),
                     "{codec}"
                 );
-                assert!(decompress(codec, &packed[..packed.len() / 2], 1 << 20).is_err());
+                assert!(decompress(codec, &compressed[..compressed.len() / 2], 1 << 20).is_err());
                 assert!(decompress(codec, &[7; 40], 1 << 20).is_err(), "{codec}");
-                assert_eq!(decompress(codec, &packed, 1 << 20).unwrap(), plain);
-                assert_eq!(compress(codec, None, &plain).unwrap(), packed, "{codec}");
-                let nothing = compress(codec, None, &[]).unwrap();
-                assert!(
-                    decompress(codec, &nothing, 0).unwrap().is_empty(),
+                assert_eq!(decompress(codec, &compressed, 1 << 20).unwrap(), plain);
+                assert_eq!(
+                    compress(codec, None, &plain).unwrap(),
+                    compressed,
                     "{codec}"
                 );
+                let empty = compress(codec, None, &[]).unwrap();
+                assert!(decompress(codec, &empty, 0).unwrap().is_empty(), "{codec}");
             }
         }
     }
 
     #[test]
-    fn gzip_is_read_whatever_a_member_carries_and_however_many_there_are() {
+    fn gzip_reads_multiple_members_and_optional_header_fields() {
         let plain = b"one and another".repeat(50);
         let (first, second) = plain.split_at(70);
         let named = |part: &[u8]| {
@@ -308,40 +310,47 @@ mod tests {
             encoder.finish().unwrap()
         };
         let usual = |part: &[u8]| compress(Compression::Gzip, None, part).unwrap();
-        let unpack = |packed: &[u8]| decompress(Compression::Gzip, packed, plain.len());
+        let gunzip = |compressed: &[u8]| decompress(Compression::Gzip, compressed, plain.len());
         for joined in [
             [usual(first), usual(second)].concat(),
             [named(first), usual(second)].concat(),
             named(&plain),
         ] {
-            assert_eq!(unpack(&joined).unwrap(), plain);
+            assert_eq!(gunzip(&joined).unwrap(), plain);
         }
         let mut broken = usual(&plain);
         let sum = broken.len() - 5;
         broken[sum] ^= 1;
-        assert!(unpack(&broken).is_err(), "its checksum is wrong");
-        let read = |packed: &[u8]| {
+        assert!(gunzip(&broken).is_err(), "its checksum is wrong");
+        let read = |compressed: &[u8]| {
             let mut out = Vec::new();
-            let done = flate2::read::GzDecoder::new(packed).read_to_end(&mut out);
-            done.map(|_| out)
+            let result = flate2::read::GzDecoder::new(compressed).read_to_end(&mut out);
+            result.map(|_| out)
         };
-        assert_eq!(read(&usual(&plain)).unwrap(), plain, "others read it");
+        assert_eq!(
+            read(&usual(&plain)).unwrap(),
+            plain,
+            "flate2 reads our output"
+        );
     }
 
     #[test]
-    fn a_level_holds_for_one_batch_and_a_large_one_leaves_no_large_context() {
+    fn zstd_level_applies_to_one_call_and_large_contexts_are_dropped() {
         let plain = vec![3; 9 << 20];
         let usual = compress(Compression::Zstd, None, &plain[..1000]).unwrap();
-        let packed = compress(Compression::Zstd, Some(19), &plain).unwrap();
+        let compressed = compress(Compression::Zstd, Some(19), &plain).unwrap();
         assert_eq!(
-            decompress(Compression::Zstd, &packed, plain.len()).unwrap(),
+            decompress(Compression::Zstd, &compressed, plain.len()).unwrap(),
             plain
         );
         assert_eq!(
             compress(Compression::Zstd, None, &plain[..1000]).unwrap(),
             usual
         );
-        assert!(ZSTD_ENCODER.with_borrow_mut(|one| one.context_mut().sizeof()) <= ZSTD_KEPT_MAX);
-        assert!(ZSTD_DECODER.with_borrow(DCtx::sizeof) <= ZSTD_KEPT_MAX);
+        assert!(
+            ZSTD_ENCODER.with_borrow_mut(|one| one.context_mut().sizeof())
+                <= ZSTD_CONTEXT_BYTES_MAX
+        );
+        assert!(ZSTD_DECODER.with_borrow(DCtx::sizeof) <= ZSTD_CONTEXT_BYTES_MAX);
     }
 }

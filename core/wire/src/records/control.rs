@@ -1,8 +1,8 @@
-//! Control records: what brokers tell each other and clients within a log.
+//! Control records: transaction markers and KRaft's internal records.
 //!
-//! A control record's key is a version and a type, two bytes each. The markers that end a
-//! transaction (KIP-98) have a version before their value; the records of KRaft (KIP-595, KIP-630,
-//! KIP-853) have it as their first field instead. A reader skips types that it does not know.
+//! A control record's key is a two-byte version and a two-byte type. The value of a transaction
+//! marker (KIP-98) has a version prefix. KRaft records (KIP-595, KIP-630, KIP-853) carry the
+//! version as their first field instead. Readers skip unknown types.
 
 use bytes::{Bytes, BytesMut};
 
@@ -22,15 +22,15 @@ pub enum ControlRecordType {
     Abort = 0,
     /// A transaction was committed.
     Commit = 1,
-    /// A leader of the metadata quorum begins its epoch.
+    /// A new leader of the metadata quorum starts its epoch.
     LeaderChange = 2,
     /// The first record of a snapshot.
     SnapshotHeader = 3,
     /// The last record of a snapshot.
     SnapshotFooter = 4,
-    /// The version of KRaft from here on.
+    /// Sets `kraft.version` from this offset.
     KRaftVersion = 5,
-    /// The voters from here on.
+    /// Sets the voter set from this offset.
     KRaftVoters = 6,
 }
 
@@ -45,12 +45,12 @@ impl ControlRecordType {
         ControlRecordType::KRaftVoters,
     ];
 
-    /// The type of this number; `None` is one to skip.
+    /// Returns the type with this ID, or `None` for an unknown type, which readers skip.
     pub fn from_code(code: i16) -> Option<Self> {
         Self::ALL.get(usize::try_from(code).ok()?).copied()
     }
 
-    /// Reads the type from a control record's key: `Ok(None)` is one to skip.
+    /// Parses the type from a control record's key. Returns `Ok(None)` for an unknown type.
     pub fn of_key(key: &[u8]) -> Result<Option<Self>, ControlError> {
         let [v1, v2, t1, t2, ..] = *key else {
             return Err(ControlError::ShortKey { length: key.len() });
@@ -73,19 +73,19 @@ impl ControlRecordType {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ControlError {
     /// The record has no key, or one too short for a version and a type.
-    #[error("the key of a control record has {length} bytes, at least 4 are needed")]
+    #[error("control record key has {length} bytes; the minimum is 4")]
     ShortKey {
-        /// How long it is.
+        /// Length of the key in bytes.
         length: usize,
     },
     /// The version of the key is negative.
-    #[error("the key of a control record has the version {version}")]
+    #[error("control record key has invalid version {version}")]
     KeyVersion {
-        /// What it says.
+        /// The version in the key.
         version: i16,
     },
     /// The value cannot be read.
-    #[error("the value of a control record: {0}")]
+    #[error("invalid control record value: {0}")]
     Value(#[from] DecodeError),
 }
 
@@ -96,20 +96,20 @@ pub enum ControlRecord {
     Abort(EndTxnMarker),
     /// A transaction was committed.
     Commit(EndTxnMarker),
-    /// A leader of the metadata quorum begins its epoch.
+    /// A new leader of the metadata quorum starts its epoch.
     LeaderChange(LeaderChangeMessage),
     /// The first record of a snapshot.
     SnapshotHeader(SnapshotHeaderRecord),
     /// The last record of a snapshot.
     SnapshotFooter(SnapshotFooterRecord),
-    /// The version of KRaft from here on.
+    /// Sets `kraft.version` from this offset.
     KRaftVersion(KRaftVersionRecord),
-    /// The voters from here on.
+    /// Sets the voter set from this offset.
     KRaftVoters(VotersRecord),
 }
 
 impl ControlRecord {
-    /// Which type this is of.
+    /// The type that goes into the record's key.
     pub fn record_type(&self) -> ControlRecordType {
         match self {
             ControlRecord::Abort(_) => ControlRecordType::Abort,
@@ -122,7 +122,7 @@ impl ControlRecord {
         }
     }
 
-    /// Reads the key and the value of a record in a control batch: `Ok(None)` is one to skip.
+    /// Decodes a record of a control batch. Returns `Ok(None)` for an unknown type.
     pub fn decode(key: &[u8], value: Bytes) -> Result<Option<Self>, ControlError> {
         let Some(record_type) = ControlRecordType::of_key(key)? else {
             return Ok(None);
@@ -131,8 +131,8 @@ impl ControlRecord {
             .first_chunk()
             .map_or(0, |&two| i16::from_be_bytes(two));
         let mut d = Decoder::new(value);
-        // Newer versions only add at the end, so a value is read as the newest that is known here,
-        // and what is left of it is not looked at.
+        // Newer versions only append fields. A newer value is therefore decoded as the latest known
+        // version, and trailing bytes are ignored.
         Ok(Some(match record_type {
             ControlRecordType::Abort => ControlRecord::Abort(marker(&mut d)?),
             ControlRecordType::Commit => ControlRecord::Commit(marker(&mut d)?),
@@ -148,7 +148,7 @@ impl ControlRecord {
         }))
     }
 
-    /// The value of the record, in the version that it names itself.
+    /// Encodes the value. A KRaft record is encoded in the version that its `version` field gives.
     pub fn value(&self) -> Result<Bytes, EncodeError> {
         match self {
             ControlRecord::Abort(marker) | ControlRecord::Commit(marker) => {
@@ -176,7 +176,7 @@ fn body<M: Message>(d: &mut Decoder, version: i16) -> Result<M, DecodeError> {
 }
 
 impl BatchBuilder {
-    /// Adds a control record, and makes the batch a control batch.
+    /// Appends a control record, and sets the batch's control flag.
     pub fn push_control(
         &mut self,
         timestamp: i64,
@@ -189,13 +189,13 @@ impl BatchBuilder {
     }
 }
 
-/// Why a control record does not go into a batch.
+/// The reason that a control record cannot be appended to a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ControlBuildError {
-    /// Its value cannot be written.
+    /// The record's value cannot be encoded.
     #[error(transparent)]
     Encode(#[from] EncodeError),
-    /// It does not fit into the batch.
+    /// The batch builder rejects the record.
     #[error(transparent)]
     Build(#[from] BuildError),
 }

@@ -1,5 +1,5 @@
-//! Gzip members (RFC 1952), made and read with state that is kept from batch to batch: a new one
-//! costs many times what a small batch does.
+//! Compresses and decompresses gzip members (RFC 1952). The codec state is reused between batches,
+//! because creating it costs many times more than processing a small batch.
 
 extern crate std;
 
@@ -9,11 +9,12 @@ use std::io;
 
 use flate2::{Compress, Compression, Crc, Decompress, FlushCompress, FlushDecompress, Status};
 
-/// A member without name, time or anything else: its magic, the method, and an unknown system.
+/// A minimal member header: magic, deflate method, no flags or timestamp, and unknown OS.
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 255];
-/// What stands in every header of that kind; time, hint and system say nothing about the data.
-const PLAIN: usize = 4;
-/// The checksum and the length of what was packed.
+/// Length of the prefix (magic, method, flags) that all minimal headers share. The timestamp, extra
+/// flags and OS do not affect decoding.
+const FIXED_PREFIX_LEN: usize = 4;
+/// The trailer holds the CRC and the length of the uncompressed data.
 const TRAILER_LEN: usize = 8;
 
 std::thread_local! {
@@ -21,15 +22,15 @@ std::thread_local! {
     static INFLATE: RefCell<Option<Decompress>> = const { RefCell::new(None) };
 }
 
-/// Packs `input` into one member.
+/// Compresses `input` into one member.
 pub(super) fn compress(input: &[u8], level: Compression) -> io::Result<Vec<u8>> {
-    DEFLATE.with_borrow_mut(|kept| {
-        let (_, deflate) = match kept {
-            Some(kept) if kept.0 == level => {
-                kept.1.reset();
-                kept
+    DEFLATE.with_borrow_mut(|cached| {
+        let (_, deflate) = match cached {
+            Some(cached) if cached.0 == level => {
+                cached.1.reset();
+                cached
             }
-            _ => kept.insert((level, Compress::new(level, false))),
+            _ => cached.insert((level, Compress::new(level, false))),
         };
         let mut out = Vec::with_capacity(HEADER.len() + TRAILER_LEN + 64 + input.len() / 2);
         out.extend_from_slice(&HEADER);
@@ -44,16 +45,16 @@ pub(super) fn compress(input: &[u8], level: Compression) -> io::Result<Vec<u8>> 
     })
 }
 
-/// Unpacks what is one plain member, whole and sound, with at most `max` bytes in it: what clients
-/// send. `None` is anything else, be it allowed or not.
+/// Fast path for the format that clients send: one valid member with a minimal header and at most
+/// `max` bytes of output. Returns `None` for any other input, valid or not.
 pub(super) fn decompress(input: &[u8], max: usize) -> Option<Vec<u8>> {
     let (header, rest) = input.split_first_chunk::<{ HEADER.len() }>()?;
     let (body, trail) = rest.split_last_chunk::<TRAILER_LEN>()?;
-    if header[..PLAIN] != HEADER[..PLAIN] {
+    if header[..FIXED_PREFIX_LEN] != HEADER[..FIXED_PREFIX_LEN] {
         return None;
     }
-    INFLATE.with_borrow_mut(|kept| {
-        let inflate = kept.get_or_insert_with(|| Decompress::new(false));
+    INFLATE.with_borrow_mut(|cached| {
+        let inflate = cached.get_or_insert_with(|| Decompress::new(false));
         inflate.reset(false);
         let mut out = Vec::with_capacity(max.min(input.len().saturating_mul(4)));
         loop {
@@ -62,14 +63,14 @@ pub(super) fn decompress(input: &[u8], max: usize) -> Option<Vec<u8>> {
             if status.ok()? == Status::StreamEnd {
                 break;
             }
-            // Room that is left means that the input has ended too early.
+            // Unused output capacity means that the input is truncated.
             if out.len() < out.capacity() || out.len() >= max {
                 return None;
             }
             out.reserve(out.len().min(max - out.len()));
         }
-        let whole = inflate.total_in() as usize == body.len() && *trail == trailer(&out);
-        (whole && out.len() <= max).then_some(out)
+        let is_valid = inflate.total_in() as usize == body.len() && *trail == trailer(&out);
+        (is_valid && out.len() <= max).then_some(out)
     })
 }
 

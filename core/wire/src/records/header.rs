@@ -1,33 +1,33 @@
-//! The header of a batch, field by field.
+//! The fields of a record batch header.
 
 use core::fmt;
 use core::str::FromStr;
 
-/// How long the header is; the records follow.
+/// Size of a batch header in bytes. The records follow it.
 pub const HEADER_LEN: usize = 61;
-/// How long the base offset and the length are, which the length does not count.
+/// Size of the base offset and length fields, which the batch length excludes.
 pub const LOG_OVERHEAD: usize = 12;
-/// The format that is written and read here.
+/// The only supported record format version.
 pub const MAGIC: i8 = 2;
-/// No leader's epoch.
+/// The leader epoch of a batch that has none.
 pub const NO_EPOCH: i32 = -1;
-/// The producer is not idempotent.
+/// The producer ID of a non-idempotent producer.
 pub const NO_PRODUCER_ID: i64 = -1;
-/// The producer is not idempotent.
+/// The producer epoch of a non-idempotent producer.
 pub const NO_PRODUCER_EPOCH: i16 = -1;
-/// The producer is not idempotent, or the batch is a control batch.
+/// The base sequence of a control batch or of a non-idempotent producer's batch.
 pub const NO_SEQUENCE: i32 = -1;
-/// No timestamp.
+/// The timestamp of a record or batch that has none.
 pub const NO_TIMESTAMP: i64 = -1;
 
-/// Where each field lies.
+/// Byte offsets of the header fields.
 pub(super) mod at {
     pub(in crate::records) const BASE_OFFSET: usize = 0;
     pub(in crate::records) const BATCH_LENGTH: usize = 8;
     pub(in crate::records) const LEADER_EPOCH: usize = 12;
     pub(in crate::records) const MAGIC: usize = 16;
     pub(in crate::records) const CRC: usize = 17;
-    /// What the checksum covers begins here.
+    /// The CRC covers the batch from this field to its end.
     pub(in crate::records) const ATTRIBUTES: usize = 21;
     pub(in crate::records) const LAST_OFFSET_DELTA: usize = 23;
     pub(in crate::records) const BASE_TIMESTAMP: usize = 27;
@@ -42,12 +42,12 @@ pub(super) mod at {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Compression {
-    /// Not at all.
+    /// Uncompressed.
     #[default]
     None = 0,
     /// gzip (RFC 1952).
     Gzip = 1,
-    /// Snappy, in the framing of the Java library.
+    /// Snappy, with snappy-java's (xerial) framing.
     Snappy = 2,
     /// LZ4, in its frame format.
     Lz4 = 3,
@@ -55,13 +55,13 @@ pub enum Compression {
     Zstd = 4,
 }
 
-/// A codec that is not one of Kafka's.
+/// A compression type that Kafka does not define.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("there is no compression {0}")]
+#[error("unknown compression type {0}")]
 pub struct UnknownCompression(pub u8);
 
 impl Compression {
-    /// All of them.
+    /// All compression types, ordered by ID.
     pub const ALL: [Compression; 5] = [
         Compression::None,
         Compression::Gzip,
@@ -108,17 +108,17 @@ impl FromStr for Compression {
     }
 }
 
-/// What the timestamps of a batch mean.
+/// The source of a batch's timestamps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TimestampType {
-    /// When the producer made each record.
+    /// The producer sets each record's timestamp.
     #[default]
     CreateTime,
-    /// When the leader appended the batch: its max timestamp, for every record.
+    /// The leader's append time applies to every record. It is stored as the batch's max timestamp.
     LogAppendTime,
 }
 
-/// The flags of a batch.
+/// The attributes bit field of a batch header.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Attributes(pub i16);
 
@@ -134,7 +134,7 @@ impl Attributes {
         Compression::try_from((self.0 & Self::COMPRESSION) as u8)
     }
 
-    /// What the timestamps mean.
+    /// Whether the producer or the leader set the timestamps.
     pub const fn timestamp_type(self) -> TimestampType {
         if self.0 & Self::LOG_APPEND_TIME == 0 {
             TimestampType::CreateTime
@@ -148,44 +148,45 @@ impl Attributes {
         self.0 & Self::TRANSACTIONAL != 0
     }
 
-    /// Whether its records are for brokers and clients themselves, not for applications.
+    /// Whether the batch holds control records, which are not delivered to applications.
     pub const fn is_control(self) -> bool {
         self.0 & Self::CONTROL != 0
     }
 
-    /// Whether the base timestamp is the time from which compaction may drop its tombstones (KIP-534).
+    /// Whether the base timestamp holds the delete horizon: the time from which compaction may
+    /// remove the batch's tombstones (KIP-534).
     pub const fn has_delete_horizon(self) -> bool {
         self.0 & Self::DELETE_HORIZON != 0
     }
 
-    /// With another compression.
+    /// Returns a copy with the given compression type.
     #[must_use]
     pub const fn with_compression(self, compression: Compression) -> Self {
         Attributes(self.0 & !Self::COMPRESSION | compression as i16)
     }
 
-    /// With another meaning of timestamps.
+    /// Returns a copy with the given timestamp type.
     #[must_use]
-    pub const fn with_timestamp_type(self, of: TimestampType) -> Self {
+    pub const fn with_timestamp_type(self, timestamp_type: TimestampType) -> Self {
         self.with(
             Self::LOG_APPEND_TIME,
-            matches!(of, TimestampType::LogAppendTime),
+            matches!(timestamp_type, TimestampType::LogAppendTime),
         )
     }
 
-    /// Of a transaction or not.
+    /// Returns a copy with the transactional flag set or cleared.
     #[must_use]
     pub const fn with_transactional(self, on: bool) -> Self {
         self.with(Self::TRANSACTIONAL, on)
     }
 
-    /// A control batch or not.
+    /// Returns a copy with the control flag set or cleared.
     #[must_use]
     pub const fn with_control(self, on: bool) -> Self {
         self.with(Self::CONTROL, on)
     }
 
-    /// With a delete horizon or not.
+    /// Returns a copy with the delete horizon flag set or cleared.
     #[must_use]
     pub const fn with_delete_horizon(self, on: bool) -> Self {
         self.with(Self::DELETE_HORIZON, on)
@@ -208,37 +209,39 @@ impl fmt::Debug for Attributes {
     }
 }
 
-/// The header of a batch, in the order of its fields. The magic is always [`MAGIC`].
+/// A batch header, with its fields in wire order. The magic byte is always [`MAGIC`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// The offset of the first record, or of what was the first before compaction.
+    /// The offset of the first record. Compaction preserves it even if it removes that record.
     pub base_offset: i64,
-    /// How many bytes follow this field.
+    /// Number of bytes in the batch after this field.
     pub batch_length: i32,
     /// The epoch of the leader that appended the batch.
     pub partition_leader_epoch: i32,
-    /// CRC-32C of all that follows this field.
+    /// CRC-32C of the batch's bytes after this field.
     pub crc: u32,
-    /// The flags.
+    /// Compression type, timestamp type and flags.
     pub attributes: Attributes,
-    /// The offset of the last record from the base, compaction or not.
+    /// The last offset, relative to the base offset. Compaction preserves it.
     pub last_offset_delta: i32,
-    /// What the records' timestamps count from; with a delete horizon, that too.
+    /// The base of the records' timestamp deltas. It is also the delete horizon if that flag is
+    /// set.
     pub base_timestamp: i64,
-    /// The largest timestamp.
+    /// The largest record timestamp, or the append time for `LogAppendTime`.
     pub max_timestamp: i64,
-    /// The idempotent producer, or [`NO_PRODUCER_ID`].
+    /// The ID of the idempotent producer, or [`NO_PRODUCER_ID`].
     pub producer_id: i64,
-    /// Its epoch.
+    /// The epoch of the idempotent producer, or [`NO_PRODUCER_EPOCH`].
     pub producer_epoch: i16,
     /// The sequence number of the first record.
     pub base_sequence: i32,
-    /// How many records there are.
+    /// Number of records in the batch. After compaction it may be less than the number of offsets.
     pub records_count: i32,
 }
 
 impl BatchHeader {
-    /// Reads the fields as they are; whether they make sense is for [`super::batches`] to say.
+    /// Parses the fields without validating them. [`super::batches`] checks the magic byte and
+    /// length.
     pub fn read(bytes: &[u8; HEADER_LEN]) -> Self {
         BatchHeader {
             base_offset: i64::from_be_bytes(get(bytes, at::BASE_OFFSET)),
@@ -256,7 +259,7 @@ impl BatchHeader {
         }
     }
 
-    /// Writes the fields.
+    /// Writes the fields and the magic byte. Does not recompute the CRC.
     pub fn write(&self, bytes: &mut [u8; HEADER_LEN]) {
         put(bytes, at::BASE_OFFSET, self.base_offset.to_be_bytes());
         put(bytes, at::BATCH_LENGTH, self.batch_length.to_be_bytes());
@@ -281,7 +284,7 @@ impl BatchHeader {
         put(bytes, at::RECORDS_COUNT, self.records_count.to_be_bytes());
     }
 
-    /// How long the batch is, header included.
+    /// Size of the batch in bytes, including the header.
     pub fn size(&self) -> usize {
         LOG_OVERHEAD + usize::try_from(self.batch_length).unwrap_or_default()
     }
@@ -292,7 +295,7 @@ impl BatchHeader {
             .saturating_add(i64::from(self.last_offset_delta))
     }
 
-    /// The offset behind the batch.
+    /// The first offset after the batch.
     pub fn next_offset(&self) -> i64 {
         self.last_offset().saturating_add(1)
     }
@@ -310,7 +313,7 @@ impl BatchHeader {
         }
     }
 
-    /// From when on compaction may drop the batch's tombstones (KIP-534).
+    /// The time from which compaction may remove the batch's tombstones (KIP-534).
     pub fn delete_horizon(&self) -> Option<i64> {
         self.attributes
             .has_delete_horizon()
@@ -318,12 +321,12 @@ impl BatchHeader {
     }
 }
 
-/// The sequence number `by` records on; behind `i32::MAX` comes 0.
+/// Adds `by` to a sequence number, wrapping from `i32::MAX` to 0.
 pub fn increment_sequence(sequence: i32, by: i32) -> i32 {
     (i64::from(sequence) + i64::from(by)).rem_euclid(1 << 31) as i32
 }
 
-/// The sequence number `by` records before.
+/// Subtracts `by` from a sequence number, wrapping from 0 to `i32::MAX`.
 pub fn decrement_sequence(sequence: i32, by: i32) -> i32 {
     (i64::from(sequence) - i64::from(by)).rem_euclid(1 << 31) as i32
 }
@@ -351,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_do_not_touch_each_other() {
+    fn attribute_flags_are_independent() {
         let all = Attributes::default()
             .with_compression(Compression::Zstd)
             .with_timestamp_type(TimestampType::LogAppendTime)
@@ -368,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_comes_back() {
+    fn header_round_trips() {
         let header = BatchHeader {
             base_offset: 1 << 40,
             batch_length: 1000,

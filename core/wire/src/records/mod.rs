@@ -1,13 +1,15 @@
-//! Record batches, format version 2 (KIP-98): the unit in which records are sent, stored and fetched.
+//! Record batches, format version 2 (KIP-98): the unit in which records are sent, stored and
+//! fetched.
 //!
-//! A batch is a header of 61 bytes and its records, which may be compressed as a whole. The leader
-//! reads the records once, to validate them ([`Codecs`]). After that a broker touches only headers:
-//! [`batches`] splits a log or a fetch response, and [`stamp`] writes the offset and leader epoch,
-//! which the checksum does not cover. Clients and state machines read records with [`RecordIter`].
+//! A batch is a 61-byte header followed by its records, which may be compressed together. The
+//! leader reads the records once, to validate them ([`Codecs`]). After that a broker touches only
+//! headers: [`batches`] splits a log or a fetch response, and [`stamp`] writes the offset and
+//! leader epoch, which the checksum does not cover. Clients and state machines read records with
+//! [`RecordIter`].
 //!
-//! Nothing here trusts its bytes: each error says where in the input it lies, and a torn end
-//! ([`BatchError::TooShort`]) is told from one that is wrong. Batches of format 0 and 1 are
-//! recognised and reported as [`BatchError::OldMagic`]; Kafka 4 writes and reads them no more.
+//! All input is untrusted. Each error carries its position in the input, and a truncated tail
+//! ([`BatchError::TooShort`]) is distinguished from corruption. Formats v0 and v1, which Kafka 4
+//! does not support, are reported as [`BatchError::OldMagic`].
 
 mod batch;
 mod builder;
@@ -35,12 +37,12 @@ pub use header::{
 };
 pub use record::{Headers, Record, RecordError, RecordHeader, RecordIter, timestamps};
 
-/// CRC-32C (Castagnoli), as Kafka's batches and producer snapshots have it.
+/// CRC-32C (Castagnoli), as used in Kafka's batches and producer snapshots.
 pub fn crc32c(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
 }
 
-/// [`crc32c`] of pieces, one after the other.
+/// The [`crc32c`] of the concatenation of `pieces`.
 pub fn crc32c_pieces(pieces: &[&[u8]]) -> u32 {
     let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
     for piece in pieces {

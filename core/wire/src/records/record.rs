@@ -5,69 +5,71 @@ use bytes::Bytes;
 use super::{BatchHeader, TimestampType};
 use crate::codec::varint::{self, VarintError};
 
-/// Why the records of a batch could not be read. Positions count from its first record.
+/// The reason that a batch's records could not be parsed. Positions are byte offsets from the first
+/// record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// The bytes end within a record, or a record's own length ends within a field.
-    #[error("{needed} bytes are needed at {position}, {remaining} remain")]
+    /// The input ends in the middle of a record, or a record's declared length ends in the middle
+    /// of a field.
+    #[error("truncated record at byte {position}: need {needed} bytes, {remaining} remain")]
     Short {
-        /// Where the field begins.
+        /// Position of the field.
         position: usize,
-        /// How many bytes it needs.
+        /// Size of the field in bytes.
         needed: usize,
-        /// How many there are.
+        /// Bytes remaining in the input or record.
         remaining: usize,
     },
-    /// A varint has more bits than its type.
-    #[error("the varint at {position} is too long")]
+    /// A varint overflows its type.
+    #[error("varint at byte {position} is too long")]
     Varint {
-        /// Where it begins.
+        /// Position of the varint.
         position: usize,
     },
-    /// A length or count is negative where it must not be.
-    #[error("the length at {position} is {length}")]
+    /// A non-nullable length or count is negative.
+    #[error("negative length {length} at byte {position}")]
     NegativeLength {
-        /// Where it begins.
+        /// Position of the length field.
         position: usize,
-        /// What it says.
+        /// The decoded length.
         length: i32,
     },
-    /// A record is longer than its fields.
-    #[error("the record ends at {end}, its fields at {position}")]
+    /// A record's declared length exceeds the size of its fields.
+    #[error("record ends at byte {end}, but its fields end at byte {position}")]
     Unused {
-        /// Where the fields end.
+        /// End position of the last field.
         position: usize,
-        /// Where the record does.
+        /// Declared end position of the record.
         end: usize,
     },
-    /// An offset does not follow the one before it, or lies behind the batch's last.
-    #[error("the offset delta at {position} is {got}, {least} to {most} are possible")]
+    /// An offset is out of order, or exceeds the batch's last offset.
+    #[error("offset delta {got} at byte {position} is out of range ({least} to {most})")]
     OffsetDelta {
-        /// Where it lies.
+        /// Position of the offset delta.
         position: usize,
-        /// What it says.
+        /// The decoded offset delta.
         got: i32,
-        /// The least that is possible.
+        /// The lowest delta allowed.
         least: i32,
-        /// The most that is possible.
+        /// The highest delta allowed.
         most: i32,
     },
-    /// A timestamp does not fit into 64 bits.
-    #[error("the timestamp at {position} is {base} and {delta} more")]
+    /// A timestamp overflows 64 bits.
+    #[error("timestamp at byte {position} overflows: base {base}, delta {delta}")]
     Timestamp {
-        /// Where the delta lies.
+        /// Position of the timestamp delta.
         position: usize,
-        /// The batch's.
+        /// The batch's base timestamp.
         base: i64,
-        /// The record's, from there.
+        /// The record's timestamp delta.
         delta: i64,
     },
-    /// Bytes are left behind the last record.
-    #[error("{remaining} bytes are left at {position}, behind the last record")]
+    /// The batch has trailing bytes after the last record.
+    #[error("{remaining} trailing bytes after the last record, at byte {position}")]
     Trailing {
-        /// Where the last record ends.
+        /// End position of the last record.
         position: usize,
-        /// How many bytes follow.
+        /// Number of trailing bytes.
         remaining: usize,
     },
 }
@@ -75,22 +77,23 @@ pub enum RecordError {
 /// A record, borrowed from the bytes of its batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
-    /// Its offset.
+    /// The absolute offset: the base offset plus the record's delta.
     pub offset: i64,
-    /// Its timestamp: its own, or that of the batch's append.
+    /// The record's create time, or the batch's log append time.
     pub timestamp: i64,
-    /// Its key, or null.
+    /// The key; `None` if it is null.
     pub key: Option<&'a [u8]>,
-    /// Its value, or null: then it is a tombstone.
+    /// The value; `None` for a tombstone.
     pub value: Option<&'a [u8]>,
-    /// Its headers.
+    /// The headers, which are parsed on access.
     pub headers: Headers<'a>,
-    /// How many bytes it takes in the batch, uncompressed.
+    /// Uncompressed size in bytes, including the length prefix.
     pub size: usize,
 }
 
 impl Record<'_> {
-    /// The key and the value as slices that share `from`, of which this record was read.
+    /// Returns the key and value as shared slices of `from`, which must be the buffer that the
+    /// record was parsed from.
     pub fn shared(&self, from: &Bytes) -> (Option<Bytes>, Option<Bytes>) {
         (
             self.key.map(|key| from.slice_ref(key)),
@@ -99,7 +102,7 @@ impl Record<'_> {
     }
 }
 
-/// The headers of a record: in order, and the same key as often as it was set.
+/// The headers of a record, in order. A key may occur more than once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Headers<'a> {
     bytes: &'a [u8],
@@ -109,26 +112,26 @@ pub struct Headers<'a> {
 /// A header of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordHeader<'a> {
-    /// Its key; text, but nothing on the way ever checked that.
+    /// The key. It should be UTF-8, but is not validated.
     pub key: &'a [u8],
-    /// Its value, or null.
+    /// The value; `None` if it is null.
     pub value: Option<&'a [u8]>,
 }
 
 impl RecordHeader<'_> {
-    /// The key as text, if it is.
+    /// The key as a string, if it is valid UTF-8.
     pub fn key_str(&self) -> Option<&str> {
         core::str::from_utf8(self.key).ok()
     }
 }
 
 impl<'a> Headers<'a> {
-    /// How many there are.
+    /// Number of headers, including duplicate keys.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether there are none.
+    /// Whether the record has no headers.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -139,11 +142,11 @@ impl<'a> Headers<'a> {
             bytes: self.bytes,
             at: 0,
         };
-        // They were read once when the record was, so none fails now.
+        // The headers were validated when the record was parsed, so this cannot fail.
         (0..self.count).map_while(move |_| cursor.header().ok())
     }
 
-    /// The last header of this key, which is the one that counts for most applications.
+    /// The last header with `key`, which most applications treat as the effective one.
     pub fn last(&self, key: &str) -> Option<RecordHeader<'a>> {
         self.iter()
             .filter(|header| header.key == key.as_bytes())
@@ -151,8 +154,9 @@ impl<'a> Headers<'a> {
     }
 }
 
-/// Reads the records of a batch strictly: the count must be the header's, each length must be met
-/// exactly, and offsets must rise and stay within the batch. The first error is the last item.
+/// Strict parser of a batch's records. The record count must match the header, each length must be
+/// exact, and offsets must increase and stay within the batch. Iteration ends after the first
+/// error.
 #[derive(Clone, Debug)]
 pub struct RecordIter<'a> {
     cursor: Cursor<'a>,
@@ -160,7 +164,7 @@ pub struct RecordIter<'a> {
     base_timestamp: i64,
     append_time: Option<i64>,
     left: i32,
-    least_delta: i32,
+    min_delta: i32,
     last_delta: i32,
     consecutive: bool,
     failed: bool,
@@ -182,14 +186,14 @@ impl<'a> RecordIter<'a> {
             base_timestamp: header.base_timestamp,
             append_time,
             left: header.records_count,
-            least_delta: 0,
+            min_delta: 0,
             last_delta: header.last_offset_delta,
             consecutive: false,
             failed: false,
         }
     }
 
-    /// Wants every offset of the batch to have its record, as a producer must send them.
+    /// Requires a record at every offset of the batch, as in a batch from a producer.
     #[must_use]
     pub fn consecutive(mut self) -> Self {
         self.consecutive = true;
@@ -204,7 +208,7 @@ impl<'a> RecordIter<'a> {
             bytes: self.cursor.bytes.get(..end).unwrap_or_default(),
             at: self.cursor.at,
         };
-        // The attributes; none is in use.
+        // Skip the record attributes, which are unused.
         cursor.take(1)?;
         let position = cursor.at;
         let (base, delta) = (self.base_timestamp, cursor.varlong()?);
@@ -241,7 +245,7 @@ impl<'a> RecordIter<'a> {
     fn offset_delta(&mut self, cursor: &mut Cursor<'a>) -> Result<i32, RecordError> {
         let position = cursor.at;
         let got = cursor.varint()?;
-        let least = self.least_delta;
+        let least = self.min_delta;
         let most = if self.consecutive {
             least.min(self.last_delta)
         } else {
@@ -255,7 +259,7 @@ impl<'a> RecordIter<'a> {
                 most,
             });
         }
-        self.least_delta = got.saturating_add(1);
+        self.min_delta = got.saturating_add(1);
         Ok(got)
     }
 }
@@ -282,23 +286,23 @@ impl<'a> Iterator for RecordIter<'a> {
     }
 }
 
-/// What a producer's records come to, read for nothing else: the least and the largest timestamp of those
-/// that have one (not -1), -1 where none has.
+/// Validates a producer's records and returns their minimum and maximum timestamp. Timestamps of -1
+/// are ignored, and both results are -1 if no record has a timestamp.
 ///
-/// This is what a broker does with every record that it takes, so it is done in a pass of its own, which
-/// takes a fifth of what [`RecordIter`] does. It knows records as they should be; none is for whatever else
-/// there is, and for the strict reader, which also says what is wrong.
+/// This is a fast path for a broker that scans every produced record: it takes a fifth of the time
+/// of [`RecordIter`]. It handles only well-formed, consecutive `CreateTime` records, and returns
+/// `None` otherwise. The caller then falls back to [`RecordIter`], which also reports the error.
 pub fn timestamps(header: &BatchHeader, records: &[u8]) -> Option<(i64, i64)> {
-    let is_whole = header.last_offset_delta == header.records_count - 1;
-    if !is_whole || header.attributes.timestamp_type() != TimestampType::CreateTime {
+    let is_consecutive = header.last_offset_delta == header.records_count - 1;
+    if !is_consecutive || header.attributes.timestamp_type() != TimestampType::CreateTime {
         return None;
     }
-    let mut left = Lean(records);
+    let mut left = FastCursor(records);
     let (mut min, mut max) = (i64::MAX, -1);
     for offset_delta in 0..header.records_count {
         let length = left.length()?;
-        let mut record = Lean(left.take(length)?);
-        // The attributes; none is in use.
+        let mut record = FastCursor(left.take(length)?);
+        // Skip the record attributes, which are unused.
         record.take(1)?;
         let timestamp = header.base_timestamp.checked_add(record.varlong()?)?;
         if record.varint()? != offset_delta {
@@ -323,10 +327,10 @@ pub fn timestamps(header: &BatchHeader, records: &[u8]) -> Option<(i64, i64)> {
     left.0.is_empty().then_some((min.min(max), max))
 }
 
-/// The bytes that are left, and no word of where they are.
-struct Lean<'a>(&'a [u8]);
+/// A cursor for the fast path. It does not track positions for error messages.
+struct FastCursor<'a>(&'a [u8]);
 
-impl<'a> Lean<'a> {
+impl<'a> FastCursor<'a> {
     #[inline]
     fn take(&mut self, length: usize) -> Option<&'a [u8]> {
         let (taken, rest) = self.0.split_at_checked(length)?;
@@ -398,12 +402,12 @@ impl<'a> Cursor<'a> {
                 self.at += len;
                 Ok(value)
             }
-            Err(error) => Err(self.not_a_number(error)),
+            Err(error) => Err(self.varint_error(error)),
         }
     }
 
     #[cold]
-    fn not_a_number(&self, error: VarintError) -> RecordError {
+    fn varint_error(&self, error: VarintError) -> RecordError {
         let (position, remaining) = (self.at, self.remaining());
         match error {
             VarintError::Short => RecordError::Short {
@@ -424,7 +428,7 @@ impl<'a> Cursor<'a> {
         self.number(varint::read_i64)
     }
 
-    /// A length that must be there, and that the bytes at hand must have.
+    /// Reads a non-negative length, and checks it against the remaining bytes.
     fn length(&mut self) -> Result<usize, RecordError> {
         let position = self.at;
         let length = self.varint()?;
@@ -440,7 +444,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Bytes behind their length; any negative one is null, as for Kafka.
+    /// Reads a length-prefixed byte field. As in Kafka, any negative length means null.
     fn nullable(&mut self) -> Result<Option<&'a [u8]>, RecordError> {
         match usize::try_from(self.varint()?) {
             Ok(length) => self.take(length).map(Some),

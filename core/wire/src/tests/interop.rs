@@ -1,7 +1,7 @@
-//! Kafka's own classes read what we write, and write the same bytes.
+//! Checks that Kafka's Java classes decode our messages and re-encode them to the same bytes.
 //!
-//! Ignored by default, as it needs Java and Kafka's jars: `KAFKA_LIBS` names their directory, `JAVA`
-//! the program (17 or newer).
+//! The test is ignored by default, because it needs Java and Kafka's jars. Set `KAFKA_LIBS` to the
+//! directory of the jars, and `JAVA` to the executable (version 17 or later).
 
 extern crate std;
 
@@ -14,10 +14,10 @@ use super::noise;
 use crate::arbitrary::{Arbitrary, Gen};
 use crate::codec::Message;
 
-/// How many values of each message are drawn in each version.
-const DRAWN: u64 = 20;
+/// Number of random values per message and version.
+const CASES: u64 = 20;
 
-/// Where Kafka keeps the classes of a module of ours.
+/// The Java packages that contain Kafka's generated message classes.
 const PACKAGES: &str = "org.apache.kafka.common.message,org.apache.kafka.common.metadata,\
     org.apache.kafka.coordinator.group.generated,org.apache.kafka.coordinator.transaction.generated,\
     org.apache.kafka.coordinator.share.generated,org.apache.kafka.server.log.remote.metadata.storage.generated,\
@@ -26,7 +26,7 @@ const PACKAGES: &str = "org.apache.kafka.common.message,org.apache.kafka.common.
 fn vectors<M: Message + Arbitrary + Default>(out: &mut String) {
     for version in M::MIN_VERSION..=M::MAX_VERSION {
         line(out, &M::default(), version, "default");
-        for seed in 0..DRAWN {
+        for seed in 0..CASES {
             let bytes = noise(
                 seed.wrapping_mul(0x9e37_79b9).wrapping_add(version as u64),
                 600,
@@ -42,7 +42,7 @@ fn vectors<M: Message + Arbitrary + Default>(out: &mut String) {
 }
 
 fn line<M: Message>(out: &mut String, message: &M, version: i16, kind: &str) {
-    // A default may have nulls that an old version does not allow.
+    // A default value may contain nulls that an old version does not allow.
     let Ok(bytes) = message.to_bytes(version) else {
         assert_eq!(kind, "default");
         return;
@@ -79,13 +79,13 @@ fn kafka_reads_and_writes_the_same_bytes() {
         .arg(&file)
         .output()
         .expect("Java runs");
-    let said = String::from_utf8_lossy(&run.stdout);
+    let stdout = String::from_utf8_lossy(&run.stdout);
     assert!(
         run.status.success(),
         "{}\n{}",
-        said,
+        stdout,
         String::from_utf8_lossy(&run.stderr)
     );
-    std::println!("{said}");
+    std::println!("{stdout}");
     fs::remove_file(&file).unwrap();
 }

@@ -1,12 +1,12 @@
-//! What must hold for every message alike.
+//! Tests that apply to all messages and record batches.
 
+mod differential;
 mod interop;
 mod pieces;
 mod records;
 mod roundtrip;
-mod second_opinion;
 
-/// Bytes from a small generator (SplitMix64), the same on every run.
+/// Deterministic pseudo-random bytes (SplitMix64).
 fn noise(seed: u64, len: usize) -> alloc::vec::Vec<u8> {
     let mut state = seed;
     (0..len)

@@ -1,4 +1,4 @@
-//! What an encoder hands out: payloads as they came in, and lengths that are right around them.
+//! Tests that the encoder shares large payloads and computes correct lengths around them.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -26,7 +26,7 @@ fn produce(payloads: &[Bytes]) -> ProduceRequest {
 }
 
 #[test]
-fn a_large_payload_goes_out_as_the_slice_it_came_in_as() {
+fn large_payload_is_shared_not_copied() {
     let payloads = [
         Bytes::from(vec![1; SHARE_FROM]),
         Bytes::from(vec![2; 10]),
@@ -47,7 +47,7 @@ fn a_large_payload_goes_out_as_the_slice_it_came_in_as() {
 }
 
 #[test]
-fn a_frame_begins_with_its_length_whatever_is_shared() {
+fn frame_length_includes_shared_slices() {
     let mut e = Encoder::framed();
     produce(&[Bytes::from(vec![7; 3000])])
         .encode(&mut e, 3)
@@ -56,9 +56,9 @@ fn a_frame_begins_with_its_length_whatever_is_shared() {
     assert_eq!(frame[..4], (frame.len() as u32 - 4).to_be_bytes());
 }
 
-/// The length of a tagged field goes before it, and may take two bytes once it is known.
+/// A tagged field's length is inserted after its value is written, and may need two bytes.
 #[test]
-fn the_length_of_a_tagged_field_counts_what_is_shared_in_it() {
+fn tagged_field_length_includes_shared_slices() {
     let data = Bytes::from(vec![9; 2000]);
     let raw = RawTaggedField {
         tag: 3,
@@ -75,12 +75,12 @@ fn the_length_of_a_tagged_field_counts_what_is_shared_in_it() {
 }
 
 #[test]
-fn what_a_version_cannot_say_is_refused() {
+fn value_that_a_version_cannot_represent_is_rejected() {
     let named = ApiVersionsRequest {
         client_software_name: "x".into(),
         ..Default::default()
     };
-    // Ignorable: dropped where the version lacks it.
+    // An ignorable field is dropped in versions that do not have it.
     assert_eq!(named.to_bytes(0).unwrap(), Bytes::new());
     let auth = SaslAuthenticateRequest {
         unknown_tagged_fields: vec![RawTaggedField::default()],

@@ -1,4 +1,4 @@
-//! Batches come back as they were built, and no damage to one goes unseen.
+//! Tests that batches round-trip and that corruption is detected.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -11,7 +11,7 @@ use crate::records::*;
 use crate::transaction::EndTxnMarker;
 
 #[derive(Clone, Debug, PartialEq)]
-struct Plain {
+struct OwnedRecord {
     offset: i64,
     timestamp: i64,
     key: Option<Vec<u8>>,
@@ -23,7 +23,7 @@ fn some_bytes(max: usize) -> impl Strategy<Value = Option<Vec<u8>>> {
     proptest::option::of(proptest::collection::vec(any::<u8>(), 0..max))
 }
 
-fn plain_records() -> impl Strategy<Value = Vec<Plain>> {
+fn plain_records() -> impl Strategy<Value = Vec<OwnedRecord>> {
     let header = ("[a-c]{0,3}".prop_map(String::into_bytes), some_bytes(5));
     let headers = proptest::collection::vec(header, 0..4);
     let one = (
@@ -37,7 +37,7 @@ fn plain_records() -> impl Strategy<Value = Vec<Plain>> {
         let mut offset = 99;
         let record = |(step, timestamp, key, value, headers)| {
             offset += step;
-            Plain {
+            OwnedRecord {
                 offset,
                 timestamp,
                 key,
@@ -51,7 +51,7 @@ fn plain_records() -> impl Strategy<Value = Vec<Plain>> {
 
 use alloc::string::String;
 
-fn build(records: &[Plain]) -> BatchBuilder {
+fn build(records: &[OwnedRecord]) -> BatchBuilder {
     let mut builder = BatchBuilder::new()
         .base_offset(100)
         .leader_epoch(3)
@@ -81,7 +81,7 @@ fn build(records: &[Plain]) -> BatchBuilder {
     builder
 }
 
-fn read(header: &BatchHeader, payload: &[u8]) -> Result<Vec<Plain>, RecordError> {
+fn read(header: &BatchHeader, payload: &[u8]) -> Result<Vec<OwnedRecord>, RecordError> {
     RecordIter::new(header, payload)
         .map(|record| {
             let r = record?;
@@ -91,7 +91,7 @@ fn read(header: &BatchHeader, payload: &[u8]) -> Result<Vec<Plain>, RecordError>
                 .map(|h| (h.key.to_vec(), h.value.map(<[u8]>::to_vec)))
                 .collect();
             let (key, value) = (r.key.map(<[u8]>::to_vec), r.value.map(<[u8]>::to_vec));
-            Ok(Plain {
+            Ok(OwnedRecord {
                 offset: r.offset,
                 timestamp: r.timestamp,
                 key,
@@ -115,7 +115,7 @@ fn strict_timestamps(header: &BatchHeader, payload: &[u8]) -> Option<(i64, i64)>
 
 proptest! {
     #[test]
-    fn a_batch_comes_back(records in plain_records()) {
+    fn batch_round_trips(records in plain_records()) {
         let built = build(&records);
         let size = built.size();
         let batch = BatchView::new(&built.build()).unwrap();
@@ -127,18 +127,18 @@ proptest! {
     }
 
     #[test]
-    fn any_flipped_bit_is_seen(records in plain_records(), at in any::<prop::sample::Index>(), bit in 0..8u32) {
+    fn any_flipped_bit_under_the_crc_is_detected(records in plain_records(), at in any::<prop::sample::Index>(), bit in 0..8u32) {
         let mut bytes = build(&records).build().to_vec();
         let at = at.index(bytes.len());
         bytes[at] ^= 1u8 << bit;
-        // Neither the base offset nor the leader's epoch is under the checksum: a leader writes them.
+        // The checksum does not cover the base offset or the leader epoch, which the leader sets.
         let stamped = at < 8 || (12..16).contains(&at);
         let outcome = batches_in(&bytes).try_for_each(|batch| batch?.check_crc());
         prop_assert_eq!(outcome.is_ok(), stamped);
     }
 
     #[test]
-    fn any_cut_is_a_torn_end(records in plain_records(), at in any::<prop::sample::Index>()) {
+    fn any_truncation_is_reported_as_too_short(records in plain_records(), at in any::<prop::sample::Index>()) {
         let whole = build(&records).build();
         let mut both = whole.to_vec();
         both.extend_from_slice(&whole[..at.index(whole.len() - 1) + 1]);
@@ -155,26 +155,26 @@ proptest! {
     }
 
     #[test]
-    fn the_lean_pass_says_what_the_strict_reader_says_or_nothing(
+    fn timestamp_fast_path_matches_the_strict_parser_or_returns_none(
         records in plain_records(),
-        apart in any::<bool>(),
-        spoilt in proptest::option::of((any::<prop::sample::Index>(), any::<u8>())),
+        has_gaps in any::<bool>(),
+        corruption in proptest::option::of((any::<prop::sample::Index>(), any::<u8>())),
     ) {
-        let records = records.into_iter().zip(100..).map(|(record, offset)| match apart {
+        let records = records.into_iter().zip(100..).map(|(record, offset)| match has_gaps {
             true => record,
-            false => Plain { offset, ..record },
+            false => OwnedRecord { offset, ..record },
         });
         let records: Vec<_> = records.collect();
         let batch = BatchView::new(&build(&records).build()).unwrap();
         let mut payload = batch.payload().to_vec();
-        if let Some((at, byte)) = spoilt {
+        if let Some((at, byte)) = corruption {
             let at = at.index(payload.len());
             payload[at] = byte;
         }
-        let lean = timestamps(batch.header(), &payload);
+        let fast = timestamps(batch.header(), &payload);
         let strict = strict_timestamps(batch.header(), &payload);
-        prop_assert!(lean.is_none() || lean == strict, "{:?}, strictly {:?}", lean, strict);
-        prop_assert!(apart || spoilt.is_some() || lean.is_some());
+        prop_assert!(fast.is_none() || fast == strict, "{:?}, strictly {:?}", fast, strict);
+        prop_assert!(has_gaps || corruption.is_some() || fast.is_some());
     }
 
     #[test]
@@ -182,8 +182,8 @@ proptest! {
         let header = BatchHeader { records_count: count, last_offset_delta: 20, ..header() };
         let _ = read(&header, &payload);
         let _ = RecordIter::new(&header, &payload).consecutive().count();
-        let lean = timestamps(&header, &payload);
-        prop_assert!(lean.is_none() || lean == strict_timestamps(&header, &payload));
+        let fast = timestamps(&header, &payload);
+        prop_assert!(fast.is_none() || fast == strict_timestamps(&header, &payload));
     }
 
     #[test]
@@ -205,9 +205,9 @@ fn header() -> BatchHeader {
         .header()
 }
 
-/// What Kafka 4.3's own `MemoryRecords` makes of the same record.
+/// The expected bytes come from Kafka 4.3's `MemoryRecords` for the same records.
 #[test]
-fn a_batch_has_kafkas_bytes() {
+fn batch_encoding_matches_kafka() {
     let mut builder = BatchBuilder::new()
         .base_offset(5)
         .leader_epoch(2)
@@ -236,7 +236,7 @@ const GOLDEN_BATCH: &str = "\
     000000000007000100000003000000021e000000026b027604026801026802320c001402010100";
 
 #[test]
-fn old_formats_are_told_from_nonsense() {
+fn old_formats_are_distinguished_from_corruption() {
     let mut bytes = [0u8; 80];
     for magic in [0u8, 1] {
         bytes[16] = magic;
@@ -291,7 +291,7 @@ fn a_stamp_leaves_the_checksum_valid() {
 }
 
 #[test]
-fn what_a_producer_must_not_send_is_refused() {
+fn invalid_producer_batches_are_rejected() {
     let with_one = |builder: BatchBuilder| {
         let mut builder = builder;
         builder.push(1, None, Some(b"v")).unwrap();
@@ -325,8 +325,8 @@ fn what_a_producer_must_not_send_is_refused() {
 }
 
 #[test]
-fn the_lean_pass_agrees_with_the_strict_reader_whatever_any_one_byte_is() {
-    let plain = |offset, value: &[u8]| Plain {
+fn timestamp_fast_path_matches_the_strict_parser_for_any_single_byte_change() {
+    let plain = |offset, value: &[u8]| OwnedRecord {
         offset,
         timestamp: 1_000 + offset,
         key: Some(b"k".to_vec()),
@@ -346,11 +346,11 @@ fn the_lean_pass_agrees_with_the_strict_reader_whatever_any_one_byte_is() {
         let mut payload = batch.payload().to_vec();
         for byte in 0..=u8::MAX {
             payload[at] = byte;
-            let lean = timestamps(batch.header(), &payload);
+            let fast = timestamps(batch.header(), &payload);
             let strict = strict_timestamps(batch.header(), &payload);
             assert!(
-                lean.is_none() || lean == strict,
-                "{byte} at {at}: {lean:?}, strictly {strict:?}"
+                fast.is_none() || fast == strict,
+                "{byte} at {at}: {fast:?}, strictly {strict:?}"
             );
         }
     }
@@ -408,9 +408,9 @@ fn compaction_keeps_offsets_and_timestamps() {
         builder.push(100 + i, Some(b"k"), None).unwrap();
     }
     let old = BatchView::new(&builder.build()).unwrap();
-    let mut kept = BatchBuilder::like(old.header()).delete_horizon(777);
-    kept.push_at(52, 102, Some(b"k"), None, &[]).unwrap();
-    let new = BatchView::new(&kept.build()).unwrap();
+    let mut compacted = BatchBuilder::like(old.header()).delete_horizon(777);
+    compacted.push_at(52, 102, Some(b"k"), None, &[]).unwrap();
+    let new = BatchView::new(&compacted.build()).unwrap();
     new.validate().unwrap();
     assert_eq!(
         (
@@ -426,7 +426,7 @@ fn compaction_keeps_offsets_and_timestamps() {
 }
 
 #[test]
-fn control_records_come_back_and_unknown_ones_are_skipped() {
+fn control_records_round_trip_and_unknown_types_are_skipped() {
     let all = [
         ControlRecord::Abort(EndTxnMarker {
             coordinator_epoch: 5,
@@ -453,7 +453,7 @@ fn control_records_come_back_and_unknown_ones_are_skipped() {
     let batch = BatchView::new(&builder.build()).unwrap();
     assert!(batch.header().attributes.is_control());
     let payload = batch.shared_payload();
-    let back: Vec<_> = RecordIter::new(batch.header(), &payload)
+    let decoded: Vec<_> = RecordIter::new(batch.header(), &payload)
         .map(|record| {
             let (key, value) = record.unwrap().shared(&payload);
             ControlRecord::decode(&key.unwrap(), value.unwrap())
@@ -461,7 +461,7 @@ fn control_records_come_back_and_unknown_ones_are_skipped() {
                 .unwrap()
         })
         .collect();
-    assert_eq!(back, all);
+    assert_eq!(decoded, all);
     assert_eq!(
         ControlRecord::decode(&[0, 0, 0, 99], Bytes::new()),
         Ok(None)
@@ -479,15 +479,15 @@ mod compressed {
 
     proptest! {
         #[test]
-        fn a_compressed_batch_comes_back(records in plain_records()) {
+        fn compressed_batch_round_trips(records in plain_records()) {
             for codec in Compression::ALL {
                 let bytes = build(&records).build_compressed(codec, None).unwrap();
                 let batch = BatchView::new(&bytes).unwrap();
                 batch.validate().unwrap();
                 prop_assert_eq!(batch.compression(), Ok(codec));
                 let payload = batch.records(1 << 20).unwrap();
-                let back = read(batch.header(), &payload);
-                prop_assert_eq!(back.as_ref(), Ok(&records));
+                let decoded = read(batch.header(), &payload);
+                prop_assert_eq!(decoded.as_ref(), Ok(&records));
             }
         }
 
@@ -506,7 +506,7 @@ mod compressed {
     }
 
     #[test]
-    fn a_bomb_is_stopped_at_the_bound() {
+    fn decompression_bomb_stops_at_the_limit() {
         let zeros = vec![0; 1 << 20];
         for codec in Compression::ALL {
             let bomb = compress(codec, None, &zeros).unwrap();

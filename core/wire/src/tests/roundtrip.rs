@@ -1,4 +1,4 @@
-//! Every message in every version comes back as it went, whole and unshortened.
+//! Tests that every message round-trips in every version.
 
 use alloc::vec::Vec;
 
@@ -9,7 +9,7 @@ use crate::arbitrary::{Arbitrary, Gen};
 use crate::codec::Message;
 use crate::{DecodeError, EncodeError, Encoder};
 
-/// How many values of each message are tried in each version.
+/// Number of random values per message and version.
 const CASES: u32 = 24;
 
 fn check<M: Message + Arbitrary + PartialEq + core::fmt::Debug>() {
@@ -26,18 +26,18 @@ fn check<M: Message + Arbitrary + PartialEq + core::fmt::Debug>() {
     );
     for version in M::MIN_VERSION..=M::MAX_VERSION {
         let bytes = proptest::collection::vec(any::<u8>(), 0..400);
-        let outcome = runner.run(&bytes, |bytes| comes_back::<M>(&bytes, version));
+        let outcome = runner.run(&bytes, |bytes| round_trip::<M>(&bytes, version));
         if let Err(error) = outcome {
             panic!("{} version {version}: {error}", M::NAME);
         }
     }
 }
 
-fn comes_back<M: Message + Arbitrary + PartialEq + core::fmt::Debug>(
-    drawn: &[u8],
+fn round_trip<M: Message + Arbitrary + PartialEq + core::fmt::Debug>(
+    entropy: &[u8],
     version: i16,
 ) -> Result<(), TestCaseError> {
-    let message = M::arbitrary(&mut Gen(drawn), version);
+    let message = M::arbitrary(&mut Gen(entropy), version);
     let mut e = Encoder::new();
     message
         .encode(&mut e, version)
@@ -45,9 +45,9 @@ fn comes_back<M: Message + Arbitrary + PartialEq + core::fmt::Debug>(
     let len = e.len();
     let bytes = e.finish().into_bytes();
     prop_assert_eq!(bytes.len(), len);
-    let back = M::decode_exact(bytes.clone(), version);
-    prop_assert_eq!(back.as_ref(), Ok(&message));
-    // No proper beginning of it is a message, and neither is it with a byte behind.
+    let decoded = M::decode_exact(bytes.clone(), version);
+    prop_assert_eq!(decoded.as_ref(), Ok(&message));
+    // Decoding must fail if the last byte is missing or an extra byte follows.
     if len > 0 {
         prop_assert!(M::decode_exact(bytes.slice(..len - 1), version).is_err());
     }
@@ -61,16 +61,16 @@ fn comes_back<M: Message + Arbitrary + PartialEq + core::fmt::Debug>(
     Ok(())
 }
 
-/// A value of the newest version, written in an older one: either that is refused, because something
-/// is set that would be lost, or what comes back is all that this version has.
-fn older_versions_refuse_or_keep<M: Message + Arbitrary + PartialEq + core::fmt::Debug>() {
+/// Encodes values of the latest version in older versions. Encoding must either fail because a set
+/// field would be lost, or produce bytes that round-trip.
+fn check_older_versions<M: Message + Arbitrary + PartialEq + core::fmt::Debug>() {
     for seed in 0..200 {
         let message = M::arbitrary(&mut Gen(&super::noise(seed, 300)), M::MAX_VERSION);
         for version in M::MIN_VERSION..M::MAX_VERSION {
             match message.to_bytes(version) {
                 Ok(bytes) => {
-                    let back = M::decode_exact(bytes.clone(), version).unwrap();
-                    assert_eq!(back.to_bytes(version), Ok(bytes));
+                    let decoded = M::decode_exact(bytes.clone(), version).unwrap();
+                    assert_eq!(decoded.to_bytes(version), Ok(bytes));
                 }
                 Err(EncodeError::Lacks { .. } | EncodeError::Null { .. }) => {}
                 Err(error) => panic!("{} {version}: {error}", M::NAME),
@@ -80,10 +80,10 @@ fn older_versions_refuse_or_keep<M: Message + Arbitrary + PartialEq + core::fmt:
 }
 
 #[test]
-fn a_value_of_the_newest_version_is_refused_or_kept_by_older_ones() {
+fn latest_version_value_is_rejected_or_round_trips_in_older_versions() {
     macro_rules! check_older {
         ($message:ty) => {
-            older_versions_refuse_or_keep::<$message>()
+            check_older_versions::<$message>()
         };
     }
     crate::messages::each!(check_older);
@@ -98,24 +98,24 @@ macro_rules! check_one {
 }
 
 #[test]
-fn every_message_in_every_version_comes_back() {
+fn every_message_round_trips_in_every_version() {
     crate::messages::each!(check_one);
 }
 
 #[test]
-fn every_metadata_record_in_every_version_comes_back() {
+fn every_metadata_record_round_trips_in_every_version() {
     crate::metadata::each!(check_one);
 }
 
 #[test]
-fn every_coordinator_record_in_every_version_comes_back() {
+fn every_coordinator_record_round_trips_in_every_version() {
     crate::group::each!(check_one);
     crate::transaction::each!(check_one);
     crate::share::each!(check_one);
 }
 
 #[test]
-fn every_other_record_in_every_version_comes_back() {
+fn every_storage_and_raft_record_round_trips_in_every_version() {
     crate::storage::each!(check_one);
     crate::raft::each!(check_one);
 }

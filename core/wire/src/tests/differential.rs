@@ -1,5 +1,5 @@
-//! The `kafka-protocol` crate reads what we write, and writes the same bytes, in the versions of
-//! requests and responses that both have.
+//! Differential test against the `kafka-protocol` crate. It must decode our requests and responses
+//! and re-encode them to the same bytes, in every version that both crates support.
 
 use alloc::format;
 use alloc::string::String;
@@ -13,11 +13,11 @@ use crate::arbitrary::{Arbitrary, Gen};
 use crate::codec::Message;
 use crate::{ApiRequest, ApiResponse};
 
-/// How many values of each message are tried in each version.
-const DRAWN: u64 = 10;
+/// Number of random values per message and version.
+const CASES: u64 = 10;
 
-/// What it claims to have but does not (see docs: "Why the wire codec is ours"), and what it has
-/// from another version of Kafka.
+/// Versions that `kafka-protocol` advertises but does not implement (see the docs: "Why the wire
+/// codec is ours"), or that it takes from another Kafka release.
 fn is_skipped(name: &str, version: i16) -> bool {
     matches!(
         (name, version),
@@ -37,7 +37,7 @@ fn compare<M: Message + Arbitrary>(
     key: i16,
     reread: Reread,
     compared: &mut usize,
-    wrong: &mut Vec<String>,
+    mismatches: &mut Vec<String>,
 ) {
     let Ok(their_key) = TheirKey::try_from(key) else {
         return;
@@ -47,16 +47,16 @@ fn compare<M: Message + Arbitrary>(
         if is_skipped(M::NAME, version) {
             continue;
         }
-        for seed in 0..DRAWN {
-            let drawn = noise(seed * 1000 + version as u64, 500);
-            let bytes = M::arbitrary(&mut Gen(&drawn), version)
+        for seed in 0..CASES {
+            let entropy = noise(seed * 1000 + version as u64, 500);
+            let bytes = M::arbitrary(&mut Gen(&entropy), version)
                 .to_bytes(version)
                 .unwrap();
             *compared += 1;
             match reread(their_key, bytes.clone(), version) {
-                Ok(back) if back == bytes => {}
+                Ok(encoded) if encoded == bytes => {}
                 outcome => {
-                    wrong.push(format!(
+                    mismatches.push(format!(
                         "{} {version}: {bytes:02x?} became {outcome:02x?}",
                         M::NAME
                     ));
@@ -69,49 +69,49 @@ fn compare<M: Message + Arbitrary>(
 
 fn reread_request(key: TheirKey, mut bytes: Bytes, version: i16) -> Result<BytesMut, String> {
     let read = RequestKind::decode(key, &mut bytes, version).map_err(|e| format!("{e}"))?;
-    let mut back = BytesMut::new();
-    read.encode(&mut back, version)
+    let mut encoded = BytesMut::new();
+    read.encode(&mut encoded, version)
         .map_err(|e| format!("{e}"))?;
-    Ok(back)
+    Ok(encoded)
 }
 
 fn reread_response(key: TheirKey, mut bytes: Bytes, version: i16) -> Result<BytesMut, String> {
     let read = ResponseKind::decode(key, &mut bytes, version).map_err(|e| format!("{e}"))?;
-    let mut back = BytesMut::new();
-    read.encode(&mut back, version)
+    let mut encoded = BytesMut::new();
+    read.encode(&mut encoded, version)
         .map_err(|e| format!("{e}"))?;
-    Ok(back)
+    Ok(encoded)
 }
 
 /// Compares a request and its response.
-fn both<R>(compared: &mut usize, wrong: &mut Vec<String>)
+fn compare_api<R>(compared: &mut usize, mismatches: &mut Vec<String>)
 where
     R: ApiRequest + Arbitrary,
     R::Response: Arbitrary,
 {
-    compare::<R>(R::KEY.code(), reread_request, compared, wrong);
+    compare::<R>(R::KEY.code(), reread_request, compared, mismatches);
     compare::<R::Response>(
         <R::Response as ApiResponse>::KEY.code(),
         reread_response,
         compared,
-        wrong,
+        mismatches,
     );
 }
 
 #[test]
 fn another_codec_reads_and_writes_the_same_bytes() {
-    let (mut compared, mut wrong) = (0, Vec::new());
+    let (mut compared, mut mismatches) = (0, Vec::new());
     macro_rules! add {
         ($request:ty) => {
-            both::<$request>(&mut compared, &mut wrong)
+            compare_api::<$request>(&mut compared, &mut mismatches)
         };
     }
     crate::messages::each_request!(add);
     assert!(
-        wrong.is_empty(),
+        mismatches.is_empty(),
         "{} of {compared}:\n{}",
-        wrong.len(),
-        wrong.join("\n")
+        mismatches.len(),
+        mismatches.join("\n")
     );
     assert!(compared > 2000, "only {compared} were compared");
 }

@@ -1,4 +1,4 @@
-//! One mutant: built, fuzzed, its failure shrunk.
+//! Builds and fuzzes one mutant, and shrinks its failure.
 
 use std::{
     collections::BTreeMap,
@@ -10,77 +10,77 @@ use std::{
     time::Instant,
 };
 
-use super::{file::Mutant, together::VARIABLE, tree::Tree};
+use super::{combined::VARIABLE, file::Mutant, tree::Tree};
 use crate::{process::Failure, sim};
 
-/// What stands for an invariant where the simulator's process ended without a word, or ran on.
+/// The invariant name reported if the simulator exits without a report or times out.
 const PROCESS: &str = "process";
 
-/// A scenario that takes longer is caught in a loop in which time stands still.
+/// A scenario that runs longer is assumed to be in a loop that does not advance simulated time.
 const RUN_SECONDS_MAX: u32 = 300;
 
-/// Shrinking that takes longer stops with the smallest so far.
+/// After this time, shrinking stops with the smallest failure so far.
 const SHRINK_SECONDS_MAX: u64 = 60;
 
-/// A mutant is built in a tenth of the time that level 2 takes, and most need few seeds.
+/// Level 1 builds in a tenth of the time of level 2, and most mutants need few seeds.
 const OPT_LEVEL: &str = "1";
 
-/// How to look for a failure.
+/// Options for the failure search.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Fuzz {
-    /// At most so many seeds, whatever the mutants' files say.
+pub(super) struct FuzzOptions {
+    /// Overrides the seed budget of every mutant.
     pub(super) seeds: Option<u64>,
-    /// Seeds at a time; all cores if nothing is said.
+    /// Number of concurrent seeds. The default is one per core.
     pub(super) jobs: Option<u64>,
-    /// Leaves what was found as it is.
+    /// Skips shrinking.
     pub(super) no_shrink: bool,
-    /// How long to shrink at most; [`SHRINK_SECONDS_MAX`] if nothing is said.
+    /// Time limit for shrinking. The default is [`SHRINK_SECONDS_MAX`].
     pub(super) shrink_seconds: Option<u64>,
-    /// Leaves the mutants' simulators.
+    /// Saves each mutant's simulator executable.
     pub(super) keep: bool,
 }
 
-/// What became of a mutant.
+/// The result for one mutant.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Verdict {
-    /// It does not fit the source: why.
+    /// The mutant does not match the source. Holds the reason.
     NotApplied(String),
-    /// It does not build: what the compiler says first.
+    /// The mutant does not compile. Holds the first compiler error.
     NotBuilt(String),
     /// No check failed.
     Survived { seeds: u64, seconds: u64 },
     /// A check failed.
     Caught(Catch),
-    /// A unit test failed: its name there.
+    /// The unit test `test` failed.
     Tested { test: String, seconds: u64 },
 }
 
 /// How a mutant was caught.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Catch {
-    /// The invariants that did not hold, in the order of the report.
+    /// The violated invariants, in report order.
     pub(super) invariants: Vec<String>,
-    /// Whether one of them is what the mutant's file names.
+    /// Whether the mutant's file names one of the violated invariants.
     pub(super) expected: bool,
-    /// The scenario that failed, if it was not a seed of the fuzzing.
+    /// The scenario that failed, or `None` if fuzzing found the failure.
     pub(super) scenario: Option<String>,
     /// The seed that failed.
     pub(super) seed: u64,
-    /// How many seeds that took.
+    /// Number of seeds run until the failure.
     pub(super) seeds: u64,
-    /// And how many seconds.
+    /// Time until the failure, excluding the build.
     pub(super) seconds: u64,
-    /// Stories that should fail and do not.
-    pub(super) unbroken: Vec<String>,
-    /// Faults that are left when it is shrunk, if the simulator can do that.
+    /// Scenarios that should fail but passed.
+    pub(super) passed_scenarios: Vec<String>,
+    /// Number of faults after shrinking, if the failure was shrunk.
     pub(super) faults: Option<u64>,
 }
 
 impl Verdict {
-    /// Whether everything fails with it that should.
+    /// Whether every check that should fail did fail.
     pub(super) fn is_caught(&self) -> bool {
         match self {
-            Self::Caught(catch) => catch.unbroken.is_empty(),
+            Self::Caught(catch) => catch.passed_scenarios.is_empty(),
             Self::Tested { .. } => true,
             Self::NotApplied(_) | Self::NotBuilt(_) | Self::Survived { .. } => false,
         }
@@ -90,8 +90,8 @@ impl Verdict {
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotApplied(why) => f.write_str(why),
-            Self::NotBuilt(why) => write!(f, "does not build: {why}"),
+            Self::NotApplied(reason) => f.write_str(reason),
+            Self::NotBuilt(reason) => write!(f, "does not build: {reason}"),
             Self::Survived { seeds, seconds } => {
                 write!(f, "SURVIVED {seeds} seeds ({seconds} s)")
             }
@@ -106,20 +106,20 @@ impl fmt::Display for Verdict {
                 if let Some(faults) = catch.faults {
                     write!(f, ", shrunk to {faults} faults")?;
                 }
-                match &catch.unbroken[..] {
+                match &catch.passed_scenarios[..] {
                     [] => Ok(()),
-                    stories => write!(f, ", but not by {}", stories.join(", ")),
+                    scenarios => write!(f, ", but not by {}", scenarios.join(", ")),
                 }
             }
         }
     }
 }
 
-/// A simulator with a mutant in it.
+/// A simulator executable that contains a mutant.
 #[derive(Clone, Debug)]
 pub(super) struct Simulator {
     pub(super) program: PathBuf,
-    /// Which of several it is.
+    /// The mutant's number, if the executable contains several.
     pub(super) number: Option<usize>,
 }
 
@@ -128,8 +128,8 @@ impl Simulator {
         self.start(tree, Command::new(&self.program))
     }
 
-    /// As [`Simulator::command`], ended when it takes too long.
-    fn within(&self, seconds: u32, tree: &Tree) -> Command {
+    /// Like [`Simulator::command`], with a timeout.
+    fn with_timeout(&self, seconds: u32, tree: &Tree) -> Command {
         let mut command = Command::new("timeout");
         command.arg(seconds.to_string()).arg(&self.program);
         self.start(tree, command)
@@ -144,22 +144,26 @@ impl Simulator {
     }
 }
 
-/// Tries one that is built by itself.
-pub(super) fn try_one(tree: &Tree, mutant: &Mutant, fuzz: &Fuzz) -> Result<Verdict, Failure> {
-    let tried = tree.with(mutant, || match build_one(tree, mutant.program())? {
-        Err(why) => Ok(Verdict::NotBuilt(why)),
+/// Builds and runs a mutant separately.
+pub(super) fn try_one(
+    tree: &Tree,
+    mutant: &Mutant,
+    fuzz: &FuzzOptions,
+) -> Result<Verdict, Failure> {
+    let result = tree.with(mutant, || match build_one(tree, mutant.program())? {
+        Err(reason) => Ok(Verdict::NotBuilt(reason)),
         Ok(program) => {
             if fuzz.keep {
                 keep(tree, &program, mutant)?;
             }
             let number = None;
-            look(tree, &Simulator { program, number }, mutant, fuzz)
+            find_failure(tree, &Simulator { program, number }, mutant, fuzz)
         }
     })?;
-    tried.unwrap_or_else(|why| Ok(Verdict::NotApplied(why)))
+    result.unwrap_or_else(|reason| Ok(Verdict::NotApplied(reason)))
 }
 
-/// Builds the simulator of the copy, and the others among `programs`, its examples.
+/// Builds the simulator in the copy of the tree, and the examples among `programs`.
 pub(super) fn cargo_build<'a>(
     tree: &Tree,
     programs: impl Iterator<Item = &'a str>,
@@ -175,7 +179,7 @@ pub(super) fn cargo_build<'a>(
         .map_err(|error| Failure::Start("cargo build".into(), error))
 }
 
-/// Builds one program of the copy. The inner error is the compiler's first.
+/// Builds one program. The inner error is the first compiler error.
 fn build_one(tree: &Tree, program: &str) -> Result<Result<PathBuf, String>, Failure> {
     let output = cargo_build(tree, std::iter::once(program))?;
     if output.status.success() {
@@ -184,38 +188,38 @@ fn build_one(tree: &Tree, program: &str) -> Result<Result<PathBuf, String>, Fail
     Ok(Err(first_error(&output)))
 }
 
-/// The compiler's first error, and its place.
+/// The first compiler error and its location.
 pub(super) fn first_error(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stderr);
     let mut lines = text.lines().skip_while(|line| !line.starts_with("error"));
     let first = lines.next().unwrap_or("cargo build failed").to_owned();
-    let place = lines.next().unwrap_or_default().trim();
-    format!("{first} {place}")
+    let location = lines.next().unwrap_or_default().trim();
+    format!("{first} {location}")
 }
 
-/// Leaves a simulator where it is not built over.
+/// Copies a simulator to a path that later builds do not overwrite.
 fn keep(tree: &Tree, simulator: &Path, mutant: &Mutant) -> Result<(), Failure> {
-    let place = tree.root().with_file_name("kept");
-    fs::create_dir_all(&place)
-        .and_then(|()| fs::copy(simulator, place.join(&mutant.name)))
+    let dir = tree.root().with_file_name("kept");
+    fs::create_dir_all(&dir)
+        .and_then(|()| fs::copy(simulator, dir.join(&mutant.name)))
         .map(drop)
-        .map_err(|error| Failure::Start(place.display().to_string(), error))
+        .map_err(|error| Failure::Start(dir.display().to_string(), error))
 }
 
-/// Runs its scenario, then seeds.
-pub(super) fn look(
+/// Runs the mutant's scenario, and then fuzzes if the scenario passes.
+pub(super) fn find_failure(
     tree: &Tree,
     simulator: &Simulator,
     mutant: &Mutant,
-    fuzz: &Fuzz,
+    fuzz: &FuzzOptions,
 ) -> Result<Verdict, Failure> {
     if mutant.example.is_some() {
-        return application(tree, simulator, mutant, fuzz);
+        return run_application(tree, simulator, mutant, fuzz);
     }
-    let begun = Instant::now();
+    let start_time = Instant::now();
     let mut found = None;
     if let Some(scenario) = &mutant.scenario {
-        let failure = tell(tree, simulator, mutant, scenario)?;
+        let failure = run_scenario(tree, simulator, mutant, scenario)?;
         found = failure.map(|(seed, invariants)| (seed, seed, Some(scenario), invariants));
     }
     let seeds = fuzz.seeds.unwrap_or(mutant.seeds);
@@ -232,29 +236,29 @@ pub(super) fn look(
         let failure = first_failure(&output_of(&mut fuzzing)?);
         found = failure.map(|(seed, invariants)| (seed, seed, None, invariants));
     }
-    let seconds = begun.elapsed().as_secs();
+    let seconds = start_time.elapsed().as_secs();
     let Some((seed, seeds, scenario, invariants)) = found else {
         return Ok(Verdict::Survived { seeds, seconds });
     };
-    let mut unbroken = Vec::new();
+    let mut passed_scenarios = Vec::new();
     if scenario.is_none() {
-        // Its own story did not fail, or it has none.
-        unbroken.extend(
+        // The mutant's own scenario, if it has one, did not fail.
+        passed_scenarios.extend(
             mutant
                 .scenario
                 .iter()
-                .map(|story| story.display().to_string()),
+                .map(|path| path.display().to_string()),
         );
     }
-    for story in &mutant.stories {
-        if tell(tree, simulator, mutant, story)?.is_none() {
-            unbroken.push(story.display().to_string());
+    for path in &mutant.scenarios {
+        if run_scenario(tree, simulator, mutant, path)?.is_none() {
+            passed_scenarios.push(path.display().to_string());
         }
     }
-    let wanted = mutant.invariant.names();
+    let expected = mutant.invariant.names();
     Ok(Verdict::Caught(Catch {
-        unbroken,
-        expected: invariants.iter().any(|name| wanted.contains(name)),
+        passed_scenarios,
+        expected: invariants.iter().any(|name| expected.contains(name)),
         invariants,
         scenario: scenario.map(|path| {
             let name = path.file_name().unwrap_or_default();
@@ -273,37 +277,38 @@ pub(super) fn look(
     }))
 }
 
-/// Runs an application's seeds until one fails. Those are not shrunk.
-fn application(
+/// Runs an example application with increasing seeds until one fails. Its failures are not shrunk.
+fn run_application(
     tree: &Tree,
     simulator: &Simulator,
     mutant: &Mutant,
-    fuzz: &Fuzz,
+    fuzz: &FuzzOptions,
 ) -> Result<Verdict, Failure> {
-    let begun = Instant::now();
+    let start_time = Instant::now();
     let seeds = fuzz.seeds.unwrap_or(mutant.seeds);
-    let mut run = simulator.within(RUN_SECONDS_MAX, tree);
+    let mut run = simulator.with_timeout(RUN_SECONDS_MAX, tree);
     let output = output_of(run.args(["--seeds", &seeds.to_string()]))?;
-    let seconds = begun.elapsed().as_secs();
+    let seconds = start_time.elapsed().as_secs();
     let failed = |line: &str| line.strip_prefix("again: --seed ")?.parse().ok();
     let Some(seed) = output.lines().find_map(failed) else {
         return Ok(Verdict::Survived { seeds, seconds });
     };
-    let (invariants, wanted) = (invariants(&output), mutant.invariant.names());
+    let (invariants, expected) = (invariants(&output), mutant.invariant.names());
     Ok(Verdict::Caught(Catch {
-        expected: invariants.iter().any(|name| wanted.contains(name)),
+        expected: invariants.iter().any(|name| expected.contains(name)),
         invariants,
         scenario: None,
         seed,
         seeds: seed,
         seconds,
-        unbroken: Vec::new(),
+        passed_scenarios: Vec::new(),
         faults: None,
     }))
 }
 
-/// Runs a scenario until it fails, with as many seeds at a time as there are cores: with which seed, and what did not hold.
-fn tell(
+/// Runs a scenario with one seed per core at a time, until it fails. Returns the seed and the
+/// violated invariants.
+fn run_scenario(
     tree: &Tree,
     simulator: &Simulator,
     mutant: &Mutant,
@@ -311,43 +316,44 @@ fn tell(
 ) -> Result<Option<(u64, Vec<String>)>, Failure> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let seeds: Vec<u64> = (1..=mutant.scenario_seeds).collect();
-    for some in seeds.chunks(cores) {
+    for chunk in seeds.chunks(cores) {
         let failures = thread::scope(|scope| {
-            let run = |&seed| scope.spawn(move || broken(tree, simulator, scenario, seed));
-            let running: Vec<_> = some.iter().map(run).collect();
+            let run = |&seed| scope.spawn(move || run_seed(tree, simulator, scenario, seed));
+            let running: Vec<_> = chunk.iter().map(run).collect();
             let ended = running.into_iter().map(|one| match one.join() {
                 Ok(failure) => failure,
                 Err(panic) => resume_unwind(panic),
             });
             ended.collect::<Result<Vec<_>, _>>()
         })?;
-        let mut failures = some.iter().zip(failures);
-        if let Some((&seed, invariants)) = failures.find(|(_, broken)| !broken.is_empty()) {
+        let mut failures = chunk.iter().zip(failures);
+        if let Some((&seed, invariants)) = failures.find(|(_, violated)| !violated.is_empty()) {
             return Ok(Some((seed, invariants)));
         }
     }
     Ok(None)
 }
 
-/// What does not hold in one run of a scenario.
-fn broken(
+/// Runs a scenario with one seed, and returns the violated invariants.
+fn run_seed(
     tree: &Tree,
     simulator: &Simulator,
     scenario: &Path,
     seed: u64,
 ) -> Result<Vec<String>, Failure> {
-    let mut run = simulator.within(RUN_SECONDS_MAX, tree);
+    let mut run = simulator.with_timeout(RUN_SECONDS_MAX, tree);
     run.arg("run").arg(scenario);
     let output = output_of(run.args(["--seed", &seed.to_string()]))?;
     let mut invariants = invariants(&output);
-    // A run that ends says at last that it passed, or what failed.
+    // A complete run prints either `passed` or its violations.
     if invariants.is_empty() && !output.lines().any(|line| line == "passed") {
         invariants.push(PROCESS.to_owned());
     }
     Ok(invariants)
 }
 
-/// How many faults are left of the failure, if this simulator can shrink.
+/// Shrinks a failure and returns the remaining number of faults. Returns `None` if this simulator
+/// cannot shrink.
 fn shrink(
     tree: &Tree,
     simulator: &Simulator,
@@ -359,9 +365,8 @@ fn shrink(
     if !help.is_ok_and(|help| help.status.success()) {
         return Ok(None);
     }
-    let place = tree.target().join("shrunk");
-    fs::create_dir_all(&place)
-        .map_err(|error| Failure::Start(place.display().to_string(), error))?;
+    let dir = tree.target().join("shrunk");
+    fs::create_dir_all(&dir).map_err(|error| Failure::Start(dir.display().to_string(), error))?;
     let mut shrinking = simulator.command(tree);
     shrinking.arg("shrink").args(scenario);
     shrinking.args(["--time", &format!("{seconds}s")]);
@@ -369,25 +374,28 @@ fn shrink(
     shrinking.args((mutant.cluster && scenario.is_none()).then_some("--cluster"));
     shrinking
         .arg("--out")
-        .arg(place.join(format!("{}.toml", mutant.name)));
+        .arg(dir.join(format!("{}.toml", mutant.name)));
     Ok(faults_left(&output_of(&mut shrinking)?))
 }
 
-/// What it prints. A run that fails is what is wanted; a call that is refused is ours to mend.
+/// Returns the simulator's standard output. A failed run is expected, but a usage error (status 2)
+/// is a bug in this command.
 fn output_of(command: &mut Command) -> Result<String, Failure> {
     let output = command
         .stderr(Stdio::piped())
         .output()
         .map_err(|error| Failure::Start("ottla-sim".into(), error))?;
     if output.status.code() == Some(2) {
-        let why = String::from_utf8_lossy(&output.stderr);
-        return Err(Failure::Found(format!("ottla-sim refuses: {why}")));
+        let reason = String::from_utf8_lossy(&output.stderr);
+        return Err(Failure::Found(format!(
+            "ottla-sim rejected its arguments: {reason}"
+        )));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// The invariants of the `VIOLATION` lines, each once. What is no invariant, such as a process that
-/// ended without a word, is [`PROCESS`].
+/// Parses the distinct invariant names from the `VIOLATION` lines. Any other violation, such as an
+/// exit without a report, becomes [`PROCESS`].
 fn invariants(text: &str) -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
     for line in text.lines() {
@@ -404,8 +412,8 @@ fn invariants(text: &str) -> Vec<String> {
     names
 }
 
-/// The lowest seed that failed and its invariants: seeds run beside one another, so a higher one may
-/// be told of first.
+/// Returns the lowest failed seed and its invariants. Seeds run concurrently, so a higher one may
+/// be reported first.
 fn first_failure(text: &str) -> Option<(u64, Vec<String>)> {
     let mut failures: BTreeMap<u64, String> = BTreeMap::new();
     let mut current = None;
@@ -431,7 +439,7 @@ fn first_failure(text: &str) -> Option<(u64, Vec<String>)> {
     Some((seed, invariants(&lines)))
 }
 
-/// From the line of `ottla-sim shrink` that says what it came to: `to   2 faults, 3 nodes, ...`.
+/// Parses the result line of `ottla-sim shrink`, such as `to 2 faults, 3 nodes, ...`.
 fn faults_left(text: &str) -> Option<u64> {
     let mut lines = text.lines().rev();
     let size = lines.find_map(|line| line.strip_prefix("to "))?;
@@ -443,7 +451,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_seed_that_failed_is_taken_whatever_came_first() {
+    fn lowest_failed_seed_is_chosen_regardless_of_output_order() {
         let text = "\
 seed 9 FAILED
   VIOLATION lost_write: p1#3 was acknowledged
@@ -460,9 +468,9 @@ seed 8 FAILED
     }
 
     #[test]
-    fn the_faults_that_are_left_are_found_in_what_shrinking_says() {
-        let said = "from 9 faults, 6 nodes, 20000 ms, 40 settings, seed 3\nto   1 fault, 3 nodes, 9000 ms, 12 settings, seed 3 in 40 runs, 8 s: x.toml\n";
-        assert_eq!(faults_left(said), Some(1));
+    fn remaining_faults_are_parsed_from_the_shrink_output() {
+        let output = "from 9 faults, 6 nodes, 20000 ms, 40 settings, seed 3\nto   1 fault, 3 nodes, 9000 ms, 12 settings, seed 3 in 40 runs, 8 s: x.toml\n";
+        assert_eq!(faults_left(output), Some(1));
         assert_eq!(faults_left("nothing"), None);
     }
 }

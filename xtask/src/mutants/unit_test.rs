@@ -1,4 +1,4 @@
-//! Mutants that a unit test is to catch.
+//! Runs mutants that a unit test should catch.
 
 use std::{
     process::{Command, Output, Stdio},
@@ -7,25 +7,25 @@ use std::{
 
 use super::{
     file::{Mutant, Test},
+    runner::{Verdict, first_error},
     tree::Tree,
-    trial::{Verdict, first_error},
 };
 use crate::process::Failure;
 
-/// Builds the package's tests with the mutant in it, and runs the one that should fail.
+/// Builds the package's tests with the mutant applied, and runs the test that should fail.
 pub(super) fn try_one(tree: &Tree, mutant: &Mutant, test: &Test) -> Result<Verdict, Failure> {
-    let tried = tree.with(mutant, || {
+    let result = tree.with(mutant, || {
         let built = cargo(tree, test, &["--no-run"])?;
         if !built.status.success() {
             return Ok(Verdict::NotBuilt(first_error(&built)));
         }
-        let begun = Instant::now();
+        let start_time = Instant::now();
         let ran = cargo(tree, test, &["--", "--exact", &test.path])?;
-        let seconds = begun.elapsed().as_secs();
-        let said = String::from_utf8_lossy(&ran.stdout);
-        if !said.lines().any(|line| line == "running 1 test") {
-            let why = format!("{} has no test {}", test.package, test.path);
-            return Ok(Verdict::NotApplied(why));
+        let seconds = start_time.elapsed().as_secs();
+        let stdout = String::from_utf8_lossy(&ran.stdout);
+        if !stdout.lines().any(|line| line == "running 1 test") {
+            let reason = format!("{} has no test {}", test.package, test.path);
+            return Ok(Verdict::NotApplied(reason));
         }
         Ok(match ran.status.success() {
             true => Verdict::Survived { seeds: 1, seconds },
@@ -35,7 +35,7 @@ pub(super) fn try_one(tree: &Tree, mutant: &Mutant, test: &Test) -> Result<Verdi
             },
         })
     })?;
-    tried.unwrap_or_else(|why| Ok(Verdict::NotApplied(why)))
+    result.unwrap_or_else(|reason| Ok(Verdict::NotApplied(reason)))
 }
 
 fn cargo(tree: &Tree, test: &Test, arguments: &[&str]) -> Result<Output, Failure> {

@@ -1,16 +1,16 @@
-//! Many mutants in one build.
+//! Compiles many mutants into one build.
 //!
-//! To build the simulator takes longer than to catch most mutants with it. So the function that a mutant breaks gets a
-//! second body, the broken one, which runs where `OTTLA_MUTANT` names the mutant's number:
+//! Building the simulator takes longer than catching most mutants. Each mutated function therefore
+//! gets a second, faulty body, which runs if `OTTLA_MUTANT` holds the mutant's number:
 //!
 //! ```text
 //! fn f(&self) -> u8 {
-//!     if crate::__mutant::is(7) { return { /* all of f, broken */ }; }
-//!     /* all of f */
+//!     if crate::__mutant::is(7) { return { /* mutated body of f */ }; }
+//!     /* original body of f */
 //! }
 //! ```
 //!
-//! What is in no function, or does not compile there, is left to be built by itself.
+//! A mutant that is outside any function, or does not compile in this form, is built separately.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,15 +22,15 @@ use std::{
 use super::{
     body,
     file::Mutant,
+    runner::{Simulator, cargo_build},
     tree::Tree,
-    trial::{Simulator, cargo_build},
 };
 use crate::{process::Failure, sim};
 
-/// Says which mutant is to be alive: its number.
+/// The environment variable that holds the number of the active mutant.
 pub(super) const VARIABLE: &str = "OTTLA_MUTANT";
 
-/// What each crate gets.
+/// The switch module that is appended to each mutated crate.
 const SWITCH: &str = r#"
 #[allow(warnings, missing_docs)]
 #[doc(hidden)]
@@ -44,70 +44,71 @@ pub mod __mutant {
 }
 "#;
 
-/// Builds one simulator with all mutants that can be together. Gives it for each of them, by name.
+/// Builds one simulator with as many mutants as possible. Returns it for each included mutant, by
+/// name.
 pub(super) fn build(
     tree: &Tree,
     mutants: &[Mutant],
 ) -> Result<BTreeMap<String, Simulator>, Failure> {
-    let mut left_out = BTreeSet::new();
+    let mut excluded = BTreeSet::new();
     loop {
-        let planted = Planted::new(tree, mutants, &left_out)?;
-        if planted.places.len() < 2 {
+        let mutated = MutatedSources::new(tree, mutants, &excluded)?;
+        if mutated.sites.len() < 2 {
             return Ok(BTreeMap::new());
         }
-        println!("building {} mutants together", planted.places.len());
-        let here = |place: &Place| mutants[place.number].program();
-        let wanted: BTreeSet<&str> = planted.places.iter().map(here).collect();
-        let built = tree.with_files(&planted.files, || compile(tree, &wanted))??;
+        println!("building {} mutants together", mutated.sites.len());
+        let program_of = |site: &MutantSite| mutants[site.number].program();
+        let names: BTreeSet<&str> = mutated.sites.iter().map(program_of).collect();
+        let built = tree.with_files(&mutated.files, || compile(tree, &names))??;
         match built {
             Ok(programs) => {
                 for (name, program) in &programs {
-                    // Others are built over it.
-                    let kept = kept(tree, name);
-                    fs::copy(program, &kept)
-                        .map_err(|error| Failure::Start(kept.display().to_string(), error))?;
+                    // Copy the executable, because later builds overwrite it.
+                    let saved_path = saved_path(tree, name);
+                    fs::copy(program, &saved_path)
+                        .map_err(|error| Failure::Start(saved_path.display().to_string(), error))?;
                 }
-                let simulator = |place: &Place| {
-                    let mutant = &mutants[place.number];
+                let simulator = |site: &MutantSite| {
+                    let mutant = &mutants[site.number];
                     let simulator = Simulator {
-                        program: kept(tree, mutant.program()),
-                        number: Some(place.number),
+                        program: saved_path(tree, mutant.program()),
+                        number: Some(site.number),
                     };
                     (mutant.name.clone(), simulator)
                 };
-                return Ok(planted.places.iter().map(simulator).collect());
+                return Ok(mutated.sites.iter().map(simulator).collect());
             }
-            Err(errors) => left_out.extend(planted.to_blame(mutants, &errors)),
+            Err(errors) => excluded.extend(mutated.to_blame(mutants, &errors)),
         }
     }
 }
 
-/// Where a program with all mutants in it is kept.
-fn kept(tree: &Tree, program: &str) -> PathBuf {
+/// The path of the saved copy of a combined build.
+fn saved_path(tree: &Tree, program: &str) -> PathBuf {
     tree.root().with_file_name(format!("together-{program}"))
 }
 
-/// Where a mutant's body stands in its file.
-struct Place {
+/// The location of a mutant's body in its file.
+struct MutantSite {
     number: usize,
     file: String,
-    /// From 1 on.
+    /// One-based line numbers.
     lines: RangeInclusive<usize>,
 }
 
-/// The files with all mutants in them.
-struct Planted {
+/// The source files with all mutants inserted.
+struct MutatedSources {
     files: BTreeMap<String, String>,
-    places: Vec<Place>,
+    sites: Vec<MutantSite>,
 }
 
-impl Planted {
-    fn new(tree: &Tree, mutants: &[Mutant], left_out: &BTreeSet<usize>) -> Result<Self, Failure> {
+impl MutatedSources {
+    fn new(tree: &Tree, mutants: &[Mutant], excluded: &BTreeSet<usize>) -> Result<Self, Failure> {
         let mut switches: BTreeMap<&str, Vec<(usize, usize, String)>> = BTreeMap::new();
         for (number, mutant) in mutants.iter().enumerate() {
             let source = tree.original(&mutant.file);
             if let Ok(source) = source
-                && !left_out.contains(&number)
+                && !excluded.contains(&number)
                 && mutant.test.is_none()
                 && let Some(switch) = switch(&source, mutant, number)
             {
@@ -116,9 +117,9 @@ impl Planted {
                 of_file.push((at, number, text));
             }
         }
-        let mut planted = Self {
+        let mut mutated = Self {
             files: BTreeMap::new(),
-            places: Vec::new(),
+            sites: Vec::new(),
         };
         for (file, mut of_file) in switches {
             of_file.sort();
@@ -127,7 +128,7 @@ impl Planted {
             for (at, number, text) in of_file {
                 let at = at + moved;
                 let first = source[..at].lines().count();
-                planted.places.push(Place {
+                mutated.sites.push(MutantSite {
                     number,
                     file: file.to_owned(),
                     lines: first..=first + text.lines().count(),
@@ -135,60 +136,61 @@ impl Planted {
                 source.insert_str(at, &text);
                 moved += text.len();
             }
-            planted.files.insert(file.to_owned(), source);
+            mutated.files.insert(file.to_owned(), source);
         }
-        let roots: BTreeSet<String> = planted.files.keys().filter_map(|f| crate_root(f)).collect();
+        let roots: BTreeSet<String> = mutated.files.keys().filter_map(|f| crate_root(f)).collect();
         for root in roots {
-            let source = match planted.files.remove(&root) {
+            let source = match mutated.files.remove(&root) {
                 Some(source) => source,
                 None => tree.original(&root)?,
             };
-            planted.files.insert(root, source + SWITCH);
+            mutated.files.insert(root, source + SWITCH);
         }
-        Ok(planted)
+        Ok(mutated)
     }
 
-    /// Whose bodies the compiler does not take; all of a file if it does not say; all there are if it is no file of theirs.
+    /// Selects the mutants to exclude after compile errors. It prefers mutants whose body has an
+    /// error, then all mutants in a file with an error, and finally all mutants.
     fn to_blame(&self, mutants: &[Mutant], errors: &[(String, usize)]) -> Vec<usize> {
-        let numbers = |wanted: &dyn Fn(&Place) -> bool| -> Vec<usize> {
-            let places = self.places.iter().filter(|place| wanted(place));
-            places.map(|place| place.number).collect()
+        let numbers = |matches: &dyn Fn(&MutantSite) -> bool| -> Vec<usize> {
+            let sites = self.sites.iter().filter(|site| matches(site));
+            sites.map(|site| site.number).collect()
         };
-        let is_in = |place: &Place| {
+        let is_in = |site: &MutantSite| {
             let mut errors = errors.iter();
-            errors.any(|(file, line)| file.ends_with(&place.file) && place.lines.contains(line))
+            errors.any(|(file, line)| file.ends_with(&site.file) && site.lines.contains(line))
         };
-        let is_near = |place: &Place| errors.iter().any(|(file, _)| file.ends_with(&place.file));
+        let is_near = |site: &MutantSite| errors.iter().any(|(file, _)| file.ends_with(&site.file));
         let blamed = [numbers(&is_in), numbers(&is_near), numbers(&|_| true)];
         let blamed = blamed.into_iter().find(|blamed| !blamed.is_empty());
         let blamed = blamed.unwrap_or_default();
         for number in &blamed {
-            println!("    {} is built by itself", mutants[*number].name);
+            println!("    {} is built separately", mutants[*number].name);
         }
         blamed
     }
 }
 
-/// What is to be put into the source for a mutant, and where.
+/// Returns the position and text of the code to insert for a mutant.
 fn switch(source: &str, mutant: &Mutant, number: usize) -> Option<(usize, String)> {
     mutant.apply(source).ok()?;
     let at = source.find(&mutant.find)?;
     let body = body::around(source, &(at..at + mutant.find.len()))?;
-    let broken = source[body.clone()].replacen(&mutant.find, &mutant.replace, 1);
+    let mutated_body = source[body.clone()].replacen(&mutant.find, &mutant.replace, 1);
     let text = format!("\nif crate::__mutant::is({number}) {{ return {{{broken}}}; }}\n");
     Some((body.start, text))
 }
 
-/// The first file of the library that a file belongs to.
+/// The crate root of the library that contains `file`.
 fn crate_root(file: &str) -> Option<String> {
-    let (folder, _) = file.rsplit_once("src/")?;
-    Some(format!("{folder}src/lib.rs"))
+    let (dir, _) = file.rsplit_once("src/")?;
+    Some(format!("{dir}src/lib.rs"))
 }
 
-/// Executables by name, or where the compiler found errors: file and line.
+/// The executables by name, or the file and line of each compile error.
 type Compiled = Result<BTreeMap<String, PathBuf>, Vec<(String, usize)>>;
 
-/// Builds programs of the copy.
+/// Builds `programs` in the copy of the tree.
 fn compile(tree: &Tree, programs: &BTreeSet<&str>) -> Result<Compiled, Failure> {
     let output = cargo_build(tree, programs.iter().copied())?;
     if !output.status.success() {
@@ -200,14 +202,14 @@ fn compile(tree: &Tree, programs: &BTreeSet<&str>) -> Result<Compiled, Failure> 
     built.map(Ok)
 }
 
-/// The places that stand below each error: `  --> core/src/time.rs:7:13`.
+/// Parses the location line after each error, such as `--> core/src/time.rs:7:13`.
 fn errors(text: &str) -> Vec<(String, usize)> {
     let mut lines = text.lines();
     let mut errors = Vec::new();
     while let Some(line) = lines.next() {
-        let place = lines.clone().next().filter(|_| line.starts_with("error"));
-        let place = place.and_then(|place| place.trim_start().strip_prefix("--> "));
-        let mut parts = place.into_iter().flat_map(|place| place.split(':'));
+        let location = lines.clone().next().filter(|_| line.starts_with("error"));
+        let location = location.and_then(|text| text.trim_start().strip_prefix("--> "));
+        let mut parts = location.into_iter().flat_map(|text| text.split(':'));
         if let (Some(file), Some(Ok(line))) = (parts.next(), parts.next().map(str::parse)) {
             errors.push((file.to_owned(), line));
         }
@@ -220,13 +222,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_function_gets_the_broken_body_beside_its_own() {
-        let text =
-            "says = 'a'\nfile = 'a/src/b.rs'\nfind = '+ 1'\nreplace = '+ 2'\ninvariant = 'run'\n";
-        let mutant = Mutant::parse("m", text).expect("it is right");
+    fn mutated_body_is_inserted_before_the_original() {
+        let text = "description = 'a'\nfile = 'a/src/b.rs'\nfind = '+ 1'\nreplace = '+ 2'\ninvariant = 'run'\n";
+        let mutant = Mutant::parse("m", text).expect("the input is valid");
         let source = "fn a() -> u8 { b() + 1 }";
-        let (at, text) = switch(source, &mutant, 7).expect("it is in a function");
-        assert_eq!(at, source.find('{').expect("it is there") + 1);
+        let (at, text) = switch(source, &mutant, 7).expect("the mutant is in a function");
+        assert_eq!(at, source.find('{').expect("it exists") + 1);
         assert!(text.contains("is(7) { return { b() + 2 }; }"), "{text}");
         assert_eq!(
             crate_root("core/wire/src/codec/mod.rs").as_deref(),
@@ -235,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn the_places_of_errors_are_found_and_not_those_of_warnings() {
+    fn error_locations_are_parsed_and_warnings_ignored() {
         let text = "warning: unused\n --> a.rs:1:2\nerror[E0308]: mismatched\n  --> core/src/time.rs:7:13\n";
         assert_eq!(errors(text), [("core/src/time.rs".to_owned(), 7)]);
     }

@@ -1,4 +1,4 @@
-//! Voters that begin with an empty log: in a new cluster, or after their disk was replaced.
+//! Voters that start with an empty log, in a new cluster or after a disk replacement.
 
 use super::*;
 
@@ -6,7 +6,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
-    fn nothing_settled_is_lost_with_the_disk_of_one_voter_whatever_else_fails(
+    fn replacing_one_disk_loses_no_committed_record_under_random_faults(
         seed in any::<u64>(),
         count in 2..=5_usize,
         crashes in 0..=30_usize,
@@ -14,49 +14,49 @@ proptest! {
         after in 0..2000_usize,
     ) {
         let mut world = World::new(count, seed);
-        world.settle_down(Duration::from_secs(10));
-        world.calm = false;
-        (0..before).for_each(|_| something_happens(&mut world, crashes));
+        world.run_without_faults(Duration::from_secs(10));
+        world.is_reliable = false;
+        (0..before).for_each(|_| random_step(&mut world, crashes));
         let at = world.below(count);
         world.crash(at);
         world.replace_disk(at);
         world.restart(at);
-        (0..after).for_each(|_| something_happens(&mut world, crashes));
+        (0..after).for_each(|_| random_step(&mut world, crashes));
         (0..count).for_each(|at| world.restart(at));
         converge(&mut world);
     }
 }
 
 #[test]
-fn after_a_loss_of_power_an_empty_disk_elects_nobody_who_lacks_what_was_settled() {
+fn empty_voter_does_not_elect_a_candidate_that_lacks_committed_records() {
     for seed in 0..20 {
-        let (mut world, leader) = three(seed);
+        let (mut world, leader) = three_voters(seed);
         deliver_all(&mut world);
         let [other, last] = [(leader + 1) % 3, (leader + 2) % 3];
         world.append(leader);
         world.sync(leader);
         copy(&mut world, other);
         report(&mut world, other, leader);
-        let settled = world.settled.clone();
-        assert_eq!(settled, world.nodes[other].log);
+        let committed = world.committed.clone();
+        assert_eq!(committed, world.nodes[other].log);
         (0..3).for_each(|at| world.crash(at));
         world.replace_disk(other);
         for at in [other, last] {
             world.restart(at);
         }
-        world.settle_down(Duration::from_secs(30));
+        world.run_without_faults(Duration::from_secs(30));
         assert_eq!(world.leader(), None, "seed {seed}");
         world.restart(leader);
         converge(&mut world);
-        assert!(world.settled.starts_with(&settled), "seed {seed}");
+        assert!(world.committed.starts_with(&committed), "seed {seed}");
     }
 }
 
 #[test]
-fn a_new_cluster_begins_with_a_majority_though_its_first_leader_restarts_before_it_is_copied() {
+fn new_cluster_starts_with_a_majority_if_its_first_leader_restarts_unreplicated() {
     for seed in 0..20 {
         let mut world = World::new(3, seed);
-        world.calm = true;
+        world.is_reliable = true;
         world.nodes[2].up = false;
         let first = elected(&mut world);
         world.sync(first);
@@ -67,17 +67,17 @@ fn a_new_cluster_begins_with_a_majority_though_its_first_leader_restarts_before_
 }
 
 #[test]
-fn where_all_voters_are_there_the_longest_log_counts_though_the_others_are_on_new_disks() {
+fn longest_log_wins_when_all_other_voters_are_empty_and_reachable() {
     for seed in 0..20 {
-        let (mut world, kept) = three(seed);
-        let log = world.nodes[kept].log.clone();
-        let others = [(kept + 1) % 3, (kept + 2) % 3];
+        let (mut world, intact) = three_voters(seed);
+        let log = world.nodes[intact].log.clone();
+        let other_voters = [(intact + 1) % 3, (intact + 2) % 3];
         (0..3).for_each(|at| world.crash(at));
-        others.iter().for_each(|at| world.replace_disk(*at));
-        world.restart(kept);
-        world.settle_down(Duration::from_secs(3));
-        others.iter().for_each(|at| world.restart(*at));
+        other_voters.iter().for_each(|at| world.replace_disk(*at));
+        world.restart(intact);
+        world.run_without_faults(Duration::from_secs(3));
+        other_voters.iter().for_each(|at| world.restart(*at));
         converge(&mut world);
-        assert!(world.settled.starts_with(&log), "seed {seed}");
+        assert!(world.committed.starts_with(&log), "seed {seed}");
     }
 }

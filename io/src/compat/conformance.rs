@@ -1,0 +1,5 @@
+//! Former names in [`crate::conformance`].
+
+#[deprecated(note = "use `TestEnv`")]
+#[doc(hidden)]
+pub type Ground<I> = crate::conformance::TestEnv<I>;
