@@ -1,4 +1,4 @@
-//! What operators ask of groups: DescribeGroups, ListGroups and DeleteGroups.
+//! DescribeGroups, ListGroups and DeleteGroups.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
@@ -12,11 +12,11 @@ use super::{
         GroupDescription, GroupError, GroupListing, ListGroups, MemberDescription, Response,
     },
     shard::GroupShard,
-    writes::{Change, Then},
+    writes::{Change, Completion},
 };
 use crate::time::Now;
 
-/// Kafka's name for the groups here, as opposed to those of KIP-848 and KIP-932.
+/// Kafka's type name for these groups, as opposed to consumer (KIP-848) and share (KIP-932) groups.
 const CLASSIC_TYPE: &str = "classic";
 
 impl GroupShard {
@@ -56,15 +56,15 @@ impl GroupShard {
     }
 
     pub(super) fn list(&self, filter: &ListGroups) -> Vec<GroupListing> {
-        let lets = |names: &[Str], name: &str| {
+        let passes = |names: &[Str], name: &str| {
             names.is_empty() || names.iter().any(|n| n.eq_ignore_ascii_case(name))
         };
-        if !lets(&filter.types, CLASSIC_TYPE) {
+        if !passes(&filter.types, CLASSIC_TYPE) {
             return Vec::new();
         }
         self.groups
             .iter()
-            .filter(|(_, group)| lets(&filter.states, group.classic.state().name()))
+            .filter(|(_, group)| passes(&filter.states, group.classic.state().name()))
             .map(|(id, group)| GroupListing {
                 group_id: id.clone(),
                 protocol_type: group.classic.protocol_type.clone().unwrap_or_default(),
@@ -79,14 +79,14 @@ impl GroupShard {
             Some((id, group)) => match group.classic.state() {
                 GroupState::Empty => (id.clone(), group.classic.state_since),
                 GroupState::Dead => {
-                    return refuse(ticket, GroupError::GroupIdNotFound, out);
+                    return reject(ticket, GroupError::GroupIdNotFound, out);
                 }
-                _ => return refuse(ticket, GroupError::NonEmptyGroup, out),
+                _ => return reject(ticket, GroupError::NonEmptyGroup, out),
             },
-            None => return refuse(ticket, GroupError::GroupIdNotFound, out),
+            None => return reject(ticket, GroupError::GroupIdNotFound, out),
         };
         let mut changes: Vec<Change> = self
-            .offsets_to_forget(&id)
+            .offsets_to_delete(&id)
             .into_iter()
             .map(|(topic, partition)| Change::Offset {
                 group: id.clone(),
@@ -106,7 +106,7 @@ impl GroupShard {
         self.append_in_parts(
             now,
             changes,
-            Then::Deleted {
+            Completion::Deleted {
                 ticket: Some(ticket),
                 group: id,
                 since,
@@ -115,9 +115,9 @@ impl GroupShard {
         );
     }
 
-    /// The offsets of a group, those on their way to the log and those of open transactions
-    /// included.
-    fn offsets_to_forget(&self, id: &Str) -> BTreeSet<(Str, i32)> {
+    /// Every partition with an offset in the group, including offsets in flight and in open
+    /// transactions.
+    fn offsets_to_delete(&self, id: &Str) -> BTreeSet<(Str, i32)> {
         let durable = self.groups.get(id).into_iter().flat_map(|group| {
             group.offsets.iter().flat_map(|(topic, partitions)| {
                 partitions
@@ -125,7 +125,7 @@ impl GroupShard {
                     .map(move |partition| (topic.clone(), *partition))
             })
         });
-        let under_way = self.changes_under_way().filter_map(|change| match change {
+        let in_flight = self.pending_changes().filter_map(|change| match change {
             Change::Offset {
                 group,
                 topic,
@@ -140,11 +140,11 @@ impl GroupShard {
             .flatten()
             .filter(|pending| pending.group == *id)
             .map(|pending| (pending.topic.clone(), pending.partition));
-        durable.chain(under_way).chain(open).collect()
+        durable.chain(in_flight).chain(open).collect()
     }
 }
 
-fn refuse(ticket: Ticket, error: GroupError, out: &mut Vec<Output>) {
+fn reject(ticket: Ticket, error: GroupError, out: &mut Vec<Output>) {
     out.push(Output::Reply {
         ticket,
         response: Response::Delete(Err(error)),

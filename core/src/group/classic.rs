@@ -1,8 +1,8 @@
-//! The members of a classic group and the states they move through.
+//! The state and membership of a classic group.
 //!
-//! This file holds what a group *is*; what requests and time do to it is in `join`, `rebalance` and
-//! `sync`. The protocol is the one Kafka's clients have spoken since 0.9, with static members
-//! (KIP-345) and required member ids (KIP-394).
+//! `join`, `rebalance` and `sync` apply requests and timeouts to this state. The protocol is the
+//! one that Kafka clients have used since 0.9, with static members (KIP-345) and required member
+//! ids (KIP-394).
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -22,36 +22,36 @@ use crate::{
     time::{Duration, Instant, Timestamp},
 };
 
-/// The protocol type of Kafka's consumers, the only one whose metadata the broker looks into.
+/// The protocol type of consumers. The broker parses member metadata only for this type.
 pub(super) const CONSUMER: &str = "consumer";
 
-/// Where a group is in its life.
+/// The state of a classic group. The table shows what causes each transition.
 ///
 /// | from \ to           | Empty | Preparing | Completing | Stable | Dead |
 /// |---------------------|-------|-----------|------------|--------|------|
 /// | Empty               |       | a member joins | | | deleted, expired |
-/// | PreparingRebalance  | all left | | the joining phase ends | | |
+/// | PreparingRebalance  | all members left | | the join phase ends | | |
 /// | CompletingRebalance | | a member joins, leaves or fails | | the assignment is durable | |
 /// | Stable              | | a member joins, leaves or fails | | | |
 /// | Dead                | the deletion failed | | | | |
 ///
-/// Dead lasts from the tombstone's append until it is durable; then the group is gone.
+/// A group is Dead while its tombstone is in flight. It is removed once the tombstone is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum GroupState {
     /// No members; there may be offsets.
     Empty,
     /// Members are joining.
     PreparingRebalance,
-    /// The generation is formed and waits for its leader's assignment.
+    /// The join phase is complete, and the group waits for the leader's assignment.
     CompletingRebalance,
-    /// Every member can have its assignment.
+    /// The assignment is durable and available to every member.
     Stable,
     /// Being deleted.
     Dead,
 }
 
 impl GroupState {
-    /// Kafka's name.
+    /// The name that DescribeGroups and ListGroups return.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -63,7 +63,7 @@ impl GroupState {
         }
     }
 
-    /// Whether the table above has the step.
+    /// Whether the transition to `next` is valid.
     #[must_use]
     pub const fn may_become(self, next: Self) -> bool {
         use GroupState::{CompletingRebalance, Dead, Empty, PreparingRebalance, Stable};
@@ -83,7 +83,7 @@ impl GroupState {
 pub(super) struct ClassicGroup {
     state: GroupState,
     previous: GroupState,
-    /// When the state was entered; `None` if an old record did not say.
+    /// When the state was entered. `None` if loaded from a record version without that field.
     pub(super) state_since: Option<Timestamp>,
     /// `None` for a group that only stores offsets.
     pub(super) protocol_type: Option<Str>,
@@ -91,21 +91,21 @@ pub(super) struct ClassicGroup {
     pub(super) generation: i32,
     pub(super) leader: Option<Str>,
     members: BTreeMap<Str, Member>,
-    /// Member id by static id.
+    /// Member id by `group.instance.id`.
     static_members: BTreeMap<Str, Str>,
-    /// Ids handed out whose members have not joined with them yet (KIP-394).
+    /// Member ids returned with MEMBER_ID_REQUIRED and not yet used to join (KIP-394).
     pub(super) pending_join: BTreeSet<Str>,
-    /// Members of this generation that have not asked for their assignment.
+    /// Members of this generation that have not sent SyncGroup.
     pub(super) pending_sync: BTreeSet<Str>,
-    /// How many members know each protocol.
+    /// The number of members that support each protocol.
     supported: BTreeMap<Str, usize>,
-    /// The topics the members consume; `None` if that cannot be told.
+    /// The topics that the members subscribe to, or `None` if unknown.
     pub(super) subscribed: Option<BTreeSet<Str>>,
-    /// A member came during the initial delay, so the delay is extended.
+    /// Whether a member joined during the initial delay, which extends the delay.
     pub(super) new_member_added: bool,
-    /// The delay of a new group that runs, and how much it may still be extended by.
+    /// The current initial rebalance delay, and the time remaining for extensions.
     pub(super) initial_delay: (Duration, Duration),
-    /// The generation whose assignment is on its way to the log.
+    /// The generation whose assignment is being written.
     pub(super) assigning: Option<i32>,
 }
 
@@ -131,7 +131,7 @@ impl ClassicGroup {
         }
     }
 
-    /// A group as its record in the log describes it: stable if it has members.
+    /// Builds a group from its log record. It is Stable if it has members.
     pub(super) fn restored(
         generation: i32,
         protocol_type: Option<Str>,
@@ -178,7 +178,7 @@ impl ClassicGroup {
         self.state_since = Some(now);
     }
 
-    /// The deletion failed: the group is as it was.
+    /// Restores the group after a failed deletion.
     pub(super) fn revive(&mut self, since: Option<Timestamp>) {
         debug_assert!(self.is(GroupState::Dead));
         self.state = GroupState::Empty;
@@ -239,8 +239,8 @@ impl ClassicGroup {
         self.pending_join.is_empty() && self.members.values().all(|m| m.awaiting_join.is_some())
     }
 
-    /// The longest any member asked a rebalance to wait. At least a moment: a group that waits for
-    /// members who ask for none would otherwise be due again at once, for ever.
+    /// The largest rebalance timeout of any member. At least 1 ms, because a timeout of zero would
+    /// refire immediately for as long as the group waits.
     pub(super) fn rebalance_timeout_ms(&self) -> i32 {
         self.members
             .values()
@@ -250,7 +250,8 @@ impl ClassicGroup {
             .max(1)
     }
 
-    /// Adds a member; the caller has checked that its protocols fit and its ids are free.
+    /// Adds a member. The caller has checked that its protocols are supported and its ids are
+    /// unused.
     pub(super) fn add(&mut self, member: Member, protocol_type: &Str) {
         if self.members.is_empty() {
             self.protocol_type = Some(protocol_type.detach());
@@ -263,7 +264,7 @@ impl ClassicGroup {
         self.members.insert(member.id.clone(), member);
     }
 
-    /// Takes a member out; if it led, the first of the others does.
+    /// Removes a member. If it was the leader, the first remaining member becomes leader.
     pub(super) fn remove(&mut self, id: &str) -> Option<Member> {
         let removed = self.members.remove(id);
         if let Some(member) = &removed {
@@ -277,23 +278,23 @@ impl ClassicGroup {
         removed
     }
 
-    /// Whether a member joined over a connection that was accepted after this one. What comes over this one then is from before, and
-    /// its client gone: it must not take the place of its successor (KAFKA-20985).
-    pub(super) fn came_after(&self, id: &str, connected: Instant) -> bool {
+    /// Whether the member joined on a connection accepted after `connected`. A JoinGroup on the
+    /// older connection is then a delayed request from a previous instance, and must not fence its
+    /// successor (KAFKA-20985).
+    pub(super) fn joined_on_newer_connection(&self, id: &str, connected: Instant) -> bool {
         let since = self.member(id).and_then(|member| member.connected);
         since.is_some_and(|since| since > connected)
     }
 
-    /// Gives a static member's place to a new member id. What the old one waited for is returned
-    /// with it.
+    /// Gives a static member a new member id. Returns the old member with its waiting requests.
     pub(super) fn replace_static(&mut self, old: &str, new: &Str) -> Option<Member> {
         let replaced = self.members.remove(old)?;
         let mut member = replaced.clone();
         member.id = new.clone();
         member.awaiting_join = None;
         member.awaiting_sync = None;
-        // It takes the place of one that the group knew: its own session counts, not the time that
-        // a new member's first JoinGroup may wait.
+        // The group already knows this instance, so its session timeout applies instead of the
+        // new-member join timeout.
         member.is_new = false;
         member.may_lack_id = false;
         if let Some(instance) = &member.group_instance_id {
@@ -307,7 +308,7 @@ impl ClassicGroup {
         Some(replaced)
     }
 
-    /// Takes over what a member said in a JoinGroup.
+    /// Updates a member from its JoinGroup request.
     pub(super) fn update(
         &mut self,
         id: &str,
@@ -350,7 +351,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Whether a member with these protocols may be here.
+    /// Whether a member with these protocols is compatible with the group.
     pub(super) fn supports(&self, protocol_type: &str, protocols: &[Protocol]) -> bool {
         if self.members.is_empty() {
             return !protocol_type.is_empty() && !protocols.is_empty();
@@ -365,8 +366,8 @@ impl ClassicGroup {
         self.supported.get(protocol) == Some(&self.members.len())
     }
 
-    /// The protocol most members prefer among those that all know; of several with the same votes
-    /// the first by name.
+    /// The protocol with the most votes among those that all members support. Ties go to the first
+    /// by name.
     pub(super) fn select_protocol(&self) -> Option<Str> {
         let mut votes: BTreeMap<&Str, usize> = BTreeMap::new();
         for member in self.members.values() {
@@ -381,7 +382,7 @@ impl ClassicGroup {
             .map(|(name, _)| (*name).clone())
     }
 
-    /// Makes sure that a member that has joined leads. False if none has.
+    /// Ensures that the leader is a member that has rejoined. Returns false if no member has.
     pub(super) fn elect_joined_leader(&mut self) -> bool {
         let leader = self.leader.as_ref().and_then(|id| self.members.get(id));
         if leader.is_some_and(|m| m.awaiting_join.is_some()) {
@@ -396,9 +397,9 @@ impl ClassicGroup {
         }
     }
 
-    /// Forms the next generation of those who are here.
+    /// Starts the next generation with the current members.
     pub(super) fn init_next_generation(&mut self, now: Timestamp) {
-        // A generation is never negative: the one after the last that fits is the first again.
+        // Wrap to 1, because a generation must not be negative.
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         self.protocol_name = self.select_protocol();
         self.subscribed = self.compute_subscribed();
@@ -426,8 +427,8 @@ impl ClassicGroup {
         Some(topics)
     }
 
-    /// Whether the members consume a topic; a consumer group whose topics cannot be told may
-    /// consume any.
+    /// Whether the group subscribes to a topic. A consumer group with unknown subscriptions counts
+    /// as subscribed to every topic.
     pub(super) fn is_subscribed(&self, topic: &str) -> bool {
         match &self.subscribed {
             Some(topics) => topics.contains(topic),
@@ -435,7 +436,7 @@ impl ClassicGroup {
         }
     }
 
-    /// The members with their metadata for the elected protocol.
+    /// The members with their metadata for the selected protocol.
     pub(super) fn joined_members(&self) -> Vec<JoinedMember> {
         let protocol = self.protocol_name.clone().unwrap_or_default();
         self.members
@@ -448,10 +449,11 @@ impl ClassicGroup {
             .collect()
     }
 
-    /// Checks that a request comes from a member, and from the current holder of its static id.
+    /// Checks that the sender is a member and currently holds its instance id.
     ///
-    /// librdkafka's static member gives up its id when it has heard nothing for its session's time. If that was the coordinator's doing
-    /// nobody has taken its place: told that it is unknown it joins again, and told that it is fenced it would end for good (KIP-345).
+    /// A librdkafka static member resets its member id after a session timeout without responses.
+    /// If the coordinator caused that, the member has not been replaced. UNKNOWN_MEMBER_ID makes it
+    /// rejoin, whereas FENCED_INSTANCE_ID would be fatal (KIP-345).
     pub(super) fn validate_member(
         &self,
         member_id: &str,
@@ -460,12 +462,12 @@ impl ClassicGroup {
         if let Some(instance) = instance {
             let holder = self.static_members.get(instance);
             let holder = holder.ok_or(GroupError::UnknownMemberId)?;
-            // Or somebody has taken its place, and the coordinator before this one went before it was written down.
-            let may_be_itself = || {
+            // A newer id may be a replacement that the previous coordinator did not persist.
+            let may_be_same_instance = || {
                 self.member(holder).is_some_and(|it| it.may_lack_id)
                     && (member_id.is_empty() || is_newer(member_id, holder))
             };
-            if *holder != *member_id && !may_be_itself() {
+            if *holder != *member_id && !may_be_same_instance() {
                 return Err(GroupError::FencedInstanceId);
             }
         }
@@ -476,7 +478,7 @@ impl ClassicGroup {
         }
     }
 
-    /// Checks that a commit may change the group's offsets.
+    /// Checks that the sender may commit offsets for the group.
     pub(super) fn validate_offset_commit(
         &self,
         member_id: &str,
@@ -485,7 +487,7 @@ impl ClassicGroup {
     ) -> Result<(), GroupError> {
         match self.state {
             GroupState::Dead => return Err(GroupError::CoordinatorNotAvailable),
-            // From a tool, or from a consumer that does not use the group's membership.
+            // The commit is from an admin tool, or from a consumer with manual assignment.
             GroupState::Empty if generation < 0 => return Ok(()),
             _ => {}
         }

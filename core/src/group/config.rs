@@ -1,8 +1,8 @@
-//! The settings of the group coordinator, under Kafka's names.
+//! Group coordinator configuration.
 
 use crate::{limits::GROUP_LOG_REWRITE_BYTES_MIN, time::Duration};
 
-/// What a broker's configuration says about groups. The defaults are Kafka's.
+/// The broker's group settings. The defaults are Kafka's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupConfig {
     /// `group.initial.rebalance.delay.ms`
@@ -19,8 +19,8 @@ pub struct GroupConfig {
     pub offsets_retention: Duration,
     /// `offsets.retention.check.interval.ms`
     pub offsets_retention_check_interval: Duration,
-    /// The size that the log may always reach before its live state is written anew: that of a segment
-    /// (`offsets.topic.segment.bytes`), [`GROUP_LOG_REWRITE_BYTES_MIN`] at most.
+    /// The log is not rewritten below this size. It is `offsets.topic.segment.bytes`, capped at
+    /// [`GROUP_LOG_REWRITE_BYTES_MIN`].
     pub log_rewrite_bytes_min: usize,
 }
 

@@ -1,4 +1,4 @@
-//! JoinGroup: becoming a member, and staying one from generation to generation.
+//! JoinGroup handling for new, returning and static members.
 
 use alloc::vec::Vec;
 
@@ -10,14 +10,15 @@ use super::{
     classic::{ClassicGroup, GroupState},
     member::{Member, detached, new_id},
     records::group_value,
-    request::{GroupError, JoinAnswer, JoinGroup, Protocol, Response},
+    request::{GroupError, JoinGroup, JoinResult, Protocol, Response},
     shard::{Group, GroupShard, millis},
     timer::{TimerKey, TimerReason},
-    writes::{Change, Then, Write},
+    writes::{Change, Completion, Write},
 };
 use crate::{limits::GROUP_NEW_MEMBER_JOIN_TIMEOUT, time::Now};
 
-/// A static member that took its old place in a stable group (KIP-345), until the log has it.
+/// The replacement of a static member in a stable group (KIP-345), retained until its record is
+/// durable.
 #[derive(Clone, Debug)]
 pub(super) struct Replacement {
     group: Str,
@@ -25,8 +26,8 @@ pub(super) struct Replacement {
     old_id: Str,
     new_id: Str,
     generation: i32,
-    /// The leader before the replacement: older clients are told this one, so that a leader that
-    /// came back does not assign anew.
+    /// The leader before the replacement. Clients without KIP-814 receive this id, so that a
+    /// returning leader does not compute a new assignment.
     old_leader: Str,
     old_protocols: Vec<Protocol>,
     old_rebalance_timeout_ms: i32,
@@ -34,16 +35,16 @@ pub(super) struct Replacement {
     can_skip_assignment: bool,
 }
 
-fn answer(out: &mut Vec<Output>, ticket: Ticket, answer: JoinAnswer) {
+fn respond(out: &mut Vec<Output>, ticket: Ticket, result: JoinResult) {
     out.push(Output::Reply {
         ticket,
-        response: Response::Join(answer),
+        response: Response::Join(result),
     });
 }
 
-/// The answer that tells a member about the current generation.
-pub(super) fn current_generation(group: &ClassicGroup, member_id: &Str) -> JoinAnswer {
-    JoinAnswer {
+/// A successful JoinGroup result for the current generation, without the member list.
+pub(super) fn current_generation(group: &ClassicGroup, member_id: &Str) -> JoinResult {
+    JoinResult {
         error: None,
         generation_id: group.generation,
         protocol_type: group.protocol_type.clone(),
@@ -65,42 +66,47 @@ impl GroupShard {
         out: &mut Vec<Output>,
     ) {
         let id = request.group_id.detach();
-        if let Err((member_id, error)) = self.admit(now, &id, request) {
-            answer(out, ticket, JoinAnswer::refused(member_id, error));
-            // If it was turned out, the others need not wait for it.
+        if let Err((member_id, error)) = self.validate_join(now, &id, request) {
+            respond(out, ticket, JoinResult::rejected(member_id, error));
+            // The member may have been removed, and the rebalance need not wait for it.
             self.maybe_complete_join(now, &id, out);
         } else if request.member_id.is_empty() {
             self.join_as_new(now, ticket, client, &id, request, out);
         } else {
-            self.join_again(now, ticket, client, &id, request, out);
+            self.rejoin(now, ticket, client, &id, request, out);
         }
-        self.forget_if_nothing(&id);
+        self.remove_if_unused(&id);
     }
 
-    /// Checks what does not depend on who joins, and makes the group if a new member may.
-    fn admit(&mut self, now: Now, id: &Str, request: &JoinGroup) -> Result<(), (Str, GroupError)> {
-        let refuse = |error| Err((request.member_id.clone(), error));
+    /// Runs the checks common to all joins, and creates the group for a new member.
+    fn validate_join(
+        &mut self,
+        now: Now,
+        id: &Str,
+        request: &JoinGroup,
+    ) -> Result<(), (Str, GroupError)> {
+        let reject = |error| Err((request.member_id.clone(), error));
         if id.is_empty() {
-            return refuse(GroupError::InvalidGroupId);
+            return reject(GroupError::InvalidGroupId);
         }
         let session = millis(request.session_timeout_ms);
         if session < self.config.min_session_timeout || session > self.config.max_session_timeout {
-            return refuse(GroupError::InvalidSessionTimeout);
+            return reject(GroupError::InvalidSessionTimeout);
         }
         if !self.groups.contains_key(id) {
             if !request.member_id.is_empty() {
-                return refuse(GroupError::UnknownMemberId);
+                return reject(GroupError::UnknownMemberId);
             }
             self.groups.insert(id.clone(), Group::new(now.wall));
         }
         let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
-            return refuse(GroupError::UnknownMemberId);
+            return reject(GroupError::UnknownMemberId);
         };
         if group.is(GroupState::Dead) {
-            return refuse(GroupError::CoordinatorNotAvailable);
+            return reject(GroupError::CoordinatorNotAvailable);
         }
-        if !accepts(group, &request.member_id, self.config.max_size) {
-            // A member of a group that has become too large is turned out as it joins again.
+        if !has_capacity(group, &request.member_id, self.config.max_size) {
+            // A member of an oversized group is removed when it rejoins.
             if let Some(member) = group.remove(&request.member_id) {
                 self.timers
                     .cancel(&TimerKey::Session(id.clone(), member.id));
@@ -108,7 +114,7 @@ impl GroupShard {
             return Err((Str::new(), GroupError::GroupMaxSizeReached));
         }
         if !group.supports(&request.protocol_type, &request.protocols) {
-            return refuse(GroupError::InconsistentGroupProtocol);
+            return reject(GroupError::InconsistentGroupProtocol);
         }
         Ok(())
     }
@@ -130,8 +136,8 @@ impl GroupShard {
             if !request.requires_member_id {
                 return self.add_member(now, ticket, client, id, &member_id, request, out);
             }
-            // Told first, joined second (KIP-394): a client that goes away in between leaves only
-            // an id, and that only for a session.
+            // The client must rejoin with this id (KIP-394). If it disconnects first, only the id
+            // remains, and only until the session timeout.
             group.pending_join.insert(member_id.clone());
             self.set_timer(
                 now,
@@ -139,17 +145,17 @@ impl GroupShard {
                 TimerReason::Session,
                 millis(request.session_timeout_ms),
             );
-            return answer(
+            return respond(
                 out,
                 ticket,
-                JoinAnswer::refused(member_id, GroupError::MemberIdRequired),
+                JoinResult::rejected(member_id, GroupError::MemberIdRequired),
             );
         };
         let member_id = new_id(instance, request.new_member_uuid, now.wall);
         match group.static_member_id(instance).cloned() {
-            Some(old) if group.came_after(&old, client.connected) => {
-                let late = JoinAnswer::refused(Str::new(), GroupError::NetworkException);
-                answer(out, ticket, late);
+            Some(old) if group.joined_on_newer_connection(&old, client.connected) => {
+                let late = JoinResult::rejected(Str::new(), GroupError::NetworkException);
+                respond(out, ticket, late);
             }
             Some(old) => {
                 self.replace_static(now, ticket, client, id, (&old, &member_id), request, out);
@@ -158,7 +164,7 @@ impl GroupShard {
         }
     }
 
-    fn join_again(
+    fn rejoin(
         &mut self,
         now: Now,
         ticket: Ticket,
@@ -175,32 +181,32 @@ impl GroupShard {
             return self.add_member(now, ticket, client, id, &member_id, request, out);
         }
         if let Err(error) = group.validate_member(&member_id, request.group_instance_id.as_ref()) {
-            return answer(out, ticket, JoinAnswer::refused(member_id, error));
+            return respond(out, ticket, JoinResult::rejected(member_id, error));
         }
         let Some(member) = group.member(&member_id) else {
             return;
         };
         let unchanged = member.matches(&request.protocols);
-        let leads = group.is_leader(&member_id);
+        let is_leader = group.is_leader(&member_id);
         match group.state() {
-            // It may not have heard the answer of the joining phase: tell it again.
+            // The member may have missed the JoinGroup response, so send it again.
             GroupState::CompletingRebalance if unchanged => {
                 let mut reply = current_generation(group, &member_id);
-                if leads {
+                if is_leader {
                     reply.members = group.joined_members();
                 }
-                answer(out, ticket, reply);
+                respond(out, ticket, reply);
             }
-            // A leader that joins a stable group wants an assignment for something else that has
-            // changed, such as the partitions of a topic; a follower only lost its place.
-            GroupState::Stable if unchanged && !leads => {
-                answer(out, ticket, current_generation(group, &member_id));
+            // A leader rejoins a stable group to trigger a rebalance, for example after a topic
+            // gained partitions. An unchanged follower only needs the current generation.
+            GroupState::Stable if unchanged && !is_leader => {
+                respond(out, ticket, current_generation(group, &member_id));
             }
             GroupState::Empty | GroupState::Dead => {
-                answer(
+                respond(
                     out,
                     ticket,
-                    JoinAnswer::refused(member_id, GroupError::UnknownMemberId),
+                    JoinResult::rejected(member_id, GroupError::UnknownMemberId),
                 );
             }
             _ => {
@@ -218,7 +224,7 @@ impl GroupShard {
 
     #[allow(
         clippy::too_many_arguments,
-        reason = "a member is made of all of these"
+        reason = "a member is built from all of these"
     )]
     fn add_member(
         &mut self,
@@ -252,8 +258,8 @@ impl GroupShard {
             group.new_member_added = true;
         }
         group.add(member, &request.protocol_type);
-        // It cannot send heartbeats before it is answered, and that its connection is gone cannot
-        // be seen while the request waits; so it is given a long but bounded time.
+        // The member cannot heartbeat before the response, and a disconnect is not detected while
+        // the request waits. It therefore gets a long but bounded timeout.
         self.set_timer(
             now,
             TimerKey::Session(id.clone(), member_id.clone()),
@@ -281,7 +287,7 @@ impl GroupShard {
         let Some(replaced) = group.replace_static(old_id, new_id) else {
             return;
         };
-        super::shard::release(&replaced, GroupError::FencedInstanceId, out);
+        super::shard::fail_waiting_requests(&replaced, GroupError::FencedInstanceId, out);
         group.update(
             new_id,
             detached(&request.protocols),
@@ -297,7 +303,7 @@ impl GroupShard {
         let state = group.state();
         self.timers
             .cancel(&TimerKey::Session(id.clone(), old_id.clone()));
-        self.heard_of(now, id, new_id);
+        self.renew_session(now, id, new_id);
         match state {
             GroupState::Stable if keeps_protocol => {
                 let replacement = Replacement {
@@ -316,12 +322,12 @@ impl GroupShard {
                     now,
                     id,
                     |m| m.assignment.clone(),
-                    Then::Replaced(replacement),
+                    Completion::Replaced(replacement),
                     out,
                 );
             }
-            // The old id may already be in the leader's hands, so its assignment would not reach
-            // the new one.
+            // The leader may already have the old member id, and the new id would then get no
+            // assignment.
             GroupState::CompletingRebalance | GroupState::Stable => {
                 self.prepare_rebalance(now, id, out);
             }
@@ -329,13 +335,13 @@ impl GroupShard {
         }
     }
 
-    /// Writes a group's membership as it is, with these assignments.
+    /// Appends the group's current membership with the given assignments.
     pub(super) fn append_group(
         &mut self,
         now: Now,
         id: &Str,
         assignment: impl Fn(&Member) -> Bytes,
-        then: Then,
+        completion: Completion,
         out: &mut Vec<Output>,
     ) {
         let Some(group) = self.groups.get(id) else {
@@ -347,22 +353,22 @@ impl GroupShard {
                     group: id.clone(),
                     value: Some(value),
                 };
-                self.append(now, alloc::vec![change], then, out);
+                self.append(now, alloc::vec![change], completion, out);
             }
             Err(_) => {
                 let write = Write {
                     changes: Vec::new(),
-                    then,
-                    readers: Vec::new(),
+                    completion,
+                    waiting_fetches: Vec::new(),
                 };
-                self.undo(now, write, AppendFailure::TooLarge, out);
+                self.fail_write(now, write, AppendFailure::TooLarge, out);
             }
         }
     }
 
-    /// The log has not taken a replaced static member down within a session, and may not for long: this
-    /// broker may be cut off from the others. The client is to look for the coordinator again.
-    pub(super) fn replacement_overdue(
+    /// Handles a static member replacement that is not durable within the session timeout. This
+    /// broker may be partitioned from the cluster, so the client must rediscover the coordinator.
+    pub(super) fn on_replacement_timeout(
         &mut self,
         now: Now,
         id: &Str,
@@ -372,86 +378,96 @@ impl GroupShard {
         let group = self.groups.get_mut(id).map(|g| &mut g.classic);
         let member = group.and_then(|group| group.member_mut(member_id));
         if let Some(ticket) = member.and_then(|member| member.awaiting_join.take()) {
-            let refused = JoinAnswer::refused(Str::new(), GroupError::CoordinatorNotAvailable);
-            answer(out, ticket, refused);
+            let result = JoinResult::rejected(Str::new(), GroupError::CoordinatorNotAvailable);
+            respond(out, ticket, result);
         }
-        // Its place is free if it does not come back in time.
-        self.heard_of(now, id, member_id);
+        // The member is removed unless it returns within another session timeout.
+        self.renew_session(now, id, member_id);
     }
 
-    /// The record of a replaced static member is durable, or its append failed.
-    pub(super) fn replaced(
+    /// Completes a static member replacement whose append succeeded or failed.
+    pub(super) fn complete_replacement(
         &mut self,
         now: Now,
-        it: Replacement,
+        replacement: Replacement,
         failure: Option<GroupError>,
         out: &mut Vec<Output>,
     ) {
-        let Some(group) = self.groups.get_mut(&it.group).map(|g| &mut g.classic) else {
+        let Some(group) = self
+            .groups
+            .get_mut(&replacement.group)
+            .map(|g| &mut g.classic)
+        else {
             return;
         };
-        // A rebalance that began meanwhile answers the member itself.
-        if !group.is(GroupState::Stable) || group.generation != it.generation {
+        // A rebalance that started meanwhile sends the response.
+        if !group.is(GroupState::Stable) || group.generation != replacement.generation {
             return;
         }
-        let leads = group.is_leader(&it.new_id);
+        let is_leader = group.is_leader(&replacement.new_id);
         let Some(ticket) = group
-            .member_mut(&it.new_id)
+            .member_mut(&replacement.new_id)
             .and_then(|m| m.awaiting_join.take())
         else {
             return;
         };
-        let mut reply = current_generation(group, &it.new_id);
+        let mut reply = current_generation(group, &replacement.new_id);
         if let Some(error) = failure {
-            reply = JoinAnswer {
+            reply = JoinResult {
                 error: Some(error),
                 member_id: Str::new(),
-                leader: it.old_leader,
+                leader: replacement.old_leader,
                 ..reply
             };
             group.update(
-                &it.new_id,
-                it.old_protocols,
-                it.old_rebalance_timeout_ms,
-                it.old_session_timeout_ms,
+                &replacement.new_id,
+                replacement.old_protocols,
+                replacement.old_rebalance_timeout_ms,
+                replacement.old_session_timeout_ms,
             );
-            group.replace_static(&it.new_id, &it.old_id);
-            debug_assert_eq!(group.static_member_id(&it.instance), Some(&it.old_id));
-            self.timers
-                .cancel(&TimerKey::Session(it.group.clone(), it.new_id));
-            self.heard_of(now, &it.group, &it.old_id);
-        } else if it.can_skip_assignment {
-            // It leads again and learns who the others are, but the assignment stays (KIP-814).
-            reply.skip_assignment = leads;
-            if leads {
+            group.replace_static(&replacement.new_id, &replacement.old_id);
+            debug_assert_eq!(
+                group.static_member_id(&replacement.instance),
+                Some(&replacement.old_id)
+            );
+            self.timers.cancel(&TimerKey::Session(
+                replacement.group.clone(),
+                replacement.new_id,
+            ));
+            self.renew_session(now, &replacement.group, &replacement.old_id);
+        } else if replacement.can_skip_assignment {
+            // A returning leader gets the member list, but keeps the existing assignment (KIP-814).
+            reply.skip_assignment = is_leader;
+            if is_leader {
                 reply.members = group.joined_members();
             }
-            self.heard_of(now, &it.group, &it.new_id);
+            self.renew_session(now, &replacement.group, &replacement.new_id);
         } else {
-            reply.leader = it.old_leader;
-            self.heard_of(now, &it.group, &it.new_id);
+            reply.leader = replacement.old_leader;
+            self.renew_session(now, &replacement.group, &replacement.new_id);
         }
-        answer(out, ticket, reply);
+        respond(out, ticket, reply);
     }
 }
 
-/// Lets a JoinGroup wait. One of the same member that waited before was given up by its client.
+/// Parks a JoinGroup. An earlier one from the same member has been abandoned by its client, and
+/// fails.
 fn await_join(group: &mut ClassicGroup, member_id: &Str, ticket: Ticket, out: &mut Vec<Output>) {
     let earlier = group
         .member_mut(member_id)
         .and_then(|m| m.awaiting_join.replace(ticket));
     if let Some(earlier) = earlier {
-        answer(
+        respond(
             out,
             earlier,
-            JoinAnswer::refused(member_id.clone(), GroupError::RebalanceInProgress),
+            JoinResult::rejected(member_id.clone(), GroupError::RebalanceInProgress),
         );
     }
 }
 
-/// Whether there is room. While members join, those who have count: the last to come are turned
-/// away from a group that is too large, whoever was there before.
-fn accepts(group: &ClassicGroup, member_id: &str, max_size: usize) -> bool {
+/// Whether `group.max.size` allows the join. A rebalance counts only the members that have
+/// rejoined, so an oversized group rejects the last to arrive, even if they were members before.
+fn has_capacity(group: &ClassicGroup, member_id: &str, max_size: usize) -> bool {
     match group.state() {
         GroupState::Empty | GroupState::Dead => true,
         GroupState::PreparingRebalance => {

@@ -11,7 +11,7 @@ use crate::{
     time::{Instant, Timestamp},
 };
 
-/// A member, and the requests of its that wait.
+/// A group member and its waiting requests.
 #[derive(Clone, Debug)]
 pub(super) struct Member {
     pub(super) id: Str,
@@ -22,25 +22,27 @@ pub(super) struct Member {
     pub(super) session_timeout_ms: i32,
     pub(super) protocols: Vec<Protocol>,
     pub(super) assignment: Bytes,
-    /// A JoinGroup that is answered when the joining phase ends.
+    /// A JoinGroup that completes when the join phase ends.
     pub(super) awaiting_join: Option<Ticket>,
-    /// A SyncGroup that is answered when the leader's assignment is durable.
+    /// A SyncGroup that completes when the leader's assignment is durable.
     pub(super) awaiting_sync: Option<Ticket>,
-    /// It has never been told its generation, so it cannot send heartbeats yet.
+    /// The member has not received a generation yet, so it cannot send heartbeats.
     pub(super) is_new: bool,
-    /// Its coordinator has stood still or changed since it joined: its client may have given up its id meanwhile.
+    /// The coordinator has stalled or moved since the member joined, so the client may have reset
+    /// its member id.
     pub(super) may_lack_id: bool,
-    /// When the connection was accepted over which it joined first; not known of one that was loaded.
+    /// The accept time of the connection on which the member first joined. `None` if loaded from
+    /// the log.
     pub(super) connected: Option<Instant>,
 }
 
-/// A new member's id: what it is called, when it came, and a random part.
+/// Generates a member id from a prefix, the current time and a random part.
 pub(super) fn new_id(prefix: &str, uuid: Uuid, now: Timestamp) -> Str {
     let mut end = prefix.len().min(GROUP_MEMBER_ID_PREFIX_MAX);
     while !prefix.is_char_boundary(end) {
         end -= 1;
     }
-    // As a UUID of version 7 (RFC 9562).
+    // The layout is a version 7 UUID (RFC 9562).
     let random = uuid.as_u128() & ((1 << 76) - 1);
     let n = u128::from(now.0.cast_unsigned()) << 80 | 7 << 76 | random;
     let part = |shift: u32, bits: u32| (n >> shift) & ((1 << bits) - 1);
@@ -55,14 +57,15 @@ pub(super) fn new_id(prefix: &str, uuid: Uuid, now: Timestamp) -> Str {
     ))
 }
 
-/// Whether a member's id was given after another one. Of ids from Apache Kafka nobody can tell.
+/// Whether `id` was generated after `than`. False for ids from Apache Kafka, which have no
+/// timestamp.
 pub(super) fn is_newer(id: &str, than: &str) -> bool {
-    fn given(id: &str) -> Option<&str> {
+    fn timestamp(id: &str) -> Option<&str> {
         let uuid = id.get(id.len().checked_sub(36)?..)?;
-        // Whoever says that it is this member may send anything.
+        // The id comes from a client, so it may be any string.
         uuid.get(..13).filter(|_| uuid.as_bytes()[14] == b'7')
     }
-    let both = given(id).zip(given(than));
+    let both = timestamp(id).zip(timestamp(than));
     both.is_some_and(|(id, than)| id > than)
 }
 
@@ -71,18 +74,18 @@ impl Member {
         self.group_instance_id.is_some()
     }
 
-    /// A member whose request the broker holds needs no heartbeat, unless it is new: a client that
-    /// went away while it waited to join would otherwise stay for ever.
+    /// A member with a waiting request needs no heartbeat. New members are excluded, or a client
+    /// that disconnected during its first join would never expire.
     pub(super) fn has_satisfied_heartbeat(&self) -> bool {
         !self.is_new && (self.awaiting_join.is_some() || self.awaiting_sync.is_some())
     }
 
-    /// Whether a JoinGroup brings nothing new.
+    /// Whether a JoinGroup has the same protocols and metadata as before.
     pub(super) fn matches(&self, protocols: &[Protocol]) -> bool {
         self.protocols == protocols
     }
 
-    /// The metadata for a protocol; empty if the member does not know it.
+    /// The member's metadata for a protocol. Empty if the member does not support it.
     pub(super) fn metadata(&self, protocol: &str) -> Bytes {
         self.protocols
             .iter()
@@ -91,7 +94,7 @@ impl Member {
             .unwrap_or_default()
     }
 
-    /// The protocol it likes best among those that all members know.
+    /// The member's preferred protocol among the candidates.
     pub(super) fn vote(&self, is_candidate: impl Fn(&str) -> bool) -> Option<&Str> {
         self.protocols
             .iter()
@@ -100,7 +103,7 @@ impl Member {
     }
 }
 
-/// The protocols of a request in memory of their own, each name once: the first counts.
+/// Copies protocols out of the request buffer, keeping the first of each name.
 pub(super) fn detached(protocols: &[Protocol]) -> Vec<Protocol> {
     let mut seen: BTreeSet<&Str> = BTreeSet::new();
     protocols

@@ -1,19 +1,16 @@
-//! The group coordinator's decisions: who is in a group, which generation it is in, and what it has
-//! committed.
+//! The group coordinator's state machine: membership, generations and committed offsets.
 //!
-//! A [`GroupShard`] holds the groups of one partition of `__consumer_offsets`: classic groups with
-//! the protocol of Kafka's JoinGroup, SyncGroup, Heartbeat and LeaveGroup (KIP-345 static members,
-//! KIP-394 member ids, KIP-559, KIP-814), and offsets with their expiry (KIP-211) and deletion
-//! (KIP-496). Its log is that partition, in Kafka's own records: replaying them gives the shard
-//! again, here or on a broker of Kafka's.
+//! A [`GroupShard`] holds the groups of one `__consumer_offsets` partition. It implements the
+//! classic protocol (JoinGroup, SyncGroup, Heartbeat and LeaveGroup, with KIP-345, KIP-394, KIP-559
+//! and KIP-814), offset expiry (KIP-211) and offset deletion (KIP-496). It writes Kafka's record
+//! formats, so either Ottla or Kafka can rebuild the state from the log.
 //!
-//! What a request asks for takes effect in two steps. The membership of a group changes at once, in
-//! memory: clients cope with a coordinator that forgets a rebalance. Whatever a client may rely on
-//! later (offsets, a generation's assignment, deletions) is first pushed as [`Output::Append`], and
-//! becomes visible and is answered only when the driver reports it durable
-//! ([`Input::Committed`]); so an answer can never be ahead of the log.
+//! Membership changes apply immediately in memory, because clients tolerate a coordinator that
+//! loses a rebalance. Offsets, assignments and deletions are first emitted as [`Output::Append`].
+//! They become visible, and the response is sent, only when the driver reports
+//! [`Input::Committed`]. A response is therefore never ahead of the log.
 //!
-//! `rewrite` says how the log stays bounded.
+//! `rewrite` describes how the log's size is bounded.
 
 use alloc::{collections::BTreeSet, sync::Arc, vec::Vec};
 
@@ -26,7 +23,6 @@ mod admin;
 mod classic;
 mod config;
 mod join;
-mod late;
 mod member;
 mod offsets;
 mod rebalance;
@@ -35,6 +31,7 @@ mod replay;
 pub mod request;
 mod rewrite;
 mod shard;
+mod stale_commits;
 mod subscription;
 mod sync;
 #[cfg(test)]
@@ -51,127 +48,128 @@ pub use timer::TimerReason;
 
 pub use crate::partition::Ticket;
 
-/// Who sent a request.
+/// The sender of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Client {
-    /// Its `client.id`.
+    /// The `client.id` from the request header.
     pub id: Str,
-    /// Its address, as Kafka writes it: `/127.0.0.1`.
+    /// The client's address in Kafka's format: `/127.0.0.1`.
     pub host: Str,
-    /// When the connection was accepted over which it asks.
+    /// When the broker accepted the request's connection.
     pub connected: Instant,
 }
 
 /// A record of the shard's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Its key: two bytes say what it is about.
+    /// The key, which starts with a two-byte record type.
     pub key: Bytes,
-    /// Its value; `None` removes what the key names.
+    /// The value, or `None` for a tombstone.
     pub value: Option<Bytes>,
 }
 
 impl Record {
-    /// What the record takes in the log, at most.
+    /// An upper bound on the record's size in the log, in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         self.key.len() + self.value.as_ref().map_or(0, Bytes::len) + records::RECORD_OVERHEAD
     }
 }
 
-/// What a shard may be told.
+/// An event for [`GroupShard::step`].
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// A client asks.
+    /// A client request has arrived.
     Request {
-        /// Who gets the answer.
+        /// Identifies the request in the [`Output::Reply`].
         ticket: Ticket,
-        /// Who asks.
+        /// The sender.
         client: Client,
-        /// What.
+        /// The request, independent of its wire version.
         request: Request,
     },
-    /// The append of this sequence is durable. Comes once for each append, in their order.
+    /// An append is durable. The driver reports each append once, in order.
     Committed {
-        /// Which append.
+        /// The sequence of the [`Output::Append`].
         sequence: u64,
         /// The offset of its first record.
         offset: i64,
     },
-    /// The append of this sequence failed, and what it held may or may not be in the log.
+    /// An append failed. Its records may or may not be in the log.
     AppendFailed {
-        /// Which append.
+        /// The sequence of the [`Output::Append`].
         sequence: u64,
-        /// Why.
+        /// Determines the error that clients receive.
         failure: AppendFailure,
     },
     /// The next record of the log, while loading.
     Loaded {
-        /// The record.
+        /// The record's key and value.
         record: Record,
-        /// Its offset.
+        /// The record's offset in the log.
         offset: i64,
-        /// The producer whose transaction it is a part of.
+        /// The producer id, if the record is transactional.
         producer_id: Option<i64>,
     },
-    /// The next record of the log ends a producer's transaction.
+    /// The next record of the log is a transaction marker, while loading.
     LoadedMarker {
-        /// The producer.
+        /// The producer whose transaction ends.
         producer_id: i64,
-        /// Committed or aborted.
+        /// True for a commit marker, false for an abort marker.
         committed: bool,
     },
-    /// Somebody has ended a producer's transaction, and its marker is durable in the log.
+    /// A transaction marker has been appended to the log and is durable.
     TransactionEnded {
-        /// The producer.
+        /// The producer whose transaction ends.
         producer_id: i64,
-        /// Committed or aborted.
+        /// True for a commit marker, false for an abort marker.
         committed: bool,
     },
-    /// All topics that there are, while loading: once the log is loaded, offsets of others are
-    /// forgotten. To be given only if no commit in the log can be for a topic made later.
+    /// The ids of all existing topics, while loading. Offsets of other topics are deleted after the
+    /// load. Pass this only if the log cannot hold a commit for a topic created later.
     KnownTopics(Arc<BTreeSet<Uuid>>),
     /// The log has been read to its end.
     LoadDone,
-    /// Another broker coordinates these groups from now on.
+    /// This broker has stopped being the coordinator of these groups.
     Unload,
-    /// These topics were deleted: forget their offsets.
+    /// These topics were deleted, so their offsets must be deleted.
     TopicsDeleted(Vec<(Str, Uuid)>),
     /// The settings changed.
     Config(GroupConfig),
-    /// What a batch of the log may have beside its header; of more, [`Output::Append`] holds only what
-    /// has to be one batch. [`GROUP_APPEND_BYTES_MAX`](crate::limits::GROUP_APPEND_BYTES_MAX) until
-    /// this says otherwise, and at most.
+    /// The maximum size of a batch, excluding its header. An [`Output::Append`] exceeds it only if
+    /// its records must be atomic. The default and the cap is
+    /// [`GROUP_APPEND_BYTES_MAX`](crate::limits::GROUP_APPEND_BYTES_MAX).
     BatchBytesMax(usize),
-    /// The leader of this group was not told in time that its assignment for this generation is durable. It may still become so.
+    /// The leader's SyncGroup timed out before the assignment was durable. The append may still
+    /// succeed.
     AssignmentLate {
-        /// The group.
+        /// The group id.
         group: Str,
-        /// Its generation.
+        /// The generation of the assignment.
         generation: i32,
     },
-    /// The time of [`GroupShard::next_timer`] has come.
+    /// The deadline from [`GroupShard::next_timer`] has passed.
     Timer,
 }
 
-/// What a shard wants done, in this order.
+/// An action for the driver to perform, in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
     /// Append these records as one batch, after all earlier ones, and report when they are durable.
     Append {
-        /// The name of this append; they count up.
+        /// Identifies the append. Sequences are consecutive.
         sequence: u64,
-        /// What to append.
+        /// The records of the batch.
         records: Vec<Record>,
     },
-    /// Answer a request.
+    /// Send the response to a request.
     Reply {
-        /// Whose.
+        /// The request's ticket.
         ticket: Ticket,
-        /// With what.
+        /// The response, independent of its wire version.
         response: Response,
     },
-    /// Everything before this offset is repeated after it: it may go.
+    /// Advance the log start offset. Every live record before it has been rewritten after it.
     AdvanceLogStart {
         /// The first offset to keep.
         offset: i64,

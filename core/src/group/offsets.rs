@@ -1,10 +1,11 @@
-//! Committed offsets: storing, reading, deleting and expiring them.
+//! OffsetCommit, OffsetFetch, OffsetDelete and offset expiry.
 //!
-//! An offset is visible once its record is durable, not before: a consumer that restarts reads what
-//! a crash cannot take back. A fetch waits for the commits that came before it. Expiry follows KIP-211: offsets of a group with members stay as long
-//! as the group consumes the topic; the others go when `offsets.retention.minutes` have passed
-//! since the group became empty, or, where that is not known or there is no membership, since the
-//! commit.
+//! An offset becomes visible only when its record is durable, so a consumer never resumes from an
+//! offset that a crash can roll back. An OffsetFetch waits for earlier commits.
+//!
+//! Expiry follows KIP-211. An offset is retained while the group has members and subscribes to the
+//! topic. Otherwise it expires `offsets.retention.minutes` after the group became empty. If that
+//! time is unknown or the group has no membership, the commit time is used.
 
 use alloc::vec::Vec;
 
@@ -13,15 +14,15 @@ use ottla_wire::{Str, Uuid};
 use super::{
     Client, Output, Ticket,
     classic::GroupState,
-    late::Newest,
     records::StoredOffset,
     request::{
         CommitTopic, FetchedOffset, FetchedTopic, GroupError, OffsetCommit, OffsetDelete,
         OffsetFetch, Response, TopicName, TopicResults,
     },
     shard::{Group, GroupShard},
+    stale_commits::LastCommit,
     timer::{TimerKey, TimerReason},
-    writes::{Change, Then},
+    writes::{Change, Completion},
 };
 use crate::{
     limits::GROUP_STRING_BYTES_MAX,
@@ -39,8 +40,8 @@ impl GroupShard {
     ) {
         let id = request.group_id.detach();
         let valid = self.validate_commit(now, &id, request);
-        if let Err(error) = valid.and_then(|()| self.check_is_not_late(&id, client, request)) {
-            self.forget_if_nothing(&id);
+        if let Err(error) = valid.and_then(|()| self.check_not_stale(&id, client, request)) {
+            self.remove_if_unused(&id);
             let response = Response::OffsetCommit(Err(error));
             return out.push(Output::Reply { ticket, response });
         }
@@ -54,13 +55,13 @@ impl GroupShard {
             .collect();
         let response = Response::OffsetCommit(Ok(results));
         if changes.is_empty() {
-            self.forget_if_nothing(&id);
+            self.remove_if_unused(&id);
             return out.push(Output::Reply { ticket, response });
         }
-        self.note_newest(now, client.connected, request.generation_id, &changes);
-        // One batch: all of a commit, or nothing of it.
+        self.record_last_commits(now, client.connected, request.generation_id, &changes);
+        // A single batch makes the commit atomic.
         self.count_writes(&changes, 1);
-        self.append(now, changes, Then::Reply(ticket, response), out);
+        self.append(now, changes, Completion::Reply(ticket, response), out);
     }
 
     fn validate_commit(
@@ -77,7 +78,7 @@ impl GroupShard {
                     GroupError::IllegalGeneration
                 });
             }
-            // A group without members, made by its first offset.
+            // The first commit creates a group without members.
             self.groups.insert(id.clone(), Group::new(now.wall));
         }
         let Some(group) = self.groups.get(id).map(|g| &g.classic) else {
@@ -88,35 +89,42 @@ impl GroupShard {
             request.group_instance_id.as_ref(),
             request.generation_id,
         )?;
-        // A member that commits is alive.
+        // A commit counts as a heartbeat.
         if matches!(
             group.state(),
             GroupState::Stable | GroupState::PreparingRebalance
         ) && let Some(member) = group.member(&request.member_id).map(|m| m.id.clone())
         {
-            self.heard_of(now, id, &member);
+            self.renew_session(now, id, &member);
         }
         Ok(())
     }
 
-    /// Refuses an old commit that the network held up.
-    fn check_is_not_late(
+    /// Rejects a commit that was delayed in the network (see `stale_commits`).
+    fn check_not_stale(
         &self,
         id: &Str,
         client: &Client,
         request: &OffsetCommit,
     ) -> Result<(), GroupError> {
-        let is_late = |group: &Group| {
-            let newest = &group.newest;
-            newest.have_overtaken(request, client.connected, &group.offsets)
+        let is_stale = |group: &Group| {
+            group
+                .last_commits
+                .is_stale(request, client.connected, &group.offsets)
         };
-        match self.groups.get(id).is_some_and(is_late) {
+        match self.groups.get(id).is_some_and(is_stale) {
             true => Err(GroupError::NetworkException),
             false => Ok(()),
         }
     }
 
-    fn note_newest(&mut self, now: Now, connection: Instant, generation: i32, changes: &[Change]) {
+    fn record_last_commits(
+        &mut self,
+        now: Now,
+        connection: Instant,
+        generation: i32,
+        changes: &[Change],
+    ) {
         for change in changes {
             if let Change::Offset {
                 group,
@@ -126,13 +134,13 @@ impl GroupShard {
             } = change
                 && let Some(group) = self.groups.get_mut(group)
             {
-                let newest = Newest {
+                let last = LastCommit {
                     offset: stored.offset,
                     generation,
                     at: now.monotonic,
                     connection,
                 };
-                group.newest.note(topic, *partition, newest);
+                group.last_commits.record(topic, *partition, last);
             }
         }
     }
@@ -171,8 +179,8 @@ impl GroupShard {
         }
     }
 
-    /// Kafka counts Java's characters here, whatever the setting is called; but what a record cannot
-    /// hold is too long whatever the setting says.
+    /// Kafka counts UTF-16 code units here, despite the setting's name. Metadata that does not fit
+    /// a record is rejected regardless of the setting.
     fn is_too_long(&self, metadata: Option<&Str>) -> bool {
         let max = self.config.offset_metadata_max_bytes;
         metadata.is_some_and(|m| {
@@ -180,8 +188,8 @@ impl GroupShard {
         })
     }
 
-    /// Lets a fetch wait for the newest write that changes the group's offsets; gives it back if there
-    /// is none.
+    /// Parks an OffsetFetch on the last pending write to the group's offsets. Returns the request
+    /// if there is no such write.
     pub(super) fn await_writes(
         &mut self,
         ticket: Ticket,
@@ -191,32 +199,32 @@ impl GroupShard {
         if self.groups.get(group).is_none_or(|g| g.pending_writes == 0) {
             return Some(request);
         }
-        let newest = self.newest_writes().find(|write| {
+        let last = self.newest_writes().find(|write| {
             let mut changes = write.changes.iter();
             changes.any(|c| matches!(c, Change::Offset { .. }) && c.group() == group)
         });
-        match newest {
+        match last {
             Some(write) => {
-                write.readers.push((ticket, request));
+                write.waiting_fetches.push((ticket, request));
                 None
             }
             None => Some(request),
         }
     }
 
-    pub(super) fn answer_readers(
+    pub(super) fn complete_fetches(
         &self,
-        readers: Vec<(Ticket, OffsetFetch)>,
+        waiting_fetches: Vec<(Ticket, OffsetFetch)>,
         out: &mut Vec<Output>,
     ) {
-        for (ticket, request) in readers {
+        for (ticket, request) in waiting_fetches {
             let response = Response::OffsetFetch(Ok(self.offset_fetch(&request)));
             out.push(Output::Reply { ticket, response });
         }
     }
 
     pub(super) fn offset_fetch(&self, request: &OffsetFetch) -> Vec<FetchedTopic> {
-        // A group that is being deleted has its offsets until their tombstones are durable.
+        // A group that is being deleted keeps its offsets until their tombstones are durable.
         let group = self.groups.get(&request.group_id);
         let Some(topics) = &request.topics else {
             return group
@@ -297,12 +305,12 @@ impl GroupShard {
         out: &mut Vec<Output>,
     ) {
         let mut changes = Vec::new();
-        let answer = self.delete_offsets(request, &mut changes);
-        let response = Response::OffsetDelete(answer);
+        let result = self.delete_offsets(request, &mut changes);
+        let response = Response::OffsetDelete(result);
         if changes.is_empty() {
             return out.push(Output::Reply { ticket, response });
         }
-        self.append_in_parts(now, changes, Then::Reply(ticket, response), out);
+        self.append_in_parts(now, changes, Completion::Reply(ticket, response), out);
     }
 
     fn delete_offsets(
@@ -320,7 +328,7 @@ impl GroupShard {
         match group.classic.state() {
             GroupState::Dead => return Err(GroupError::GroupIdNotFound),
             GroupState::Empty => {}
-            // What a group of another protocol type uses cannot be told.
+            // The subscriptions of other protocol types are unknown.
             _ if !group.classic.uses_consumer_protocol() => return Err(GroupError::NonEmptyGroup),
             _ => {}
         }
@@ -347,7 +355,7 @@ impl GroupShard {
                     .offsets
                     .get(topic)
                     .is_some_and(|o| o.contains_key(partition));
-                // One that is on its way to the log is deleted as well.
+                // An offset that is still in flight is deleted too.
                 if stored
                     || group.pending_writes > 0
                     || self.has_open_transaction(id, topic, *partition)
@@ -377,17 +385,16 @@ impl GroupShard {
         );
     }
 
-    /// Writes tombstones for the offsets whose time is over, and for the groups that nothing is
-    /// left of.
+    /// Writes tombstones for expired offsets, and for empty groups without remaining offsets.
     pub(super) fn expire_offsets(&mut self, now: Now, out: &mut Vec<Output>) {
         self.schedule_offset_expiry(now);
         let mut changes = Vec::new();
         for (id, group) in &self.groups {
-            // With a commit under way, what is durable is not the newest: look again next time.
+            // A commit in flight may supersede the durable offset, so wait for the next check.
             if group.pending_writes > 0 {
                 continue;
             }
-            let all = self.expired(now.wall, id, group, &mut changes);
+            let all = self.collect_expired(now.wall, id, group, &mut changes);
             if all
                 && group.classic.is(GroupState::Empty)
                 && group.classic.pending_join.is_empty()
@@ -400,12 +407,18 @@ impl GroupShard {
             }
         }
         if !changes.is_empty() {
-            self.append_in_parts(now, changes, Then::Nothing, out);
+            self.append_in_parts(now, changes, Completion::Nothing, out);
         }
     }
 
-    /// Collects a group's expired offsets; true if that is all of them.
-    fn expired(&self, now: Timestamp, id: &Str, group: &Group, changes: &mut Vec<Change>) -> bool {
+    /// Collects tombstones for a group's expired offsets. Returns true if no offset remains.
+    fn collect_expired(
+        &self,
+        now: Timestamp,
+        id: &Str,
+        group: &Group,
+        changes: &mut Vec<Change>,
+    ) -> bool {
         let classic = &group.classic;
         let since_empty = match (&classic.protocol_type, classic.state()) {
             (None, GroupState::Empty | GroupState::Dead) => None,
@@ -423,14 +436,14 @@ impl GroupShard {
         for (topic, partitions) in &group.offsets {
             let subscribed = classic.is_subscribed(topic);
             for (partition, stored) in partitions {
-                // What somebody commits to a group without members counts from then on.
+                // A commit to an empty group restarts that offset's retention.
                 let since =
                     since_empty.map_or(stored.committed, |empty| empty.max(stored.committed));
-                let over = match stored.expires {
+                let is_expired = match stored.expires {
                     Some(expires) => now >= expires,
                     None => now.0.saturating_sub(since.0) >= retention,
                 };
-                if over && !subscribed && !self.has_open_transaction(id, topic, *partition) {
+                if is_expired && !subscribed && !self.has_open_transaction(id, topic, *partition) {
                     changes.push(Change::Offset {
                         group: id.clone(),
                         topic: topic.clone(),

@@ -1,5 +1,4 @@
-//! From one generation to the next: when members are asked to join again, how long that may take,
-//! and who is left out.
+//! Rebalances: how they start, complete and time out, and how members are removed.
 
 use alloc::vec::Vec;
 
@@ -10,10 +9,10 @@ use super::{
     Output,
     classic::GroupState,
     join::current_generation,
-    request::{GroupError, JoinAnswer, LeaveGroup, MemberIdentity, MemberResult, Response},
+    request::{GroupError, JoinResult, LeaveGroup, MemberIdentity, MemberResult, Response},
     shard::{GroupShard, millis},
     timer::{TimerKey, TimerReason},
-    writes::Then,
+    writes::Completion,
 };
 use crate::{
     marks,
@@ -21,8 +20,7 @@ use crate::{
 };
 
 impl GroupShard {
-    /// Something about the members changed: begin a rebalance, or see whether the one that runs is
-    /// complete.
+    /// Starts a rebalance after a membership change, or tries to complete the one in progress.
     pub(super) fn rebalance_or_complete(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
         let Some(group) = self.groups.get(id) else {
             return;
@@ -49,9 +47,9 @@ impl GroupShard {
             .map(|m| m.id.clone())
             .collect();
         if before == GroupState::CompletingRebalance {
-            // Those who wait for this generation's assignment will not get one.
+            // Fail the waiting SyncGroups, because this generation will get no assignment.
             group.set_assignment(|_| Bytes::new());
-            self.answer_syncs(now, id, Err(GroupError::RebalanceInProgress), &waiting, out);
+            self.complete_syncs(now, id, Err(GroupError::RebalanceInProgress), &waiting, out);
         }
         let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
             return;
@@ -66,10 +64,10 @@ impl GroupShard {
         }
         self.timers.cancel(&TimerKey::PendingSync(id.clone()));
         if before == GroupState::Empty {
-            // The first members of a new group rarely come at once.
+            // The first members of a group rarely join simultaneously.
             let delay = self.config.initial_rebalance_delay;
-            let left = millis(timeout_ms).saturating_sub(delay);
-            self.set_initial_delay(now, id, delay, left);
+            let remaining = millis(timeout_ms).saturating_sub(delay);
+            self.set_initial_delay(now, id, delay, remaining);
         } else if complete {
             self.complete_join(now, id, out);
         } else {
@@ -82,9 +80,9 @@ impl GroupShard {
         }
     }
 
-    fn set_initial_delay(&mut self, now: Now, id: &Str, delay: Duration, left: Duration) {
+    fn set_initial_delay(&mut self, now: Now, id: &Str, delay: Duration, remaining: Duration) {
         if let Some(group) = self.groups.get_mut(id) {
-            group.classic.initial_delay = (delay, left);
+            group.classic.initial_delay = (delay, remaining);
         }
         self.set_timer(
             now,
@@ -94,24 +92,23 @@ impl GroupShard {
         );
     }
 
-    /// The initial delay has passed: extend it if members came meanwhile, up to the rebalance
-    /// time-out as a whole.
-    pub(super) fn initial_delay_over(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
+    /// Extends the initial delay if members joined during it, up to the rebalance timeout in total.
+    /// Otherwise ends the join phase.
+    pub(super) fn on_initial_delay_expired(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
         let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
             return;
         };
-        let (delay, left) = group.initial_delay;
-        if group.new_member_added && left > Duration::ZERO {
+        let (delay, remaining) = group.initial_delay;
+        if group.new_member_added && remaining > Duration::ZERO {
             group.new_member_added = false;
-            let next = self.config.initial_rebalance_delay.min(left);
-            self.set_initial_delay(now, id, next, left.saturating_sub(delay));
+            let next = self.config.initial_rebalance_delay.min(remaining);
+            self.set_initial_delay(now, id, next, remaining.saturating_sub(delay));
         } else {
             self.complete_join(now, id, out);
         }
     }
 
-    /// Ends the joining phase if everyone has joined, unless the group is new: then it waits for
-    /// its delay.
+    /// Ends the join phase if all members have joined, unless the group is in its initial delay.
     pub(super) fn maybe_complete_join(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
         let Some(group) = self.groups.get(id).map(|g| &g.classic) else {
             return;
@@ -124,8 +121,8 @@ impl GroupShard {
         }
     }
 
-    /// Ends the joining phase: whoever has not joined is out, static members excepted, whose
-    /// places wait for their session time-out.
+    /// Ends the join phase and removes the dynamic members that have not rejoined. Static members
+    /// stay until their session timeout.
     pub(super) fn complete_join(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
         self.timers.cancel(&TimerKey::Join(id.clone()));
         let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
@@ -146,7 +143,8 @@ impl GroupShard {
                 .cancel(&TimerKey::Session(id.clone(), member.clone()));
         }
         if !group.elect_joined_leader() && group.member_count() > 0 {
-            // Only static members, none of whom came: wait for one, or for their sessions to end.
+            // Only static members remain and none has rejoined. Wait until one does, or their
+            // sessions expire.
             let timeout = millis(group.rebalance_timeout_ms());
             self.set_timer(
                 now,
@@ -158,15 +156,15 @@ impl GroupShard {
         }
         group.init_next_generation(now.wall);
         if group.is(GroupState::Empty) {
-            // If this is lost, the generation before counts as stable again and its members time
-            // out: harmless.
-            self.append_group(now, id, |_| Bytes::new(), Then::Nothing, out);
+            // Losing this record is harmless: the previous generation is loaded as stable and its
+            // members time out.
+            self.append_group(now, id, |_| Bytes::new(), Completion::Nothing, out);
             return;
         }
         self.announce_generation(now, id, out);
     }
 
-    /// Answers those who joined, and waits for each to ask for its assignment.
+    /// Sends the JoinGroup responses, and starts the timeout for SyncGroup.
     fn announce_generation(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
         let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
             return;
@@ -190,7 +188,7 @@ impl GroupShard {
         }
         let timeout = millis(group.rebalance_timeout_ms());
         for member_id in &ids {
-            self.heard_of(now, id, member_id);
+            self.renew_session(now, id, member_id);
         }
         self.set_timer(
             now,
@@ -212,7 +210,7 @@ impl GroupShard {
         };
         if group.pending_join.remove(member_id) {
             self.maybe_complete_rejoin(now, id, out);
-            self.forget_if_nothing(id);
+            self.remove_if_unused(id);
             return;
         }
         match group.member(member_id) {
@@ -224,15 +222,15 @@ impl GroupShard {
                 self.remove_member(id, member_id, out);
                 self.after_removal(now, id, out);
             }
-            // In a stable group only one who took a static member's place waits: for the log.
+            // In a stable group, only a static member replacement can be waiting, for its append.
             Some(_) if group.is(GroupState::Stable) => {
-                self.replacement_overdue(now, id, member_id, out);
+                self.on_replacement_timeout(now, id, member_id, out);
             }
             _ => {}
         }
     }
 
-    /// Takes a member out and answers what it waits for.
+    /// Removes a member and fails its waiting requests.
     fn remove_member(&mut self, id: &Str, member_id: &Str, out: &mut Vec<Output>) {
         self.timers
             .cancel(&TimerKey::Session(id.clone(), member_id.clone()));
@@ -243,10 +241,10 @@ impl GroupShard {
             return;
         };
         if let Some(ticket) = member.awaiting_join {
-            let answer = JoinAnswer::refused(Str::new(), GroupError::UnknownMemberId);
+            let result = JoinResult::rejected(Str::new(), GroupError::UnknownMemberId);
             out.push(Output::Reply {
                 ticket,
-                response: Response::Join(answer),
+                response: Response::Join(result),
             });
         }
         if let Some(ticket) = member.awaiting_sync {
@@ -265,8 +263,8 @@ impl GroupShard {
         }
     }
 
-    /// As [`Self::maybe_complete_join`], for a new group as well: with a member fewer, nobody is
-    /// to be waited for.
+    /// Like [`Self::maybe_complete_join`], but also during the initial delay. Called after a member
+    /// was removed.
     fn maybe_complete_rejoin(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
         let Some(group) = self.groups.get(id).map(|g| &g.classic) else {
             return;
@@ -276,7 +274,7 @@ impl GroupShard {
         }
     }
 
-    /// The members that did not ask for their assignment are out.
+    /// Removes the members that did not send SyncGroup in time.
     pub(super) fn pending_sync_expired(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
         let Some(group) = self.groups.get(id).map(|g| &g.classic) else {
             return;
@@ -305,17 +303,18 @@ impl GroupShard {
         if id.is_empty() {
             return Err(GroupError::InvalidGroupId);
         }
-        // A group that is not there has none of them: an answer for each, as from one that is.
+        // An unknown group returns a per-member error, as an existing group does for unknown
+        // members.
         let group = self.groups.get(&id);
         if group.is_some_and(|g| g.classic.is(GroupState::Dead)) {
             return Err(GroupError::CoordinatorNotAvailable);
         }
-        let answers: Vec<MemberResult> = request
+        let results: Vec<MemberResult> = request
             .members
             .iter()
-            .map(|who| (who.clone(), self.leave_one(&id, who, out)))
+            .map(|identity| (identity.clone(), self.leave_one(&id, identity, out)))
             .collect();
-        if answers.iter().any(|(_, result)| result.is_ok()) {
+        if results.iter().any(|(_, result)| result.is_ok()) {
             match self.groups.get(&id).map(|g| g.classic.state()) {
                 Some(GroupState::Stable | GroupState::CompletingRebalance) => {
                     self.prepare_rebalance(now, &id, out);
@@ -323,21 +322,21 @@ impl GroupShard {
                 _ => self.maybe_complete_join(now, &id, out),
             }
         }
-        self.forget_if_nothing(&id);
-        Ok(answers)
+        self.remove_if_unused(&id);
+        Ok(results)
     }
 
     fn leave_one(
         &mut self,
         id: &Str,
-        who: &MemberIdentity,
+        identity: &MemberIdentity,
         out: &mut Vec<Output>,
     ) -> Result<(), GroupError> {
         let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
             return Err(GroupError::UnknownMemberId);
         };
-        let member_id = if who.member_id.is_empty() {
-            let instance = who
+        let member_id = if identity.member_id.is_empty() {
+            let instance = identity
                 .group_instance_id
                 .as_ref()
                 .ok_or(GroupError::UnknownMemberId)?;
@@ -345,13 +344,13 @@ impl GroupShard {
                 .static_member_id(instance)
                 .cloned()
                 .ok_or(GroupError::UnknownMemberId)?
-        } else if group.pending_join.remove(&who.member_id) {
+        } else if group.pending_join.remove(&identity.member_id) {
             self.timers
-                .cancel(&TimerKey::Session(id.clone(), who.member_id.clone()));
+                .cancel(&TimerKey::Session(id.clone(), identity.member_id.clone()));
             return Ok(());
         } else {
-            group.validate_member(&who.member_id, who.group_instance_id.as_ref())?;
-            who.member_id.clone()
+            group.validate_member(&identity.member_id, identity.group_instance_id.as_ref())?;
+            identity.member_id.clone()
         };
         self.remove_member(id, &member_id, out);
         Ok(())

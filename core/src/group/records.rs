@@ -1,9 +1,9 @@
-//! The records of `__consumer_offsets` that the shard writes and reads, in Kafka's own bytes.
+//! The `__consumer_offsets` records, in Kafka's format.
 //!
-//! A key begins with its type in two bytes (0 and 1: an offset; 2: a classic group), a value with
-//! its version. Values are written in the versions Kafka 4.3 writes: 3 for a group; for an offset 4,
-//! which has the topic's id where that is known, so that the offset can never be taken for one of a
-//! later topic of the same name (KAFKA-12257), or 1 where it carries an expiry of its own.
+//! A key starts with a two-byte type (0 and 1: an offset; 2: a classic group), and a value with its
+//! version. The shard writes the same versions as Kafka 4.3. A group is version 3. An offset is
+//! version 4, whose topic id keeps it from applying to a re-created topic of the same name
+//! (KAFKA-12257). An offset with its own expiry time is version 1.
 
 use alloc::vec::Vec;
 
@@ -27,8 +27,8 @@ use crate::{limits::GROUP_APPEND_BYTES_MAX, time::Timestamp};
 /// The topic that holds the records of all groups.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
-/// What a record takes in a batch besides its key and value, at most: its length, attributes, time,
-/// offset, two lengths and the count of its headers, in a batch of up to 1 MiB.
+/// The maximum overhead of a record in a batch of up to 1 MiB: length, attributes, timestamp delta,
+/// offset delta, key length, value length and header count.
 pub(super) const RECORD_OVERHEAD: usize = 3 + 1 + 1 + 3 + 3 + 3 + 1;
 
 const _: () = assert!(GROUP_APPEND_BYTES_MAX <= 1 << 20);
@@ -44,7 +44,7 @@ pub fn partition_for(group_id: &str, partitions: i32) -> i32 {
     hash.checked_abs().unwrap_or(0) % partitions.max(1)
 }
 
-/// An offset as it is kept.
+/// A committed offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct StoredOffset {
     pub(super) offset: i64,
@@ -52,7 +52,7 @@ pub(super) struct StoredOffset {
     pub(super) leader_epoch: i32,
     pub(super) metadata: Str,
     pub(super) committed: Timestamp,
-    /// An expiry of the offset's own, from clients older than KIP-211.
+    /// An explicit expiry time, set by clients older than KIP-211.
     pub(super) expires: Option<Timestamp>,
     /// Zero if unknown.
     pub(super) topic_id: Uuid,
@@ -80,7 +80,7 @@ impl StoredOffset {
         }
     }
 
-    /// Whether an offset for one topic id may be shown to one who asks for another.
+    /// Whether the offset applies to `topic_id`. An unknown id matches any topic.
     pub(super) fn fits(&self, topic_id: Uuid) -> bool {
         self.topic_id == Uuid::ZERO || topic_id == Uuid::ZERO || self.topic_id == topic_id
     }
@@ -107,11 +107,10 @@ impl StoredOffset {
     }
 }
 
-/// A value behind its version.
+/// Encodes a value with its version prefix.
 ///
-/// That a string is too long for a record is what can go wrong. Requests are bounded as they come
-/// ([`super::request::Request::check`]), so this is the second guard: one more kind of string must
-/// not be able to end the shard.
+/// Fails if a string is too long for a record. [`super::request::Request::check`] already bounds
+/// requests, so this is a second guard: a string that the check misses must not crash the shard.
 fn versioned<M: Message>(value: &M, version: i16) -> Result<Bytes, EncodeError> {
     let mut e = ottla_wire::Encoder::new();
     e.i16(version);
@@ -119,7 +118,7 @@ fn versioned<M: Message>(value: &M, version: i16) -> Result<Bytes, EncodeError> 
     Ok(e.finish().into_bytes())
 }
 
-/// The record of an offset; `None` for its tombstone.
+/// Encodes an offset record, or its tombstone if `stored` is `None`.
 pub(super) fn offset_record(
     group: &Str,
     topic: &Str,
@@ -137,7 +136,7 @@ pub(super) fn offset_record(
     })
 }
 
-/// The record of a group's membership; `None` for its tombstone.
+/// Encodes a group metadata record, or its tombstone if `value` is `None`.
 pub(super) fn group_record(group: &Str, value: Option<Bytes>) -> Result<Record, EncodeError> {
     let key = GroupMetadataKey {
         group: group.clone(),
@@ -148,7 +147,7 @@ pub(super) fn group_record(group: &Str, value: Option<Bytes>) -> Result<Record, 
     })
 }
 
-/// A group's membership with these assignments, as the value of its record.
+/// Encodes the group's membership with the given assignments as a record value.
 pub(super) fn group_value(
     group: &ClassicGroup,
     assignment: impl Fn(&Member) -> Bytes,
@@ -180,7 +179,7 @@ pub(super) fn group_value(
     versioned(&value, 3)
 }
 
-/// What a record of the log says.
+/// A decoded record.
 #[derive(Clone, Debug)]
 pub(super) enum Parsed {
     Offset {
@@ -193,8 +192,8 @@ pub(super) enum Parsed {
         group: Str,
         restored: Option<ClassicGroup>,
     },
-    /// A kind that the shard does not know, or bytes that do not parse.
-    Foreign,
+    /// An unknown record type, or bytes that do not parse.
+    Unknown,
 }
 
 pub(super) fn parse(record: &Record) -> Parsed {
@@ -206,11 +205,11 @@ pub(super) fn parse(record: &Record) -> Parsed {
             parse_offset(&key.group, &key.topic, key.partition, record.value.as_ref())
         }
         Ok(CoordinatorKey::GroupMetadata(key)) => parse_group(&key.group, record.value.as_ref()),
-        _ => Parsed::Foreign,
+        _ => Parsed::Unknown,
     }
 }
 
-/// The type of a record and the group that it is about, by its key: those of all protocols begin with both.
+/// The record type and group id, with which the keys of all group protocols start.
 pub(super) fn kind_and_group(key: &Bytes) -> Option<(i16, Str)> {
     let mut d = ottla_wire::Decoder::new(key.clone());
     Some((d.i16().ok()?, d.str(false).ok()?))
@@ -228,7 +227,7 @@ fn parse_offset(group: &Str, topic: &Str, partition: i32, value: Option<&Bytes>)
     let stored = match value {
         None => None,
         Some(bytes) => match unversioned::<OffsetCommitValue>(bytes) {
-            None => return Parsed::Foreign,
+            None => return Parsed::Unknown,
             Some(value) => Some(StoredOffset {
                 offset: value.offset,
                 leader_epoch: value.leader_epoch,
@@ -252,7 +251,7 @@ fn parse_group(group: &Str, value: Option<&Bytes>) -> Parsed {
     let restored = match value {
         None => None,
         Some(bytes) => match unversioned::<GroupMetadataValue>(bytes) {
-            None => return Parsed::Foreign,
+            None => return Parsed::Unknown,
             Some(value) => Some(restore(value)),
         },
     };
@@ -305,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_fall_on_the_partitions_that_kafka_gives_them() {
+    fn partition_for_matches_kafka() {
         // Java: Math.abs("...".hashCode()) % 50, with Integer.MIN_VALUE made 0.
         for (group, partition) in [
             ("", 0),
@@ -319,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offset_comes_back_as_it_was_written_in_every_version() {
+    fn offset_record_round_trips_in_every_version() {
         let plain = StoredOffset {
             offset: 42,
             leader_epoch: 7,

@@ -1,12 +1,12 @@
-//! From the log to the state: at loading, and when an append has become durable.
+//! Applies records to the state, during loading and when an append becomes durable.
 //!
-//! Offsets take this one way in both cases. The membership does not: while the shard is active its
-//! groups are ahead of the log (a rebalance is never written), so there a record only becomes the
-//! group's newest, kept for the rewrite of the log; at loading it *is* the group.
+//! Offsets take the same path in both cases, but membership does not. An active shard's membership
+//! is ahead of the log, because rebalances are not written. A group record is then only retained
+//! for the next log rewrite. During loading, the record replaces the group's membership.
 //!
-//! A log written by Kafka may hold offsets of transactions. They wait for their producer's marker
-//! and then count as if they had been written at their place in the log: of two commits of one key
-//! the later record wins, not the later marker.
+//! A log written by Kafka may hold transactional offsets. They stay pending until the producer's
+//! marker, and then apply in record order: of two commits for one key, the later record wins,
+//! regardless of the order of the markers.
 
 use alloc::vec::Vec;
 
@@ -18,7 +18,7 @@ use super::{
     classic::ClassicGroup,
     records::{Parsed, RECORD_OVERHEAD, StoredOffset, parse},
     shard::{Group, GroupShard},
-    writes::{Change, Then},
+    writes::{Change, Completion},
 };
 use crate::{limits::GROUP_UNKNOWN_TOPIC_AGE, time::Now};
 
@@ -29,7 +29,7 @@ pub(super) struct PendingOffset {
     pub(super) topic: Str,
     pub(super) partition: i32,
     stored: StoredOffset,
-    /// Where its record lies.
+    /// The log offset of the record.
     offset: i64,
 }
 
@@ -39,7 +39,7 @@ impl PendingOffset {
     }
 }
 
-/// About what an offset takes in the log: the fixed fields of key and value, and its strings.
+/// The approximate size of an offset record: the fixed fields of key and value, plus the strings.
 fn offset_size(group: &Str, topic: &Str, stored: &StoredOffset) -> usize {
     RECORD_OVERHEAD + 10 + group.len() + topic.len() + 24 + stored.metadata.len()
 }
@@ -55,10 +55,10 @@ impl GroupShard {
         self.size.log = self.size.log.saturating_add(record.size());
         self.next_offset = offset.saturating_add(1);
         let parsed = parse(record);
-        // Whatever it says, it is the newest of its key.
-        self.forget_foreign(&record.key);
+        // Any record supersedes an unknown record with the same key.
+        self.remove_unknown_record(&record.key);
         match (parsed, producer_id) {
-            (Parsed::Foreign, _) => self.keep_foreign(record),
+            (Parsed::Unknown, _) => self.retain_unknown_record(record),
             (
                 Parsed::Offset {
                     group,
@@ -111,8 +111,8 @@ impl GroupShard {
                         value,
                     },
                 );
-                if let Some(place) = self.groups.get_mut(&group) {
-                    place.classic = restored.unwrap_or_else(|| ClassicGroup::new(now.wall));
+                if let Some(entry) = self.groups.get_mut(&group) {
+                    entry.classic = restored.unwrap_or_else(|| ClassicGroup::new(now.wall));
                 }
             }
         }
@@ -123,18 +123,19 @@ impl GroupShard {
         self.end_transaction(now, producer_id, committed);
     }
 
-    /// As [`Self::end_transaction`], while the groups are served: one that has nothing else goes with what was aborted.
+    /// Like [`Self::end_transaction`], for an active shard. Also removes groups that held only
+    /// aborted offsets.
     pub(super) fn transaction_ended(&mut self, now: Now, producer_id: i64, committed: bool) {
         let open = self.open_transactions.get(&producer_id);
         let groups = open.into_iter().flatten().map(|it| it.group.clone());
         let groups: Vec<Str> = groups.collect();
         self.end_transaction(now, producer_id, committed);
         for group in &groups {
-            self.forget_unless_open(group);
+            self.remove_if_unused_outside_transactions(group);
         }
     }
 
-    /// The offsets of a producer's open transaction count from now on, or never.
+    /// Applies or discards the offsets of a producer's open transaction.
     pub(super) fn end_transaction(&mut self, now: Now, producer_id: i64, committed: bool) {
         let Some(offsets) = self.open_transactions.remove(&producer_id) else {
             return;
@@ -146,7 +147,8 @@ impl GroupShard {
             let later = |other: &PendingOffset| {
                 other.is(&it.group, &it.topic, it.partition) && other.offset > it.offset
             };
-            // A later commit of the key that is open stays so; if it is aborted, this one counts.
+            // A later transactional commit for the key stays pending. If it aborts, this one
+            // remains.
             let still_open: Vec<(i64, PendingOffset)> = self
                 .open_transactions
                 .iter()
@@ -173,21 +175,21 @@ impl GroupShard {
         }
     }
 
-    /// Keeps a record that says nothing to the shard, as it may to others that read the log.
-    fn keep_foreign(&mut self, record: &Record) {
+    /// Retains a record that the shard cannot decode, because another broker may need it.
+    fn retain_unknown_record(&mut self, record: &Record) {
         let Some(value) = &record.value else {
             return;
         };
         self.size.live = self.size.live.saturating_add(record.size());
-        self.foreign.insert(
+        self.unknown_records.insert(
             Bytes::copy_from_slice(&record.key),
             Bytes::copy_from_slice(value),
         );
     }
 
-    /// A newer record of this key makes an unknown one nothing.
-    pub(super) fn forget_foreign(&mut self, key: &Bytes) {
-        if let Some(value) = self.foreign.remove(key) {
+    /// Drops the unknown record with this key, which a newer record has superseded.
+    pub(super) fn remove_unknown_record(&mut self, key: &Bytes) {
+        if let Some(value) = self.unknown_records.remove(key) {
             let size = RECORD_OVERHEAD + key.len() + value.len();
             self.size.live = self.size.live.saturating_sub(size);
         }
@@ -202,7 +204,8 @@ impl GroupShard {
                 partition,
                 stored,
             } => {
-                // Whatever is open for this key lies earlier in the log: it has been overtaken.
+                // Pending transactional offsets for this key are earlier in the log, so they are
+                // superseded.
                 self.open_transactions.retain(|_, all| {
                     all.retain(|pending| !pending.is(&group, &topic, partition));
                     !all.is_empty()
@@ -217,13 +220,13 @@ impl GroupShard {
                 if value.is_none() && !self.groups.contains_key(&group) {
                     return;
                 }
-                let place = self
+                let entry = self
                     .groups
                     .entry(group)
                     .or_insert_with(|| Group::new(now.wall));
-                let old = place.record.as_ref().map_or(0, |v| v.len() + key_size);
+                let old = entry.record.as_ref().map_or(0, |v| v.len() + key_size);
                 let new = value.as_ref().map_or(0, |v| v.len() + key_size);
-                place.record = value;
+                entry.record = value;
                 self.size.live = (self.size.live + new).saturating_sub(old);
             }
         }
@@ -238,16 +241,16 @@ impl GroupShard {
         stored: StoredOffset,
     ) {
         let new = offset_size(group, &topic, &stored);
-        let place = self
+        let entry = self
             .groups
             .entry(group.clone())
             .or_insert_with(|| Group::new(now.wall));
-        let old = match place.offsets.get_mut(&topic) {
+        let old = match entry.offsets.get_mut(&topic) {
             Some(partitions) => partitions
                 .insert(partition, stored)
                 .map_or(0, |old| offset_size(group, &topic, &old)),
             None => {
-                place
+                entry
                     .offsets
                     .entry(topic)
                     .or_default()
@@ -259,14 +262,14 @@ impl GroupShard {
     }
 
     fn remove_offset(&mut self, group: &Str, topic: &Str, partition: i32) {
-        let Some(place) = self.groups.get_mut(group) else {
+        let Some(entry) = self.groups.get_mut(group) else {
             return;
         };
-        // Behind the tombstone there may be a newer commit.
-        if place.pending_writes == 0 {
-            place.newest.forget(topic, partition);
+        // A newer commit may be in flight after the tombstone.
+        if entry.pending_writes == 0 {
+            entry.last_commits.forget(topic, partition);
         }
-        let Some(partitions) = place.offsets.get_mut(topic) else {
+        let Some(partitions) = entry.offsets.get_mut(topic) else {
             return;
         };
         if let Some(old) = partitions.remove(&partition) {
@@ -276,7 +279,7 @@ impl GroupShard {
                 .saturating_sub(offset_size(group, topic, &old));
         }
         if partitions.is_empty() {
-            place.offsets.remove(topic);
+            entry.offsets.remove(topic);
         }
     }
 
@@ -287,34 +290,37 @@ impl GroupShard {
             .any(|p| p.is(group, topic, partition))
     }
 
-    /// The log has been read: members have a session from now on to show themselves.
-    pub(super) fn loaded(&mut self, now: Now, out: &mut Vec<Output>) {
+    /// Finishes loading, and starts a full session timeout for every member.
+    pub(super) fn on_load_done(&mut self, now: Now, out: &mut Vec<Output>) {
         let ids: Vec<Str> = self.groups.keys().cloned().collect();
         for id in ids {
-            self.forget_unless_open(&id);
+            self.remove_if_unused_outside_transactions(&id);
             let Some(group) = self.groups.get_mut(&id) else {
                 continue;
             };
-            group.newest.loaded(group.classic.generation, now.monotonic);
+            group
+                .last_commits
+                .on_loaded(group.classic.generation, now.monotonic);
             let group = &group.classic;
             let members = group.member_ids();
             let too_many = group.member_count() > self.config.max_size;
             for member in &members {
-                self.heard_of(now, &id, member);
+                self.renew_session(now, &id, member);
             }
             if too_many {
-                // Members are turned away as they join again, after a chance to commit.
+                // Excess members are rejected when they rejoin, after a chance to commit.
                 self.prepare_rebalance(now, &id, out);
             }
         }
-        self.forget_unknown_topics(now, out);
+        self.delete_offsets_of_unknown_topics(now, out);
         self.schedule_offset_expiry(now);
     }
 
-    /// The topics that were deleted while nobody coordinated these groups lose their offsets. An id
-    /// never comes back; an offset without one stays, as its topic may be the one of that name. So does a new one: the coordinator
-    /// before this one may have known of topics made since.
-    fn forget_unknown_topics(&mut self, now: Now, out: &mut Vec<Output>) {
+    /// Deletes the offsets of topics that were deleted while these groups had no coordinator. Topic
+    /// ids are never reused. An offset without an id is kept, because it may belong to the current
+    /// topic of that name. A recent offset is kept too, because the previous coordinator may have
+    /// had newer metadata.
+    fn delete_offsets_of_unknown_topics(&mut self, now: Now, out: &mut Vec<Output>) {
         let Some((as_of, known)) = self.known_topics.take() else {
             return;
         };
@@ -338,18 +344,18 @@ impl GroupShard {
             }
         }
         if !changes.is_empty() {
-            self.append_in_parts(now, changes, Then::Nothing, out);
+            self.append_in_parts(now, changes, Completion::Nothing, out);
         }
     }
 
-    fn forget_unless_open(&mut self, id: &Str) {
+    fn remove_if_unused_outside_transactions(&mut self, id: &Str) {
         if !self
             .open_transactions
             .values()
             .flatten()
             .any(|p| p.group == *id)
         {
-            self.forget_if_nothing(id);
+            self.remove_if_unused(id);
         }
     }
 }

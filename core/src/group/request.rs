@@ -1,30 +1,31 @@
-//! What a group is asked and what it answers, free of wire versions.
+//! Group requests and responses, independent of wire versions.
 //!
-//! The handlers turn each version of a request into one of these and each answer into a version of
-//! a response: what a version changes in behaviour is a field here (`requires_member_id`), so the
-//! machine never sees a version number. Strings share the frame they came from; the machine
-//! detaches what it keeps.
+//! The handlers convert to and from these types. A behaviour that depends on the version is a field
+//! here (`requires_member_id`), so the state machine never sees a version number. Strings share the
+//! request's buffer, and the state machine copies the ones that it retains.
 
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 use ottla_wire::{Str, Uuid};
 
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::group::*;
 use crate::limits::{GROUP_MEMBER_METADATA_BYTES_MAX, GROUP_PROTOCOLS_MAX, GROUP_STRING_BYTES_MAX};
 
-/// Why a group refuses. Each variant is the Kafka error of the same name.
+/// A group error. Each variant is the Kafka error of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum GroupError {
     /// The log of this group's partition is still being read.
     #[error("the coordinator is loading this group's partition")]
     CoordinatorLoadInProgress,
-    /// The client has left the connection over which this came; it is to be closed.
-    #[error("the commit is older than what was committed since over another connection")]
+    /// The request is stale: the client has abandoned its connection, which the broker must close.
+    #[error("the commit is stale: a newer one arrived on another connection")]
     NetworkException,
-    /// The coordinator cannot serve now; the same one may later.
+    /// The coordinator is temporarily unable to serve the request.
     #[error("the coordinator is not available")]
     CoordinatorNotAvailable,
-    /// Another broker leads this group's partition, or none does.
+    /// This broker is not the leader of the group's partition.
     #[error("this broker does not coordinate the group")]
     NotCoordinator,
     /// The metadata of an offset is longer than `offset.metadata.max.bytes`.
@@ -33,8 +34,8 @@ pub enum GroupError {
     /// The request's generation is not the group's.
     #[error("the generation is not the group's current one")]
     IllegalGeneration,
-    /// The member's protocols share nothing with the group's, or name another one.
-    #[error("the member's protocols do not fit the group's")]
+    /// The member's protocol type or protocols are incompatible with the group's.
+    #[error("the member's protocols are incompatible with the group's")]
     InconsistentGroupProtocol,
     /// The group id is empty where it must not be.
     #[error("the group id is not valid")]
@@ -42,10 +43,10 @@ pub enum GroupError {
     /// The group has no such member.
     #[error("the group has no such member")]
     UnknownMemberId,
-    /// The session time-out is outside of the broker's bounds.
-    #[error("the session time-out is outside of the allowed range")]
+    /// The session timeout is outside the broker's configured range.
+    #[error("the session timeout is outside the allowed range")]
     InvalidSessionTimeout,
-    /// The group is rebalancing: join again.
+    /// The group is rebalancing, and the member must rejoin.
     #[error("the group is rebalancing")]
     RebalanceInProgress,
     /// The group has members, so it cannot be deleted.
@@ -54,7 +55,7 @@ pub enum GroupError {
     /// There is no such group.
     #[error("the group does not exist")]
     GroupIdNotFound,
-    /// Join again with the member id in this answer (KIP-394).
+    /// The member must rejoin with the member id in this response (KIP-394).
     #[error("the member must join again with the id it was given")]
     MemberIdRequired,
     /// The group is at `group.max.size`.
@@ -72,8 +73,8 @@ pub enum GroupError {
     /// The records do not fit a batch of the offsets topic.
     #[error("the group's record is too large")]
     UnknownServerError,
-    /// A string is longer than a record can hold, or there are more protocols than anyone has.
-    #[error("the request is larger than a group can hold")]
+    /// A string is too long for a record, or the request has too many protocols.
+    #[error("the request exceeds a group size limit")]
     InvalidRequest,
 }
 
@@ -106,19 +107,19 @@ impl GroupError {
     }
 }
 
-/// Why an append to the offsets partition failed, as far as a group cares.
+/// Why an append to the offsets partition failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendFailure {
-    /// The partition has too few replicas, or did not answer in time.
+    /// The partition has too few in-sync replicas, or the append timed out.
     #[error("the append did not become durable in time")]
     NotAvailable,
     /// This broker does not lead the partition, or its disk failed.
-    #[error("the partition is not led here or its storage failed")]
+    #[error("this broker is not the partition's leader, or its storage failed")]
     NotLeader,
-    /// It is larger than a record or a batch of the partition can be. Nothing of it is in the log.
-    #[error("the records are larger than the partition takes")]
+    /// The data exceeds the record or batch size limit. Nothing was appended.
+    #[error("the records exceed the partition's size limit")]
     TooLarge,
-    /// The disk has no room. Nothing of it is in the log, and the partition goes on.
+    /// The disk is full. Nothing was appended, and the partition stays online.
     #[error("the disk is full")]
     Full,
 }
@@ -127,8 +128,8 @@ impl From<AppendFailure> for GroupError {
     fn from(failure: AppendFailure) -> Self {
         match failure {
             AppendFailure::NotAvailable => Self::CoordinatorNotAvailable,
-            // Kafka's answer to a storage error: the client looks the coordinator up again, and
-            // asks again.
+            // Kafka returns this for storage errors. The client rediscovers the coordinator and
+            // retries.
             AppendFailure::NotLeader | AppendFailure::Full => Self::NotCoordinator,
             AppendFailure::TooLarge => Self::UnknownServerError,
         }
@@ -138,25 +139,25 @@ impl From<AppendFailure> for GroupError {
 /// A request to one group, or about all groups of a shard.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Request {
-    /// Take part in the next generation.
+    /// Joins the group's next generation.
     Join(JoinGroup),
-    /// Hand in (the leader) and ask for (everyone) a generation's assignment.
+    /// Fetches the member's assignment. The leader also submits the assignments.
     Sync(SyncGroup),
-    /// Keep the session.
+    /// Renews the member's session.
     Heartbeat(Heartbeat),
-    /// Remove members.
+    /// Removes members from the group.
     Leave(LeaveGroup),
-    /// Store offsets.
+    /// Commits offsets.
     OffsetCommit(OffsetCommit),
-    /// Read offsets.
+    /// Returns committed offsets.
     OffsetFetch(OffsetFetch),
-    /// Forget some offsets.
+    /// Deletes committed offsets.
     OffsetDelete(OffsetDelete),
-    /// Show one group.
+    /// Describes the group with this id.
     Describe(Str),
-    /// Show all groups of the shard in short.
+    /// Lists the shard's groups.
     List(ListGroups),
-    /// Remove one group and its offsets.
+    /// Deletes the group with this id, and its offsets.
     Delete(Str),
 }
 
@@ -179,8 +180,8 @@ impl JoinGroup {
 }
 
 impl Request {
-    /// Refuses what would be kept, and is larger than a record or a group's memory can hold. What a
-    /// request only asks about needs no bound: it is looked up and forgotten.
+    /// Rejects a request whose retained data exceeds the record or memory limits. Strings that are
+    /// only looked up need no limit.
     ///
     /// # Errors
     /// [`GroupError::InvalidRequest`].
@@ -196,17 +197,17 @@ impl Request {
         fits.then_some(()).ok_or(GroupError::InvalidRequest)
     }
 
-    /// The answer that refuses this request as a whole.
+    /// The response that fails this whole request with `error`.
     #[must_use]
-    pub fn refused(&self, error: GroupError) -> Response {
+    pub fn error_response(&self, error: GroupError) -> Response {
         match self {
-            Self::Join(r) => Response::Join(JoinAnswer::refused(r.member_id.clone(), error)),
-            // The clients' own code gives up at the other error, and joins again at this one.
+            Self::Join(r) => Response::Join(JoinResult::rejected(r.member_id.clone(), error)),
+            // Clients treat COORDINATOR_LOAD_IN_PROGRESS as fatal here, but rejoin on this error.
             Self::Sync(_) if error == GroupError::CoordinatorLoadInProgress => {
                 Response::Sync(Err(GroupError::RebalanceInProgress))
             }
             Self::Sync(_) => Response::Sync(Err(error)),
-            // A member that hears nothing bad keeps its place while its group is being loaded.
+            // A successful heartbeat keeps the member in the group during loading.
             Self::Heartbeat(_) if error == GroupError::CoordinatorLoadInProgress => {
                 Response::Heartbeat(Ok(()))
             }
@@ -222,50 +223,50 @@ impl Request {
     }
 }
 
-/// The answer to the [`Request`] of the same name.
+/// The response to the [`Request`] variant of the same name.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Response {
-    /// To [`Request::Join`].
-    Join(JoinAnswer),
-    /// To [`Request::Sync`].
+    /// The generation that the member joined.
+    Join(JoinResult),
+    /// The member's assignment.
     Sync(Result<Assignment, GroupError>),
-    /// To [`Request::Heartbeat`].
+    /// Success, or the reason why the member must rejoin.
     Heartbeat(Result<(), GroupError>),
-    /// To [`Request::Leave`]: an answer for each member, in the request's order.
+    /// A result for each member, in request order.
     Leave(Result<Vec<MemberResult>, GroupError>),
-    /// To [`Request::OffsetCommit`].
+    /// A result for each partition.
     OffsetCommit(Result<Vec<TopicResults>, GroupError>),
-    /// To [`Request::OffsetFetch`].
+    /// The committed offsets.
     OffsetFetch(Result<Vec<FetchedTopic>, GroupError>),
-    /// To [`Request::OffsetDelete`].
+    /// A result for each partition.
     OffsetDelete(Result<Vec<TopicResults>, GroupError>),
-    /// To [`Request::Describe`].
+    /// The group's state and members.
     Describe(Result<GroupDescription, GroupError>),
-    /// To [`Request::List`].
+    /// The groups that match the filters.
     List(Result<Vec<GroupListing>, GroupError>),
-    /// To [`Request::Delete`].
+    /// Success once the tombstones are durable.
     Delete(Result<(), GroupError>),
 }
 
 /// An assignor (or whatever the protocol type calls it) that a member supports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Protocol {
-    /// Its name.
+    /// The protocol name, such as "range".
     pub name: Str,
-    /// What the member wants its leader to know; opaque here but for a consumer's topics.
+    /// Data for the group leader. The broker reads only a consumer's topics from it.
     pub metadata: Bytes,
 }
 
-/// JoinGroup.
+/// A JoinGroup request.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct JoinGroup {
-    /// The group.
+    /// The group id, which must not be empty.
     pub group_id: Str,
-    /// Without a heartbeat for this long the member is out.
+    /// The member is removed after this long without a heartbeat.
     pub session_timeout_ms: i32,
-    /// How long a rebalance waits for this member; the session time-out in version 0.
+    /// How long a rebalance waits for this member. Equals the session timeout in version 0.
     pub rebalance_timeout_ms: i32,
-    /// Empty at first.
+    /// Empty on the first join.
     pub member_id: Str,
     /// Set for a static member (KIP-345).
     pub group_instance_id: Option<Str>,
@@ -275,37 +276,37 @@ pub struct JoinGroup {
     pub protocols: Vec<Protocol>,
     /// The random part of the member id, should the member need one.
     pub new_member_uuid: Uuid,
-    /// Whether the client is to be told its member id before it may join (version 4 on, KIP-394).
+    /// Whether a new member must rejoin with an assigned id (version 4 and later, KIP-394).
     pub requires_member_id: bool,
-    /// Whether a returning static leader can be told to leave the assignment (version 9, KIP-814).
+    /// Whether a returning static leader supports `skip_assignment` (version 9, KIP-814).
     pub can_skip_assignment: bool,
 }
 
-/// The answer to JoinGroup.
+/// The result of a JoinGroup request.
 #[derive(Clone, Debug, PartialEq, Default)]
-pub struct JoinAnswer {
+pub struct JoinResult {
     /// `None` for success.
     pub error: Option<GroupError>,
     /// -1 with an error.
     pub generation_id: i32,
-    /// The group's, with success.
+    /// The group's protocol type, on success.
     pub protocol_type: Option<Str>,
-    /// The elected protocol, with success.
+    /// The selected protocol, on success.
     pub protocol_name: Option<Str>,
     /// The leader's member id; empty with an error.
     pub leader: Str,
-    /// The leader keeps the assignment that there is.
+    /// Whether the leader must keep the existing assignment (KIP-814).
     pub skip_assignment: bool,
-    /// The member's id.
+    /// The id that the member must use from now on.
     pub member_id: Str,
-    /// For the leader: everyone.
+    /// All members if the recipient is the leader, otherwise empty.
     pub members: Vec<JoinedMember>,
 }
 
-impl JoinAnswer {
-    /// A refusal.
+impl JoinResult {
+    /// An error result, with generation -1.
     #[must_use]
-    pub fn refused(member_id: Str, error: GroupError) -> Self {
+    pub fn rejected(member_id: Str, error: GroupError) -> Self {
         Self {
             error: Some(error),
             generation_id: -1,
@@ -315,135 +316,136 @@ impl JoinAnswer {
     }
 }
 
-/// A member as the leader sees it.
+/// A member in the leader's JoinGroup response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinedMember {
-    /// Its id.
+    /// The id assigned by the coordinator.
     pub member_id: Str,
-    /// Its static id.
+    /// Set for a static member (KIP-345).
     pub group_instance_id: Option<Str>,
-    /// Its metadata for the elected protocol.
+    /// The member's metadata for the selected protocol.
     pub metadata: Bytes,
 }
 
-/// SyncGroup.
+/// A SyncGroup request.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct SyncGroup {
-    /// The group.
+    /// The group id, which must not be empty.
     pub group_id: Str,
     /// The generation that was joined.
     pub generation_id: i32,
-    /// The member.
+    /// The id from the JoinGroup response.
     pub member_id: Str,
-    /// Its static id.
+    /// Set for a static member (KIP-345).
     pub group_instance_id: Option<Str>,
-    /// What the member thinks the group's is (version 5 on, KIP-559).
+    /// If set, must match the group's protocol type (version 5 and later, KIP-559).
     pub protocol_type: Option<Str>,
-    /// What the member thinks was elected (version 5 on).
+    /// If set, must match the selected protocol (version 5 and later).
     pub protocol_name: Option<Str>,
-    /// The leader's decision, by member id.
+    /// The assignments by member id. Only the leader sends them.
     pub assignments: Vec<(Str, Bytes)>,
 }
 
-/// A member's part of a generation.
+/// A member's assignment in one generation.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Assignment {
     /// The group's protocol type.
     pub protocol_type: Option<Str>,
-    /// The elected protocol.
+    /// The selected protocol.
     pub protocol_name: Option<Str>,
-    /// What the leader decided; opaque.
+    /// The assignment that the leader computed. Opaque to the broker.
     pub assignment: Bytes,
 }
 
-/// Heartbeat.
+/// A Heartbeat request.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Heartbeat {
-    /// The group.
+    /// The group id, which must not be empty.
     pub group_id: Str,
     /// The member's generation.
     pub generation_id: i32,
-    /// The member.
+    /// The id from the JoinGroup response.
     pub member_id: Str,
-    /// Its static id.
+    /// Set for a static member (KIP-345).
     pub group_instance_id: Option<Str>,
 }
 
-/// LeaveGroup.
+/// A LeaveGroup request.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct LeaveGroup {
-    /// The group.
+    /// The group id, which must not be empty.
     pub group_id: Str,
-    /// Who leaves. An empty member id with a static id is an operator removing a static member.
+    /// The members to remove. An admin client removes a static member by instance id, with an empty
+    /// member id.
     pub members: Vec<MemberIdentity>,
 }
 
 /// A member, by either of its ids.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct MemberIdentity {
-    /// May be empty when the static id is set.
+    /// May be empty if `group_instance_id` is set.
     pub member_id: Str,
-    /// The static id.
+    /// Set for a static member (KIP-345).
     pub group_instance_id: Option<Str>,
 }
 
-/// What came of one member's leaving.
+/// The LeaveGroup result for one member.
 pub type MemberResult = (MemberIdentity, Result<(), GroupError>);
 
 /// A topic, by name and, where the caller knows it, id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct TopicName {
-    /// The name.
+    /// The name, under which offsets are stored.
     pub name: Str,
     /// [`Uuid::ZERO`] if unknown.
     pub id: Uuid,
 }
 
-/// OffsetCommit, for topics that the metadata knows.
+/// An OffsetCommit request, restricted to topics that exist.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct OffsetCommit {
-    /// The group; may be empty.
+    /// The group id, which may be empty.
     pub group_id: Str,
-    /// -1 for a commit from outside of the group's membership.
+    /// -1 for a commit from a non-member.
     pub generation_id: i32,
-    /// Empty for a commit from outside.
+    /// Empty for a commit from a non-member.
     pub member_id: Str,
-    /// The member's static id.
+    /// Set for a static member (KIP-345).
     pub group_instance_id: Option<Str>,
     /// Versions 2 to 4: keep the offsets for this long; -1 for the broker's own retention.
     pub retention_time_ms: i64,
     /// Whether an unknown group is GROUP_ID_NOT_FOUND (version 9 on) or ILLEGAL_GENERATION.
     pub knows_group_id_not_found: bool,
-    /// What to store.
+    /// The offsets to commit, by topic.
     pub topics: Vec<CommitTopic>,
 }
 
 /// One topic of [`OffsetCommit`].
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct CommitTopic {
-    /// The topic.
+    /// The topic's name and id, which are stored with each offset.
     pub topic: TopicName,
-    /// Its partitions.
+    /// The offsets to commit, by partition.
     pub partitions: Vec<CommitPartition>,
 }
 
 /// One partition of [`OffsetCommit`].
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct CommitPartition {
-    /// The partition.
+    /// The partition index.
     pub partition: i32,
-    /// The position to store.
+    /// The offset of the next record to consume.
     pub offset: i64,
     /// The leader epoch of the last record consumed; -1 if unknown.
     pub leader_epoch: i32,
-    /// The client's note; null and empty are the same.
+    /// A string stored with the offset. Null is stored as empty.
     pub metadata: Option<Str>,
 }
 
-/// What came of each partition of a topic.
+/// The per-partition results for one topic.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct TopicResults {
-    /// The topic.
+    /// The topic, as named in the request.
     pub topic: TopicName,
     /// Partition and result, in the request's order.
     pub partitions: Vec<(i32, Option<GroupError>)>,
@@ -452,81 +454,82 @@ pub struct TopicResults {
 /// OffsetFetch for one group.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct OffsetFetch {
-    /// The group.
+    /// The group id. An unknown group has no offsets.
     pub group_id: Str,
-    /// The partitions asked for; `None` for all that have an offset.
+    /// The requested partitions, or `None` for all that have an offset.
     pub topics: Option<Vec<(TopicName, Vec<i32>)>>,
-    /// Refuse offsets that an open transaction may change (KIP-447).
+    /// Whether to return UNSTABLE_OFFSET_COMMIT for offsets that an open transaction may change
+    /// (KIP-447).
     pub require_stable: bool,
 }
 
-/// One topic of the answer to [`OffsetFetch`].
+/// One topic of the response to [`OffsetFetch`].
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct FetchedTopic {
-    /// The topic.
+    /// The topic. Its id is zero if the request was for all offsets.
     pub topic: TopicName,
-    /// Its partitions.
+    /// The offsets, by partition.
     pub partitions: Vec<FetchedOffset>,
 }
 
-/// One partition of the answer to [`OffsetFetch`].
+/// One partition of the response to [`OffsetFetch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FetchedOffset {
-    /// The partition.
+    /// The partition index.
     pub partition: i32,
     /// -1 if there is none.
     pub offset: i64,
     /// -1 if unknown.
     pub leader_epoch: i32,
-    /// The client's note.
+    /// The string that was committed with the offset.
     pub metadata: Str,
-    /// The id of the topic that was committed; [`Uuid::ZERO`] if unknown. It may be an earlier topic's of
-    /// the same name where all offsets are asked for.
+    /// The topic id stored with the offset, or [`Uuid::ZERO`] if unknown. In a request for all
+    /// offsets, it may belong to a deleted topic of the same name.
     pub topic_id: Uuid,
-    /// Set for an offset that may not be shown.
+    /// Set if the offset is unstable.
     pub error: Option<GroupError>,
 }
 
-/// OffsetDelete.
+/// An OffsetDelete request (KIP-496).
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct OffsetDelete {
-    /// The group.
+    /// The group id, which must not be empty.
     pub group_id: Str,
-    /// The partitions.
+    /// The partition indexes, by topic name.
     pub topics: Vec<(Str, Vec<i32>)>,
 }
 
-/// What DescribeGroups says of a group.
+/// One group in a DescribeGroups response.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct GroupDescription {
     /// Kafka's name of the state.
     pub state: &'static str,
     /// Empty if the group has none.
     pub protocol_type: Str,
-    /// The elected protocol, while stable.
+    /// The selected protocol. Empty unless the group is stable.
     pub protocol: Str,
     /// The members; their metadata only while stable.
     pub members: Vec<MemberDescription>,
 }
 
-/// What DescribeGroups says of a member.
+/// One member in a DescribeGroups response.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct MemberDescription {
-    /// Its id.
+    /// The id assigned by the coordinator.
     pub member_id: Str,
-    /// Its static id.
+    /// Set for a static member (KIP-345).
     pub group_instance_id: Option<Str>,
     /// The client id it joined with.
     pub client_id: Str,
-    /// Where it joined from.
+    /// The address from which the member joined.
     pub client_host: Str,
-    /// Its metadata for the elected protocol.
+    /// The member's metadata for the selected protocol.
     pub metadata: Bytes,
-    /// Its assignment.
+    /// The member's last assignment. Opaque to the broker.
     pub assignment: Bytes,
 }
 
-/// ListGroups. Filters are compared without regard to case; an empty one lets everything through.
+/// A ListGroups request. Filters are case-insensitive, and an empty filter matches every group.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct ListGroups {
     /// Names of states (KIP-518).
@@ -535,10 +538,10 @@ pub struct ListGroups {
     pub types: Vec<Str>,
 }
 
-/// What ListGroups says of a group.
+/// One group in a ListGroups response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupListing {
-    /// The group.
+    /// The group's `group.id`.
     pub group_id: Str,
     /// Empty for a group that only stores offsets.
     pub protocol_type: Str,

@@ -1,25 +1,27 @@
-//! Keeping the log bounded.
+//! Bounds the log's size by rewriting the live state.
 //!
-//! Every commit adds a record, so the log of a busy group outgrows what it says without end. Kafka
-//! compacts the topic in the background. Here the shard, which holds the whole live state anyway,
-//! writes that state again when the log has grown to several times its size
-//! ([`GROUP_LOG_REWRITE_RATIO`]), and then lets the log start there ([`Output::AdvanceLogStart`]):
-//! the segments before it go as any do that lie before the log's start.
+//! Every commit adds a record, so the log grows without bound. Kafka compacts the topic in the
+//! background. The shard already holds the whole live state, so it appends that state again once
+//! the log is several times larger ([`GROUP_LOG_REWRITE_RATIO`]). It then advances the log start
+//! offset to the rewrite ([`Output::AdvanceLogStart`]), and the earlier segments are deleted as
+//! usual.
 //!
-//! Why this is safe at every moment. The live state is taken when no append is in flight, so every
-//! record before the rewrite is either part of it or failed; appends that come meanwhile wait in
-//! `held`, for one append's time, and follow the rewrite in the log. The records of the rewrite are
-//! ordinary ones, each the newest of its key, so a log that ends in the middle of them replays to
-//! the same state. Only when the last is durable does the log's start move to the first; if the
-//! broker dies before that is recorded, the log is merely longer. A failed append gives the rewrite
-//! up, and nothing is cut.
+//! A crash is safe at any point:
+//! - The state is captured when no append is in flight, so every earlier record is either included
+//!   or has failed. New appends wait in `held` for the duration of one append, and follow the
+//!   rewrite in the log.
+//! - The rewrite consists of ordinary records, each the latest for its key. A log that ends within
+//!   it replays to the same state.
+//! - The log start offset advances only when the last record is durable. If the broker crashes
+//!   before that is recorded, the log is only longer.
+//! - A failed append abandons the rewrite, and nothing is deleted.
 //!
-//! Records of kinds that the shard does not know (groups of other protocols, written by a broker of
-//! Kafka's) are kept, the newest of each key, and written again as they are: before the others, as such
-//! a broker may lead the partition next. Offsets of transactions that are open would be lost: while there
-//! are any the log stays whole, and grows, as Kafka's cleaner stops there too.
+//! Records of unknown types (groups of other protocols, written by a Kafka broker) are retained,
+//! the latest for each key. They are rewritten unchanged and first, because a Kafka broker may be
+//! the partition's next leader. A rewrite would lose the offsets of open transactions, so the log
+//! keeps growing while there are any. Kafka's cleaner stops there too.
 //!
-//! The memory is that of the live state once more, for the time of the rewrite.
+//! A rewrite temporarily needs memory for a second copy of the live state.
 
 use alloc::vec::Vec;
 
@@ -29,40 +31,40 @@ use super::{
     Output, Record,
     records::{group_record, kind_and_group, offset_record},
     shard::GroupShard,
-    writes::{Then, Write},
+    writes::{Completion, Write},
 };
 use crate::{limits::GROUP_LOG_REWRITE_RATIO, time::Now};
 
-/// Where the rewriting of the log is.
+/// The progress of a log rewrite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rewrite {
-    /// Not wanted.
+    /// No rewrite is due.
     Idle,
-    /// Wanted, once nothing is in flight.
+    /// A rewrite is due, and starts when no append is in flight.
     Waiting,
-    /// On its way; the offset of its first record, once that is known.
+    /// The rewrite is in flight. Holds the offset of its first record, once known.
     Running(Option<i64>),
 }
 
-/// How large the log is, and what of it still counts.
+/// The total and live sizes of the log.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LogSize {
-    /// Bytes from the log's start.
+    /// Bytes since the log start offset.
     pub(super) log: usize,
     /// Bytes of the newest record of each key.
     pub(super) live: usize,
     /// Bytes written since the running rewrite began.
     pub(super) since_rewrite: usize,
-    /// Before the log is this large, no rewrite is tried after a failed one.
+    /// After a failed rewrite, the log size at which to retry.
     pub(super) not_before: usize,
 }
 
 impl LogSize {
-    fn is_too_large(&self, least: usize) -> bool {
+    fn is_too_large(&self, min_bytes: usize) -> bool {
         self.log
             > self
                 .not_before
-                .max(least)
+                .max(min_bytes)
                 .max(self.live.saturating_mul(GROUP_LOG_REWRITE_RATIO))
     }
 }
@@ -85,12 +87,12 @@ impl GroupShard {
         self.rewrite = Rewrite::Running(None);
         self.size.since_rewrite = 0;
         let Ok(chunks) = self.live_chunks() else {
-            // The log holds what cannot be written again: it stays whole.
+            // A record cannot be encoded, so the log is kept.
             self.rewrite_failed();
             return self.release_held(now, out);
         };
         if chunks.is_empty() {
-            // Nothing is alive and nothing in flight: all that is in the log may go.
+            // No record is live or in flight, so the whole log can be deleted.
             out.push(Output::AdvanceLogStart {
                 offset: self.next_offset,
             });
@@ -103,29 +105,29 @@ impl GroupShard {
         for (at, records) in chunks.into_iter().enumerate() {
             let write = Write {
                 changes: Vec::new(),
-                then: Then::Rewritten {
+                completion: Completion::Rewritten {
                     first: at == 0,
                     last: at == last,
                 },
-                readers: Vec::new(),
+                waiting_fetches: Vec::new(),
             };
             self.emit(records, write, out);
         }
         self.release_held(now, out);
     }
 
-    /// The newest record of each key, a batch at a time.
+    /// The latest record for each key, split into batches.
     fn live_chunks(&self) -> Result<Vec<Vec<Record>>, EncodeError> {
         let mut chunks: Vec<Vec<Record>> = Vec::new();
-        let mut room = 0;
+        let mut remaining = 0;
         for record in self.live_records() {
             let record = record?;
             let size = record.size();
-            if size > room || chunks.is_empty() {
+            if size > remaining || chunks.is_empty() {
                 chunks.push(Vec::new());
-                room = self.batch_bytes_max;
+                remaining = self.batch_bytes_max;
             }
-            room = room.saturating_sub(size);
+            remaining = remaining.saturating_sub(size);
             if let Some(chunk) = chunks.last_mut() {
                 chunk.push(record);
             }
@@ -133,16 +135,16 @@ impl GroupShard {
         Ok(chunks)
     }
 
-    /// Lets the appends go that waited for the rewrite to be ahead of them.
+    /// Emits the appends that were held for the rewrite.
     pub(super) fn release_held(&mut self, now: Now, out: &mut Vec<Output>) {
         for write in core::mem::take(&mut self.held) {
             self.write(now, write, out);
         }
     }
 
-    /// The newest record of each key, in an order that a broker of Kafka's can load: it takes a group of
-    /// which it reads offsets first for a classic one, and gives the whole partition up where records of
-    /// another protocol follow.
+    /// The latest record for each key, in an order that Kafka can load. Kafka assumes a classic
+    /// group if it reads the offsets first, and fails to load the partition if records of another
+    /// protocol follow.
     pub(super) fn live_records(&self) -> impl Iterator<Item = Result<Record, EncodeError>> {
         let known = self.groups.iter().flat_map(|(id, group)| {
             let offsets = group.offsets.iter().flat_map(move |(topic, partitions)| {
@@ -156,25 +158,28 @@ impl GroupShard {
                 .map(move |value| group_record(id, Some(value.clone())))
                 .chain(offsets)
         });
-        // The state may have an older record of a broken one's key: the newest comes last.
-        self.foreign_records(false)
+        // A malformed record goes last, because the state may hold an older record with its key.
+        self.undecodable_records(false)
             .chain(known)
-            .chain(self.foreign_records(true))
+            .chain(self.undecodable_records(true))
     }
 
-    /// The records that the shard cannot read: the broken ones of the kinds that it knows, or those of
-    /// other kinds. What another protocol has left of a group is over once that is written as a classic one.
-    fn foreign_records(&self, broken: bool) -> impl Iterator<Item = Result<Record, EncodeError>> {
-        self.foreign.iter().filter_map(move |(key, value)| {
-            let is_wanted = match kind_and_group(key) {
-                Some((0..=2, _)) => broken,
+    /// The undecodable records: malformed records of known types if `malformed`, otherwise records
+    /// of unknown types. A classic group record supersedes the group's records of other protocols.
+    fn undecodable_records(
+        &self,
+        malformed: bool,
+    ) -> impl Iterator<Item = Result<Record, EncodeError>> {
+        self.unknown_records.iter().filter_map(move |(key, value)| {
+            let is_included = match kind_and_group(key) {
+                Some((0..=2, _)) => malformed,
                 Some((_, group)) => {
                     let group = self.groups.get(&group);
-                    !broken && group.is_none_or(|group| group.record.is_none())
+                    !malformed && group.is_none_or(|group| group.record.is_none())
                 }
-                None => !broken,
+                None => !malformed,
             };
-            is_wanted.then(|| {
+            is_included.then(|| {
                 Ok(Record {
                     key: key.clone(),
                     value: Some(value.clone()),
@@ -183,8 +188,8 @@ impl GroupShard {
         })
     }
 
-    /// A part of the rewrite is durable at `offset`.
-    pub(super) fn rewritten(
+    /// Handles a batch of the rewrite that became durable at `offset`.
+    pub(super) fn on_rewrite_durable(
         &mut self,
         first: bool,
         last: bool,
@@ -208,17 +213,18 @@ impl GroupShard {
         self.rewrite = Rewrite::Idle;
     }
 
-    /// A part of the rewrite did not become durable: nothing may be cut.
+    /// Abandons the rewrite after a failed append. The log start offset must not advance.
     pub(super) fn rewrite_failed(&mut self) {
         if self.rewrite != Rewrite::Waiting {
-            // The next one may wait already, and appends for it.
+            // The next rewrite may already be waiting with held appends, and must stay in that
+            // state.
             self.rewrite = Rewrite::Idle;
         }
-        let least = self.config.log_rewrite_bytes_min;
-        self.size.not_before = self.size.log.saturating_add(least);
+        let min_bytes = self.config.log_rewrite_bytes_min;
+        self.size.not_before = self.size.log.saturating_add(min_bytes);
     }
 
-    /// Puts off an append that came while a rewrite waits for its moment.
+    /// Holds the write if a rewrite is waiting to start. Otherwise returns it.
     pub(super) fn hold_if_waiting(&mut self, write: Write) -> Option<Write> {
         if self.rewrite == Rewrite::Waiting {
             self.held.push(write);

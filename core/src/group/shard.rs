@@ -1,4 +1,4 @@
-//! The shard: its groups, and what each input does to them.
+//! The shard's state, and the dispatch of its inputs.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -13,13 +13,13 @@ use super::{
     Client, Input, Output, Ticket,
     classic::{ClassicGroup, GroupState},
     config::GroupConfig,
-    late::Newests,
     member::Member,
     records::StoredOffset,
-    request::{GroupError, JoinAnswer, Request, Response},
+    request::{GroupError, JoinResult, Request, Response},
     rewrite::{LogSize, Rewrite},
+    stale_commits::LastCommits,
     timer::{TimerKey, TimerReason, Timers},
-    writes::{Change, Pending, Then, Write},
+    writes::{Change, Completion, Pending, Write},
 };
 use crate::{
     limits::{GROUP_APPEND_BYTES_MAX, GROUP_TIMER_LATE},
@@ -30,13 +30,13 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(super) struct Group {
     pub(super) classic: ClassicGroup,
-    /// What is durable, by topic and partition.
+    /// The durable offsets, by topic and partition.
     pub(super) offsets: BTreeMap<Str, BTreeMap<i32, StoredOffset>>,
-    /// What members committed last, durable or not.
-    pub(super) newest: Newests,
-    /// The newest durable record of the membership; `None` for one that was never written.
+    /// The members' last commits, durable or not.
+    pub(super) last_commits: LastCommits,
+    /// The latest durable group metadata record, or `None` if none was written.
     pub(super) record: Option<Bytes>,
-    /// How many appends that change the offsets are under way.
+    /// The number of pending appends that change the offsets.
     pub(super) pending_writes: usize,
 }
 
@@ -45,14 +45,14 @@ impl Group {
         Self {
             classic: ClassicGroup::new(now),
             offsets: BTreeMap::new(),
-            newest: Newests::default(),
+            last_commits: LastCommits::default(),
             record: None,
             pending_writes: 0,
         }
     }
 
-    /// Whether nothing would be lost with it.
-    fn is_nothing(&self) -> bool {
+    /// Whether the group can be dropped without losing any state.
+    fn is_unused(&self) -> bool {
         self.classic.is(GroupState::Empty)
             && self.classic.pending_join.is_empty()
             && self.offsets.is_empty()
@@ -61,7 +61,7 @@ impl Group {
     }
 }
 
-/// Whether the shard may answer.
+/// The shard's lifecycle. Only an active shard serves requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Loading,
@@ -71,11 +71,11 @@ enum Phase {
 
 /// The groups of one partition of `__consumer_offsets`.
 ///
-/// A new shard is loading: give it its log as [`Input::Loaded`] and [`Input::LoadedMarker`], then
-/// [`Input::LoadDone`]; until then requests are refused with COORDINATOR_LOAD_IN_PROGRESS. Perform
-/// outputs in their order, and report each [`Output::Append`] once and in order. After
-/// [`Input::Unload`] all that waited has been answered, and a new shard must be made for a new
-/// term.
+/// A new shard is loading. The driver passes the log as [`Input::Loaded`] and
+/// [`Input::LoadedMarker`], followed by [`Input::LoadDone`]. Until completion, requests fail with
+/// COORDINATOR_LOAD_IN_PROGRESS. The driver performs outputs in order, and reports each
+/// [`Output::Append`] once and in order. [`Input::Unload`] fails all waiting requests, and a new
+/// leader epoch needs a new shard.
 #[derive(Debug)]
 pub struct GroupShard {
     pub(super) config: GroupConfig,
@@ -87,27 +87,28 @@ pub struct GroupShard {
     /// Appends that wait for a rewrite to begin.
     pub(super) held: Vec<Write>,
     pub(super) next_sequence: u64,
-    /// How much an append may hold that need not be one batch.
+    /// The batch size limit for appends that may be split.
     pub(super) batch_bytes_max: usize,
-    /// The offset behind the last record known to be in the log.
+    /// The offset after the last record known to be in the log.
     pub(super) next_offset: i64,
-    /// Offsets of transactions without an end, by producer, with the offset of their record.
+    /// The offsets of open transactions, by producer id.
     pub(super) open_transactions: BTreeMap<i64, Vec<super::replay::PendingOffset>>,
-    /// The newest records of kinds that the shard does not know, by key: groups of other protocols,
-    /// written by a broker of Kafka's.
-    pub(super) foreign: BTreeMap<Bytes, Bytes>,
-    /// All topics there are, until the log is loaded.
+    /// The latest undecodable record for each key, such as those that Kafka wrote for other group
+    /// protocols.
+    pub(super) unknown_records: BTreeMap<Bytes, Bytes>,
+    /// The ids of all existing topics, and when they were listed. Set only while loading.
     pub(super) known_topics: Option<(Timestamp, Arc<BTreeSet<Uuid>>)>,
     /// Topics deleted while the shard was being loaded.
-    deleted_early: Vec<(Str, Uuid)>,
-    /// Producers whose transactions ended then, perhaps behind what is read of the log, and whether they were committed.
-    ended_early: Vec<(i64, bool)>,
+    deleted_while_loading: Vec<(Str, Uuid)>,
+    /// Transactions that ended during loading, as producer id and whether it committed. Their
+    /// markers may be after the end of the loaded records.
+    ended_while_loading: Vec<(i64, bool)>,
     pub(super) size: LogSize,
     pub(super) rewrite: Rewrite,
 }
 
 impl GroupShard {
-    /// A shard that is about to be loaded.
+    /// Creates an empty shard in the loading phase.
     #[must_use]
     pub fn new(config: GroupConfig) -> Self {
         Self {
@@ -121,24 +122,25 @@ impl GroupShard {
             batch_bytes_max: GROUP_APPEND_BYTES_MAX,
             next_offset: 0,
             open_transactions: BTreeMap::new(),
-            foreign: BTreeMap::new(),
+            unknown_records: BTreeMap::new(),
             known_topics: None,
-            deleted_early: Vec::new(),
-            ended_early: Vec::new(),
+            deleted_while_loading: Vec::new(),
+            ended_while_loading: Vec::new(),
             size: LogSize::default(),
             rewrite: Rewrite::Idle,
         }
     }
 
-    /// When [`Input::Timer`] is next wanted, and why.
+    /// When the driver must next pass [`Input::Timer`], and why.
     #[must_use]
     pub fn next_timer(&self) -> Option<(Instant, TimerReason)> {
         self.timers.next()
     }
 
-    /// Takes one input and pushes what must happen.
+    /// Handles one input and appends the resulting outputs to `out`.
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
-        // A request that waited meanwhile may come before the timer.
+        // An overdue timer means that the broker stalled. Check on every input, because a queued
+        // request may arrive before the timer.
         let due = self.timers.next().map(|(at, _)| at);
         if due.is_some_and(|at| now.monotonic.since(at) > GROUP_TIMER_LATE) {
             self.renew_sessions(now);
@@ -176,7 +178,7 @@ impl GroupShard {
                 producer_id,
                 committed,
             } => match self.phase {
-                Phase::Loading => self.ended_early.push((producer_id, committed)),
+                Phase::Loading => self.ended_while_loading.push((producer_id, committed)),
                 Phase::Active => self.transaction_ended(now, producer_id, committed),
                 Phase::Unloaded => {}
             },
@@ -188,11 +190,11 @@ impl GroupShard {
             Input::LoadDone => {
                 if self.phase == Phase::Loading {
                     self.phase = Phase::Active;
-                    for (producer_id, committed) in core::mem::take(&mut self.ended_early) {
+                    for (producer_id, committed) in core::mem::take(&mut self.ended_while_loading) {
                         self.end_transaction(now, producer_id, committed);
                     }
-                    self.loaded(now, out);
-                    let deleted = core::mem::take(&mut self.deleted_early);
+                    self.on_load_done(now, out);
+                    let deleted = core::mem::take(&mut self.deleted_while_loading);
                     self.topics_deleted(now, &deleted, out);
                 }
             }
@@ -203,9 +205,9 @@ impl GroupShard {
                 self.batch_bytes_max = bytes.min(GROUP_APPEND_BYTES_MAX);
             }
             Input::AssignmentLate { group, generation } => {
-                self.assignment_late(now, &group, generation, out);
+                self.on_assignment_timeout(now, &group, generation, out);
             }
-            Input::Timer => self.fire(now, out),
+            Input::Timer => self.fire_timers(now, out),
         }
         if self.phase == Phase::Active {
             self.maybe_rewrite(now, out);
@@ -220,15 +222,15 @@ impl GroupShard {
         request: Request,
         out: &mut Vec<Output>,
     ) {
-        let refusal = match self.phase {
+        let rejection = match self.phase {
             Phase::Active => request.check().err(),
             Phase::Loading => Some(GroupError::CoordinatorLoadInProgress),
             Phase::Unloaded => Some(GroupError::NotCoordinator),
         };
-        if let Some(error) = refusal {
+        if let Some(error) = rejection {
             out.push(Output::Reply {
                 ticket,
-                response: request.refused(error),
+                response: request.error_response(error),
             });
             return;
         }
@@ -254,11 +256,11 @@ impl GroupShard {
         out.push(Output::Reply { ticket, response });
     }
 
-    /// Drops a group of which nothing is known and nothing written, nor on its way to the log: a
-    /// record that became durable later would bring it back with its generation lost.
-    pub(super) fn forget_if_nothing(&mut self, id: &Str) {
-        if self.groups.get(id).is_some_and(Group::is_nothing)
-            && !self.changes_under_way().any(|c| c.group() == id)
+    /// Drops a group that has no state and no record in flight. A record that became durable later
+    /// would re-create the group without its generation.
+    pub(super) fn remove_if_unused(&mut self, id: &Str) {
+        if self.groups.get(id).is_some_and(Group::is_unused)
+            && !self.pending_changes().any(|c| c.group() == id)
         {
             self.groups.remove(id);
             self.timers.cancel(&TimerKey::Join(id.clone()));
@@ -272,20 +274,20 @@ impl GroupShard {
         let pending = core::mem::take(&mut self.pending);
         let held = core::mem::take(&mut self.held);
         for write in pending.into_iter().map(|p| p.write).chain(held) {
-            for (ticket, _) in write.readers {
+            for (ticket, _) in write.waiting_fetches {
                 out.push(Output::Reply {
                     ticket,
                     response: Response::OffsetFetch(Err(error)),
                 });
             }
-            match write.then {
-                Then::Reply(ticket, response) => {
+            match write.completion {
+                Completion::Reply(ticket, response) => {
                     out.push(Output::Reply {
                         ticket,
-                        response: failed(&response, error),
+                        response: to_error_response(&response, error),
                     });
                 }
-                Then::Deleted {
+                Completion::Deleted {
                     ticket: Some(ticket),
                     ..
                 } => {
@@ -294,30 +296,30 @@ impl GroupShard {
                         response: Response::Delete(Err(error)),
                     });
                 }
-                // Those who wait for these are members, below.
+                // Members wait for the other writes, and are failed below.
                 _ => {}
             }
         }
         for group in core::mem::take(&mut self.groups).values() {
             for member in group.classic.members() {
-                release(member, error, out);
+                fail_waiting_requests(member, error, out);
             }
         }
         self.open_transactions.clear();
-        self.foreign.clear();
+        self.unknown_records.clear();
         self.timers.clear();
         self.rewrite = Rewrite::Idle;
     }
 
-    fn fire(&mut self, now: Now, out: &mut Vec<Output>) {
-        let mark = self.timers.mark();
-        while let Some((key, reason)) = self.timers.pop(now.monotonic, mark) {
+    fn fire_timers(&mut self, now: Now, out: &mut Vec<Output>) {
+        let cutoff = self.timers.cutoff();
+        while let Some((key, reason)) = self.timers.pop(now.monotonic, cutoff) {
             match (key, reason) {
                 (TimerKey::Session(group, member), _) => {
                     self.session_expired(now, &group, &member, out);
                 }
                 (TimerKey::Join(group), TimerReason::InitialDelay) => {
-                    self.initial_delay_over(now, &group, out);
+                    self.on_initial_delay_expired(now, &group, out);
                 }
                 (TimerKey::Join(group), _) => self.complete_join(now, &group, out),
                 (TimerKey::PendingSync(group), _) => self.pending_sync_expired(now, &group, out),
@@ -336,8 +338,8 @@ impl GroupShard {
         self.timers.set(key, reason, now.monotonic.after(after));
     }
 
-    /// Gives a member its session time-out anew.
-    pub(super) fn heard_of(&mut self, now: Now, group: &Str, member: &Str) {
+    /// Restarts a member's session timeout.
+    pub(super) fn renew_session(&mut self, now: Now, group: &Str, member: &Str) {
         let Some(timeout) = self
             .groups
             .get(group)
@@ -354,8 +356,8 @@ impl GroupShard {
         );
     }
 
-    /// Gives all members a session from now on to show themselves, as after loading. A new one sends no
-    /// heartbeats yet: it has its own time.
+    /// Restarts all session timeouts, as after loading. New members do not heartbeat yet, and keep
+    /// their join timeout.
     fn renew_sessions(&mut self, now: Now) {
         let groups = self.groups.iter();
         let members = groups.flat_map(|(id, group)| {
@@ -364,7 +366,7 @@ impl GroupShard {
         });
         let members: Vec<(Str, Str)> = members.collect();
         for (group, member) in &members {
-            self.heard_of(now, group, member);
+            self.renew_session(now, group, member);
             let group = self.groups.get_mut(group);
             if let Some(member) = group.and_then(|group| group.classic.member_mut(member)) {
                 member.may_lack_id = true;
@@ -372,14 +374,14 @@ impl GroupShard {
         }
     }
 
-    /// The groups of a topic that is gone lose their offsets of it, those under way included.
+    /// Deletes the offsets of deleted topics, including offsets in flight.
     fn topics_deleted(&mut self, now: Now, topics: &[(Str, Uuid)], out: &mut Vec<Output>) {
         match self.phase {
             Phase::Active => {}
-            Phase::Loading => return self.deleted_early.extend_from_slice(topics),
+            Phase::Loading => return self.deleted_while_loading.extend_from_slice(topics),
             Phase::Unloaded => return,
         }
-        let gone = |topic: &Str, stored: &StoredOffset| {
+        let is_deleted = |topic: &Str, stored: &StoredOffset| {
             topics
                 .iter()
                 .any(|(name, id)| name == topic && stored.fits(*id))
@@ -388,12 +390,14 @@ impl GroupShard {
         for (id, group) in &self.groups {
             for (topic, topic_id) in topics {
                 let partitions = group.offsets.get(topic).into_iter().flatten();
-                let gone = partitions.filter(|(_, stored)| stored.fits(*topic_id));
-                changes.extend(gone.map(|(partition, _)| (id.clone(), topic.clone(), *partition)));
+                let is_deleted = partitions.filter(|(_, stored)| stored.fits(*topic_id));
+                changes.extend(
+                    is_deleted.map(|(partition, _)| (id.clone(), topic.clone(), *partition)),
+                );
             }
         }
-        // From the oldest on: the last may be for another topic, which has got the name.
-        for change in self.changes_under_way() {
+        // Oldest first, because the last commit may be for a re-created topic of the same name.
+        for change in self.pending_changes() {
             let Change::Offset {
                 group,
                 topic,
@@ -403,10 +407,10 @@ impl GroupShard {
             else {
                 continue;
             };
-            let place = (group.clone(), topic.clone(), *partition);
-            match gone(topic, stored) {
-                true => changes.insert(place),
-                false => changes.remove(&place),
+            let key = (group.clone(), topic.clone(), *partition);
+            match is_deleted(topic, stored) {
+                true => changes.insert(key),
+                false => changes.remove(&key),
             };
         }
         if changes.is_empty() {
@@ -421,17 +425,17 @@ impl GroupShard {
                 stored: None,
             })
             .collect();
-        self.append_in_parts(now, changes, Then::Nothing, out);
+        self.append_in_parts(now, changes, Completion::Nothing, out);
     }
 }
 
-/// Answers what a member waits for.
-pub(super) fn release(member: &Member, error: GroupError, out: &mut Vec<Output>) {
+/// Fails the member's waiting requests.
+pub(super) fn fail_waiting_requests(member: &Member, error: GroupError, out: &mut Vec<Output>) {
     if let Some(ticket) = member.awaiting_join {
-        let answer = JoinAnswer::refused(member.id.clone(), error);
+        let result = JoinResult::rejected(member.id.clone(), error);
         out.push(Output::Reply {
             ticket,
-            response: Response::Join(answer),
+            response: Response::Join(result),
         });
     }
     if let Some(ticket) = member.awaiting_sync {
@@ -442,14 +446,14 @@ pub(super) fn release(member: &Member, error: GroupError, out: &mut Vec<Output>)
     }
 }
 
-/// Milliseconds as clients send them: a negative number is none.
+/// Converts a client's timeout. A negative value becomes zero.
 pub(super) fn millis(ms: i32) -> Duration {
     Duration::from_millis(u64::try_from(ms).unwrap_or(0))
 }
 
-/// The refusal in place of an answer.
-pub(super) fn failed(answer: &Response, error: GroupError) -> Response {
-    match answer {
+/// An error response of the same type as `response`.
+pub(super) fn to_error_response(response: &Response, error: GroupError) -> Response {
+    match response {
         Response::OffsetDelete(_) => Response::OffsetDelete(Err(error)),
         Response::Delete(_) => Response::Delete(Err(error)),
         _ => Response::OffsetCommit(Err(error)),

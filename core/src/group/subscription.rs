@@ -1,8 +1,8 @@
-//! The topics in a consumer's subscription (`ConsumerProtocolSubscription`).
+//! Parses the topics from a `ConsumerProtocolSubscription`.
 //!
-//! The metadata of a member is its assignor's business. The broker looks only at the topics, which
-//! every version of the subscription starts with, so that it can tell which offsets are in use
-//! (KIP-211, KIP-496). Whatever does not parse is "unknown", never an error.
+//! Member metadata belongs to the assignor. The broker reads only the topics, with which every
+//! version starts, to determine which offsets are in use (KIP-211, KIP-496). Metadata that does not
+//! parse means an unknown subscription, not an error.
 
 use alloc::vec::Vec;
 
@@ -18,7 +18,7 @@ pub(super) fn subscribed_topics(metadata: &[u8]) -> Option<Vec<Str>> {
         return None;
     }
     let count = usize::try_from(i32::from_be_bytes(take(&mut rest)?)).ok()?;
-    // Every name takes two bytes at least: no more room is made than the bytes at hand can fill.
+    // Each name takes at least two bytes, which bounds the allocation by the input size.
     if count > rest.len() / 2 || count > GROUP_SUBSCRIBED_TOPICS_MAX {
         return None;
     }
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_subscription_say_nothing() {
+    fn malformed_subscription_is_unknown() {
         for bytes in [
             &b""[..],
             &[0, 0],

@@ -1,4 +1,4 @@
-//! SyncGroup and Heartbeat: what a member does between two rebalances.
+//! SyncGroup and Heartbeat handling.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -10,7 +10,7 @@ use super::{
     classic::{ClassicGroup, GroupState},
     request::{Assignment, GroupError, Heartbeat, Response, SyncGroup},
     shard::GroupShard,
-    writes::Then,
+    writes::Completion,
 };
 use crate::time::Now;
 
@@ -39,7 +39,7 @@ impl GroupShard {
         request: &SyncGroup,
         out: &mut Vec<Output>,
     ) {
-        let answer = match self.sync_now(ticket, request, out) {
+        let result = match self.sync_now(ticket, request, out) {
             Ok(None) => {
                 let (id, member) = (&request.group_id, &request.member_id);
                 if self
@@ -56,11 +56,11 @@ impl GroupShard {
         };
         out.push(Output::Reply {
             ticket,
-            response: Response::Sync(answer),
+            response: Response::Sync(result),
         });
     }
 
-    /// The answer, or `None` if the member has to wait for its leader.
+    /// Returns the assignment, or `None` if the member must wait for the leader.
     fn sync_now(
         &mut self,
         ticket: Ticket,
@@ -85,7 +85,7 @@ impl GroupShard {
                     .member_mut(&request.member_id)
                     .ok_or(GroupError::UnknownMemberId)?;
                 if let Some(earlier) = member.awaiting_sync.replace(ticket) {
-                    // Its client gave it up and asks again.
+                    // The client abandoned the earlier request and is retrying.
                     let response = Response::Sync(Err(GroupError::RebalanceInProgress));
                     out.push(Output::Reply {
                         ticket: earlier,
@@ -108,14 +108,15 @@ impl GroupShard {
         }
     }
 
-    /// Writes the leader's assignment; members it left out get an empty one.
+    /// Writes the leader's assignment. Members that it omits get an empty one.
     fn assign(&mut self, now: Now, request: &SyncGroup, out: &mut Vec<Output>) {
         let Some((id, group)) = self.groups.get_key_value(&request.group_id) else {
             return;
         };
         let (id, generation) = (id.clone(), group.classic.generation);
         if group.classic.assigning == Some(generation) {
-            // The leader asks again while its first answer is on its way to the log: that counts.
+            // The leader is retrying while its first assignment is in flight. The first one
+            // applies.
             return;
         }
         let mut assignment: BTreeMap<Str, Bytes> = group
@@ -124,15 +125,15 @@ impl GroupShard {
             .map(|m| (m.id.clone(), Bytes::new()))
             .collect();
         for (member, bytes) in &request.assignments {
-            if let Some(place) = assignment.get_mut(member) {
-                *place = Bytes::copy_from_slice(bytes);
+            if let Some(slot) = assignment.get_mut(member) {
+                *slot = Bytes::copy_from_slice(bytes);
             }
         }
         if let Some(group) = self.groups.get_mut(&id) {
             group.classic.assigning = Some(generation);
         }
         let written = assignment.clone();
-        let then = Then::Assigned {
+        let completion = Completion::Assigned {
             group: id.clone(),
             generation,
             assignment,
@@ -141,12 +142,12 @@ impl GroupShard {
             now,
             &id,
             |m| written.get(&m.id).cloned().unwrap_or_default(),
-            then,
+            completion,
             out,
         );
     }
 
-    /// The assignment is durable: hand it out, if the group still waits for it.
+    /// Distributes an assignment that became durable, if the group still waits for it.
     pub(super) fn assigned(
         &mut self,
         now: Now,
@@ -170,12 +171,13 @@ impl GroupShard {
         };
         group.transition(GroupState::Stable, now.wall);
         let ids = group.member_ids();
-        self.answer_syncs(now, id, Ok(shared), &ids, out);
+        self.complete_syncs(now, id, Ok(shared), &ids, out);
     }
 
-    /// The log does not take the assignment. This broker may be cut off from the others, and the leader has gone to look for the
-    /// next coordinator: those who wait are to follow it there. If it is only slow, they come back and wait on.
-    pub(super) fn assignment_late(
+    /// Handles an assignment whose append timed out. This broker may be partitioned from the
+    /// cluster, and the leader is already rediscovering the coordinator, so the waiting members
+    /// must do the same. If the append is only slow, they return and keep waiting.
+    pub(super) fn on_assignment_timeout(
         &mut self,
         now: Now,
         id: &Str,
@@ -189,11 +191,11 @@ impl GroupShard {
         if let Some(group) = group.filter(waits) {
             let ids = group.member_ids();
             let error = GroupError::CoordinatorNotAvailable;
-            self.answer_syncs(now, id, Err(error), &ids, out);
+            self.complete_syncs(now, id, Err(error), &ids, out);
         }
     }
 
-    /// The assignment is not durable: everyone joins again.
+    /// Starts a rebalance after the assignment's append failed.
     pub(super) fn assignment_failed(
         &mut self,
         now: Now,
@@ -209,13 +211,13 @@ impl GroupShard {
             return;
         }
         let ids = group.member_ids();
-        self.answer_syncs(now, id, Err(error), &ids, out);
+        self.complete_syncs(now, id, Err(error), &ids, out);
         self.prepare_rebalance(now, id, out);
     }
 
-    /// Answers the SyncGroups that wait, each with its member's own assignment, and gives those
-    /// members a whole session from now on: their heartbeats were excused while they waited.
-    pub(super) fn answer_syncs(
+    /// Completes the waiting SyncGroups, each with its member's assignment. Restarts those members'
+    /// sessions, because they sent no heartbeats while waiting.
+    pub(super) fn complete_syncs(
         &mut self,
         now: Now,
         id: &Str,
@@ -234,15 +236,15 @@ impl GroupShard {
             let Some(ticket) = member.awaiting_sync.take() else {
                 continue;
             };
-            let answer = shared.clone().map(|a| Assignment {
+            let result = shared.clone().map(|a| Assignment {
                 assignment: member.assignment.clone(),
                 ..a
             });
             out.push(Output::Reply {
                 ticket,
-                response: Response::Sync(answer),
+                response: Response::Sync(result),
             });
-            self.heard_of(now, id, member_id);
+            self.renew_session(now, id, member_id);
         }
     }
 
@@ -268,7 +270,7 @@ impl GroupShard {
         }
         let member = group.member(&request.member_id).map(|m| m.id.clone());
         if let Some(member) = member {
-            self.heard_of(now, &id, &member);
+            self.renew_session(now, &id, &member);
         }
         if state == GroupState::PreparingRebalance {
             return Err(GroupError::RebalanceInProgress);

@@ -1,8 +1,7 @@
-//! The timers of a shard: one ordered map of deadlines, so that the same inputs fire in the same
-//! order everywhere.
+//! The shard's timers. One ordered map of deadlines makes the firing order deterministic.
 //!
-//! A timer is named by what it is for; setting it again replaces it. Timers that fall due at one
-//! instant fire in the order in which they were set.
+//! Setting a timer replaces any timer with the same key. Timers with the same deadline fire in the
+//! order in which they were set.
 
 use alloc::collections::BTreeMap;
 
@@ -10,29 +9,27 @@ use ottla_wire::Str;
 
 use crate::time::Instant;
 
-/// Why a shard wants to be woken.
+/// The purpose of a shard's timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TimerReason {
-    /// When a member has not been heard of for its session time-out, or a member that was given an
-    /// id has not come back with it.
+    /// A member's session expires, or a pending member has not rejoined with its assigned id.
     Session,
-    /// When a new group has waited long enough for its first members
-    /// (`group.initial.rebalance.delay.ms`).
+    /// A new group's `group.initial.rebalance.delay.ms` ends.
     InitialDelay,
-    /// When a rebalance has waited long enough for members to join again.
+    /// A rebalance stops waiting for members to rejoin.
     RebalanceTimeout,
-    /// When a generation has waited long enough for members to ask for their assignment.
+    /// A generation stops waiting for members to send SyncGroup.
     PendingSync,
-    /// When offsets and empty groups are looked through for expired ones.
+    /// The periodic check for expired offsets and empty groups is due.
     OffsetExpiry,
 }
 
-/// Which timer.
+/// Identifies a timer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum TimerKey {
     /// [`TimerReason::Session`] of a group's member, pending or not.
     Session(Str, Str),
-    /// The end of the joining phase of a group: one at a time, for one of two reasons.
+    /// The end of a group's join phase: either the initial delay or the rebalance timeout.
     Join(Str),
     /// [`TimerReason::PendingSync`] of a group.
     PendingSync(Str),
@@ -40,7 +37,7 @@ pub(super) enum TimerKey {
     OffsetExpiry,
 }
 
-/// Deadlines, by time and by name.
+/// Deadlines, indexed by time and by key.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     due: BTreeMap<(Instant, u64), (TimerKey, TimerReason)>,
@@ -57,8 +54,8 @@ impl Timers {
     }
 
     pub(super) fn cancel(&mut self, key: &TimerKey) {
-        if let Some(place) = self.set.remove(key) {
-            self.due.remove(&place);
+        if let Some(slot) = self.set.remove(key) {
+            self.due.remove(&slot);
         }
     }
 
@@ -68,20 +65,20 @@ impl Timers {
             .map(|((at, _), (_, reason))| (*at, *reason))
     }
 
-    /// A mark between the timers that have been set and those that will be.
-    pub(super) fn mark(&self) -> u64 {
+    /// A value that separates the timers set so far from those set later.
+    pub(super) fn cutoff(&self) -> u64 {
         self.count
     }
 
-    /// Takes the first timer that is due at `now`, of those set before the mark: what a timer that
-    /// fires sets is for another time, even if that is at once.
-    pub(super) fn pop(&mut self, now: Instant, mark: u64) -> Option<(TimerKey, TimerReason)> {
-        let place = *self
+    /// Removes the first timer that is due at `now` and was set before `cutoff`. A timer set by a
+    /// firing timer thus waits for the next step, even if it is already due.
+    pub(super) fn pop(&mut self, now: Instant, cutoff: u64) -> Option<(TimerKey, TimerReason)> {
+        let slot = *self
             .due
             .range(..=(now, u64::MAX))
-            .map(|(place, _)| place)
-            .find(|(_, count)| *count <= mark)?;
-        let (key, reason) = self.due.remove(&place)?;
+            .map(|(slot, _)| slot)
+            .find(|(_, count)| *count <= cutoff)?;
+        let (key, reason) = self.due.remove(&slot)?;
         self.set.remove(&key);
         Some((key, reason))
     }
@@ -109,14 +106,14 @@ mod tests {
             TimerReason::OffsetExpiry,
             Instant(9),
         );
-        assert_eq!(timers.pop(Instant(8), timers.mark()), None);
+        assert_eq!(timers.pop(Instant(8), timers.cutoff()), None);
         assert_eq!(timers.next(), Some((Instant(9), TimerReason::OffsetExpiry)));
-        assert!(timers.pop(Instant(9), timers.mark()).is_some());
-        assert_eq!(timers.pop(Instant(99), timers.mark()), None);
+        assert!(timers.pop(Instant(9), timers.cutoff()).is_some());
+        assert_eq!(timers.pop(Instant(99), timers.cutoff()), None);
     }
 
     #[test]
-    fn a_timer_set_after_the_mark_waits_though_it_is_due() {
+    fn timer_set_after_the_cutoff_does_not_fire_even_if_due() {
         let mut timers = Timers::default();
         let set = |timers: &mut Timers| {
             timers.set(
@@ -126,11 +123,11 @@ mod tests {
             );
         };
         set(&mut timers);
-        let mark = timers.mark();
-        assert!(timers.pop(Instant(1), mark).is_some());
+        let cutoff = timers.cutoff();
+        assert!(timers.pop(Instant(1), cutoff).is_some());
         set(&mut timers);
-        assert_eq!(timers.pop(Instant(1), mark), None);
-        assert!(timers.pop(Instant(1), timers.mark()).is_some());
+        assert_eq!(timers.pop(Instant(1), cutoff), None);
+        assert!(timers.pop(Instant(1), timers.cutoff()).is_some());
     }
 
     #[test]
@@ -148,11 +145,11 @@ mod tests {
             Instant(1),
         );
         assert_eq!(
-            timers.pop(Instant(1), timers.mark()).map(|(key, _)| key),
+            timers.pop(Instant(1), timers.cutoff()).map(|(key, _)| key),
             Some(TimerKey::PendingSync(b))
         );
         assert_eq!(
-            timers.pop(Instant(1), timers.mark()).map(|(key, _)| key),
+            timers.pop(Instant(1), timers.cutoff()).map(|(key, _)| key),
             Some(TimerKey::Join(a))
         );
     }

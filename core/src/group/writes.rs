@@ -1,5 +1,4 @@
-//! What a shard writes: in which order, in how large parts, and what follows when it is durable or
-//! has failed.
+//! The shard's appends: ordering, splitting into batches, and completion on success or failure.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -11,11 +10,11 @@ use super::{
     classic::{ClassicGroup, GroupState},
     records::{StoredOffset, group_record, offset_record},
     request::{GroupError, OffsetFetch, Response},
-    shard::{GroupShard, failed},
+    shard::{GroupShard, to_error_response},
 };
 use crate::time::{Now, Timestamp};
 
-/// What an append changes once it is durable.
+/// A state change that applies once its append is durable.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     Offset {
@@ -50,44 +49,43 @@ impl Change {
     }
 }
 
-/// What follows when an append is durable, or has failed.
+/// The action to take when an append succeeds or fails.
 #[derive(Clone, Debug)]
-pub(super) enum Then {
+pub(super) enum Completion {
     Nothing,
-    /// Answer with this.
+    /// Send this response.
     Reply(Ticket, Response),
-    /// Answer, and bring the group back to life if the append failed.
+    /// Respond to DeleteGroups, and restore the group if the append failed.
     Deleted {
         ticket: Option<Ticket>,
         group: Str,
         since: Option<Timestamp>,
     },
-    /// Hand out the assignment of a generation.
+    /// Distribute a generation's assignment.
     Assigned {
         group: Str,
         generation: i32,
         assignment: BTreeMap<Str, Bytes>,
     },
-    /// Answer a static member that took its old place, or give the place back.
+    /// Respond to a returning static member, and revert the replacement if the append failed.
     Replaced(super::join::Replacement),
-    /// A part of the log's rewrite.
+    /// A batch of a log rewrite.
     Rewritten {
         first: bool,
         last: bool,
     },
 }
 
-/// What is to be written, and what depends on it.
+/// The changes of one append, and the requests that wait for it.
 #[derive(Clone, Debug)]
 pub(super) struct Write {
     pub(super) changes: Vec<Change>,
-    pub(super) then: Then,
-    /// Fetches of offsets that this changes, or an earlier one: answered when its fate is known, so
-    /// that a client which commits and asks sees what it committed.
-    pub(super) readers: Vec<(Ticket, OffsetFetch)>,
+    pub(super) completion: Completion,
+    /// OffsetFetch requests that complete with this write, so that a client reads its own commits.
+    pub(super) waiting_fetches: Vec<(Ticket, OffsetFetch)>,
 }
 
-/// An append under way.
+/// An append in flight.
 #[derive(Clone, Debug)]
 pub(super) struct Pending {
     sequence: u64,
@@ -97,18 +95,18 @@ pub(super) struct Pending {
 }
 
 impl GroupShard {
-    /// Writes changes as one batch, behind all earlier ones.
+    /// Appends the changes as one batch, after all earlier appends.
     pub(super) fn append(
         &mut self,
         now: Now,
         changes: Vec<Change>,
-        then: Then,
+        completion: Completion,
         out: &mut Vec<Output>,
     ) {
         let write = Write {
             changes,
-            then,
-            readers: Vec::new(),
+            completion,
+            waiting_fetches: Vec::new(),
         };
         if let Some(write) = self.hold_if_waiting(write) {
             self.write(now, write, out);
@@ -119,17 +117,17 @@ impl GroupShard {
         let records: Result<Vec<_>, _> = write.changes.iter().map(Change::record).collect();
         match records {
             Ok(records) => self.emit(records, write, out),
-            // What no record holds, the log would refuse: it fails alone, and at once.
-            Err(_) => self.undo(now, write, AppendFailure::TooLarge, out),
+            // A change that cannot be encoded fails immediately, without affecting other writes.
+            Err(_) => self.fail_write(now, write, AppendFailure::TooLarge, out),
         }
     }
 
-    /// As [`Self::append`] for changes that need not be one batch: in as many as they take.
+    /// Like [`Self::append`], but splits the changes into batches within the size limit.
     pub(super) fn append_in_parts(
         &mut self,
         now: Now,
         changes: Vec<Change>,
-        then: Then,
+        completion: Completion,
         out: &mut Vec<Output>,
     ) {
         let mut part = Vec::new();
@@ -138,17 +136,17 @@ impl GroupShard {
             let size = change.record().map_or(0, |record| record.size());
             if bytes + size > self.batch_bytes_max && !part.is_empty() {
                 self.count_writes(&part, 1);
-                self.append(now, core::mem::take(&mut part), Then::Nothing, out);
+                self.append(now, core::mem::take(&mut part), Completion::Nothing, out);
                 bytes = 0;
             }
             bytes += size;
             part.push(change);
         }
         self.count_writes(&part, 1);
-        self.append(now, part, then, out);
+        self.append(now, part, completion, out);
     }
 
-    /// Counts an append among those that change the offsets of its groups.
+    /// Adds `by` to `pending_writes` of each group whose offsets the changes affect.
     pub(super) fn count_writes(&mut self, changes: &[Change], by: isize) {
         let mut last: Option<&Str> = None;
         for change in changes
@@ -178,7 +176,7 @@ impl GroupShard {
     }
 
     fn take_pending(&mut self, sequence: u64) -> Option<Pending> {
-        // An append from before an unload is nobody's any more.
+        // Ignore appends from before an unload.
         if self.pending.front()?.sequence == sequence {
             self.pending.pop_front()
         } else {
@@ -201,8 +199,8 @@ impl GroupShard {
         self.next_offset = offset.saturating_add(pending.records);
         let Write {
             changes,
-            then,
-            readers,
+            completion,
+            waiting_fetches,
         } = pending.write;
         self.count_writes(&changes, -1);
         let mut touched: Vec<Str> = Vec::new();
@@ -210,19 +208,19 @@ impl GroupShard {
             if touched.last() != Some(change.group()) {
                 touched.push(change.group().clone());
             }
-            if !self.foreign.is_empty()
+            if !self.unknown_records.is_empty()
                 && let Ok(record) = change.record()
             {
-                self.forget_foreign(&record.key);
+                self.remove_unknown_record(&record.key);
             }
             self.apply(now, change);
         }
-        match then {
-            Then::Nothing => {}
-            Then::Reply(ticket, response) => out.push(Output::Reply { ticket, response }),
-            Then::Deleted { ticket, group, .. } => {
-                // The tombstones took the offsets, unless those of an earlier part found no room on the disk;
-                // what is left is the group itself.
+        match completion {
+            Completion::Nothing => {}
+            Completion::Reply(ticket, response) => out.push(Output::Reply { ticket, response }),
+            Completion::Deleted { ticket, group, .. } => {
+                // The tombstones removed the offsets, unless an earlier batch failed on a full
+                // disk. Only the membership remains to be reset.
                 let mut result = Ok(());
                 if let Some(group) = self.groups.get_mut(&group)
                     && group.classic.is(GroupState::Dead)
@@ -239,19 +237,23 @@ impl GroupShard {
                     });
                 }
             }
-            Then::Assigned {
+            Completion::Assigned {
                 group,
                 generation,
                 assignment,
             } => {
                 self.assigned(now, &group, generation, assignment, out);
             }
-            Then::Replaced(replacement) => self.replaced(now, replacement, None, out),
-            Then::Rewritten { first, last } => self.rewritten(first, last, offset, out),
+            Completion::Replaced(replacement) => {
+                self.complete_replacement(now, replacement, None, out)
+            }
+            Completion::Rewritten { first, last } => {
+                self.on_rewrite_durable(first, last, offset, out)
+            }
         }
-        self.answer_readers(readers, out);
+        self.complete_fetches(waiting_fetches, out);
         for group in touched {
-            self.forget_if_nothing(&group);
+            self.remove_if_unused(&group);
         }
     }
 
@@ -265,11 +267,11 @@ impl GroupShard {
         let Some(pending) = self.take_pending(sequence) else {
             return;
         };
-        self.undo(now, pending.write, failure, out);
+        self.fail_write(now, pending.write, failure, out);
     }
 
-    /// What was to be written is not, nor will it be: everything is as if it had not been asked for.
-    pub(super) fn undo(
+    /// Reverts the effects of a failed write, and fails the requests that wait for it.
+    pub(super) fn fail_write(
         &mut self,
         now: Now,
         write: Write,
@@ -278,21 +280,21 @@ impl GroupShard {
     ) {
         let Write {
             changes,
-            then,
-            readers,
+            completion,
+            waiting_fetches,
         } = write;
         let error = GroupError::from(failure);
         self.count_writes(&changes, -1);
-        match then {
-            Then::Nothing => {}
-            Then::Rewritten { .. } => self.rewrite_failed(),
-            Then::Reply(ticket, response) => {
+        match completion {
+            Completion::Nothing => {}
+            Completion::Rewritten { .. } => self.rewrite_failed(),
+            Completion::Reply(ticket, response) => {
                 out.push(Output::Reply {
                     ticket,
-                    response: failed(&response, error),
+                    response: to_error_response(&response, error),
                 });
             }
-            Then::Deleted {
+            Completion::Deleted {
                 ticket,
                 group,
                 since,
@@ -309,25 +311,31 @@ impl GroupShard {
                     });
                 }
             }
-            Then::Assigned {
+            Completion::Assigned {
                 group, generation, ..
             } => {
                 self.assignment_failed(now, &group, generation, error, out);
             }
-            Then::Replaced(replacement) => self.replaced(now, replacement, Some(error), out),
+            Completion::Replaced(replacement) => {
+                self.complete_replacement(now, replacement, Some(error), out)
+            }
         }
         match failure {
-            // Whoever leads now may have the record: what was there before may be old.
+            // The new leader may have the record, so the local offsets may be stale.
             AppendFailure::NotLeader => {
-                out.extend(readers.into_iter().map(|(ticket, _)| Output::Reply {
-                    ticket,
-                    response: Response::OffsetFetch(Err(error)),
-                }));
+                out.extend(
+                    waiting_fetches
+                        .into_iter()
+                        .map(|(ticket, _)| Output::Reply {
+                            ticket,
+                            response: Response::OffsetFetch(Err(error)),
+                        }),
+                );
             }
-            _ => self.answer_readers(readers, out),
+            _ => self.complete_fetches(waiting_fetches, out),
         }
         for change in &changes {
-            self.forget_if_nothing(change.group());
+            self.remove_if_unused(change.group());
         }
     }
 
@@ -338,7 +346,7 @@ impl GroupShard {
     }
 
     /// The changes that are not durable yet, oldest first.
-    pub(super) fn changes_under_way(&self) -> impl Iterator<Item = &Change> {
+    pub(super) fn pending_changes(&self) -> impl Iterator<Item = &Change> {
         self.pending
             .iter()
             .map(|p| &p.write)

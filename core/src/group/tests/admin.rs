@@ -3,21 +3,21 @@
 use super::*;
 
 fn describe(f: &mut Fixture, group: &str) -> Result<GroupDescription, GroupError> {
-    match f.ask(Request::Describe(group.into())) {
+    match f.call(Request::Describe(group.into())) {
         Response::Describe(result) => result,
         other => panic!("{other:?}"),
     }
 }
 
 fn delete(f: &mut Fixture, group: &str) -> Result<(), GroupError> {
-    match f.ask(Request::Delete(group.into())) {
+    match f.call(Request::Delete(group.into())) {
         Response::Delete(result) => result,
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn a_stable_group_is_described_in_full_and_a_rebalancing_one_without_its_metadata() {
+fn describe_returns_member_metadata_only_for_a_stable_group() {
     let mut f = Fixture::new();
     assert_eq!(describe(&mut f, "g"), Err(GroupError::GroupIdNotFound));
     f.stable("g", 2);
@@ -43,13 +43,13 @@ fn a_stable_group_is_described_in_full_and_a_rebalancing_one_without_its_metadat
         ("PreparingRebalance", "", 3)
     );
     assert!(it.members.iter().all(|m| m.metadata.is_empty()));
-    // What they were assigned is theirs until they are assigned anew.
+    // Members keep their assignment until they get a new one.
     let assigned = it.members.iter().filter(|m| !m.assignment.is_empty());
     assert_eq!(assigned.count(), 2);
 }
 
 #[test]
-fn groups_are_listed_by_state_and_type_whatever_the_case() {
+fn list_filters_by_state_and_type_case_insensitively() {
     let mut f = Fixture::new();
     f.stable("stable", 1);
     f.commit("simple", None, 1).unwrap();
@@ -58,7 +58,7 @@ fn groups_are_listed_by_state_and_type_whatever_the_case() {
             states: states.iter().map(|s| Str::from(*s)).collect(),
             types: types.iter().map(|s| Str::from(*s)).collect(),
         };
-        let Response::List(Ok(groups)) = f.ask(Request::List(filter)) else {
+        let Response::List(Ok(groups)) = f.call(Request::List(filter)) else {
             panic!()
         };
         groups
@@ -74,7 +74,7 @@ fn groups_are_listed_by_state_and_type_whatever_the_case() {
 }
 
 #[test]
-fn only_a_group_without_members_is_deleted_and_then_for_good() {
+fn only_an_empty_group_is_deleted_and_deletion_is_durable() {
     let mut f = Fixture::new();
     assert_eq!(delete(&mut f, "g"), Err(GroupError::GroupIdNotFound));
     let members = f.stable("g", 1);
@@ -91,7 +91,7 @@ fn only_a_group_without_members_is_deleted_and_then_for_good() {
 }
 
 #[test]
-fn a_group_on_its_way_out_takes_nothing_and_comes_back_if_it_cannot_be_deleted() {
+fn dead_group_rejects_requests_and_is_restored_if_deletion_fails() {
     let mut f = Fixture::new();
     f.commit("g", None, 3).unwrap();
     f.is_durable_at_once = false;
@@ -108,12 +108,12 @@ fn a_group_on_its_way_out_takes_nothing_and_comes_back_if_it_cannot_be_deleted()
     assert_eq!(delete(&mut f, "g"), Err(GroupError::GroupIdNotFound));
     assert!(f.fail_one(AppendFailure::NotAvailable));
     let expected = Response::Delete(Err(GroupError::CoordinatorNotAvailable));
-    assert_eq!(f.answer(deleting), Some(&expected));
+    assert_eq!(f.response(deleting), Some(&expected));
     assert_eq!((f.state("g"), f.fetch("g")), (Some(GroupState::Empty), 3));
 }
 
 #[test]
-fn a_deletion_takes_the_commits_under_way_along() {
+fn deletion_includes_commits_in_flight() {
     let mut f = Fixture::new();
     f.commit("g", None, 1).unwrap();
     f.is_durable_at_once = false;
@@ -128,7 +128,7 @@ fn a_deletion_takes_the_commits_under_way_along() {
 }
 
 #[test]
-fn a_deletion_of_which_one_part_finds_no_room_is_not_answered_as_done() {
+fn deletion_fails_if_one_of_its_batches_hits_a_full_disk() {
     let mut f = Fixture::new();
     let mut request = Fixture::commit_request("g", None, 3);
     let partitions = &mut request.topics[0].partitions;
@@ -137,14 +137,14 @@ fn a_deletion_of_which_one_part_finds_no_room_is_not_answered_as_done() {
         ..partitions[0].clone()
     });
     f.send(Request::OffsetCommit(request));
-    // Each tombstone is a part by itself.
+    // Each tombstone is a separate batch.
     f.step(Input::BatchBytesMax(1));
     f.is_durable_at_once = false;
     let ticket = f.send(Request::Delete("g".into()));
     assert!(f.fail_one(AppendFailure::Full));
     f.commit_all();
     let expected = Response::Delete(Err(GroupError::CoordinatorNotAvailable));
-    assert_eq!(f.answer(ticket), Some(&expected));
+    assert_eq!(f.response(ticket), Some(&expected));
     assert_eq!(f.fetch("g"), 3);
     f.is_durable_at_once = true;
     assert_eq!(delete(&mut f, "g"), Ok(()));

@@ -1,9 +1,9 @@
-//! What is larger than a record, a batch or a group can hold.
+//! Size limits of records, batches and groups.
 
 use super::*;
 
 #[test]
-fn a_join_with_strings_that_no_record_holds_is_refused_and_leaves_nothing() {
+fn join_with_oversized_strings_is_rejected_and_creates_no_group() {
     let mut f = Fixture::new();
     let long = Str::from("é".repeat(16_384));
     let plain = f.join_request("g", "");
@@ -46,11 +46,11 @@ fn a_join_with_strings_that_no_record_holds_is_refused_and_leaves_nothing() {
 }
 
 #[test]
-fn a_member_that_no_record_holds_fails_the_assignment_and_not_the_shard() {
+fn unencodable_member_fails_the_assignment_but_not_the_shard() {
     let mut f = Fixture::new();
     let request = f.join_request("g", "");
     let ticket = f.send_as(&"c".repeat(40_000), Request::Join(request));
-    f.pass(DELAY);
+    f.advance(DELAY);
     let joined = f.joined(ticket);
     let ticket = f.sync("g", &joined, &[(&joined.member_id, "p")]);
     assert_eq!(f.synced(ticket), Err(GroupError::UnknownServerError));
@@ -60,7 +60,7 @@ fn a_member_that_no_record_holds_fails_the_assignment_and_not_the_shard() {
 }
 
 #[test]
-fn of_protocols_with_one_name_the_first_counts() {
+fn first_of_duplicate_protocol_names_is_used() {
     let mut f = Fixture::new();
     let request = JoinGroup {
         protocols: alloc::vec![
@@ -71,7 +71,7 @@ fn of_protocols_with_one_name_the_first_counts() {
         ..f.join_request("g", "")
     };
     let ticket = f.send(Request::Join(request));
-    f.pass(DELAY);
+    f.advance(DELAY);
     let joined = f.joined(ticket);
     assert_eq!(
         joined.members[0].metadata,

@@ -1,48 +1,48 @@
-//! Joining, syncing, leaving: the classic protocol without time-outs.
+//! JoinGroup, SyncGroup and LeaveGroup, without timeouts.
 
 use super::*;
 
 #[test]
-fn a_new_member_is_told_its_id_before_it_may_join() {
+fn new_member_must_rejoin_with_its_assigned_id() {
     let mut f = Fixture::new();
     let request = JoinGroup {
         requires_member_id: true,
         ..f.join_request("g", "")
     };
     let ticket = f.send(Request::Join(request.clone()));
-    let told = f.joined(ticket);
-    assert_eq!(told.error, Some(GroupError::MemberIdRequired));
+    let assigned = f.joined(ticket);
+    assert_eq!(assigned.error, Some(GroupError::MemberIdRequired));
     assert!(
-        told.member_id.starts_with("client-00e8d4a5-1000-7000-"),
+        assigned.member_id.starts_with("client-00e8d4a5-1000-7000-"),
         "{}",
-        told.member_id
+        assigned.member_id
     );
-    assert_eq!(told.member_id.len(), "client-".len() + 36);
+    assert_eq!(assigned.member_id.len(), "client-".len() + 36);
 
     let again = f.send(Request::Join(JoinGroup {
-        member_id: told.member_id.clone(),
+        member_id: assigned.member_id.clone(),
         ..request
     }));
-    f.pass(DELAY);
+    f.advance(DELAY);
     let joined = f.joined(again);
     assert_eq!((joined.error, joined.generation_id), (None, 1));
-    assert_eq!(joined.member_id, told.member_id);
-    assert_eq!(joined.leader, told.member_id);
+    assert_eq!(joined.member_id, assigned.member_id);
+    assert_eq!(joined.leader, assigned.member_id);
 }
 
 #[test]
-fn an_id_that_was_never_given_is_refused() {
+fn unknown_member_id_is_rejected() {
     let mut f = Fixture::new();
-    let ticket = f.join("g", "somebody");
+    let ticket = f.join("g", "unknown");
     assert_eq!(f.joined(ticket).error, Some(GroupError::UnknownMemberId));
     f.stable("g", 1);
-    let ticket = f.join("g", "somebody");
+    let ticket = f.join("g", "unknown");
     assert_eq!(f.joined(ticket).error, Some(GroupError::UnknownMemberId));
     assert_eq!(f.state("g"), Some(GroupState::Stable));
 }
 
 #[test]
-fn the_leader_alone_is_told_who_the_members_are() {
+fn only_the_leader_receives_the_member_list() {
     let mut f = Fixture::new();
     let members = f.stable("g", 3);
     assert_eq!(members[0].members.len(), 3);
@@ -70,18 +70,18 @@ fn the_protocol_that_most_members_prefer_wins() {
         };
         f.send(Request::Join(request))
     });
-    f.pass(DELAY + DELAY);
+    f.advance(DELAY + DELAY);
     for ticket in tickets {
         assert_eq!(f.joined(ticket).protocol_name, Some("b".into()));
     }
 }
 
 #[test]
-fn members_that_share_no_protocol_or_type_do_not_get_in() {
+fn incompatible_protocol_or_type_is_rejected() {
     let mut f = Fixture::new();
     f.stable("g", 1);
     let other = alloc::vec![protocol("other", &["t"])];
-    let strangers = [
+    let outsiders = [
         JoinGroup {
             protocols: other,
             ..f.join_request("g", "")
@@ -99,8 +99,8 @@ fn members_that_share_no_protocol_or_type_do_not_get_in() {
             ..f.join_request("new", "")
         },
     ];
-    for stranger in strangers {
-        let ticket = f.send(Request::Join(stranger));
+    for outsider in outsiders {
+        let ticket = f.send(Request::Join(outsider));
         assert_eq!(
             f.joined(ticket).error,
             Some(GroupError::InconsistentGroupProtocol)
@@ -110,22 +110,22 @@ fn members_that_share_no_protocol_or_type_do_not_get_in() {
 }
 
 #[test]
-fn an_empty_group_id_is_refused() {
+fn empty_group_id_is_rejected() {
     let mut f = Fixture::new();
     let ticket = f.join("", "");
     assert_eq!(f.joined(ticket).error, Some(GroupError::InvalidGroupId));
-    let nobody = JoinAnswer::default();
-    let ticket = f.sync("", &nobody, &[]);
+    let no_member = JoinResult::default();
+    let ticket = f.sync("", &no_member, &[]);
     assert_eq!(f.synced(ticket), Err(GroupError::InvalidGroupId));
-    assert_eq!(f.heartbeat("", &nobody), Err(GroupError::InvalidGroupId));
+    assert_eq!(f.heartbeat("", &no_member), Err(GroupError::InvalidGroupId));
     assert_eq!(f.leave("", "m"), Err(GroupError::InvalidGroupId));
     let delete = Request::OffsetDelete(OffsetDelete::default());
     let expected = Response::OffsetDelete(Err(GroupError::InvalidGroupId));
-    assert_eq!(f.ask(delete), expected);
+    assert_eq!(f.call(delete), expected);
 }
 
 #[test]
-fn a_group_that_does_not_exist_has_an_answer_for_each_who_leaves_it() {
+fn leaving_an_unknown_group_returns_a_result_per_member() {
     let mut f = Fixture::new();
     let members = ["a", "b"].map(|id| MemberIdentity {
         member_id: id.into(),
@@ -135,16 +135,16 @@ fn a_group_that_does_not_exist_has_an_answer_for_each_who_leaves_it() {
         group_id: "none".into(),
         members: members.to_vec(),
     };
-    let expected = members.map(|who| (who, Err(GroupError::UnknownMemberId)));
+    let expected = members.map(|identity| (identity, Err(GroupError::UnknownMemberId)));
     assert_eq!(
-        f.ask(Request::Leave(request)),
+        f.call(Request::Leave(request)),
         Response::Leave(Ok(expected.to_vec()))
     );
     assert_eq!(f.state("none"), None);
 }
 
 #[test]
-fn a_session_time_out_outside_of_the_bounds_is_refused() {
+fn session_timeout_out_of_range_is_rejected() {
     let mut f = Fixture::new();
     for session_timeout_ms in [-1, 5_999, 1_800_001] {
         let request = JoinGroup {
@@ -161,7 +161,7 @@ fn a_session_time_out_outside_of_the_bounds_is_refused() {
 }
 
 #[test]
-fn a_full_group_turns_new_members_away() {
+fn full_group_rejects_new_members() {
     let mut f = Fixture::with(GroupConfig {
         max_size: 2,
         ..GroupConfig::default()
@@ -173,7 +173,7 @@ fn a_full_group_turns_new_members_away() {
 }
 
 #[test]
-fn a_group_loaded_over_its_size_lets_the_first_who_join_again_stay() {
+fn oversized_loaded_group_keeps_the_first_members_to_rejoin() {
     let mut f = Fixture::new();
     let members = f.stable("g", 3);
     f.config.max_size = 2;
@@ -195,12 +195,12 @@ fn a_group_loaded_over_its_size_lets_the_first_who_join_again_stay() {
 fn a_follower_waits_for_the_leaders_assignment() {
     let mut f = Fixture::new();
     let tickets = [f.join("g", ""), f.join("g", "")];
-    f.pass(DELAY + DELAY);
+    f.advance(DELAY + DELAY);
     let mut joined = tickets.map(|t| f.joined(t));
     joined.sort_by_key(|j| j.leader != j.member_id);
     let [leader, follower] = joined;
     let waiting = f.sync("g", &follower, &[]);
-    assert_eq!(f.answer(waiting), None);
+    assert_eq!(f.response(waiting), None);
     let ticket = f.sync(
         "g",
         &leader,
@@ -212,18 +212,18 @@ fn a_follower_waits_for_the_leaders_assignment() {
 }
 
 #[test]
-fn an_assignment_is_handed_out_only_once_it_is_durable() {
+fn assignment_is_distributed_only_once_durable() {
     let mut f = Fixture::new();
     let ticket = f.join("g", "");
-    f.pass(DELAY);
+    f.advance(DELAY);
     let leader = f.joined(ticket);
     f.is_durable_at_once = false;
     let first = f.sync("g", &leader, &[(&leader.member_id, "one")]);
     assert_eq!(
-        (f.answer(first), f.state("g")),
+        (f.response(first), f.state("g")),
         (None, Some(GroupState::CompletingRebalance))
     );
-    // Its client gives up and asks again, with another assignment: the one under way counts.
+    // The client retries with another assignment. The one in flight applies.
     let second = f.sync("g", &leader, &[(&leader.member_id, "two")]);
     assert_eq!(f.synced(first), Err(GroupError::RebalanceInProgress));
     f.commit_all();
@@ -231,10 +231,10 @@ fn an_assignment_is_handed_out_only_once_it_is_durable() {
 }
 
 #[test]
-fn an_assignment_that_cannot_be_written_makes_everyone_join_again() {
+fn failed_assignment_append_triggers_a_rebalance() {
     let mut f = Fixture::new();
     let ticket = f.join("g", "");
-    f.pass(DELAY);
+    f.advance(DELAY);
     let leader = f.joined(ticket);
     f.is_durable_at_once = false;
     for (failure, error) in [
@@ -245,7 +245,7 @@ fn an_assignment_that_cannot_be_written_makes_everyone_join_again() {
         (AppendFailure::NotLeader, GroupError::NotCoordinator),
         (AppendFailure::TooLarge, GroupError::UnknownServerError),
     ] {
-        let now = JoinAnswer {
+        let now = JoinResult {
             generation_id: f.generation("g"),
             ..leader.clone()
         };
@@ -259,10 +259,10 @@ fn an_assignment_that_cannot_be_written_makes_everyone_join_again() {
 }
 
 #[test]
-fn an_assignment_that_a_rebalance_overtook_is_not_handed_out() {
+fn assignment_superseded_by_a_rebalance_is_not_distributed() {
     let mut f = Fixture::new();
     let ticket = f.join("g", "");
-    f.pass(DELAY);
+    f.advance(DELAY);
     let leader = f.joined(ticket);
     f.is_durable_at_once = false;
     let syncing = f.sync("g", &leader, &[(&leader.member_id, "one")]);
@@ -279,38 +279,38 @@ fn an_assignment_that_a_rebalance_overtook_is_not_handed_out() {
 }
 
 #[test]
-fn requests_of_another_generation_or_stranger_are_refused() {
+fn wrong_generation_or_unknown_member_is_rejected() {
     let mut f = Fixture::new();
     let members = f.stable("g", 1);
-    let old = JoinAnswer {
+    let old = JoinResult {
         generation_id: 0,
         ..members[0].clone()
     };
-    let stranger = JoinAnswer {
+    let outsider = JoinResult {
         member_id: "x".into(),
         ..members[0].clone()
     };
     assert_eq!(f.heartbeat("g", &old), Err(GroupError::IllegalGeneration));
     assert_eq!(
-        f.heartbeat("g", &stranger),
+        f.heartbeat("g", &outsider),
         Err(GroupError::UnknownMemberId)
     );
     assert_eq!(
-        f.heartbeat("none", &stranger),
+        f.heartbeat("none", &outsider),
         Err(GroupError::UnknownMemberId)
     );
     let ticket = f.sync("g", &old, &[]);
     assert_eq!(f.synced(ticket), Err(GroupError::IllegalGeneration));
-    let ticket = f.sync("g", &stranger, &[]);
+    let ticket = f.sync("g", &outsider, &[]);
     assert_eq!(f.synced(ticket), Err(GroupError::UnknownMemberId));
-    let ticket = f.sync("none", &stranger, &[]);
+    let ticket = f.sync("none", &outsider, &[]);
     assert_eq!(f.synced(ticket), Err(GroupError::UnknownMemberId));
     assert_eq!(f.leave("g", "x"), Err(GroupError::UnknownMemberId));
     assert_eq!(f.leave("none", "x"), Err(GroupError::UnknownMemberId));
 }
 
 #[test]
-fn a_sync_that_names_another_protocol_is_refused() {
+fn sync_with_another_protocol_is_rejected() {
     let mut f = Fixture::new();
     let members = f.stable("g", 1);
     let sync = |kind: Option<&str>, name: Option<&str>| SyncGroup {
@@ -327,7 +327,7 @@ fn a_sync_that_names_another_protocol_is_refused() {
         (Some("connect"), Some("range"), false),
         (Some("consumer"), Some("sticky"), false),
     ] {
-        let Response::Sync(answer) = f.ask(Request::Sync(sync(kind, name))) else {
+        let Response::Sync(response) = f.call(Request::Sync(sync(kind, name))) else {
             panic!()
         };
         let expected = if fits {
@@ -335,23 +335,23 @@ fn a_sync_that_names_another_protocol_is_refused() {
         } else {
             Some(GroupError::InconsistentGroupProtocol)
         };
-        assert_eq!(answer.err(), expected);
+        assert_eq!(response.err(), expected);
     }
 }
 
 #[test]
-fn a_new_member_makes_the_others_join_again() {
+fn new_member_triggers_a_rebalance() {
     let mut f = Fixture::new();
     let members = f.stable("g", 2);
     let new = f.join("g", "");
-    assert_eq!(f.answer(new), None);
+    assert_eq!(f.response(new), None);
     assert_eq!(
         f.heartbeat("g", &members[0]),
         Err(GroupError::RebalanceInProgress)
     );
     let ticket = f.sync("g", &members[0], &[]);
     assert_eq!(f.synced(ticket), Err(GroupError::RebalanceInProgress));
-    // They may still commit what they have.
+    // Members may still commit during the join phase.
     assert_eq!(f.commit("g", Some(&members[0]), 7), Ok(()));
     let tickets = [
         new,
@@ -367,7 +367,7 @@ fn a_new_member_makes_the_others_join_again() {
 }
 
 #[test]
-fn joining_a_stable_group_again_matters_only_for_the_leader_and_for_what_is_new() {
+fn rejoining_a_stable_group_rebalances_only_for_the_leader_or_new_metadata() {
     let mut f = Fixture::new();
     let members = f.stable("g", 2);
     let same = f.join("g", &members[1].member_id);
@@ -379,20 +379,20 @@ fn joining_a_stable_group_again_matters_only_for_the_leader_and_for_what_is_new(
         ..f.join_request("g", &members[1].member_id)
     };
     let changed = f.send(Request::Join(changed));
-    assert_eq!(f.answer(changed), None);
+    assert_eq!(f.response(changed), None);
     let leader = f.join("g", &members[0].member_id);
     f.sync_all("g", &[changed, leader]);
 
-    // A leader that joins again wants an assignment for what has changed outside of the group.
+    // A rejoining leader triggers a rebalance, because topic metadata may have changed.
     f.join("g", &members[0].member_id);
     assert_eq!(f.state("g"), Some(GroupState::PreparingRebalance));
 }
 
 #[test]
-fn a_member_that_missed_the_answer_of_its_join_gets_it_again() {
+fn retried_join_gets_the_same_response() {
     let mut f = Fixture::new();
     let ticket = f.join("g", "");
-    f.pass(DELAY);
+    f.advance(DELAY);
     let first = f.joined(ticket);
     let ticket = f.join("g", &first.member_id);
     assert_eq!(f.joined(ticket), first);
@@ -400,7 +400,7 @@ fn a_member_that_missed_the_answer_of_its_join_gets_it_again() {
 }
 
 #[test]
-fn a_join_that_its_client_repeats_frees_the_earlier_one() {
+fn retried_join_fails_the_earlier_waiting_request() {
     let mut f = Fixture::new();
     let members = f.stable("g", 2);
     let first = f.join("g", &members[0].member_id);
@@ -411,7 +411,7 @@ fn a_join_that_its_client_repeats_frees_the_earlier_one() {
 }
 
 #[test]
-fn the_last_to_leave_leaves_an_empty_group() {
+fn group_is_empty_after_its_last_member_leaves() {
     let mut f = Fixture::new();
     let members = f.stable("g", 2);
     assert_eq!(f.leave("g", &members[0].member_id), Ok(()));
@@ -431,7 +431,7 @@ fn the_last_to_leave_leaves_an_empty_group() {
 }
 
 #[test]
-fn a_member_that_leaves_while_it_joins_is_answered() {
+fn leaving_fails_the_members_waiting_join() {
     let mut f = Fixture::new();
     let members = f.stable("g", 2);
     let waiting = f.join("g", &members[0].member_id);
@@ -440,20 +440,20 @@ fn a_member_that_leaves_while_it_joins_is_answered() {
 }
 
 #[test]
-fn a_pending_member_that_leaves_leaves_nothing() {
+fn group_is_removed_when_its_only_pending_member_leaves() {
     let mut f = Fixture::new();
     let request = JoinGroup {
         requires_member_id: true,
         ..f.join_request("g", "")
     };
     let ticket = f.send(Request::Join(request));
-    let told = f.joined(ticket);
-    assert_eq!(f.leave("g", &told.member_id), Ok(()));
+    let assigned = f.joined(ticket);
+    assert_eq!(f.leave("g", &assigned.member_id), Ok(()));
     assert_eq!(f.state("g"), None);
 }
 
 #[test]
-fn the_generation_after_the_last_number_is_the_first() {
+fn generation_wraps_to_one() {
     let mut f = Fixture::new();
     let members = f.stable("g", 1);
     f.shard.groups.get_mut("g").unwrap().classic.generation = i32::MAX;
@@ -462,23 +462,23 @@ fn the_generation_after_the_last_number_is_the_first() {
 }
 
 #[test]
-fn an_overlong_client_id_still_gives_an_id_that_records_hold() {
+fn long_client_id_yields_a_member_id_that_fits_a_record() {
     let mut f = Fixture::new();
     let request = f.join_request("g", "");
     let ticket = f.send_as(&"é".repeat(16_383), Request::Join(request));
-    f.pass(DELAY);
+    f.advance(DELAY);
     let joined = f.joined(ticket);
     assert!(joined.member_id.len() < 32_767);
     f.sync_all("g", &[ticket]);
 }
 
 #[test]
-fn everyone_who_waits_is_told_when_the_groups_move_elsewhere() {
+fn unload_fails_all_waiting_requests() {
     let mut f = Fixture::new();
     let members = f.stable("g", 2);
     let joining = f.join("g", &members[0].member_id);
     let ticket = f.join("h", "");
-    f.pass(DELAY);
+    f.advance(DELAY);
     let joined = f.joined(ticket);
     f.is_durable_at_once = false;
     let syncing = f.sync("h", &joined, &[]);
@@ -496,7 +496,7 @@ fn everyone_who_waits_is_told_when_the_groups_move_elsewhere() {
 }
 
 #[test]
-fn while_the_log_is_read_requests_are_put_off_but_heartbeats_are_not() {
+fn loading_shard_rejects_requests_but_accepts_heartbeats() {
     let mut f = Fixture::loading(GroupConfig::default());
     let ticket = f.join("g", "");
     assert_eq!(
@@ -507,17 +507,17 @@ fn while_the_log_is_read_requests_are_put_off_but_heartbeats_are_not() {
         f.commit("g", None, 1),
         Err(GroupError::CoordinatorLoadInProgress)
     );
-    assert_eq!(f.heartbeat("g", &JoinAnswer::default()), Ok(()));
-    let syncing = f.sync("g", &JoinAnswer::default(), &[]);
+    assert_eq!(f.heartbeat("g", &JoinResult::default()), Ok(()));
+    let syncing = f.sync("g", &JoinResult::default(), &[]);
     assert_eq!(f.synced(syncing), Err(GroupError::RebalanceInProgress));
 }
 
 #[test]
-fn a_group_left_before_its_first_record_is_durable_keeps_its_generation() {
+fn group_emptied_before_its_first_record_is_durable_keeps_its_generation() {
     let mut f = Fixture::new();
     f.is_durable_at_once = false;
     let ticket = f.join("g", "");
-    f.pass(DELAY);
+    f.advance(DELAY);
     let member = f.joined(ticket).member_id;
     assert_eq!(f.leave("g", &member), Ok(()));
     assert_eq!(f.state("g"), Some(GroupState::Empty));
@@ -529,11 +529,11 @@ fn a_group_left_before_its_first_record_is_durable_keeps_its_generation() {
 }
 
 #[test]
-fn a_group_left_before_its_first_record_is_gone_when_the_record_fails() {
+fn group_emptied_before_its_first_record_is_removed_if_the_append_fails() {
     let mut f = Fixture::new();
     f.is_durable_at_once = false;
     let ticket = f.join("g", "");
-    f.pass(DELAY);
+    f.advance(DELAY);
     let member = f.joined(ticket).member_id;
     assert_eq!(f.leave("g", &member), Ok(()));
     assert!(f.fail_one(AppendFailure::NotAvailable));

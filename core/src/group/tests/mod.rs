@@ -1,16 +1,16 @@
-//! A shard with a log and a clock of its own. A test reads: ask, let time pass, let the log become
-//! durable, look at the answers.
+//! A test fixture: a shard with its own log and clock. Tests send requests, advance time, make
+//! appends durable and check the responses.
 
 extern crate std;
 
 mod admin;
 mod bounds;
-mod late;
 mod membership;
 mod model;
 mod offsets;
 mod replay;
-mod statics;
+mod stale_commits;
+mod static_members;
 mod timeouts;
 
 use alloc::{
@@ -33,7 +33,7 @@ fn seconds(n: u64) -> Duration {
     Duration::from_secs(n)
 }
 
-/// A shard, what is durable of its log, and what it has answered.
+/// A shard with its durable log and its responses.
 struct Fixture {
     shard: GroupShard,
     config: GroupConfig,
@@ -45,9 +45,9 @@ struct Fixture {
     in_flight: VecDeque<(u64, Vec<Record>)>,
     /// Whether appends become durable at once.
     is_durable_at_once: bool,
-    answers: BTreeMap<Ticket, Response>,
+    responses: BTreeMap<Ticket, Response>,
     next_ticket: u64,
-    /// When the connection was accepted over which all is asked: by default one that is always new.
+    /// The accept time of the connection used for requests. The default is newer than any commit.
     connected: Instant,
 }
 
@@ -74,7 +74,7 @@ impl Fixture {
             next_offset: 0,
             in_flight: VecDeque::new(),
             is_durable_at_once: true,
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
             next_ticket: 0,
             connected: Instant(u64::MAX),
         }
@@ -89,13 +89,13 @@ impl Fixture {
                     self.in_flight.push_back((sequence, records));
                 }
                 Output::Reply { ticket, response } => {
-                    let earlier = self.answers.insert(ticket, response);
-                    assert_eq!(earlier, None, "{ticket:?} is answered twice");
+                    let earlier = self.responses.insert(ticket, response);
+                    assert_eq!(earlier, None, "{ticket:?} got two responses");
                 }
                 Output::AdvanceLogStart { offset } => {
                     assert!(
                         offset <= self.next_offset,
-                        "the log's start is behind its end"
+                        "the log start offset is past the log end"
                     );
                     self.log.retain(|(at, _)| *at >= offset);
                 }
@@ -106,7 +106,7 @@ impl Fixture {
         }
     }
 
-    /// The oldest append becomes durable.
+    /// Makes the oldest append durable.
     fn commit_one(&mut self) -> bool {
         let Some((sequence, records)) = self.in_flight.pop_front() else {
             return false;
@@ -124,7 +124,7 @@ impl Fixture {
         while self.commit_one() {}
     }
 
-    /// The oldest append fails and leaves nothing.
+    /// Fails the oldest append without writing anything.
     fn fail_one(&mut self, failure: AppendFailure) -> bool {
         let Some((sequence, _)) = self.in_flight.pop_front() else {
             return false;
@@ -153,17 +153,19 @@ impl Fixture {
         self.send_as("client", request)
     }
 
-    fn answer(&self, ticket: Ticket) -> Option<&Response> {
-        self.answers.get(&ticket)
+    fn response(&self, ticket: Ticket) -> Option<&Response> {
+        self.responses.get(&ticket)
     }
 
-    fn ask(&mut self, request: Request) -> Response {
+    fn call(&mut self, request: Request) -> Response {
         let ticket = self.send(request);
-        self.answer(ticket).expect("an answer at once").clone()
+        self.response(ticket)
+            .expect("an immediate response")
+            .clone()
     }
 
-    /// Lets time pass, timer by timer.
-    fn pass(&mut self, span: Duration) {
+    /// Advances the clock, firing each timer at its deadline.
+    fn advance(&mut self, span: Duration) {
         let end = self.now.monotonic.after(span);
         while let Some((at, _)) = self.shard.next_timer().filter(|(at, _)| *at <= end) {
             self.set_time(at.max(self.now.monotonic));
@@ -178,7 +180,7 @@ impl Fixture {
         self.now.wall.0 += i64::try_from(passed.as_millis()).unwrap();
     }
 
-    /// The broker dies; another one loads what is durable.
+    /// Simulates a broker crash: a new shard loads the durable log.
     fn crash(&mut self) {
         self.shard = GroupShard::new(self.config.clone());
         self.in_flight.clear();
@@ -226,14 +228,14 @@ impl Fixture {
         self.send(Request::Join(request))
     }
 
-    fn joined(&self, ticket: Ticket) -> JoinAnswer {
-        match self.answer(ticket) {
-            Some(Response::Join(answer)) => answer.clone(),
-            other => panic!("{ticket:?}: no JoinGroup answer: {other:?}"),
+    fn joined(&self, ticket: Ticket) -> JoinResult {
+        match self.response(ticket) {
+            Some(Response::Join(response)) => response.clone(),
+            other => panic!("{ticket:?}: no JoinGroup response: {other:?}"),
         }
     }
 
-    fn sync(&mut self, group: &str, joined: &JoinAnswer, assignments: &[(&str, &str)]) -> Ticket {
+    fn sync(&mut self, group: &str, joined: &JoinResult, assignments: &[(&str, &str)]) -> Ticket {
         let assignments = assignments
             .iter()
             .map(|(member, bytes)| (Str::from(*member), Bytes::copy_from_slice(bytes.as_bytes())))
@@ -248,15 +250,15 @@ impl Fixture {
     }
 
     fn synced(&self, ticket: Ticket) -> Result<String, GroupError> {
-        match self.answer(ticket) {
+        match self.response(ticket) {
             Some(Response::Sync(Ok(it))) => Ok(String::from_utf8(it.assignment.to_vec()).unwrap()),
             Some(Response::Sync(Err(error))) => Err(*error),
-            other => panic!("{ticket:?}: no SyncGroup answer: {other:?}"),
+            other => panic!("{ticket:?}: no SyncGroup response: {other:?}"),
         }
     }
 
-    fn heartbeat(&mut self, group: &str, joined: &JoinAnswer) -> Result<(), GroupError> {
-        match self.ask(Request::Heartbeat(Heartbeat {
+    fn heartbeat(&mut self, group: &str, joined: &JoinResult) -> Result<(), GroupError> {
+        match self.call(Request::Heartbeat(Heartbeat {
             group_id: group.into(),
             generation_id: joined.generation_id,
             member_id: joined.member_id.clone(),
@@ -272,7 +274,7 @@ impl Fixture {
             member_id: member.into(),
             group_instance_id: None
         }];
-        match self.ask(Request::Leave(LeaveGroup {
+        match self.call(Request::Leave(LeaveGroup {
             group_id: group.into(),
             members,
         })) {
@@ -283,7 +285,7 @@ impl Fixture {
     }
 
     /// A commit of one partition.
-    fn commit_request(group: &str, by: Option<&JoinAnswer>, offset: i64) -> OffsetCommit {
+    fn commit_request(group: &str, by: Option<&JoinResult>, offset: i64) -> OffsetCommit {
         OffsetCommit {
             group_id: group.into(),
             generation_id: by.map_or(-1, |j| j.generation_id),
@@ -308,7 +310,7 @@ impl Fixture {
     fn commit(
         &mut self,
         group: &str,
-        by: Option<&JoinAnswer>,
+        by: Option<&JoinResult>,
         offset: i64,
     ) -> Result<(), GroupError> {
         let ticket = self.send(Request::OffsetCommit(Self::commit_request(
@@ -318,7 +320,7 @@ impl Fixture {
     }
 
     fn committed(&self, ticket: Ticket) -> Result<(), GroupError> {
-        match self.answer(ticket) {
+        match self.response(ticket) {
             Some(Response::OffsetCommit(Ok(topics))) => match topics[0].partitions[0].1 {
                 None => Ok(()),
                 Some(error) => Err(error),
@@ -328,14 +330,14 @@ impl Fixture {
         }
     }
 
-    /// The offset of t-0 that is durable, whatever is under way.
+    /// The durable offset of t-0, ignoring commits in flight.
     fn durable(&self, group: &str) -> i64 {
         let group = self.shard.groups.get(group);
         let offsets = group.and_then(|g| g.offsets.get("t"));
         offsets.and_then(|o| o.get(&0)).map_or(-1, |o| o.offset)
     }
 
-    /// The offset of t-0, as OffsetFetch gives it.
+    /// The offset of t-0 that OffsetFetch returns.
     fn fetch(&mut self, group: &str) -> i64 {
         let request = OffsetFetch {
             group_id: group.into(),
@@ -348,22 +350,22 @@ impl Fixture {
             )]),
             require_stable: false,
         };
-        match self.ask(Request::OffsetFetch(request)) {
+        match self.call(Request::OffsetFetch(request)) {
             Response::OffsetFetch(Ok(topics)) => topics[0].partitions[0].offset,
             other => panic!("{other:?}"),
         }
     }
 
     /// A stable group of this many members, the leader first. Each is assigned "p0", "p1", ...
-    fn stable(&mut self, group: &str, members: usize) -> Vec<JoinAnswer> {
+    fn stable(&mut self, group: &str, members: usize) -> Vec<JoinResult> {
         let tickets: Vec<Ticket> = (0..members).map(|_| self.join(group, "")).collect();
-        self.pass(DELAY + DELAY);
+        self.advance(DELAY + DELAY);
         self.sync_all(group, &tickets)
     }
 
-    /// Syncs those who have joined; the leader comes first in what is returned.
-    fn sync_all(&mut self, group: &str, tickets: &[Ticket]) -> Vec<JoinAnswer> {
-        let mut joined: Vec<JoinAnswer> = tickets.iter().map(|t| self.joined(*t)).collect();
+    /// Sends SyncGroup for the joined members. Returns their join results, leader first.
+    fn sync_all(&mut self, group: &str, tickets: &[Ticket]) -> Vec<JoinResult> {
+        let mut joined: Vec<JoinResult> = tickets.iter().map(|t| self.joined(*t)).collect();
         joined.sort_by_key(|j| (j.leader != j.member_id, j.member_id.clone()));
         let parts: Vec<(String, String)> = joined
             .iter()

@@ -1,10 +1,10 @@
-//! Random members, faults and time against one shard, with invariants after every event.
+//! A property test that runs random clients, faults and delays against one shard, and checks
+//! invariants after every event.
 //!
-//! The members behave as Kafka's clients do (join, sync, heartbeat, commit, give up after a
-//! time-out), except that any of their requests may come at any time, old ones too. Appends become
-//! durable late, fail, or are lost with the broker, which then loads what is durable. Each
-//! invariant is a function of the [`History`] alone, so that the tests in [`falsified`] can hand each a
-//! history that breaks it.
+//! The clients behave like Kafka's (join, sync, heartbeat, commit, time out), except that any
+//! request may arrive at any time, including stale ones. Appends become durable late, fail, or are
+//! lost in a crash. Each invariant is a function of the [`History`] alone, so [`falsified`] can
+//! test it with a history that violates it.
 
 mod falsified;
 
@@ -16,34 +16,34 @@ use super::*;
 
 const GROUPS: [&str; 2] = ["g", "h"];
 
-/// One thing that happens.
+/// One step of a run. The index selects a client or a group.
 #[derive(Clone, Debug)]
 enum Event {
-    /// This client does what it would do next.
+    /// The client takes its next protocol step.
     Act(usize),
-    /// This client sends JoinGroup though it may be in a generation.
+    /// The client sends JoinGroup, even if it is already a member.
     Rejoin(usize),
-    /// This client joins with another subscription.
+    /// The client joins with another subscription.
     Resubscribe(usize, bool),
-    /// This client leaves.
+    /// The client sends LeaveGroup.
     Leave(usize),
-    /// This client forgets who it is, as a restarted process does.
+    /// The client restarts and loses its member id.
     Restart(usize),
-    /// This client commits the next offset.
+    /// The client commits the next offset.
     Commit(usize),
-    /// Somebody outside of the group commits.
+    /// A non-member commits to the group.
     CommitFromOutside(usize),
-    /// Somebody asks for the group's offset.
+    /// A client fetches the group's offset.
     Fetch(usize),
-    /// Somebody deletes the group.
+    /// An admin client deletes the group.
     Delete(usize),
-    /// So many appends become durable.
+    /// This many appends become durable.
     Durable(usize),
     /// The oldest append fails.
     Fail,
-    /// Time passes.
+    /// This many milliseconds pass.
     Pass(u64),
-    /// The broker dies and another one loads the log.
+    /// The broker crashes, and a new shard loads the log.
     Crash,
 }
 
@@ -65,51 +65,52 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// What a client waits for, or what it is in.
+/// A client's position in the protocol.
 #[derive(Clone, Debug)]
-enum Doing {
+enum ClientState {
     Nothing,
     Joining(Ticket),
-    Joined(JoinAnswer),
-    Syncing(Ticket, JoinAnswer),
-    Member(JoinAnswer),
+    Joined(JoinResult),
+    Syncing(Ticket, JoinResult),
+    Member(JoinResult),
 }
 
 #[derive(Clone, Debug)]
-struct Person {
+struct ModelClient {
     group: &'static str,
     instance: Option<Str>,
     member_id: Str,
     topics: &'static [&'static str],
-    doing: Doing,
+    state: ClientState,
     since: Instant,
 }
 
-/// What the clients have seen.
+/// The responses that the clients have observed.
 #[derive(Clone, Debug, Default)]
 struct History {
-    /// An assignment that was handed out: group, its life, generation, member, and who decided it.
+    /// Received assignments: group, incarnation, generation, member, and the id of the leader's
+    /// decision.
     assigned: Vec<(Str, u32, i32, Str, Str)>,
-    /// A generation that someone was told of, in order: group, life and number.
+    /// Generations in JoinGroup responses, in order: group, incarnation and generation.
     generations: Vec<(Str, u32, i32)>,
-    /// Offsets that were acknowledged, in order of acknowledgement, and those that were read.
-    offsets: Vec<Seen>,
+    /// Acknowledged and fetched offsets, in order.
+    offsets: Vec<OffsetEvent>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Seen {
+enum OffsetEvent {
     Acknowledged(Str, i64),
     Read(Str, i64),
     /// The group was deleted, or a deletion may have happened.
     Deleted(Str),
 }
 
-/// All who have an assignment of one generation have it from the same decision.
-fn one_decision_a_generation(history: &History) -> Result<(), String> {
+/// All assignments of a generation come from the same decision of the leader.
+fn one_decision_per_generation(history: &History) -> Result<(), String> {
     let mut decisions: BTreeMap<(Str, u32, i32), Str> = BTreeMap::new();
-    for (group, life, generation, member, decision) in &history.assigned {
+    for (group, incarnation, generation, member, decision) in &history.assigned {
         let known = decisions
-            .entry((group.clone(), *life, *generation))
+            .entry((group.clone(), *incarnation, *generation))
             .or_insert_with(|| decision.clone());
         if known != decision {
             return Err(format!(
@@ -120,12 +121,12 @@ fn one_decision_a_generation(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// The generations that members are told of never go back in one life of the coordinator.
+/// Generations never decrease within one incarnation of the group and its coordinator.
 fn generations_are_monotone(history: &History) -> Result<(), String> {
     let mut last: BTreeMap<(Str, u32), i32> = BTreeMap::new();
-    for (group, life, generation) in &history.generations {
+    for (group, incarnation, generation) in &history.generations {
         let before = last
-            .insert((group.clone(), *life), *generation)
+            .insert((group.clone(), *incarnation), *generation)
             .unwrap_or(0);
         if *generation < before {
             return Err(format!("{group}: generation {generation} after {before}"));
@@ -134,19 +135,19 @@ fn generations_are_monotone(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// What is read is never older than what was acknowledged.
+/// A fetched offset is never below an acknowledged one.
 fn acknowledged_commits_stay(history: &History) -> Result<(), String> {
     let mut floor: BTreeMap<Str, i64> = BTreeMap::new();
     for seen in &history.offsets {
         match seen {
-            Seen::Acknowledged(group, offset) => {
+            OffsetEvent::Acknowledged(group, offset) => {
                 let floor = floor.entry(group.clone()).or_insert(-1);
                 *floor = (*floor).max(*offset);
             }
-            Seen::Deleted(group) => {
+            OffsetEvent::Deleted(group) => {
                 floor.remove(group);
             }
-            Seen::Read(group, offset) => {
+            OffsetEvent::Read(group, offset) => {
                 let acknowledged = floor.get(group).copied().unwrap_or(-1);
                 if *offset < acknowledged {
                     return Err(format!(
@@ -162,24 +163,24 @@ fn acknowledged_commits_stay(history: &History) -> Result<(), String> {
 type Invariant = fn(&History) -> Result<(), String>;
 
 const INVARIANTS: [Invariant; 3] = [
-    one_decision_a_generation,
+    one_decision_per_generation,
     generations_are_monotone,
     acknowledged_commits_stay,
 ];
 
 struct World {
     f: Fixture,
-    people: Vec<Person>,
+    clients: Vec<ModelClient>,
     history: History,
-    /// Commits that wait: ticket, group and offset.
+    /// Waiting commits: ticket, group and offset.
     committing: Vec<(Ticket, Str, i64)>,
     deleting: Vec<(Ticket, Str)>,
     fetching: Vec<(Ticket, Str)>,
     next_offset: i64,
-    /// How many coordinators there have been: a generation that was never durable may come twice.
+    /// The number of coordinator crashes. A generation that was never durable may repeat after one.
     crashes: u32,
-    /// How often each group began anew.
-    births: BTreeMap<Str, u32>,
+    /// How often each group has been re-created.
+    incarnations: BTreeMap<Str, u32>,
     next_decision: u32,
 }
 
@@ -187,49 +188,49 @@ impl World {
     fn new() -> Self {
         let mut f = Fixture::new();
         f.is_durable_at_once = false;
-        let people = (0..6)
-            .map(|n| Person {
+        let clients = (0..6)
+            .map(|n| ModelClient {
                 group: GROUPS[usize::from(n >= 4)],
                 instance: (n % 3 == 2).then(|| Str::from(format!("static{n}"))),
                 member_id: Str::new(),
                 topics: &["t"],
-                doing: Doing::Nothing,
+                state: ClientState::Nothing,
                 since: Instant(0),
             })
             .collect();
         Self {
             f,
-            people,
+            clients,
             history: History::default(),
             committing: Vec::new(),
             deleting: Vec::new(),
             fetching: Vec::new(),
             next_offset: 0,
             crashes: 0,
-            births: BTreeMap::new(),
+            incarnations: BTreeMap::new(),
             next_decision: 0,
         }
     }
 
-    fn happen(&mut self, event: &Event) {
+    fn apply(&mut self, event: &Event) {
         match event {
-            Event::Act(who) => self.act(*who),
-            Event::Rejoin(who) => self.join(*who),
-            Event::Resubscribe(who, both) => {
-                self.people[*who].topics = if *both { &["t", "u"] } else { &["t"] };
-                self.join(*who);
+            Event::Act(index) => self.act(*index),
+            Event::Rejoin(index) => self.join(*index),
+            Event::Resubscribe(index, both) => {
+                self.clients[*index].topics = if *both { &["t", "u"] } else { &["t"] };
+                self.join(*index);
             }
-            Event::Leave(who) => {
-                let person = self.people[*who].clone();
-                if !person.member_id.is_empty() {
-                    let _ = self.f.leave(person.group, &person.member_id);
+            Event::Leave(index) => {
+                let client = self.clients[*index].clone();
+                if !client.member_id.is_empty() {
+                    let _ = self.f.leave(client.group, &client.member_id);
                 }
-                self.forget(*who);
+                self.forget(*index);
             }
-            Event::Restart(who) => self.forget(*who),
-            Event::Commit(who) => {
-                if let Doing::Member(joined) = self.people[*who].doing.clone() {
-                    self.commit(self.people[*who].group, Some(&joined));
+            Event::Restart(index) => self.forget(*index),
+            Event::Commit(index) => {
+                if let ClientState::Member(joined) = self.clients[*index].state.clone() {
+                    self.commit(self.clients[*index].group, Some(&joined));
                 }
             }
             Event::CommitFromOutside(group) => self.commit(GROUPS[*group], None),
@@ -248,43 +249,45 @@ impl World {
             Event::Durable(count) => {
                 for _ in 0..*count {
                     self.f.commit_one();
-                    self.listen();
+                    self.poll_responses();
                 }
             }
             Event::Fail => {
                 self.f.fail_one(AppendFailure::NotAvailable);
             }
-            Event::Pass(ms) => self.f.pass(Duration::from_millis(*ms)),
+            Event::Pass(ms) => self.f.advance(Duration::from_millis(*ms)),
             Event::Crash => self.crash(),
         }
-        self.listen();
+        self.poll_responses();
     }
 
-    fn forget(&mut self, who: usize) {
-        let person = &mut self.people[who];
-        (person.member_id, person.doing) = (Str::new(), Doing::Nothing);
+    fn forget(&mut self, index: usize) {
+        let client = &mut self.clients[index];
+        (client.member_id, client.state) = (Str::new(), ClientState::Nothing);
     }
 
     fn crash(&mut self) {
         self.crashes += 1;
         self.f.crash();
-        // Connections break: whoever waited asks again.
-        for person in &mut self.people {
-            match &person.doing {
-                Doing::Joining(_) => person.doing = Doing::Nothing,
-                Doing::Syncing(_, joined) => person.doing = Doing::Joined(joined.clone()),
+        // Connections close, so clients retry their waiting requests.
+        for client in &mut self.clients {
+            match &client.state {
+                ClientState::Joining(_) => client.state = ClientState::Nothing,
+                ClientState::Syncing(_, joined) => {
+                    client.state = ClientState::Joined(joined.clone())
+                }
                 _ => {}
             }
         }
         self.committing.clear();
         self.fetching.clear();
-        // A deletion that was under way may have been durable in part.
+        // A deletion in flight may be partly durable.
         for (_, group) in core::mem::take(&mut self.deleting) {
-            self.history.offsets.push(Seen::Deleted(group));
+            self.history.offsets.push(OffsetEvent::Deleted(group));
         }
     }
 
-    fn commit(&mut self, group: &str, by: Option<&JoinAnswer>) {
+    fn commit(&mut self, group: &str, by: Option<&JoinResult>) {
         self.next_offset += 1;
         let request = Fixture::commit_request(group, by, self.next_offset);
         let ticket = self.f.send(Request::OffsetCommit(request));
@@ -292,30 +295,30 @@ impl World {
             .push((ticket, group.into(), self.next_offset));
     }
 
-    fn join(&mut self, who: usize) {
-        let person = self.people[who].clone();
+    fn join(&mut self, index: usize) {
+        let client = self.clients[index].clone();
         let request = JoinGroup {
-            group_instance_id: person.instance.clone(),
+            group_instance_id: client.instance.clone(),
             requires_member_id: true,
-            can_skip_assignment: who.is_multiple_of(2),
-            protocols: alloc::vec![protocol("range", person.topics)],
-            ..self.f.join_request(person.group, &person.member_id)
+            can_skip_assignment: index.is_multiple_of(2),
+            protocols: alloc::vec![protocol("range", client.topics)],
+            ..self.f.join_request(client.group, &client.member_id)
         };
         let ticket = self.f.send(Request::Join(request));
-        self.become_one(who, Doing::Joining(ticket));
+        self.set_state(index, ClientState::Joining(ticket));
     }
 
-    fn become_one(&mut self, who: usize, doing: Doing) {
-        self.people[who].doing = doing;
-        self.people[who].since = self.f.now.monotonic;
+    fn set_state(&mut self, index: usize, state: ClientState) {
+        self.clients[index].state = state;
+        self.clients[index].since = self.f.now.monotonic;
     }
 
     /// A client's next step.
-    fn act(&mut self, who: usize) {
-        let person = self.people[who].clone();
-        match person.doing {
-            Doing::Nothing => self.join(who),
-            Doing::Joined(joined) => {
+    fn act(&mut self, index: usize) {
+        let client = self.clients[index].clone();
+        match client.state {
+            ClientState::Nothing => self.join(index),
+            ClientState::Joined(joined) => {
                 let mut assignments = Vec::new();
                 if joined.leader == joined.member_id && !joined.skip_assignment {
                     self.next_decision += 1;
@@ -330,144 +333,151 @@ impl World {
                     .iter()
                     .map(|(m, d)| (&**m, d.as_str()))
                     .collect();
-                let ticket = self.f.sync(person.group, &joined, &assignments);
-                self.become_one(who, Doing::Syncing(ticket, joined));
+                let ticket = self.f.sync(client.group, &joined, &assignments);
+                self.set_state(index, ClientState::Syncing(ticket, joined));
             }
-            Doing::Member(joined) => match self.f.heartbeat(person.group, &joined) {
+            ClientState::Member(joined) => match self.f.heartbeat(client.group, &joined) {
                 Ok(()) => {}
-                Err(error) => self.refused(who, error),
+                Err(error) => self.on_error(index, error),
             },
-            Doing::Joining(_) | Doing::Syncing(..) => {}
+            ClientState::Joining(_) | ClientState::Syncing(..) => {}
         }
     }
 
-    fn refused(&mut self, who: usize, error: GroupError) {
+    fn on_error(&mut self, index: usize, error: GroupError) {
         match error {
-            GroupError::UnknownMemberId | GroupError::FencedInstanceId => self.forget(who),
+            GroupError::UnknownMemberId | GroupError::FencedInstanceId => self.forget(index),
             GroupError::IllegalGeneration
             | GroupError::RebalanceInProgress
             | GroupError::CoordinatorNotAvailable
-            | GroupError::MemberIdRequired => self.become_one(who, Doing::Nothing),
+            | GroupError::MemberIdRequired => self.set_state(index, ClientState::Nothing),
             other => panic!("no client expects {other:?}"),
         }
     }
 
-    /// The clients take their answers.
-    fn listen(&mut self) {
+    /// Delivers the available responses to the clients.
+    fn poll_responses(&mut self) {
         let f = &self.f;
-        let (history, births) = (&mut self.history, &mut self.births);
+        let (history, incarnations) = (&mut self.history, &mut self.incarnations);
         self.committing
-            .retain(|(ticket, group, offset)| match f.answer(*ticket) {
+            .retain(|(ticket, group, offset)| match f.response(*ticket) {
                 Some(_) if f.committed(*ticket).is_ok() => {
                     history
                         .offsets
-                        .push(Seen::Acknowledged(group.clone(), *offset));
+                        .push(OffsetEvent::Acknowledged(group.clone(), *offset));
                     false
                 }
                 Some(_) => false,
                 None => true,
             });
         self.deleting
-            .retain(|(ticket, group)| match f.answer(*ticket) {
+            .retain(|(ticket, group)| match f.response(*ticket) {
                 Some(Response::Delete(Ok(()))) => {
-                    history.offsets.push(Seen::Deleted(group.clone()));
-                    // A member may have come since: the group need not be missing now.
-                    *births.entry(group.clone()).or_default() += 1;
+                    history.offsets.push(OffsetEvent::Deleted(group.clone()));
+                    // A member may have joined since, so the group may exist again.
+                    *incarnations.entry(group.clone()).or_default() += 1;
                     false
                 }
                 Some(_) => false,
                 None => true,
             });
-        // Of what one append brought, the fetches see all.
+        // Fetches come last, because they see everything that the append changed.
         self.fetching
-            .retain(|(ticket, group)| match f.answer(*ticket) {
+            .retain(|(ticket, group)| match f.response(*ticket) {
                 Some(Response::OffsetFetch(Ok(topics))) => {
                     let offset = topics.first().map_or(-1, |t| t.partitions[0].offset);
-                    history.offsets.push(Seen::Read(group.clone(), offset));
+                    history
+                        .offsets
+                        .push(OffsetEvent::Read(group.clone(), offset));
                     false
                 }
                 Some(_) => false,
                 None => true,
             });
-        // A group of which nothing is left begins anew with its next member.
+        // The next member re-creates a group that was removed.
         for group in GROUPS.iter().filter(|group| f.state(group).is_none()) {
-            *births.entry(Str::from(*group)).or_default() += 1;
+            *incarnations.entry(Str::from(*group)).or_default() += 1;
         }
-        for who in 0..self.people.len() {
-            self.take_answer(who);
+        for index in 0..self.clients.len() {
+            self.poll_client(index);
         }
     }
 
-    fn take_answer(&mut self, who: usize) {
-        let group = Str::from(self.people[who].group);
-        match self.people[who].doing.clone() {
-            Doing::Joining(ticket) if self.f.answer(ticket).is_some() => {
-                let answer = self.f.joined(ticket);
-                if let Some(error) = answer.error {
+    fn poll_client(&mut self, index: usize) {
+        let group = Str::from(self.clients[index].group);
+        match self.clients[index].state.clone() {
+            ClientState::Joining(ticket) if self.f.response(ticket).is_some() => {
+                let response = self.f.joined(ticket);
+                if let Some(error) = response.error {
                     if error == GroupError::MemberIdRequired {
-                        self.people[who].member_id = answer.member_id;
+                        self.clients[index].member_id = response.member_id;
                     }
-                    return self.refused(who, error);
+                    return self.on_error(index, error);
                 }
-                self.people[who].member_id = answer.member_id.clone();
-                let life = self.birth(&group).wrapping_mul(1_000) + self.crashes;
+                self.clients[index].member_id = response.member_id.clone();
+                let incarnation = self.incarnation_of(&group).wrapping_mul(1_000) + self.crashes;
                 self.history
                     .generations
-                    .push((group, life, answer.generation_id));
-                self.become_one(who, Doing::Joined(answer));
+                    .push((group, incarnation, response.generation_id));
+                self.set_state(index, ClientState::Joined(response));
             }
-            Doing::Syncing(ticket, joined) if self.f.answer(ticket).is_some() => {
+            ClientState::Syncing(ticket, joined) if self.f.response(ticket).is_some() => {
                 match self.f.synced(ticket) {
                     Ok(decision) => {
-                        let birth = self.birth(&group);
+                        let incarnation = self.incarnation_of(&group);
                         self.history.assigned.push((
                             group,
-                            birth,
+                            incarnation,
                             joined.generation_id,
                             joined.member_id.clone(),
                             decision.into(),
                         ));
-                        self.become_one(who, Doing::Member(joined));
+                        self.set_state(index, ClientState::Member(joined));
                     }
-                    Err(error) => self.refused(who, error),
+                    Err(error) => self.on_error(index, error),
                 }
             }
             _ => {}
         }
     }
 
-    fn birth(&self, group: &Str) -> u32 {
-        self.births.get(group).copied().unwrap_or(0)
+    fn incarnation_of(&self, group: &Str) -> u32 {
+        self.incarnations.get(group).copied().unwrap_or(0)
     }
 
     fn check(&mut self) -> Result<(), String> {
         for group in GROUPS {
             let offset = self.f.durable(group);
-            self.history.offsets.push(Seen::Read(group.into(), offset));
+            self.history
+                .offsets
+                .push(OffsetEvent::Read(group.into(), offset));
         }
         INVARIANTS
             .iter()
             .try_for_each(|invariant| invariant(&self.history))?;
-        self.no_request_waits_for_ever()?;
-        self.the_log_gives_the_state_again()
+        self.no_request_hangs()?;
+        self.replay_reproduces_state()
     }
 
-    /// Whoever waits is answered within the longest time-outs there are.
-    fn no_request_waits_for_ever(&self) -> Result<(), String> {
-        // The initial delay's extensions, a rebalance that static members hold up for a session
-        // and again for a rebalance time-out, and a new member's five minutes.
+    /// Every waiting request completes within the sum of the timeouts.
+    fn no_request_hangs(&self) -> Result<(), String> {
+        // The extended initial delay, a rebalance that static members block for a session timeout
+        // and again for a rebalance timeout, and a new member's five minutes.
         let bound = Duration::from_secs(60 + 10 + 60 + 300);
-        for person in &self.people {
-            let waits = matches!(person.doing, Doing::Joining(_) | Doing::Syncing(..));
-            if waits && self.f.now.monotonic.since(person.since) > bound {
-                return Err(format!("{person:?} waits"));
+        for client in &self.clients {
+            let waits = matches!(
+                client.state,
+                ClientState::Joining(_) | ClientState::Syncing(..)
+            );
+            if waits && self.f.now.monotonic.since(client.since) > bound {
+                return Err(format!("{client:?} waits"));
             }
         }
         Ok(())
     }
 
-    /// A shard that loads the durable log knows what this one has as durable.
-    fn the_log_gives_the_state_again(&self) -> Result<(), String> {
+    /// Replaying the durable log reproduces the shard's durable state.
+    fn replay_reproduces_state(&self) -> Result<(), String> {
         let mut loaded = GroupShard::new(self.f.config.clone());
         let mut out = Vec::new();
         for (offset, record) in self.f.log.clone() {
@@ -493,18 +503,18 @@ impl World {
         }
     }
 
-    /// Without faults, and with clients that do what they should, every group gets stable.
-    fn settle(&mut self) -> Result<(), String> {
-        // Each is heard of before a member can begin anew a group that went with it.
+    /// Runs well-behaved clients without faults, and checks that every group becomes stable.
+    fn converge(&mut self) -> Result<(), String> {
+        // Observe each append before a member can re-create a group that it deleted.
         while self.f.commit_one() {
-            self.listen();
+            self.poll_responses();
         }
         self.f.is_durable_at_once = true;
         for _ in 0..400 {
-            for who in 0..self.people.len() {
-                self.happen(&Event::Act(who));
+            for index in 0..self.clients.len() {
+                self.apply(&Event::Act(index));
             }
-            self.happen(&Event::Pass(2_000));
+            self.apply(&Event::Pass(2_000));
         }
         self.check()?;
         for group in GROUPS {
@@ -512,11 +522,11 @@ impl World {
                 return Err(format!(
                     "{group} is {:?}: {:?}",
                     self.f.state(group),
-                    self.people
+                    self.clients
                 ));
             }
             let here: BTreeSet<Str> = self
-                .people
+                .clients
                 .iter()
                 .filter(|p| p.group == group)
                 .map(|p| p.member_id.clone())
@@ -542,27 +552,27 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn groups_stay_sound_whatever_happens(
+    fn invariants_hold_under_random_events(
         events in proptest::collection::vec(event(), 1..250),
         rewrites in any::<bool>(),
     ) {
         let mut world = World::new();
         for (n, event) in events.iter().enumerate() {
             if rewrites && n % 40 == 39 {
-                // As if the log had grown: the next quiet moment rewrites it.
+                // Fake a large log, so that a rewrite starts once no append is in flight.
                 world.f.shard.size.log = usize::MAX / 2;
             }
-            world.happen(event);
+            world.apply(event);
             world.check().map_err(TestCaseError::fail)?;
         }
-        world.settle().map_err(TestCaseError::fail)?;
+        world.converge().map_err(TestCaseError::fail)?;
     }
 }
 
-/// The group was deleted, and began anew at once with the next JoinGroup: two lives, of which the
-/// second may begin with the first generation, though no look between the two found no group.
+/// A JoinGroup re-creates the group immediately after its deletion. The new incarnation may restart
+/// at the first generation, although no check saw the group missing.
 #[test]
-fn a_group_that_begins_anew_right_after_its_deletion_lives_again() {
+fn group_recreated_right_after_deletion_is_a_new_incarnation() {
     let mut world = World::new();
     for event in [
         Event::Rejoin(1),
@@ -576,9 +586,9 @@ fn a_group_that_begins_anew_right_after_its_deletion_lives_again() {
         Event::Act(0),
         Event::Delete(0),
     ] {
-        world.happen(&event);
+        world.apply(&event);
         assert_eq!(world.check(), Ok(()), "after {event:?}");
     }
     assert_eq!(world.f.state("g"), Some(GroupState::Dead));
-    assert_eq!(world.settle(), Ok(()));
+    assert_eq!(world.converge(), Ok(()));
 }

@@ -13,19 +13,19 @@ const fn seconds_const(n: u64) -> Duration {
 }
 
 #[test]
-fn a_commit_is_seen_and_answered_only_once_it_is_durable() {
+fn commit_is_visible_and_acknowledged_only_once_durable() {
     let mut f = Fixture::new();
     assert_eq!(f.commit("g", None, 1), Ok(()));
     f.is_durable_at_once = false;
     let ticket = f.send(Request::OffsetCommit(Fixture::commit_request("g", None, 2)));
-    assert_eq!(f.answer(ticket), None);
+    assert_eq!(f.response(ticket), None);
     assert_eq!(f.durable("g"), 1);
     f.commit_all();
     assert_eq!((f.committed(ticket), f.fetch("g")), (Ok(()), 2));
 }
 
-/// Asks for t-0 without waiting for the answer.
-fn ask_for(f: &mut Fixture, group: &str) -> Ticket {
+/// Sends an OffsetFetch for all offsets without waiting for the response.
+fn send_fetch(f: &mut Fixture, group: &str) -> Ticket {
     f.send(Request::OffsetFetch(OffsetFetch {
         group_id: group.into(),
         ..OffsetFetch::default()
@@ -33,7 +33,7 @@ fn ask_for(f: &mut Fixture, group: &str) -> Ticket {
 }
 
 fn fetched(f: &Fixture, ticket: Ticket) -> Option<Result<i64, GroupError>> {
-    match f.answer(ticket)? {
+    match f.response(ticket)? {
         Response::OffsetFetch(Ok(topics)) => {
             Some(Ok(topics.first().map_or(-1, |t| t.partitions[0].offset)))
         }
@@ -43,46 +43,46 @@ fn fetched(f: &Fixture, ticket: Ticket) -> Option<Result<i64, GroupError>> {
 }
 
 #[test]
-fn a_fetch_behind_a_commit_that_is_under_way_waits_for_it() {
+fn fetch_waits_for_earlier_commits_in_flight() {
     let mut f = Fixture::new();
     f.is_durable_at_once = false;
     f.send(Request::OffsetCommit(Fixture::commit_request("g", None, 1)));
     f.send(Request::OffsetCommit(Fixture::commit_request("g", None, 2)));
-    let both = ask_for(&mut f, "g");
+    let both = send_fetch(&mut f, "g");
     let third = f.send(Request::OffsetCommit(Fixture::commit_request("g", None, 3)));
-    let other = ask_for(&mut f, "h");
+    let other = send_fetch(&mut f, "h");
     assert_eq!(fetched(&f, other), Some(Ok(-1)), "another group's");
     f.commit_one();
     assert_eq!(fetched(&f, both), None);
     f.commit_one();
-    assert_eq!((fetched(&f, both), f.answer(third)), (Some(Ok(2)), None));
-    let last = ask_for(&mut f, "g");
+    assert_eq!((fetched(&f, both), f.response(third)), (Some(Ok(2)), None));
+    let last = send_fetch(&mut f, "g");
     assert!(f.fail_one(AppendFailure::NotAvailable));
     assert_eq!(fetched(&f, last), Some(Ok(2)));
 }
 
 #[test]
-fn a_fetch_behind_a_commit_that_the_next_leader_may_have_is_sent_there() {
+fn fetch_after_a_commit_that_lost_leadership_returns_not_coordinator() {
     let mut f = Fixture::new();
     f.is_durable_at_once = false;
     f.send(Request::OffsetCommit(Fixture::commit_request("g", None, 1)));
-    let waiting = ask_for(&mut f, "g");
+    let waiting = send_fetch(&mut f, "g");
     assert!(f.fail_one(AppendFailure::NotLeader));
     assert_eq!(fetched(&f, waiting), Some(Err(GroupError::NotCoordinator)));
 }
 
 #[test]
-fn a_fetch_that_waits_is_answered_when_the_groups_move_elsewhere() {
+fn unload_fails_a_waiting_fetch() {
     let mut f = Fixture::new();
     f.is_durable_at_once = false;
     f.send(Request::OffsetCommit(Fixture::commit_request("g", None, 1)));
-    let waiting = ask_for(&mut f, "g");
+    let waiting = send_fetch(&mut f, "g");
     f.step(Input::Unload);
     assert_eq!(fetched(&f, waiting), Some(Err(GroupError::NotCoordinator)));
 }
 
 #[test]
-fn a_fetch_behind_a_commit_that_waits_for_a_rewrite_waits_for_both() {
+fn fetch_waits_for_a_commit_held_by_a_rewrite() {
     let mut f = Fixture::new();
     f.commit("g", None, 1).unwrap();
     f.is_durable_at_once = false;
@@ -90,7 +90,7 @@ fn a_fetch_behind_a_commit_that_waits_for_a_rewrite_waits_for_both() {
     f.shard.size.log = usize::MAX / 2;
     f.step(Input::Timer);
     f.send(Request::OffsetCommit(Fixture::commit_request("g", None, 3)));
-    let waiting = ask_for(&mut f, "g");
+    let waiting = send_fetch(&mut f, "g");
     f.commit_one();
     f.commit_one();
     assert_eq!(fetched(&f, waiting), None);
@@ -99,7 +99,7 @@ fn a_fetch_behind_a_commit_that_waits_for_a_rewrite_waits_for_both() {
 }
 
 #[test]
-fn a_note_that_no_record_holds_is_refused_whatever_the_setting_says() {
+fn metadata_too_long_for_a_record_is_rejected_regardless_of_the_setting() {
     let mut f = Fixture::with(GroupConfig {
         offset_metadata_max_bytes: 1 << 20,
         ..GroupConfig::default()
@@ -111,7 +111,7 @@ fn a_note_that_no_record_holds_is_refused_whatever_the_setting_says() {
 }
 
 #[test]
-fn a_commit_that_is_not_durable_is_never_seen() {
+fn failed_commit_is_never_visible() {
     let mut f = Fixture::new();
     f.is_durable_at_once = false;
     for (failure, error) in [
@@ -133,7 +133,7 @@ fn a_commit_that_is_not_durable_is_never_seen() {
 }
 
 #[test]
-fn an_offset_comes_back_with_its_epoch_and_note() {
+fn offset_keeps_its_leader_epoch_and_metadata_after_a_reload() {
     let mut f = Fixture::new();
     f.commit("", None, 42).unwrap();
     f.crash();
@@ -142,7 +142,7 @@ fn an_offset_comes_back_with_its_epoch_and_note() {
         topics: None,
         require_stable: true,
     };
-    let Response::OffsetFetch(Ok(topics)) = f.ask(Request::OffsetFetch(all)) else {
+    let Response::OffsetFetch(Ok(topics)) = f.call(Request::OffsetFetch(all)) else {
         panic!()
     };
     assert_eq!(topics.len(), 1);
@@ -159,7 +159,7 @@ fn an_offset_comes_back_with_its_epoch_and_note() {
 }
 
 #[test]
-fn a_note_that_is_too_long_is_refused_alone() {
+fn oversized_metadata_fails_only_its_partition() {
     let mut f = Fixture::with(GroupConfig {
         offset_metadata_max_bytes: 4,
         ..GroupConfig::default()
@@ -169,7 +169,7 @@ fn a_note_that_is_too_long_is_refused_alone() {
     (long.partition, long.metadata) = (1, Some("notes".into()));
     request.topics[0].partitions.push(long);
     let ticket = f.send(Request::OffsetCommit(request.clone()));
-    let Some(Response::OffsetCommit(Ok(results))) = f.answer(ticket) else {
+    let Some(Response::OffsetCommit(Ok(results))) = f.response(ticket) else {
         panic!()
     };
     let expected = [(0, None), (1, Some(GroupError::OffsetMetadataTooLarge))];
@@ -182,12 +182,12 @@ fn a_note_that_is_too_long_is_refused_alone() {
 }
 
 #[test]
-fn a_commit_for_a_group_that_does_not_exist_needs_to_be_from_outside() {
+fn only_a_non_member_commit_creates_a_group() {
     let mut f = Fixture::new();
-    let member = JoinAnswer {
+    let member = JoinResult {
         generation_id: 1,
         member_id: "m".into(),
-        ..JoinAnswer::default()
+        ..JoinResult::default()
     };
     let mut request = Fixture::commit_request("g", Some(&member), 1);
     for (knows, error) in [
@@ -202,19 +202,19 @@ fn a_commit_for_a_group_that_does_not_exist_needs_to_be_from_outside() {
 }
 
 #[test]
-fn a_group_with_members_takes_commits_from_them_alone() {
+fn group_with_members_accepts_only_their_commits() {
     let mut f = Fixture::new();
     let members = f.stable("g", 1);
     assert_eq!(f.commit("g", None, 1), Err(GroupError::UnknownMemberId));
-    let stranger = JoinAnswer {
+    let outsider = JoinResult {
         member_id: "x".into(),
         ..members[0].clone()
     };
     assert_eq!(
-        f.commit("g", Some(&stranger), 1),
+        f.commit("g", Some(&outsider), 1),
         Err(GroupError::UnknownMemberId)
     );
-    let old = JoinAnswer {
+    let old = JoinResult {
         generation_id: 0,
         ..members[0].clone()
     };
@@ -232,7 +232,7 @@ fn a_group_with_members_takes_commits_from_them_alone() {
 }
 
 #[test]
-fn an_offset_of_a_topic_that_was_made_anew_is_not_shown() {
+fn offset_does_not_apply_to_a_recreated_topic() {
     let mut f = Fixture::new();
     let mut request = Fixture::commit_request("g", None, 9);
     request.topics[0].topic.id = Uuid::from_parts(1, 1);
@@ -254,7 +254,7 @@ fn an_offset_of_a_topic_that_was_made_anew_is_not_shown() {
             )]),
             require_stable: false,
         };
-        let Response::OffsetFetch(Ok(topics)) = f.ask(Request::OffsetFetch(request)) else {
+        let Response::OffsetFetch(Ok(topics)) = f.call(Request::OffsetFetch(request)) else {
             panic!()
         };
         assert_eq!(topics[0].partitions[0].offset, offset);
@@ -262,12 +262,12 @@ fn an_offset_of_a_topic_that_was_made_anew_is_not_shown() {
 }
 
 #[test]
-fn offsets_of_a_topic_deleted_while_nobody_coordinated_are_gone_once_loaded() {
+fn load_deletes_offsets_of_topics_deleted_without_a_coordinator() {
     let mut f = Fixture::new();
     for (topic, id) in [("old", 1), ("new", 2), ("unknown", 0), ("newest", 3)] {
         if topic == "newest" {
-            // The coordinator before may know of a topic that this one has not heard of yet.
-            f.pass(GROUP_UNKNOWN_TOPIC_AGE);
+            // The previous coordinator may have known a topic that this one has not seen yet.
+            f.advance(GROUP_UNKNOWN_TOPIC_AGE);
         }
         let mut request = Fixture::commit_request("g", None, 9);
         request.topics[0].topic = TopicName {
@@ -276,7 +276,7 @@ fn offsets_of_a_topic_deleted_while_nobody_coordinated_are_gone_once_loaded() {
         };
         f.send(Request::OffsetCommit(request));
     }
-    f.pass(Duration::from_millis(1));
+    f.advance(Duration::from_millis(1));
     f.shard = GroupShard::new(f.config.clone());
     let known = BTreeSet::from([Uuid::from_parts(0, 2)]);
     f.step(Input::KnownTopics(known.into()));
@@ -289,7 +289,7 @@ fn offsets_of_a_topic_deleted_while_nobody_coordinated_are_gone_once_loaded() {
 }
 
 #[test]
-fn a_deleted_topic_takes_its_offsets_along_even_those_under_way() {
+fn topic_deletion_removes_offsets_including_those_in_flight() {
     let mut f = Fixture::new();
     f.commit("g", None, 1).unwrap();
     f.is_durable_at_once = false;
@@ -306,14 +306,14 @@ fn a_deleted_topic_takes_its_offsets_along_even_those_under_way() {
 }
 
 #[test]
-fn a_topic_that_was_made_anew_keeps_the_commit_that_is_under_way_for_it() {
+fn topic_deletion_keeps_an_in_flight_commit_for_the_recreated_topic() {
     let mut f = Fixture::new();
     let commit = |offset, id| {
         let mut request = Fixture::commit_request("g", None, offset);
         request.topics[0].topic.id = Uuid::from_parts(id, id);
         Request::OffsetCommit(request)
     };
-    f.ask(commit(9, 1));
+    f.call(commit(9, 1));
     f.is_durable_at_once = false;
     f.send(commit(3, 2));
     let deleted = ("t".into(), Uuid::from_parts(1, 1));
@@ -323,7 +323,7 @@ fn a_topic_that_was_made_anew_keeps_the_commit_that_is_under_way_for_it() {
 }
 
 #[test]
-fn a_topic_deleted_while_the_log_is_read_loses_its_offsets_too() {
+fn topic_deleted_during_loading_loses_its_offsets() {
     let mut f = Fixture::new();
     f.commit("g", None, 1).unwrap();
     f.shard = GroupShard::new(f.config.clone());
@@ -344,14 +344,14 @@ fn delete(f: &mut Fixture, group: &str, topic: &str) -> Result<Option<GroupError
         group_id: group.into(),
         topics: alloc::vec![(topic.into(), alloc::vec![0])],
     };
-    match f.ask(Request::OffsetDelete(request)) {
+    match f.call(Request::OffsetDelete(request)) {
         Response::OffsetDelete(result) => result.map(|topics| topics[0].partitions[0].1),
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn offsets_of_topics_that_the_group_consumes_cannot_be_deleted() {
+fn offsets_of_subscribed_topics_cannot_be_deleted() {
     let mut f = Fixture::new();
     assert_eq!(delete(&mut f, "g", "t"), Err(GroupError::GroupIdNotFound));
     let members = f.stable("g", 1);
@@ -369,20 +369,20 @@ fn offsets_of_topics_that_the_group_consumes_cannot_be_deleted() {
 }
 
 #[test]
-fn what_a_group_of_another_type_uses_cannot_be_deleted() {
+fn offsets_of_an_active_non_consumer_group_cannot_be_deleted() {
     let mut f = Fixture::new();
     let request = JoinGroup {
         protocol_type: "connect".into(),
         ..f.join_request("g", "")
     };
     let ticket = f.send(Request::Join(request));
-    f.pass(DELAY);
+    f.advance(DELAY);
     f.sync_all("g", &[ticket]);
     assert_eq!(delete(&mut f, "g", "t"), Err(GroupError::NonEmptyGroup));
 }
 
 #[test]
-fn an_offset_under_way_is_deleted_as_well() {
+fn offset_delete_includes_commits_in_flight() {
     let mut f = Fixture::new();
     f.is_durable_at_once = false;
     f.send(Request::OffsetCommit(Fixture::commit_request("g", None, 1)));
@@ -397,51 +397,51 @@ fn an_offset_under_way_is_deleted_as_well() {
 #[test]
 fn offsets_of_a_group_without_members_expire_after_their_commit() {
     let mut f = Fixture::new();
-    f.pass(Duration::from_millis(1));
+    f.advance(Duration::from_millis(1));
     f.commit("g", None, 1).unwrap();
-    f.pass(WEEK);
+    f.advance(WEEK);
     assert_eq!(f.fetch("g"), 1);
-    f.pass(TEN_MINUTES);
+    f.advance(TEN_MINUTES);
     assert_eq!((f.fetch("g"), f.state("g")), (-1, None));
     f.crash();
     assert_eq!(f.state("g"), None);
 }
 
 #[test]
-fn offsets_of_a_group_expire_after_its_last_member_left_and_the_group_with_them() {
+fn offsets_and_group_expire_after_the_last_member_leaves() {
     let mut f = Fixture::new();
     let members = f.stable("g", 1);
     f.commit("g", Some(&members[0]), 1).unwrap();
     // It consumes the topic for two weeks without a commit.
     for _ in 0..2 * 7 * 24 * 450 {
-        f.pass(seconds(8));
+        f.advance(seconds(8));
         assert_eq!(f.heartbeat("g", &members[0]), Ok(()));
     }
     assert_eq!(f.fetch("g"), 1);
     f.leave("g", &members[0].member_id).unwrap();
-    f.pass(WEEK - seconds(1));
+    f.advance(WEEK - seconds(1));
     assert_eq!(f.fetch("g"), 1);
-    f.pass(TEN_MINUTES + seconds(1));
+    f.advance(TEN_MINUTES + seconds(1));
     assert_eq!((f.fetch("g"), f.state("g")), (-1, None));
     f.crash();
     assert_eq!(f.state("g"), None);
 }
 
 #[test]
-fn what_is_committed_to_a_group_that_was_left_long_ago_stays_as_long_as_any() {
+fn commit_to_a_long_empty_group_gets_the_full_retention() {
     let mut f = Fixture::new();
     let members = f.stable("g", 1);
     f.leave("g", &members[0].member_id).unwrap();
-    f.pass(WEEK - TEN_MINUTES);
+    f.advance(WEEK - TEN_MINUTES);
     f.commit("g", None, 5).unwrap();
-    f.pass(WEEK - TEN_MINUTES);
+    f.advance(WEEK - TEN_MINUTES);
     assert_eq!(f.fetch("g"), 5);
-    f.pass(TEN_MINUTES * 3);
+    f.advance(TEN_MINUTES * 3);
     assert_eq!(f.fetch("g"), -1);
 }
 
 #[test]
-fn a_stable_group_loses_offsets_only_of_topics_that_it_left() {
+fn stable_group_expires_only_offsets_of_unsubscribed_topics() {
     let mut f = Fixture::new();
     let members = f.stable("g", 1);
     let mut request = Fixture::commit_request("g", Some(&members[0]), 1);
@@ -450,7 +450,7 @@ fn a_stable_group_loses_offsets_only_of_topics_that_it_left() {
     request.topics.push(other);
     f.send(Request::OffsetCommit(request));
     for _ in 0..8 * 24 * 450 {
-        f.pass(seconds(8));
+        f.advance(seconds(8));
         assert_eq!(f.heartbeat("g", &members[0]), Ok(()));
     }
     let topics: Vec<_> = f.shard.groups["g"].offsets.keys().cloned().collect();
@@ -473,7 +473,7 @@ fn offsets_do_not_expire_while_their_group_rebalances() {
 }
 
 #[test]
-fn an_offset_with_an_expiry_of_its_own_goes_by_that() {
+fn explicit_retention_time_overrides_the_default() {
     let mut f = Fixture::new();
     let request = OffsetCommit {
         retention_time_ms: 3_600_000,
@@ -481,14 +481,14 @@ fn an_offset_with_an_expiry_of_its_own_goes_by_that() {
     };
     f.send(Request::OffsetCommit(request));
     f.crash();
-    f.pass(seconds(3_599));
+    f.advance(seconds(3_599));
     assert_eq!(f.fetch("g"), 1);
-    f.pass(TEN_MINUTES);
+    f.advance(TEN_MINUTES);
     assert_eq!(f.fetch("g"), -1);
 }
 
 #[test]
-fn an_expiry_never_overtakes_a_commit_under_way() {
+fn expiry_does_not_delete_a_commit_in_flight() {
     let mut f = Fixture::new();
     f.commit("g", None, 1).unwrap();
     f.set_time(f.now.monotonic.after(WEEK + TEN_MINUTES));

@@ -1,4 +1,4 @@
-//! Loading: what a log says, and how it is kept short.
+//! Loading and rewriting the log.
 
 use super::*;
 use crate::limits::GROUP_LOG_REWRITE_BYTES_MIN;
@@ -43,7 +43,7 @@ fn a_loaded_group_is_stable_with_its_members() {
 }
 
 #[test]
-fn offsets_of_a_transaction_count_when_it_is_committed() {
+fn transactional_offsets_apply_only_once_committed() {
     let mut f = Fixture::loading(GroupConfig::default());
     load(
         &mut f,
@@ -70,7 +70,7 @@ fn offsets_of_a_transaction_count_when_it_is_committed() {
         )]),
         require_stable: true,
     };
-    let Response::OffsetFetch(Ok(topics)) = f.ask(Request::OffsetFetch(stable)) else {
+    let Response::OffsetFetch(Ok(topics)) = f.call(Request::OffsetFetch(stable)) else {
         panic!()
     };
     assert_eq!(
@@ -80,7 +80,7 @@ fn offsets_of_a_transaction_count_when_it_is_committed() {
 }
 
 #[test]
-fn a_transaction_that_somebody_ends_while_the_groups_are_loaded_or_served_is_over() {
+fn transaction_can_end_during_or_after_loading() {
     for (committed, is_loaded) in [(true, false), (true, true), (false, false), (false, true)] {
         let mut f = Fixture::loading(GroupConfig::default());
         load(
@@ -110,7 +110,7 @@ fn a_transaction_that_somebody_ends_while_the_groups_are_loaded_or_served_is_ove
 }
 
 #[test]
-fn of_two_commits_of_a_key_the_later_record_wins_whenever_its_transaction_ends() {
+fn later_record_wins_regardless_of_marker_order() {
     for (first, then) in [(7, 8), (8, 7)] {
         let mut f = Fixture::loading(GroupConfig::default());
         load(
@@ -136,21 +136,21 @@ fn of_two_commits_of_a_key_the_later_record_wins_whenever_its_transaction_ends()
 }
 
 #[test]
-fn records_of_unknown_kinds_outlive_a_rewrite_until_they_are_removed() {
-    let strange = Record {
+fn unknown_records_survive_a_rewrite_until_removed() {
+    let unknown = Record {
         key: Bytes::from_static(b"\0\x63???"),
         value: Some(Bytes::from_static(b"anything")),
     };
-    let broken = |group, at| Record {
+    let malformed = |group, at| Record {
         value: Some(Bytes::from_static(b"\0\x09")),
         ..offset(group, at)
     };
     let mut f = Fixture::loading(GroupConfig::default());
     let records = [
-        strange.clone(),
-        broken("g", 1),
+        unknown.clone(),
+        malformed("g", 1),
         offset("g", 5),
-        broken("h", 1),
+        malformed("h", 1),
     ];
     load(&mut f, records.map(|record| (record, None)));
     f.step(Input::LoadDone);
@@ -158,27 +158,27 @@ fn records_of_unknown_kinds_outlive_a_rewrite_until_they_are_removed() {
     f.shard.size.log = usize::MAX / 2;
     f.step(Input::Timer);
     let log: Vec<Record> = f.log.iter().map(|(_, record)| record.clone()).collect();
-    assert_eq!(log, [strange.clone(), offset("g", 5), broken("h", 1)]);
-    // A commit takes the place of what could not be read; a tombstone removes.
+    assert_eq!(log, [unknown.clone(), offset("g", 5), malformed("h", 1)]);
+    // A commit supersedes the malformed record, and a tombstone removes the unknown one.
     f.commit("h", None, 6).unwrap();
-    assert_eq!(f.shard.foreign.len(), 1);
+    assert_eq!(f.shard.unknown_records.len(), 1);
     f.shard = GroupShard::new(f.config.clone());
     let removed = Record {
         value: None,
-        ..strange
+        ..unknown
     };
     f.log.push_back((f.next_offset, removed));
     f.next_offset += 1;
     f.load_log();
-    assert!(f.shard.foreign.is_empty());
+    assert!(f.shard.unknown_records.is_empty());
     assert_eq!((f.fetch("g"), f.fetch("h")), (5, 6));
     let live: usize = f.shard.live_records().map(|r| r.unwrap().size()).sum();
     assert!(f.shard.size.live.abs_diff(live) < 64);
 }
 
 #[test]
-fn a_rewritten_log_has_groups_of_other_protocols_first_and_none_that_became_a_classic_one() {
-    // Their epochs, as Kafka writes them (KIP-848).
+fn rewrite_puts_other_protocols_first_and_drops_those_of_classic_groups() {
+    // A group epoch record, as Kafka writes it (KIP-848).
     let other = |group: &str| Record {
         key: [&[0, 3, 0, 1][..], group.as_bytes()].concat().into(),
         value: Some(Bytes::from_static(&[0, 0, 0, 0, 0, 7, 0])),
@@ -202,7 +202,7 @@ fn a_rewritten_log_has_groups_of_other_protocols_first_and_none_that_became_a_cl
 }
 
 #[test]
-fn the_log_stays_within_a_multiple_of_what_it_says() {
+fn log_size_stays_bounded() {
     let mut f = Fixture::new();
     let members = f.stable("g", 2);
     let mut commits = 0;
@@ -237,7 +237,8 @@ fn about_to_rewrite() -> Fixture {
 #[test]
 fn a_rewrite_waits_for_appends_in_flight_and_goes_before_later_ones() {
     let mut f = about_to_rewrite();
-    // The first is in flight when the rewrite is wanted, the second comes while it waits.
+    // The first commit is in flight when the rewrite becomes due. The second arrives while the
+    // rewrite waits.
     f.shard.size.log = 0;
     let first = f.send(Request::OffsetCommit(Fixture::commit_request(
         "g0", None, 100,
@@ -249,8 +250,8 @@ fn a_rewrite_waits_for_appends_in_flight_and_goes_before_later_ones() {
     )));
     assert_eq!(f.in_flight.len(), 1);
     f.commit_one();
-    assert_eq!((f.committed(first), f.answer(second)), (Ok(()), None));
-    assert_eq!(f.in_flight.len(), 2, "the rewrite, and what was held");
+    assert_eq!((f.committed(first), f.response(second)), (Ok(()), None));
+    assert_eq!(f.in_flight.len(), 2, "the rewrite and the held commit");
     f.commit_all();
     assert_eq!((f.committed(second), f.fetch("g0")), (Ok(()), 101));
     assert_eq!(f.log.len(), 6);
@@ -269,7 +270,7 @@ fn a_crash_at_any_moment_of_a_rewrite_loses_nothing() {
         for _ in 0..durable {
             f.commit_one();
         }
-        let acknowledged = f.answer(ticket).is_some();
+        let acknowledged = f.response(ticket).is_some();
         f.crash();
         f.is_durable_at_once = true;
         assert_eq!(f.fetch("g0"), if acknowledged { 500 } else { 45 });
@@ -278,7 +279,7 @@ fn a_crash_at_any_moment_of_a_rewrite_loses_nothing() {
 }
 
 #[test]
-fn a_rewrite_that_fails_cuts_nothing() {
+fn failed_rewrite_does_not_advance_the_log_start() {
     let mut f = about_to_rewrite();
     f.step(Input::Timer);
     assert!(f.fail_one(AppendFailure::NotAvailable));
@@ -291,7 +292,7 @@ fn a_rewrite_that_fails_cuts_nothing() {
 }
 
 #[test]
-fn a_rewrite_that_fails_while_the_next_one_waits_holds_nobody_up() {
+fn failed_rewrite_does_not_block_appends_held_for_the_next_one() {
     let mut f = about_to_rewrite();
     let record = offset("g0", 1).size() + "note".len();
     f.step(Input::BatchBytesMax(2 * record));
@@ -307,7 +308,7 @@ fn a_rewrite_that_fails_while_the_next_one_waits_holds_nobody_up() {
 }
 
 #[test]
-fn a_rewrite_and_its_like_keep_to_what_a_batch_may_hold() {
+fn rewrite_and_tombstones_respect_the_batch_size_limit() {
     let mut f = about_to_rewrite();
     let record = offset("g0", 1).size() + "note".len();
     f.step(Input::BatchBytesMax(2 * record));
@@ -322,10 +323,10 @@ fn a_rewrite_and_its_like_keep_to_what_a_batch_may_hold() {
 }
 
 #[test]
-fn a_log_of_which_nothing_is_alive_is_cut_whole() {
+fn log_without_live_records_is_deleted_entirely() {
     let mut f = Fixture::new();
     f.commit("g", None, 1).unwrap();
-    f.ask(Request::Delete("g".into()));
+    f.call(Request::Delete("g".into()));
     f.shard.size.log = 2 * GROUP_LOG_REWRITE_BYTES_MIN;
     f.step(Input::Timer);
     assert_eq!(f.log.len(), 0);

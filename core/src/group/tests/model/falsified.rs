@@ -1,21 +1,21 @@
-//! Each invariant of the model, handed a history that breaks it.
+//! Checks that each invariant of the model detects a violation.
 
 use super::*;
 
 #[test]
-fn a_generation_with_two_decisions_is_found() {
+fn detects_two_assignments_in_one_generation() {
     let assigned = |decision: &str| (Str::from("g"), 0, 3, Str::from("m"), Str::from(decision));
     let mut history = History {
         assigned: alloc::vec![assigned("1")],
         ..History::default()
     };
-    assert!(one_decision_a_generation(&history).is_ok());
+    assert!(one_decision_per_generation(&history).is_ok());
     history.assigned.push(assigned("2"));
-    assert!(one_decision_a_generation(&history).is_err());
+    assert!(one_decision_per_generation(&history).is_err());
 }
 
 #[test]
-fn a_generation_that_goes_back_is_found() {
+fn detects_a_decreasing_generation() {
     let mut history = History::default();
     history
         .generations
@@ -26,48 +26,48 @@ fn a_generation_that_goes_back_is_found() {
 }
 
 #[test]
-fn an_acknowledged_commit_that_goes_back_is_found() {
+fn detects_a_lost_acknowledged_commit() {
     let group = Str::from("g");
     let mut history = History::default();
     history.offsets.extend([
-        Seen::Acknowledged(group.clone(), 3),
-        Seen::Read(group.clone(), 4),
+        OffsetEvent::Acknowledged(group.clone(), 3),
+        OffsetEvent::Read(group.clone(), 4),
     ]);
     assert!(acknowledged_commits_stay(&history).is_ok());
-    history.offsets.push(Seen::Read(group.clone(), 2));
+    history.offsets.push(OffsetEvent::Read(group.clone(), 2));
     assert!(acknowledged_commits_stay(&history).is_err());
-    history.offsets.insert(2, Seen::Deleted(group));
+    history.offsets.insert(2, OffsetEvent::Deleted(group));
     assert!(acknowledged_commits_stay(&history).is_ok());
 }
 
 #[test]
-fn a_request_that_is_never_answered_is_found() {
+fn detects_a_request_without_a_response() {
     let mut world = World::new();
-    world.happen(&Event::Act(2));
+    world.apply(&Event::Act(2));
     world
         .f
         .set_time(world.f.now.monotonic.after(Duration::from_secs(60)));
-    assert!(world.no_request_waits_for_ever().is_ok());
+    assert!(world.no_request_hangs().is_ok());
     world
         .f
         .set_time(world.f.now.monotonic.after(Duration::from_secs(600)));
-    assert!(world.no_request_waits_for_ever().is_err());
+    assert!(world.no_request_hangs().is_err());
 }
 
 #[test]
-fn a_log_that_misses_a_record_is_found() {
+fn detects_a_record_missing_from_the_log() {
     let mut world = World::new();
-    world.happen(&Event::CommitFromOutside(0));
-    world.happen(&Event::Durable(1));
-    assert!(world.the_log_gives_the_state_again().is_ok());
+    world.apply(&Event::CommitFromOutside(0));
+    world.apply(&Event::Durable(1));
+    assert!(world.replay_reproduces_state().is_ok());
     world.f.log.clear();
-    assert!(world.the_log_gives_the_state_again().is_err());
+    assert!(world.replay_reproduces_state().is_err());
 }
 
 #[test]
-fn a_group_that_does_not_get_stable_is_found() {
+fn detects_a_group_that_never_becomes_stable() {
     let mut world = World::new();
-    // Nobody of the second group ever acts: it cannot exist.
-    world.people.truncate(4);
-    assert!(world.settle().is_err());
+    // The second group has no clients, so it is never created.
+    world.clients.truncate(4);
+    assert!(world.converge().is_err());
 }

@@ -14,12 +14,12 @@ impl Fixture {
     }
 
     /// A stable group of two static members, "a" and "b"; the leader first.
-    fn stable_pair(&mut self) -> (Vec<JoinAnswer>, [&'static str; 2]) {
+    fn stable_pair(&mut self) -> (Vec<JoinResult>, [&'static str; 2]) {
         let tickets = [
             self.join_static("", "a", true),
             self.join_static("", "b", true),
         ];
-        self.pass(DELAY + DELAY);
+        self.advance(DELAY + DELAY);
         let joined = self.sync_all("g", &tickets);
         let names = if joined[0].member_id.starts_with("a-") {
             ["a", "b"]
@@ -34,7 +34,7 @@ impl Fixture {
 fn a_static_member_needs_no_member_id_and_is_named_after_its_instance() {
     let mut f = Fixture::new();
     let ticket = f.join_static("", "a", true);
-    f.pass(DELAY);
+    f.advance(DELAY);
     let joined = f.joined(ticket);
     assert_eq!(joined.error, None);
     assert!(joined.member_id.starts_with("a-"));
@@ -42,7 +42,7 @@ fn a_static_member_needs_no_member_id_and_is_named_after_its_instance() {
 }
 
 #[test]
-fn a_follower_that_comes_back_gets_its_assignment_without_a_rebalance() {
+fn returning_follower_gets_its_assignment_without_a_rebalance() {
     let mut f = Fixture::new();
     let (old, [_, follower]) = f.stable_pair();
     let ticket = f.join_static("", follower, true);
@@ -61,14 +61,14 @@ fn a_follower_that_comes_back_gets_its_assignment_without_a_rebalance() {
 }
 
 #[test]
-fn a_leader_that_comes_back_keeps_the_assignment() {
+fn returning_leader_keeps_the_assignment() {
     let mut f = Fixture::new();
     let (old, [leader, _]) = f.stable_pair();
     let ticket = f.join_static("", leader, true);
     let back = f.joined(ticket);
     assert_eq!((back.skip_assignment, back.members.len()), (true, 2));
     assert_eq!(back.leader, back.member_id);
-    // One whose client cannot skip is told of a leader that is not itself.
+    // A client without KIP-814 receives the old member id as leader.
     let ticket = f.join_static("", leader, false);
     let again = f.joined(ticket);
     assert_eq!((again.skip_assignment, again.members.len()), (false, 0));
@@ -91,7 +91,7 @@ fn the_old_holder_of_an_instance_is_fenced() {
         group_instance_id: instance.clone(),
     };
     let expected = Response::Heartbeat(Err(GroupError::FencedInstanceId));
-    assert_eq!(f.ask(Request::Heartbeat(heartbeat)), expected);
+    assert_eq!(f.call(Request::Heartbeat(heartbeat)), expected);
     let ticket = f.join_static(&old[1].member_id, follower, true);
     assert_eq!(f.joined(ticket).error, Some(GroupError::FencedInstanceId));
     let commit = OffsetCommit {
@@ -108,13 +108,13 @@ fn the_old_holder_of_an_instance_is_fenced() {
         ..SyncGroup::default()
     };
     assert_eq!(
-        f.ask(Request::Sync(sync)),
+        f.call(Request::Sync(sync)),
         Response::Sync(Err(GroupError::FencedInstanceId))
     );
 }
 
 #[test]
-fn a_static_member_without_its_id_joins_again_if_the_coordinator_stood_still_and_is_fenced_else() {
+fn static_member_without_id_is_fenced_unless_the_coordinator_stalled() {
     let mut f = Fixture::new();
     let (_, [_, follower]) = f.stable_pair();
     let heartbeat = Heartbeat {
@@ -123,47 +123,47 @@ fn a_static_member_without_its_id_joins_again_if_the_coordinator_stood_still_and
         member_id: Str::new(),
         group_instance_id: Some(follower.into()),
     };
-    let told = |f: &mut Fixture| f.ask(Request::Heartbeat(heartbeat.clone()));
+    let send_heartbeat = |f: &mut Fixture| f.call(Request::Heartbeat(heartbeat.clone()));
     let fenced = Response::Heartbeat(Err(GroupError::FencedInstanceId));
     let unknown = Response::Heartbeat(Err(GroupError::UnknownMemberId));
-    assert_eq!(told(&mut f), fenced);
+    assert_eq!(send_heartbeat(&mut f), fenced);
     f.set_time(f.now.monotonic.after(seconds(60)));
-    assert_eq!(told(&mut f), unknown);
+    assert_eq!(send_heartbeat(&mut f), unknown);
     let ticket = f.join_static("", follower, true);
     assert_eq!(f.joined(ticket).error, None);
-    // Whoever comes without an id now is not the one that has just joined.
-    assert_eq!(told(&mut f), fenced);
+    // After the rejoin, a request without a member id must be from another instance.
+    assert_eq!(send_heartbeat(&mut f), fenced);
 }
 
 #[test]
-fn whoever_took_a_static_members_place_in_a_rebalance_joins_again_at_the_next_coordinator() {
+fn replacement_during_a_rebalance_can_rejoin_at_the_next_coordinator() {
     let mut f = Fixture::new();
     let (old, [leader, follower]) = f.stable_pair();
     f.join_static(&old[0].member_id, leader, true);
-    f.pass(seconds(1));
+    f.advance(seconds(1));
     let ticket = f.join_static("", follower, true);
     let successor = f.joined(ticket);
     assert_eq!((successor.error, successor.generation_id), (None, 2));
-    // Of generation 2 nothing is written before its assignment.
+    // Generation 2 is not persisted before its assignment.
     f.crash();
     let ticket = f.join_static(&successor.member_id, follower, true);
     assert_eq!(f.joined(ticket).error, Some(GroupError::UnknownMemberId));
     let ticket = f.join_static("", follower, true);
     assert_eq!(f.joined(ticket).error, None);
     f.crash();
-    // Whoever was replaced for good is fenced there too, and so is one that makes up an id.
-    let made_up = alloc::format!("{}é7{}", "a".repeat(12), "a".repeat(21));
-    for id in [&old[1].member_id, &Str::from(made_up)] {
+    // A durably replaced id is still fenced after the reload, as is a fabricated id.
+    let fabricated = alloc::format!("{}é7{}", "a".repeat(12), "a".repeat(21));
+    for id in [&old[1].member_id, &Str::from(fabricated)] {
         let ticket = f.join_static(id, follower, true);
         assert_eq!(f.joined(ticket).error, Some(GroupError::FencedInstanceId));
     }
 }
 
 #[test]
-fn a_join_over_a_connection_from_before_takes_no_static_members_place() {
+fn join_on_an_older_connection_does_not_replace_a_static_member() {
     let mut f = Fixture::new();
     let before = f.now.monotonic;
-    f.pass(seconds(1));
+    f.advance(seconds(1));
     f.connected = f.now.monotonic;
     let (old, [_, follower]) = f.stable_pair();
     f.connected = before;
@@ -180,16 +180,16 @@ fn a_join_that_waits_is_fenced_by_its_successor() {
     let mut f = Fixture::new();
     let (old, [leader, _]) = f.stable_pair();
     let waiting = f.join_static(&old[0].member_id, leader, true);
-    assert_eq!(f.answer(waiting), None);
+    assert_eq!(f.response(waiting), None);
     let successor = f.join_static("", leader, true);
     assert_eq!(f.joined(waiting).error, Some(GroupError::FencedInstanceId));
-    assert_eq!(f.answer(successor), None);
-    f.pass(seconds(60));
+    assert_eq!(f.response(successor), None);
+    f.advance(seconds(60));
     assert_eq!(f.joined(successor).error, None);
 }
 
 #[test]
-fn a_static_member_that_prefers_another_protocol_makes_a_rebalance() {
+fn static_member_with_another_protocol_triggers_a_rebalance() {
     let mut f = Fixture::new();
     let tickets = ["a", "b"].map(|instance| {
         let request = JoinGroup {
@@ -199,7 +199,7 @@ fn a_static_member_that_prefers_another_protocol_makes_a_rebalance() {
         };
         f.send(Request::Join(request))
     });
-    f.pass(DELAY + DELAY);
+    f.advance(DELAY + DELAY);
     f.sync_all("g", &tickets);
     let request = JoinGroup {
         group_instance_id: Some("a".into()),
@@ -208,18 +208,18 @@ fn a_static_member_that_prefers_another_protocol_makes_a_rebalance() {
     };
     let ticket = f.send(Request::Join(request));
     assert_eq!(
-        (f.answer(ticket), f.state("g")),
+        (f.response(ticket), f.state("g")),
         (None, Some(GroupState::PreparingRebalance))
     );
 }
 
 #[test]
-fn a_replacement_that_cannot_be_written_leaves_the_old_member() {
+fn failed_replacement_append_restores_the_old_member() {
     let mut f = Fixture::new();
     let (old, [leader, _]) = f.stable_pair();
     f.is_durable_at_once = false;
     let ticket = f.join_static("", leader, true);
-    assert_eq!(f.answer(ticket), None);
+    assert_eq!(f.response(ticket), None);
     assert!(f.fail_one(AppendFailure::NotAvailable));
     assert_eq!(
         f.joined(ticket).error,
@@ -231,15 +231,15 @@ fn a_replacement_that_cannot_be_written_leaves_the_old_member() {
 }
 
 #[test]
-fn a_static_member_that_comes_back_while_the_log_stands_still_is_told_to_ask_again() {
+fn replacement_times_out_with_a_retriable_error_while_the_log_stalls() {
     let mut f = Fixture::new();
     let (old, [_, follower]) = f.stable_pair();
     f.is_durable_at_once = false;
     let waiting = f.join_static("", follower, true);
-    f.pass(seconds(5));
+    f.advance(seconds(5));
     assert_eq!(f.heartbeat("g", &old[0]), Ok(()));
-    assert_eq!(f.answer(waiting), None);
-    f.pass(seconds(5));
+    assert_eq!(f.response(waiting), None);
+    f.advance(seconds(5));
     assert_eq!(
         f.joined(waiting).error,
         Some(GroupError::CoordinatorNotAvailable)
@@ -251,7 +251,7 @@ fn a_static_member_that_comes_back_while_the_log_stands_still_is_told_to_ask_aga
 }
 
 #[test]
-fn a_replacement_that_a_rebalance_overtakes_joins_it() {
+fn pending_replacement_joins_a_new_rebalance() {
     let mut f = Fixture::new();
     let (old, [leader, follower]) = f.stable_pair();
     f.is_durable_at_once = false;
@@ -264,13 +264,13 @@ fn a_replacement_that_a_rebalance_overtakes_joins_it() {
 }
 
 #[test]
-fn a_static_member_that_is_away_during_a_rebalance_keeps_its_place_for_a_session() {
+fn absent_static_member_stays_until_its_session_expires() {
     let mut f = Fixture::new();
     let (old, [leader, _]) = f.stable_pair();
     let ticket = f.join_static(&old[0].member_id, leader, true);
-    f.pass(seconds(10) - Duration::from_millis(1));
-    assert_eq!(f.answer(ticket), None);
-    f.pass(Duration::from_millis(1));
+    f.advance(seconds(10) - Duration::from_millis(1));
+    assert_eq!(f.response(ticket), None);
+    f.advance(Duration::from_millis(1));
     assert_eq!(f.joined(ticket).members.len(), 1);
 }
 
@@ -278,7 +278,7 @@ fn a_static_member_that_is_away_during_a_rebalance_keeps_its_place_for_a_session
 fn an_operator_removes_a_static_member_by_its_instance() {
     let mut f = Fixture::new();
     f.stable_pair();
-    let members = ["a", "nobody", "b"].map(|i| MemberIdentity {
+    let members = ["a", "unknown", "b"].map(|i| MemberIdentity {
         member_id: Str::new(),
         group_instance_id: Some(i.into()),
     });
@@ -286,7 +286,7 @@ fn an_operator_removes_a_static_member_by_its_instance() {
         group_id: "g".into(),
         members: members.to_vec(),
     };
-    let Response::Leave(Ok(left)) = f.ask(Request::Leave(request)) else {
+    let Response::Leave(Ok(left)) = f.call(Request::Leave(request)) else {
         panic!()
     };
     let results: Vec<_> = left.into_iter().map(|(_, result)| result).collect();
@@ -302,18 +302,18 @@ fn a_static_member_replaced_while_its_first_join_waits_stays_until_the_rebalance
         ..f.join_request("g", "")
     };
     let ticket = f.send(Request::Join(slow));
-    f.pass(DELAY);
+    f.advance(DELAY);
     let first = f.sync_all("g", &[ticket])[0].clone();
     f.join_static("", "a", true);
     let again = f.join_static("", "a", true);
     for _ in 0..600 {
-        f.pass(seconds(5));
+        f.advance(seconds(5));
         assert_eq!(
             f.heartbeat("g", &first),
             Err(GroupError::RebalanceInProgress)
         );
     }
-    assert_eq!(f.answer(again), None);
+    assert_eq!(f.response(again), None);
     f.join("g", &first.member_id);
     assert_eq!(f.joined(again).error, None);
 }
