@@ -5,3 +5,8 @@ pub(crate) mod controller;
 pub(crate) mod group;
 mod metadata;
 pub(crate) mod quorum;
+pub(crate) mod fetch;
+pub(crate) mod log;
+pub(crate) mod log_moving;
+mod partition;
+mod replication;

@@ -1,4 +1,4 @@
-//! Brokers as they registered themselves.
+//! Broker registrations in the metadata image.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -7,7 +7,7 @@ use ottla_wire::metadata::register_broker_record::{BrokerEndpoint, BrokerFeature
 use ottla_wire::metadata::{BrokerRegistrationChangeRecord, RegisterBrokerRecord};
 use ottla_wire::{Str, Uuid};
 
-/// Where a broker is reached under one of its listeners.
+/// A broker's advertised address for one listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     /// The listener's name.
@@ -20,63 +20,66 @@ pub struct Endpoint {
     pub security_protocol: i16,
 }
 
-/// The levels of a feature that a node can run.
+/// The range of levels that a node supports for a feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SupportedVersions {
-    /// The lowest.
+    /// The lowest supported level, inclusive.
     pub min: i16,
-    /// The highest.
+    /// The highest supported level, inclusive.
     pub max: i16,
 }
 
 /// One broker's registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerRegistration {
-    /// Its node id.
+    /// The broker's `node.id`.
     pub id: i32,
-    /// The epoch of this registration: the offset of its record.
+    /// The broker epoch, which is the offset of the registration record.
     pub epoch: i64,
-    /// Tells this run of the process from others.
+    /// A random id that differs for each run of the broker process.
     pub incarnation: Uuid,
-    /// Where it is reached, in the order registered.
+    /// The advertised listeners, in registration order.
     pub endpoints: Vec<Endpoint>,
-    /// What it can run.
+    /// The supported levels, by feature name.
     pub features: BTreeMap<Str, SupportedVersions>,
-    /// Its rack, if it said one.
+    /// `broker.rack`, if configured.
     pub rack: Option<Str>,
-    /// Whether it is kept away from clients (not yet caught up, or lost).
+    /// Whether the broker is hidden from clients, because it has not caught up or its session
+    /// expired.
     pub fenced: bool,
-    /// Whether it is shutting down.
+    /// Whether the broker has requested a controlled shutdown.
     pub in_controlled_shutdown: bool,
-    /// Its log directories that work, sorted.
+    /// The ids of the online log directories, sorted.
     pub log_dirs: Vec<Uuid>,
-    /// Its log directories that take no new partitions; `None` before it said so (KIP-1066).
+    /// The log directories that accept no new replicas. `None` until the broker reports them
+    /// (KIP-1066).
     pub cordoned_log_dirs: Option<Vec<Uuid>>,
 }
 
 impl BrokerRegistration {
-    /// Where it is reached under `listener`.
+    /// The advertised address for `listener`, if the broker has that listener.
     #[must_use]
     pub fn endpoint(&self, listener: &str) -> Option<&Endpoint> {
         self.endpoints.iter().find(|e| e.listener == *listener)
     }
 
-    /// Whether it may lead and be given partitions.
+    /// Whether the broker is unfenced and not in controlled shutdown, and so may be elected leader.
     #[must_use]
     pub fn is_active(&self) -> bool {
         !self.fenced && !self.in_controlled_shutdown
     }
 
-    /// Its log directories that get new replicas.
+    /// The online log directories that are not cordoned.
     pub fn open_log_dirs(&self) -> impl Iterator<Item = Uuid> {
         let cordoned = self.cordoned_log_dirs.as_deref().unwrap_or_default();
         let all = self.log_dirs.iter().copied();
         all.filter(move |id| !cordoned.contains(id))
     }
 
-    /// Whether it gets new replicas: not if all its directories are cordoned.
+    /// Whether new replicas may be placed on the broker. False if all of its directories are
+    /// cordoned.
     #[must_use]
-    pub fn gets_replicas(&self) -> bool {
+    pub fn accepts_new_replicas(&self) -> bool {
         self.log_dirs.is_empty() || self.open_log_dirs().next().is_some()
     }
 
@@ -134,7 +137,7 @@ impl BrokerRegistration {
         }
     }
 
-    /// The record that makes this registration.
+    /// The record that represents this registration in a snapshot.
     #[must_use]
     pub fn to_record(&self) -> RegisterBrokerRecord {
         RegisterBrokerRecord {

@@ -1,4 +1,4 @@
-//! What a run of records changed.
+//! The changes made by a sequence of metadata records.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
@@ -7,34 +7,34 @@ use ottla_wire::{Str, Uuid};
 use super::image::{ConfigResource, MetadataImage};
 use super::topics::TopicImage;
 
-/// What became of one topic.
+/// The changes to one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicChange {
     /// The topic's name.
     pub name: Str,
-    /// It did not exist before.
+    /// Whether the topic was created within the delta.
     pub created: bool,
-    /// It exists no more.
+    /// Whether the topic was deleted within the delta.
     pub deleted: bool,
-    /// The partitions that are new or changed, and those of a deleted topic; the image says how
-    /// they are now.
+    /// The indexes of new and changed partitions, or of all partitions if the topic was deleted.
+    /// The image has their current state.
     pub partitions: BTreeSet<i32>,
 }
 
-/// What a run of records changed, by what a broker does about it. How things are now is in the
-/// image; a delta only says where to look.
+/// The parts of the image that a sequence of records changed. A delta holds only keys, and the
+/// current values are in the image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MetadataDelta {
-    /// Topics by id: created, deleted, or with changed partitions. One that was created and
-    /// deleted within the run has both marks.
+    /// Created, deleted and changed topics, by id. A topic that was created and then deleted has
+    /// both flags.
     pub topics: BTreeMap<Uuid, TopicChange>,
-    /// Resources with changed configurations, deleted topics' among them.
+    /// Resources whose configuration changed, including deleted topics.
     pub configs: BTreeSet<ConfigResource>,
-    /// Brokers that registered, changed or left.
+    /// Brokers whose registration was added, changed or removed.
     pub brokers: BTreeSet<i32>,
     /// Features whose finalized level changed.
     pub features: BTreeSet<Str>,
-    /// Whether the next producer id moved.
+    /// Whether a block of producer ids was allocated.
     pub producer_ids: bool,
 }
 
@@ -49,7 +49,7 @@ impl MetadataDelta {
             && !self.producer_ids
     }
 
-    /// The topics that exist no more and did before.
+    /// The deleted topics that existed before the delta.
     pub fn deleted_topics(&self) -> impl Iterator<Item = (Uuid, &TopicChange)> {
         self.topics
             .iter()
@@ -77,7 +77,7 @@ impl MetadataDelta {
         change.partitions.insert(index);
     }
 
-    /// Takes the mark from a partition; a topic without marked partitions is not changed.
+    /// Unmarks a partition. The topic is removed from the delta with its last partition.
     pub fn unmark_partition(&mut self, topic_id: Uuid, index: i32) {
         if let Some(change) = self.topics.get_mut(&topic_id) {
             change.partitions.remove(&index);
@@ -87,7 +87,7 @@ impl MetadataDelta {
         }
     }
 
-    /// Marks all that is in an image as changed: for one who has seen nothing of it yet.
+    /// Marks everything in `image` as new, for a listener that has not seen any metadata yet.
     pub fn mark_all(&mut self, image: &MetadataImage) {
         for topic in image.topics() {
             self.mark_topic(topic);
@@ -99,7 +99,7 @@ impl MetadataDelta {
         self.features.extend(image.features().keys().cloned());
     }
 
-    /// All that may be different in `new`, for one who has acted on `old`.
+    /// A conservative delta for a listener that has applied `old` and must now apply `new`.
     #[must_use]
     pub fn between(old: &MetadataImage, new: &MetadataImage) -> Self {
         let mut delta = Self::default();

@@ -1,4 +1,4 @@
-//! The features of Kafka 4.3 and the levels that this broker can run (KIP-584, KIP-1022).
+//! The features of Kafka 4.3 and the levels that this broker supports (KIP-584, KIP-1022).
 
 use alloc::string::{String, ToString};
 
@@ -6,7 +6,8 @@ use super::brokers::SupportedVersions;
 
 /// The feature that decides which records, and which versions of them, are written.
 pub const METADATA_VERSION: &str = "metadata.version";
-/// The feature of the quorum itself (KIP-853). Never in a feature record: a control record holds it.
+/// The quorum's feature (KIP-853). Its level is stored in a control record, never in a feature
+/// record.
 pub const KRAFT_VERSION: &str = "kraft.version";
 /// Eligible leader replicas (KIP-966).
 pub const ELR_VERSION: &str = "eligible.leader.replicas.version";
@@ -23,13 +24,13 @@ pub const TRANSACTION_VERSION: &str = "transaction.version";
 pub const METADATA_VERSION_MIN: i16 = 7;
 /// The `metadata.version` of Kafka 4.3: 4.3-IV0.
 pub const METADATA_VERSION_LATEST: i16 = 30;
-/// Controllers register from this `metadata.version` on: 3.7-IV0 (KIP-919).
+/// The first `metadata.version` with controller registration: 3.7-IV0 (KIP-919).
 pub const CONTROLLERS_METADATA_VERSION_MIN: i16 = 15;
-/// Partitions say in which directories their replicas lie from this `metadata.version` on: 3.7-IV2 (KIP-858).
+/// The first `metadata.version` with replica directory assignments: 3.7-IV2 (KIP-858).
 pub const DIRECTORIES_METADATA_VERSION_MIN: i16 = 17;
-/// Eligible leader replicas are written from this `metadata.version` on: 4.0-IV1.
+/// The first `metadata.version` with eligible leader replicas: 4.0-IV1.
 pub const ELR_METADATA_VERSION_MIN: i16 = 23;
-/// Brokers say which of their directories get no new replicas from this `metadata.version` on: 4.3-IV0 (KIP-1066).
+/// The first `metadata.version` with cordoned log directories: 4.3-IV0 (KIP-1066).
 pub const CORDONED_METADATA_VERSION_MIN: i16 = 30;
 
 /// Kafka's releases, each with the `metadata.version` that its `IV0` has or would have.
@@ -47,19 +48,19 @@ const RELEASES: [(&str, i16); 11] = [
     ("4.3", METADATA_VERSION_LATEST),
 ];
 
-/// A feature that this broker knows.
+/// The definition of a feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Feature {
-    /// Its name.
+    /// The name in feature records and in ApiVersions.
     pub name: &'static str,
-    /// The levels that can be run.
+    /// The levels that this release supports.
     pub supported: SupportedVersions,
     /// The level that a new cluster of 4.3 starts with.
     pub default_level: i16,
-    /// A new cluster starts with that level from this `metadata.version` on, and with 0 before.
+    /// The lowest `metadata.version` at which a new cluster gets `default_level` instead of 0.
     pub since: i16,
-    /// Whether the APIs that it stands for are served, so that clients may be told of it. The levels
-    /// of the others are kept in the log, where Kafka's own nodes want them.
+    /// Whether the feature's APIs are implemented, so that it may be advertised to clients. The
+    /// levels of other features are only stored, for Kafka nodes that read the log.
     pub is_served: bool,
 }
 
@@ -95,10 +96,10 @@ pub const FINALIZED: [Feature; 6] = [
     feature(TRANSACTION_VERSION, (0, 2), 24).not_served(),
 ];
 
-/// The quorum's own feature, which registrations list beside [`FINALIZED`].
+/// The definition of `kraft.version`, which registrations list in addition to [`FINALIZED`].
 pub const KRAFT: Feature = feature(KRAFT_VERSION, (0, 1), 21);
 
-/// Looks a feature up by name, the quorum's own among them.
+/// Looks up a feature by name, including `kraft.version`.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Feature> {
     static KRAFT_FEATURE: Feature = KRAFT;
@@ -109,7 +110,8 @@ pub fn find(name: &str) -> Option<&'static Feature> {
         .find(|f| f.name == name)
 }
 
-/// The `metadata.version` that a release is named for: `3.9`, `3.9.1` and `3.9-IV0` alike; none if there is no such release.
+/// The `metadata.version` of a release, written as `3.9`, `3.9.1` or `3.9-IV0`. `None` for an
+/// unknown release.
 #[must_use]
 pub fn metadata_version_of(release: &str) -> Option<i16> {
     let (number, inner) = match release.split_once("-IV") {
@@ -134,40 +136,40 @@ pub fn metadata_version_of(release: &str) -> Option<i16> {
         .then_some(level)
 }
 
-/// The levels that a new cluster begins with, of each of [`FINALIZED`].
+/// A new cluster's initial level for each feature in [`FINALIZED`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Levels([i16; FINALIZED.len()]);
 
-/// Why a cluster cannot begin with a feature's level.
+/// Why an initial feature level is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LevelError {
     /// No feature has this name.
     #[error("there is no feature {0}")]
     Unknown(String),
-    /// It has no such level.
+    /// The level is outside the supported range.
     #[error("{name} cannot be {level}: it has the levels {} to {}", supported.min, supported.max)]
     NotSupported {
-        /// The feature.
+        /// The feature's name.
         name: &'static str,
-        /// The level.
+        /// The requested level.
         level: i16,
-        /// Those that there are.
+        /// The valid range.
         supported: SupportedVersions,
     },
-    /// Eligible leader replicas cannot be written.
+    /// The `metadata.version` is too old for eligible leader replicas.
     #[error("{ELR_VERSION} needs a metadata.version of {ELR_METADATA_VERSION_MIN} at least")]
     NoElr,
 }
 
 impl Default for Levels {
-    /// Those of Kafka 4.3.
+    /// The defaults of Kafka 4.3.
     fn default() -> Self {
         Self::of(METADATA_VERSION_LATEST)
     }
 }
 
 impl Levels {
-    /// Those of a `metadata.version`.
+    /// The default levels for a `metadata.version`.
     #[must_use]
     pub fn of(metadata_version: i16) -> Self {
         Self(FINALIZED.each_ref().map(|feature| match feature.name {
@@ -177,19 +179,19 @@ impl Levels {
         }))
     }
 
-    /// Those of a `metadata.version`, but for some that are `chosen`.
+    /// The default levels for a `metadata.version`, with the overrides in `chosen`.
     ///
     /// # Errors
-    /// If one of these cannot be.
+    /// If a feature is unknown, or a level is unsupported.
     pub fn with<'a>(
         metadata_version: i16,
         chosen: impl IntoIterator<Item = (&'a str, i16)>,
     ) -> Result<Self, LevelError> {
         let mut levels = Self::of(metadata_version);
         for (name, level) in chosen {
-            let place = FINALIZED.iter().position(|feature| feature.name == name);
-            let place = place.ok_or_else(|| LevelError::Unknown(name.to_string()))?;
-            levels.0[place] = level;
+            let index = FINALIZED.iter().position(|feature| feature.name == name);
+            let index = index.ok_or_else(|| LevelError::Unknown(name.to_string()))?;
+            levels.0[index] = level;
         }
         for (feature, level) in FINALIZED.iter().zip(levels.0) {
             let supported = feature.supported;
@@ -225,8 +227,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn releases_have_the_metadata_versions_of_kafka() {
-        // As MetadataVersion of Kafka 4.3 has them.
+    fn release_names_map_to_kafkas_metadata_versions() {
+        // The values are from `MetadataVersion` in Kafka 4.3.
         for (release, level) in [
             ("3.3", 7),
             ("3.3-IV3", 7),
@@ -257,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_of_an_older_release_begins_with_its_features() {
+    fn older_release_gets_its_own_default_levels() {
         let levels = |version| {
             Levels::of(version)
                 .iter()

@@ -1,4 +1,4 @@
-//! The image and its look-ups.
+//! The metadata image and its accessors.
 
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map;
@@ -9,19 +9,19 @@ use ottla_wire::{Str, Uuid};
 
 use super::brokers::BrokerRegistration;
 use super::features;
-use super::kept::KeptRecords;
+use super::opaque_records::OpaqueRecords;
 use super::topics::{PartitionImage, TopicImage};
 
-/// Configured values by key, of one resource: what was set through the cluster, not defaults.
+/// The dynamic configuration of one resource, by key. It contains no defaults.
 pub type ConfigMap = crate::config::Entries;
 
-/// What a configuration belongs to. The numbers are those of `ConfigRecord`.
+/// The type of a configuration resource. The numbers are those of `ConfigRecord`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(i8)]
 pub enum ResourceType {
-    /// A topic.
+    /// A topic, identified by name.
     Topic = 2,
-    /// A broker, or all of them under the empty name.
+    /// One broker, or the cluster-wide default if the name is empty.
     Broker = 4,
     /// A broker's loggers; never stored.
     BrokerLogger = 8,
@@ -32,7 +32,7 @@ pub enum ResourceType {
 }
 
 impl ResourceType {
-    /// By its number.
+    /// The type with this wire value, or `None` if the value is unknown.
     #[must_use]
     pub const fn from_number(number: i8) -> Option<Self> {
         Some(match number {
@@ -49,14 +49,14 @@ impl ResourceType {
 /// A resource that has configurations.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfigResource {
-    /// Its type.
+    /// Determines the valid keys and the meaning of `name`.
     pub kind: ResourceType,
-    /// Its name: a topic's name, a broker's id in decimal (empty for all brokers), a group's id.
+    /// A topic name, a broker id in decimal (empty for the cluster-wide default), or a group id.
     pub name: Str,
 }
 
 impl ConfigResource {
-    /// A topic.
+    /// The resource for a topic's overrides.
     #[must_use]
     pub fn topic(name: impl Into<Str>) -> Self {
         Self {
@@ -65,7 +65,7 @@ impl ConfigResource {
         }
     }
 
-    /// One broker.
+    /// The resource for one broker's overrides.
     #[must_use]
     pub fn broker(id: i32) -> Self {
         Self {
@@ -74,7 +74,7 @@ impl ConfigResource {
         }
     }
 
-    /// All brokers: the cluster-wide defaults.
+    /// The resource for the cluster-wide broker defaults.
     #[must_use]
     pub const fn broker_default() -> Self {
         Self {
@@ -83,7 +83,7 @@ impl ConfigResource {
         }
     }
 
-    /// A consumer group.
+    /// The resource for a group's overrides.
     #[must_use]
     pub fn group(id: impl Into<Str>) -> Self {
         Self {
@@ -103,11 +103,11 @@ pub struct MetadataImage {
     pub(super) configs: BTreeMap<ConfigResource, ConfigMap>,
     pub(super) features: BTreeMap<Str, i16>,
     pub(super) next_producer_id: Option<(i32, i64, i64)>,
-    pub(super) kept: KeptRecords,
+    pub(super) opaque: OpaqueRecords,
 }
 
 impl MetadataImage {
-    /// An image of nothing: what the log's start is replayed onto.
+    /// An empty image, onto which the log is replayed from its start.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -125,24 +125,24 @@ impl MetadataImage {
         self.topics.get(self.topic_names.get(&id)?.as_str())
     }
 
-    /// A topic's id.
+    /// The id of the topic that currently has this name.
     #[must_use]
     pub fn topic_id(&self, name: &str) -> Option<Uuid> {
         self.topics.get(name).map(|t| t.id)
     }
 
-    /// A topic's name.
+    /// The name of the topic with this id, unless it was deleted.
     #[must_use]
     pub fn topic_name(&self, id: Uuid) -> Option<&Str> {
         self.topic_names.get(&id)
     }
 
-    /// All topics, by name.
+    /// All topics, in name order.
     pub fn topics(&self) -> btree_map::Values<'_, Str, TopicImage> {
         self.topics.values()
     }
 
-    /// The topics from the name `from` on.
+    /// The topics in name order, starting at `from` (inclusive).
     pub fn topics_from<'a>(&'a self, from: &str) -> impl Iterator<Item = &'a TopicImage> + use<'a> {
         self.topics
             .range::<str, _>((
@@ -152,7 +152,7 @@ impl MetadataImage {
             .map(|(_, topic)| topic)
     }
 
-    /// How many topics there are.
+    /// The number of topics, including internal ones.
     #[must_use]
     pub fn topic_count(&self) -> usize {
         self.topics.len()
@@ -170,23 +170,24 @@ impl MetadataImage {
         self.topic_by_id(topic)?.partition(index)
     }
 
-    /// A broker.
+    /// A broker's registration, whether fenced or not.
     #[must_use]
     pub fn broker(&self, id: i32) -> Option<&BrokerRegistration> {
         self.brokers.get(&id)
     }
 
-    /// All registered brokers, fenced ones among them, by id.
+    /// All registered brokers in id order, including fenced ones.
     pub fn brokers(&self) -> btree_map::Values<'_, i32, BrokerRegistration> {
         self.brokers.values()
     }
 
-    /// The brokers that clients may talk to, by id.
+    /// The unfenced brokers, in id order.
     pub fn alive_brokers(&self) -> impl Iterator<Item = &BrokerRegistration> {
         self.brokers.values().filter(|b| !b.fenced)
     }
 
-    /// The replicas of a partition that nobody reaches over `listener`, or whose disk has failed.
+    /// The replicas whose broker is fenced, unregistered or lacks `listener`, or whose log
+    /// directory is lost.
     #[must_use]
     pub fn offline_replicas(&self, partition: &PartitionImage, listener: &str) -> Vec<i32> {
         let is_online = |id: i32| {
@@ -198,25 +199,25 @@ impl MetadataImage {
         replicas.filter(|&id| !is_online(id)).collect()
     }
 
-    /// The controllers that registered themselves, by id.
+    /// The registered controllers, in id order.
     pub fn controllers(&self) -> btree_map::Values<'_, i32, RegisterControllerRecord> {
         self.controllers.values()
     }
 
-    /// What was configured for `resource`; empty if nothing was.
+    /// The dynamic configuration of `resource`, which may be empty.
     #[must_use]
     pub fn configs(&self, resource: &ConfigResource) -> &ConfigMap {
         static NONE: ConfigMap = ConfigMap::new();
         self.configs.get(resource).unwrap_or(&NONE)
     }
 
-    /// What was configured for a topic.
+    /// A topic's configuration overrides, which may be empty.
     #[must_use]
     pub fn topic_configs(&self, topic: &str) -> &ConfigMap {
         self.configs(&ConfigResource::topic(topic))
     }
 
-    /// What was configured for `resource` under `key`.
+    /// The dynamic value of `key`, without fallback to a default.
     #[must_use]
     pub fn config(&self, resource: &ConfigResource, key: &str) -> Option<&str> {
         self.configs
@@ -225,24 +226,24 @@ impl MetadataImage {
             .map(|value| value.as_str())
     }
 
-    /// All resources that have something configured.
+    /// All resources that have a dynamic configuration.
     pub fn configured(&self) -> btree_map::Iter<'_, ConfigResource, ConfigMap> {
         self.configs.iter()
     }
 
-    /// The finalized levels of all features, `metadata.version` among them.
+    /// The finalized levels of all enabled features, including `metadata.version`.
     #[must_use]
     pub const fn features(&self) -> &BTreeMap<Str, i16> {
         &self.features
     }
 
-    /// The finalized level of a feature; 0 if it is not on.
+    /// The finalized level of a feature, or 0 if it is disabled.
     #[must_use]
     pub fn feature(&self, name: &str) -> i16 {
         self.features.get(name).copied().unwrap_or(0)
     }
 
-    /// The level of `metadata.version`.
+    /// The level of `metadata.version`, or the lowest supported level if none is finalized.
     #[must_use]
     pub fn metadata_version(&self) -> i16 {
         self.features
@@ -251,33 +252,33 @@ impl MetadataImage {
             .unwrap_or(features::METADATA_VERSION_MIN)
     }
 
-    /// The first producer id that no block holds yet.
+    /// The first producer id that has not been allocated.
     #[must_use]
     pub fn next_producer_id(&self) -> i64 {
         self.next_producer_id.map_or(0, |(_, _, next)| next)
     }
 
-    /// Whether eligible leader replicas are kept (KIP-966).
+    /// Whether eligible leader replicas are enabled (KIP-966).
     #[must_use]
     pub fn elr_enabled(&self) -> bool {
         self.feature(features::ELR_VERSION) > 0
     }
 
-    /// Whether controllers register (KIP-919).
+    /// Whether `metadata.version` supports controller registration (KIP-919).
     #[must_use]
-    pub fn knows_controllers(&self) -> bool {
+    pub fn supports_controller_registration(&self) -> bool {
         self.metadata_version() >= features::CONTROLLERS_METADATA_VERSION_MIN
     }
 
-    /// Whether partitions say in which directories their replicas lie (KIP-858).
+    /// Whether `metadata.version` supports replica directory assignments (KIP-858).
     #[must_use]
-    pub fn knows_directories(&self) -> bool {
+    pub fn supports_directory_assignment(&self) -> bool {
         self.metadata_version() >= features::DIRECTORIES_METADATA_VERSION_MIN
     }
 
-    /// Whether brokers say which of their directories get no new replicas (KIP-1066).
+    /// Whether `metadata.version` supports cordoned log directories (KIP-1066).
     #[must_use]
-    pub fn knows_cordoned_directories(&self) -> bool {
+    pub fn supports_cordoned_directories(&self) -> bool {
         self.metadata_version() >= features::CORDONED_METADATA_VERSION_MIN
     }
 }

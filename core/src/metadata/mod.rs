@@ -1,21 +1,21 @@
-//! The cluster's metadata as a value: what the records of `__cluster_metadata` add up to (KIP-500).
+//! The cluster metadata: the state that results from replaying `__cluster_metadata` (KIP-500).
 //!
-//! [`MetadataImage`] is that value. It only ever changes by replaying a record onto it, in place
-//! ([`MetadataImage::replay`]), so a change costs what it touches and not what the cluster holds.
-//! A replay says in a [`MetadataDelta`] what it changed, so that a broker can open, delete and
-//! reconfigure exactly those partitions; and it gives back an [`Undo`], so that the controller can
-//! apply records before they are committed and take them back if they never are.
+//! [`MetadataImage`] holds that state. It changes only through [`MetadataImage::replay`], in place,
+//! so the cost of a change does not depend on the size of the cluster. A replay records what it
+//! changed in a [`MetadataDelta`], so that a broker opens, deletes and reconfigures only those
+//! partitions. It also returns an [`Undo`], so that the controller can apply uncommitted records
+//! and revert them if they fail.
 //!
-//! [`MetadataImage::to_records`] is the way back: the shortest list of records that makes the same
-//! image, which is what a snapshot holds (KIP-630). Kinds of records that this broker does not act
-//! on (ACLs, SCRAM credentials, quotas, delegation tokens) are kept as they are, so that a
-//! directory that came from Apache Kafka loses nothing here.
+//! [`MetadataImage::to_records`] returns the shortest list of records that reproduces the image,
+//! which is the content of a snapshot (KIP-630). Record types that this broker does not act on
+//! (ACLs, SCRAM credentials, quotas, delegation tokens) are preserved, so a directory from Apache
+//! Kafka loses nothing.
 
 mod brokers;
 mod delta;
 pub mod features;
 mod image;
-mod kept;
+mod opaque_records;
 mod replay;
 mod snapshot;
 mod topics;
@@ -27,7 +27,7 @@ mod tests;
 pub use brokers::{BrokerRegistration, Endpoint, SupportedVersions};
 pub use delta::{MetadataDelta, TopicChange};
 pub use image::{ConfigMap, ConfigResource, MetadataImage, ResourceType};
-pub use kept::QuotaEntity;
+pub use opaque_records::QuotaEntity;
 pub use replay::{ReplayError, Undo};
 pub use snapshot::record_version;
 pub use topics::{PartitionImage, TopicImage};

@@ -1,4 +1,4 @@
-//! Replaying one record onto the image, and taking it back.
+//! Applying a record to the image, and reverting it.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -15,21 +15,21 @@ use super::brokers::{BrokerRegistration, SupportedVersions};
 use super::delta::MetadataDelta;
 use super::features;
 use super::image::{ConfigMap, ConfigResource, MetadataImage, ResourceType};
-use super::kept::{self, KeptKey};
+use super::opaque_records::{self, OpaqueKey};
 use super::topics::{PartitionImage, TopicImage};
 
-/// Why a record cannot be replayed: it speaks of something that the records before it did not
-/// make. A log that says so is damaged or comes from a version that is not understood.
+/// Why a record is inconsistent with the records before it. The log is corrupt, or was written by
+/// an unsupported version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
-    /// A topic of that name or id is there already.
-    #[error("the topic {name} ({id}) is there already, as {there}")]
+    /// A topic with that name or id already exists.
+    #[error("cannot create topic {name} ({id}): it already exists with id {there}")]
     TopicExists {
         /// The name in the record.
         name: Str,
         /// The id in the record.
         id: Uuid,
-        /// The id that the name has.
+        /// The id of the existing topic.
         there: Uuid,
     },
     /// No topic has that id.
@@ -46,63 +46,64 @@ pub enum ReplayError {
         /// The partition in the record.
         partition: i32,
     },
-    /// No broker of that id is registered, or under another epoch.
+    /// The broker is not registered, or is registered with another epoch.
     #[error(
-        "the broker {id} is not registered with the epoch {epoch} (registered: {registered:?})"
+        "broker {id} is not registered with epoch {epoch} (current epoch: {})",
+registered.map_or_else(|| "none".into(), |current| alloc::format!("{current}"))
     )]
     UnknownBroker {
         /// The broker in the record.
         id: i32,
         /// The epoch in the record.
         epoch: i64,
-        /// The epoch that it is registered with.
+        /// The broker's current epoch, or `None` if it is not registered.
         registered: Option<i64>,
     },
-    /// No such type of configuration resource.
+    /// The configuration resource type is unknown.
     #[error("no configuration resource has the type {number}")]
     UnknownResourceType {
         /// The number in the record.
         number: i8,
     },
-    /// The cluster runs a feature at a level that this release does not have.
-    #[error("the cluster runs {name} at level {level}, which this release cannot")]
+    /// The cluster has finalized a feature level that this release does not support.
+    #[error("the cluster runs {name} at level {level}, which this release does not support")]
     UnsupportedFeature {
-        /// The feature.
+        /// The feature name in the record.
         name: Str,
-        /// Its level.
+        /// The level in the record.
         level: i16,
     },
 }
 
-/// How to take one replayed record back. Undos are to be applied newest first.
+/// Reverts one replayed record. Undos must be applied newest first.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Undo(Option<Box<Step>>);
+pub struct Undo(Option<Box<UndoStep>>);
 
 #[derive(Clone, Debug, PartialEq)]
-enum Step {
+enum UndoStep {
     RemoveTopic(Uuid),
     RestoreTopic(TopicImage, Option<ConfigMap>),
     Partitions(Uuid, Vec<(i32, Option<PartitionImage>)>),
-    ManyTopics(Vec<Step>),
+    ManyTopics(Vec<UndoStep>),
     Config(ConfigResource, String, Option<String>),
     Broker(i32, Option<BrokerRegistration>),
     Controller(i32, Option<RegisterControllerRecord>),
     Feature(Str, Option<i16>),
     ProducerIds(Option<(i32, i64, i64)>),
-    Kept(KeptKey, Option<MetadataRecord>),
+    Opaque(OpaqueKey, Option<MetadataRecord>),
 }
 
 impl Undo {
-    fn step(step: Step) -> Self {
+    fn step(step: UndoStep) -> Self {
         Self(Some(Box::new(step)))
     }
 }
 
 impl MetadataImage {
-    /// Takes in one record, marks in `delta` what it changed, and says how to take it back. An
-    /// image is unchanged by a record that fails.
+    /// Applies one record, marks its changes in `delta`, and returns the [`Undo`] for it. A record
+    /// that fails leaves the image unchanged.
     ///
-    /// Records of metadata transactions are for [`super::TransactionBuffer`]; here they do nothing.
+    /// Transaction markers have no effect here. [`super::TransactionBuffer`] handles them.
     pub fn replay(
         &mut self,
         record: &MetadataRecord,
@@ -120,7 +121,7 @@ impl MetadataImage {
                 Ok(self.set_broker(r.broker_id, Some(broker), delta))
             }
             MetadataRecord::UnregisterBroker(r) => {
-                self.known_broker(r.broker_id, r.broker_epoch)?;
+                self.registered_broker(r.broker_id, r.broker_epoch)?;
                 Ok(self.set_broker(r.broker_id, None, delta))
             }
             MetadataRecord::BrokerRegistrationChange(r) => self.replay_change(r, delta),
@@ -133,30 +134,30 @@ impl MetadataImage {
             | MetadataRecord::EndTransaction(_)
             | MetadataRecord::AbortTransaction(_)
             | MetadataRecord::NoOp(_)
-            // Left behind by clusters that once had ZooKeeper; Kafka 4 passes over it too.
+            // Written by clusters that migrated from ZooKeeper. Kafka 4 also ignores it.
             | MetadataRecord::ZkMigrationState(_) => Ok(Undo::default()),
-            record => Ok(match kept::change(record) {
-                Some((key, value)) => self.replay_kept(key, value),
+            record => Ok(match opaque_records::change(record) {
+                Some((key, value)) => self.replay_opaque(key, value),
                 None => Undo::default(),
             }),
         }
     }
 
-    /// Takes a replayed record back.
+    /// Reverts the most recently replayed record that has not been reverted yet.
     pub fn undo(&mut self, undo: Undo) {
         if let Some(step) = undo.0 {
-            self.take_back(*step);
+            self.revert(*step);
         }
     }
 
-    fn take_back(&mut self, step: Step) {
+    fn revert(&mut self, step: UndoStep) {
         match step {
-            Step::RemoveTopic(id) => {
+            UndoStep::RemoveTopic(id) => {
                 if let Some(name) = self.topic_names.remove(&id) {
                     self.topics.remove(name.as_str());
                 }
             }
-            Step::RestoreTopic(topic, configs) => {
+            UndoStep::RestoreTopic(topic, configs) => {
                 if let Some(configs) = configs {
                     self.configs
                         .insert(ConfigResource::topic(topic.name.clone()), configs);
@@ -164,29 +165,29 @@ impl MetadataImage {
                 self.topic_names.insert(topic.id, topic.name.clone());
                 self.topics.insert(topic.name.clone(), topic);
             }
-            Step::Partitions(topic, partitions) => {
+            UndoStep::Partitions(topic, partitions) => {
                 if let Some(topic) = self.topic_mut(topic) {
                     for (index, before) in partitions {
                         set(&mut topic.partitions, index, before);
                     }
                 }
             }
-            Step::ManyTopics(steps) => steps.into_iter().for_each(|step| self.take_back(step)),
-            Step::Config(resource, key, before) => {
+            UndoStep::ManyTopics(steps) => steps.into_iter().for_each(|step| self.revert(step)),
+            UndoStep::Config(resource, key, before) => {
                 self.set_config(resource, key, before);
             }
-            Step::Broker(id, before) => {
+            UndoStep::Broker(id, before) => {
                 set(&mut self.brokers, id, before);
             }
-            Step::Controller(id, before) => {
+            UndoStep::Controller(id, before) => {
                 set(&mut self.controllers, id, before);
             }
-            Step::Feature(name, before) => {
+            UndoStep::Feature(name, before) => {
                 set(&mut self.features, name, before);
             }
-            Step::ProducerIds(before) => self.next_producer_id = before,
-            Step::Kept(key, before) => {
-                set(&mut self.kept, key, before);
+            UndoStep::ProducerIds(before) => self.next_producer_id = before,
+            UndoStep::Opaque(key, before) => {
+                set(&mut self.opaque, key, before);
             }
         }
     }
@@ -220,7 +221,7 @@ impl MetadataImage {
             partitions: Default::default(),
         };
         self.topics.insert(name, topic);
-        Ok(Undo::step(Step::RemoveTopic(id)))
+        Ok(Undo::step(UndoStep::RemoveTopic(id)))
     }
 
     fn replay_remove_topic(
@@ -243,7 +244,7 @@ impl MetadataImage {
         if configs.is_some() {
             delta.configs.insert(resource);
         }
-        Ok(Undo::step(Step::RestoreTopic(topic, configs)))
+        Ok(Undo::step(UndoStep::RestoreTopic(topic, configs)))
     }
 
     fn replay_partition(
@@ -259,7 +260,7 @@ impl MetadataImage {
             .insert(record.partition_id);
         let partition = PartitionImage::from_record(record);
         let before = topic.partitions.insert(record.partition_id, partition);
-        Ok(Undo::step(Step::Partitions(
+        Ok(Undo::step(UndoStep::Partitions(
             id,
             Vec::from([(record.partition_id, before)]),
         )))
@@ -280,13 +281,13 @@ impl MetadataImage {
         let before = partition.clone();
         partition.merge(record);
         delta.topic(id, &topic.name).partitions.insert(index);
-        Ok(Undo::step(Step::Partitions(
+        Ok(Undo::step(UndoStep::Partitions(
             id,
             Vec::from([(index, Some(before))]),
         )))
     }
 
-    /// Forgets the eligible leader replicas of one topic, or of all under the empty name.
+    /// Clears the eligible leader replicas of one topic, or of all topics if the name is empty.
     fn replay_clear_elr(&mut self, record: &ClearElrRecord, delta: &mut MetadataDelta) -> Undo {
         let change = PartitionChangeRecord {
             eligible_leader_replicas: Some(Vec::new()),
@@ -312,10 +313,10 @@ impl MetadataImage {
                 delta.topic(topic.id, &topic.name).partitions.insert(index);
             }
             if !before.is_empty() {
-                steps.push(Step::Partitions(topic.id, before));
+                steps.push(UndoStep::Partitions(topic.id, before));
             }
         }
-        Undo::step(Step::ManyTopics(steps))
+        Undo::step(UndoStep::ManyTopics(steps))
     }
 
     fn replay_config(
@@ -337,10 +338,11 @@ impl MetadataImage {
             key.clone(),
             record.value.as_ref().map(|v| String::from(v.as_str())),
         );
-        Ok(Undo::step(Step::Config(resource, key, before)))
+        Ok(Undo::step(UndoStep::Config(resource, key, before)))
     }
 
-    /// Sets or removes one value; a resource without any is not kept.
+    /// Sets or removes one value, and returns the old one. Drops a resource that has no values
+    /// left.
     fn set_config(
         &mut self,
         resource: ConfigResource,
@@ -360,7 +362,7 @@ impl MetadataImage {
         }
     }
 
-    fn known_broker(&self, id: i32, epoch: i64) -> Result<&BrokerRegistration, ReplayError> {
+    fn registered_broker(&self, id: i32, epoch: i64) -> Result<&BrokerRegistration, ReplayError> {
         let broker = self.brokers.get(&id);
         match broker {
             Some(broker) if broker.epoch == epoch => Ok(broker),
@@ -379,7 +381,7 @@ impl MetadataImage {
         delta: &mut MetadataDelta,
     ) -> Undo {
         delta.brokers.insert(id);
-        Undo::step(Step::Broker(id, set(&mut self.brokers, id, broker)))
+        Undo::step(UndoStep::Broker(id, set(&mut self.brokers, id, broker)))
     }
 
     fn replay_change(
@@ -388,7 +390,7 @@ impl MetadataImage {
         delta: &mut MetadataDelta,
     ) -> Result<Undo, ReplayError> {
         let mut broker = self
-            .known_broker(record.broker_id, record.broker_epoch)?
+            .registered_broker(record.broker_id, record.broker_epoch)?
             .clone();
         broker.merge(record);
         Ok(self.set_broker(record.broker_id, Some(broker), delta))
@@ -403,40 +405,43 @@ impl MetadataImage {
     ) -> Result<Undo, ReplayError> {
         let broker = BrokerRegistration {
             fenced,
-            ..self.known_broker(id, epoch)?.clone()
+            ..self.registered_broker(id, epoch)?.clone()
         };
         Ok(self.set_broker(id, Some(broker), delta))
     }
 
     fn replay_controller(&mut self, record: &RegisterControllerRecord) -> Undo {
-        let mut own = record.clone();
-        for endpoint in &mut own.end_points {
+        let mut detached = record.clone();
+        for endpoint in &mut detached.end_points {
             endpoint.name = endpoint.name.detach();
             endpoint.host = endpoint.host.detach();
         }
-        for feature in &mut own.features {
+        for feature in &mut detached.features {
             feature.name = feature.name.detach();
         }
         let id = record.controller_id;
-        Undo::step(Step::Controller(id, self.controllers.insert(id, own)))
+        Undo::step(UndoStep::Controller(
+            id,
+            self.controllers.insert(id, detached),
+        ))
     }
 
-    /// Who cannot run what the cluster does must not go on with the records that follow from it, whether it leads, votes or
-    /// only reads. Kafka's controllers end there, too.
+    /// Fails on an unsupported level, because a node in any role must not apply the records that
+    /// follow. Kafka's controllers also stop here.
     fn replay_feature(
         &mut self,
         record: &FeatureLevelRecord,
         delta: &mut MetadataDelta,
     ) -> Result<Undo, ReplayError> {
         let (name, level) = (record.name.detach(), record.feature_level);
-        let has = |levels: SupportedVersions| (levels.min..=levels.max).contains(&level);
-        if level != 0 && !features::find(&name).is_some_and(|known| has(known.supported)) {
+        let supports = |levels: SupportedVersions| (levels.min..=levels.max).contains(&level);
+        if level != 0 && !features::find(&name).is_some_and(|known| supports(known.supported)) {
             return Err(ReplayError::UnsupportedFeature { name, level });
         }
         delta.features.insert(name.clone());
         let level = (level != 0).then_some(level);
         let before = set(&mut self.features, name.clone(), level);
-        Ok(Undo::step(Step::Feature(name, before)))
+        Ok(Undo::step(UndoStep::Feature(name, before)))
     }
 
     fn replay_producer_ids(
@@ -450,16 +455,16 @@ impl MetadataImage {
             record.broker_epoch,
             record.next_producer_id,
         );
-        Undo::step(Step::ProducerIds(self.next_producer_id.replace(next)))
+        Undo::step(UndoStep::ProducerIds(self.next_producer_id.replace(next)))
     }
 
-    fn replay_kept(&mut self, key: KeptKey, value: Option<MetadataRecord>) -> Undo {
-        let before = set(&mut self.kept, key.clone(), value);
-        Undo::step(Step::Kept(key, before))
+    fn replay_opaque(&mut self, key: OpaqueKey, value: Option<MetadataRecord>) -> Undo {
+        let before = set(&mut self.opaque, key.clone(), value);
+        Undo::step(UndoStep::Opaque(key, before))
     }
 }
 
-/// Puts a value under a key, or removes the key, and gives what was there.
+/// Inserts or removes a key, and returns the previous value.
 fn set<K: Ord, V>(
     map: &mut alloc::collections::BTreeMap<K, V>,
     key: K,

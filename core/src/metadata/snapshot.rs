@@ -1,4 +1,4 @@
-//! The image as records: what a snapshot holds (KIP-630).
+//! Converts the image to the records of a snapshot (KIP-630).
 
 use alloc::vec::Vec;
 
@@ -12,9 +12,9 @@ use super::features;
 use super::image::MetadataImage;
 use super::topics::PartitionImage;
 
-/// The newest `metadata.version` before each addition to the records.
+/// The first `metadata.version` with each addition to the records.
 mod since {
-    /// Partitions know their directories (KIP-858): 3.7-IV2.
+    /// Replica directory assignments (KIP-858): 3.7-IV2.
     pub(super) const DIRECTORIES: i16 = super::features::DIRECTORIES_METADATA_VERSION_MIN;
     /// Eligible leader replicas (KIP-966): 4.0-IV1.
     pub(super) const ELR: i16 = super::features::ELR_METADATA_VERSION_MIN;
@@ -45,14 +45,14 @@ pub fn record_version(record: &MetadataRecord, metadata_version: i16) -> i16 {
 }
 
 impl MetadataImage {
-    /// The records that make this image out of nothing, `metadata.version` first, in the order of
-    /// Kafka's own snapshots.
+    /// The records that reproduce this image, in the order of Kafka's snapshots, with
+    /// `metadata.version` first.
     #[must_use]
     pub fn to_records(&self) -> Vec<MetadataRecord> {
         let mut records = Vec::new();
         self.feature_records(&mut records);
         records.extend(self.brokers.values().map(|b| b.to_record().into()));
-        if self.knows_controllers() {
+        if self.supports_controller_registration() {
             records.extend(self.controllers.values().map(|c| c.clone().into()));
         }
         self.topic_records(&mut records);
@@ -66,7 +66,7 @@ impl MetadataImage {
             };
             records.push(record.into());
         }
-        records.extend(self.kept.values().cloned());
+        records.extend(self.opaque.values().cloned());
         records
     }
 
@@ -119,7 +119,8 @@ impl MetadataImage {
 }
 
 impl PartitionImage {
-    /// The record that makes this partition, with the fields that `metadata_version` knows.
+    /// The record that creates this partition, limited to the fields that `metadata_version`
+    /// supports.
     #[must_use]
     pub fn to_record(&self, topic_id: Uuid, index: i32, metadata_version: i16) -> PartitionRecord {
         let elr = |list: &[i32]| {

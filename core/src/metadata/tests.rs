@@ -1,4 +1,4 @@
-//! The image by itself: what a replay says that it changed, and how it is taken back.
+//! Tests of replay, deltas and undo.
 
 use alloc::{format, string::ToString, vec::Vec};
 
@@ -76,7 +76,7 @@ fn history() -> Vec<MetadataRecord> {
 }
 
 #[test]
-fn records_are_taken_back_one_by_one_as_if_they_had_never_been() {
+fn undo_restores_the_previous_image() {
     let mut image = MetadataImage::new();
     let mut delta = MetadataDelta::default();
     let mut steps = Vec::new();
@@ -93,11 +93,11 @@ fn records_are_taken_back_one_by_one_as_if_they_had_never_been() {
 }
 
 #[test]
-fn a_record_that_cannot_be_replayed_leaves_the_image_as_it_was() {
+fn failed_replay_leaves_the_image_unchanged() {
     let mut image = MetadataImage::new();
     let mut delta = MetadataDelta::default();
-    let refused = image.replay(&partition(0), &mut delta);
-    assert_eq!(refused.err(), Some(ReplayError::UnknownTopic { id: TOPIC }));
+    let result = image.replay(&partition(0), &mut delta);
+    assert_eq!(result.err(), Some(ReplayError::UnknownTopic { id: TOPIC }));
     assert_eq!(image, MetadataImage::new());
     image.replay(&topic(), &mut delta).unwrap();
     let before = image.clone();
@@ -109,7 +109,7 @@ fn a_record_that_cannot_be_replayed_leaves_the_image_as_it_was() {
 }
 
 #[test]
-fn a_feature_that_this_release_cannot_run_is_refused_by_name_and_level() {
+fn unsupported_feature_error_names_the_feature_and_level() {
     let latest = features::METADATA_VERSION_LATEST;
     let replay = |name: &str, feature_level| {
         let record = FeatureLevelRecord {
@@ -121,18 +121,20 @@ fn a_feature_that_this_release_cannot_run_is_refused_by_name_and_level() {
         replayed.map(drop).map_err(|error| error.to_string())
     };
     assert_eq!(replay(features::METADATA_VERSION, latest), Ok(()));
-    assert_eq!(replay("of.another.day", 0), Ok(()));
+    assert_eq!(replay("unknown.feature", 0), Ok(()));
     for (name, level) in [
         (features::METADATA_VERSION, latest + 1),
-        ("of.another.day", 1),
+        ("unknown.feature", 1),
     ] {
-        let told = format!("the cluster runs {name} at level {level}, which this release cannot");
-        assert_eq!(replay(name, level), Err(told));
+        let expected = format!(
+            "the cluster runs {name} at level {level}, which this release does not support"
+        );
+        assert_eq!(replay(name, level), Err(expected));
     }
 }
 
 #[test]
-fn a_delta_says_what_became_of_topics() {
+fn delta_lists_created_changed_and_deleted_topics() {
     let mut image = MetadataImage::new();
     let replay = |image: &mut MetadataImage, records: &[MetadataRecord]| {
         let mut delta = MetadataDelta::default();
@@ -163,7 +165,7 @@ fn a_delta_says_what_became_of_topics() {
 }
 
 #[test]
-fn a_mark_that_is_taken_off_leaves_no_topic_without_marks() {
+fn unmarking_the_last_partition_removes_the_topic_from_the_delta() {
     let mut image = MetadataImage::new();
     let mut ignored = MetadataDelta::default();
     for record in [topic(), partition(0), partition(1)] {
@@ -181,7 +183,7 @@ fn a_mark_that_is_taken_off_leaves_no_topic_without_marks() {
 }
 
 #[test]
-fn replicas_are_offline_that_are_fenced_or_on_a_lost_disk_or_have_no_such_listener() {
+fn replica_is_offline_if_fenced_on_a_lost_disk_or_without_the_listener() {
     let mut image = MetadataImage::new();
     for (id, fenced) in [(1, false), (2, true), (3, false)] {
         let record = RegisterBrokerRecord {
@@ -204,17 +206,17 @@ fn replicas_are_offline_that_are_fenced_or_on_a_lost_disk_or_have_no_such_listen
 }
 
 #[test]
-fn each_change_of_a_partition_has_a_version_and_one_that_names_a_leader_an_epoch() {
+fn every_change_bumps_the_partition_epoch_and_naming_a_leader_bumps_the_leader_epoch() {
     let mut partition = PartitionImage::held_by(&[1, 2]);
-    let alone = PartitionChangeRecord {
+    let shrink_isr = PartitionChangeRecord {
         isr: Some(Vec::from([1])),
         ..Default::default()
     };
-    let leads_on = PartitionChangeRecord {
+    let same_leader = PartitionChangeRecord {
         leader: 1,
         ..Default::default()
     };
-    for (change, expected) in [(alone, (0, 1)), (leads_on, (1, 2))] {
+    for (change, expected) in [(shrink_isr, (0, 1)), (same_leader, (1, 2))] {
         partition.merge(&change);
         assert_eq!(
             (partition.leader_epoch, partition.partition_epoch),

@@ -1,4 +1,4 @@
-//! Topics and their partitions, as the image holds them.
+//! Topics and partitions in the metadata image.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -6,31 +6,31 @@ use alloc::collections::BTreeMap;
 use ottla_wire::metadata::{PartitionChangeRecord, PartitionRecord};
 use ottla_wire::{Str, Uuid};
 
-/// One topic.
+/// A topic and its partitions.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TopicImage {
-    /// Its name.
+    /// The name, which may be reused after the topic is deleted.
     pub name: Str,
-    /// Its id, never used again once the topic is deleted.
+    /// The id, which is never reused.
     pub id: Uuid,
-    /// Its partitions by index.
+    /// The partitions, by index.
     pub partitions: BTreeMap<i32, PartitionImage>,
 }
 
 impl TopicImage {
-    /// One of its partitions.
+    /// The partition with this index, if it exists.
     #[must_use]
     pub fn partition(&self, index: i32) -> Option<&PartitionImage> {
         self.partitions.get(&index)
     }
 
-    /// How many partitions it has.
+    /// The number of partitions.
     #[must_use]
     pub fn partition_count(&self) -> i32 {
         i32::try_from(self.partitions.len()).unwrap_or(i32::MAX)
     }
 
-    /// How many replicas its first partition has, which stands for all of them.
+    /// The replication factor of the first partition, which represents the topic.
     #[must_use]
     pub fn replication_factor(&self) -> i16 {
         let first = self.partitions.values().next();
@@ -39,35 +39,36 @@ impl TopicImage {
     }
 }
 
-/// One partition: who holds it and who leads it.
+/// A partition's replicas, ISR and leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionImage {
-    /// The brokers that hold it, the preferred leader first.
+    /// The broker ids of the replicas, preferred leader first.
     pub replicas: Box<[i32]>,
     /// The log directory of each replica, in the order of `replicas` (KIP-858).
     pub directories: Box<[Uuid]>,
-    /// The replicas that are in sync.
+    /// The broker ids of the in-sync replicas.
     pub isr: Box<[i32]>,
     /// Replicas that a reassignment removes.
     pub removing_replicas: Box<[i32]>,
     /// Replicas that a reassignment adds.
     pub adding_replicas: Box<[i32]>,
-    /// Replicas out of the ISR that are still known to have all data (KIP-966).
+    /// Replicas outside the ISR that are known to have all committed records (KIP-966).
     pub eligible_leader_replicas: Box<[i32]>,
-    /// The last leader, where all others were lost before it went away too (KIP-966).
+    /// The last leader of a leaderless partition. It is elected if the ISR and ELR are both empty
+    /// (KIP-966).
     pub last_known_elr: Box<[i32]>,
     /// The leader; -1 if there is none.
     pub leader: i32,
-    /// Whether the leader still recovers from an unclean election.
+    /// Whether the leader is still recovering from an unclean election.
     pub recovering: bool,
-    /// Grows with every change of leader.
+    /// Incremented on every leader change.
     pub leader_epoch: i32,
-    /// Grows with every change.
+    /// Incremented on every change to the partition.
     pub partition_epoch: i32,
 }
 
 impl PartitionImage {
-    /// How many hold it; where it is on its way to others, how many of them.
+    /// The number of replicas. During a reassignment, the number of target replicas.
     #[must_use]
     pub fn replication_factor(&self) -> usize {
         self.replicas.len() - self.removing_replicas.len()
@@ -85,7 +86,7 @@ impl PartitionImage {
         self.replicas.contains(&broker)
     }
 
-    /// Whether `broker` is in sync.
+    /// Whether `broker` is in the ISR.
     #[must_use]
     pub fn is_in_sync(&self, broker: i32) -> bool {
         self.isr.contains(&broker)
@@ -103,13 +104,13 @@ impl PartitionImage {
         )
     }
 
-    /// Whether `broker` cannot use its replica.
+    /// Whether the replica on `broker` is assigned to [`Uuid::LOST_DIR`], and so is offline.
     #[must_use]
     pub fn is_lost(&self, broker: i32) -> bool {
         self.directory(broker) == Some(Uuid::LOST_DIR)
     }
 
-    /// One that the first of these leads, all of them in sync.
+    /// A partition with all replicas in the ISR, led by the first.
     #[cfg(test)]
     pub(crate) fn held_by(replicas: &[i32]) -> Self {
         Self {
@@ -156,7 +157,8 @@ impl PartitionImage {
         partition
     }
 
-    /// Takes in a change. The leader epoch grows whenever a leader is named, be it the same one.
+    /// Applies a change record. The leader epoch is bumped whenever the record names a leader, even
+    /// the current one.
     pub(crate) fn merge(&mut self, change: &PartitionChangeRecord) {
         if let Some(replicas) = &change.replicas {
             if change.directories.is_none() {
@@ -196,5 +198,5 @@ impl PartitionImage {
     }
 }
 
-/// The leader of a change that does not change the leader.
+/// The `leader` value of a record that does not change the leader.
 const NO_LEADER_CHANGE: i32 = -2;

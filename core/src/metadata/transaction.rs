@@ -1,28 +1,28 @@
-//! Metadata transactions (KIP-868): records that count all together or not at all.
+//! Metadata transactions (KIP-868): groups of records that apply atomically.
 //!
-//! A controller that has more records than one batch may hold brackets them with
-//! `BeginTransaction` and `EndTransaction`. Whoever replays the log holds what comes between
-//! them back until the end is there; an `AbortTransaction`, which the next leader writes, drops it.
+//! A controller brackets records that exceed one batch with `BeginTransaction` and
+//! `EndTransaction`. Replay buffers those records until the end marker. An `AbortTransaction`,
+//! which the next leader writes, discards them.
 
 use alloc::vec::Vec;
 
 use ottla_wire::metadata::MetadataRecord;
 
-/// Holds records of an open transaction back.
+/// Buffers the records of an open transaction.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TransactionBuffer {
-    open: Option<Open>,
+    open: Option<OpenTransaction>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Open {
+struct OpenTransaction {
     start: i64,
-    held: Vec<MetadataRecord>,
+    records: Vec<MetadataRecord>,
 }
 
 impl TransactionBuffer {
-    /// Takes the record at `offset` and passes to `apply` what counts now: the record itself
-    /// outside of a transaction, all held ones at a transaction's end.
+    /// Passes the record at `offset` to `apply`, or buffers it if a transaction is open. The end of
+    /// a transaction applies all buffered records.
     pub fn feed<E>(
         &mut self,
         offset: i64,
@@ -31,22 +31,22 @@ impl TransactionBuffer {
     ) -> Result<(), E> {
         match (&record, &mut self.open) {
             (MetadataRecord::BeginTransaction(_), _) => {
-                self.open = Some(Open {
+                self.open = Some(OpenTransaction {
                     start: offset,
-                    held: Vec::new(),
+                    records: Vec::new(),
                 });
                 Ok(())
             }
             (MetadataRecord::EndTransaction(_), open) => {
-                let held = open.take().unwrap_or_default().held;
-                held.iter().try_for_each(apply)
+                let records = open.take().unwrap_or_default().records;
+                records.iter().try_for_each(apply)
             }
             (MetadataRecord::AbortTransaction(_), open) => {
                 *open = None;
                 Ok(())
             }
             (_, Some(open)) => {
-                open.held.push(record);
+                open.records.push(record);
                 Ok(())
             }
             (record, None) => apply(record),

@@ -1,6 +1,8 @@
-//! Records that this broker keeps without acting on them: SCRAM credentials, ACLs, client quotas
-//! and delegation tokens. They are held as they came, keyed so that their removal finds them, and
-//! go into the next snapshot. The first and the quotas can be looked at.
+//! Records that this broker stores without acting on them: SCRAM credentials, ACLs, client quotas
+//! and delegation tokens.
+//!
+//! They are stored unchanged, keyed so that a removal record finds them, and written to the next
+//! snapshot. Credentials and quotas can be listed.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -13,13 +15,13 @@ use ottla_wire::{Str, Uuid};
 
 use super::image::MetadataImage;
 
-/// Whom a quota is for: types (`user`, `client-id`, `ip`) with names, sorted. One without a name stands for all that have no
-/// quota of their own.
+/// The entity of a quota: sorted pairs of type (`user`, `client-id`, `ip`) and name. A missing name
+/// is the default entity of its type.
 pub type QuotaEntity = Vec<(Str, Option<Str>)>;
 
-/// What tells one kept record from another.
+/// The identity of an opaque record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum KeptKey {
+pub(super) enum OpaqueKey {
     /// A user's credential, by user and mechanism.
     Scram(Str, i8),
     /// An ACL, by id.
@@ -30,14 +32,13 @@ pub(super) enum KeptKey {
     Token(Str),
 }
 
-/// The kept records by key.
-pub(super) type KeptRecords = BTreeMap<KeptKey, MetadataRecord>;
+pub(super) type OpaqueRecords = BTreeMap<OpaqueKey, MetadataRecord>;
 
 impl MetadataImage {
-    /// The quotas of clients: whom each is for, its key and its value. Those of one entity stand together.
+    /// The client quotas as entity, key and value, grouped by entity.
     pub fn client_quotas(&self) -> impl Iterator<Item = (&QuotaEntity, &Str, f64)> {
-        self.kept.iter().filter_map(|kept| match kept {
-            (KeptKey::Quota(entity, key), MetadataRecord::ClientQuota(quota)) => {
+        self.opaque.iter().filter_map(|entry| match entry {
+            (OpaqueKey::Quota(entity, key), MetadataRecord::ClientQuota(quota)) => {
                 Some((entity, key, quota.value))
             }
             _ => None,
@@ -46,25 +47,26 @@ impl MetadataImage {
 
     /// The SCRAM credentials of users, by name and mechanism.
     pub fn scram_credentials(&self) -> impl Iterator<Item = &UserScramCredentialRecord> {
-        self.kept.values().filter_map(|record| match record {
+        self.opaque.values().filter_map(|record| match record {
             MetadataRecord::UserScramCredential(credential) => Some(credential),
             _ => None,
         })
     }
 }
 
-/// What a record does to the kept ones; `None` if it is of another kind.
-pub(super) fn change(record: &MetadataRecord) -> Option<(KeptKey, Option<MetadataRecord>)> {
+/// The key that a record affects and its new value, which is `None` for a removal. Returns `None`
+/// for other record types.
+pub(super) fn change(record: &MetadataRecord) -> Option<(OpaqueKey, Option<MetadataRecord>)> {
     Some(match record {
         MetadataRecord::UserScramCredential(r) => (
-            KeptKey::Scram(r.name.detach(), r.mechanism),
+            OpaqueKey::Scram(r.name.detach(), r.mechanism),
             Some(detach_scram(r).into()),
         ),
         MetadataRecord::RemoveUserScramCredential(r) => {
-            (KeptKey::Scram(r.name.detach(), r.mechanism), None)
+            (OpaqueKey::Scram(r.name.detach(), r.mechanism), None)
         }
-        MetadataRecord::AccessControlEntry(r) => (KeptKey::Acl(r.id), Some(detach_acl(r).into())),
-        MetadataRecord::RemoveAccessControlEntry(r) => (KeptKey::Acl(r.id), None),
+        MetadataRecord::AccessControlEntry(r) => (OpaqueKey::Acl(r.id), Some(detach_acl(r).into())),
+        MetadataRecord::RemoveAccessControlEntry(r) => (OpaqueKey::Acl(r.id), None),
         MetadataRecord::ClientQuota(r) => {
             let record = detach_quota(r);
             let mut entity: QuotaEntity = record
@@ -73,25 +75,25 @@ pub(super) fn change(record: &MetadataRecord) -> Option<(KeptKey, Option<Metadat
                 .map(|e| (e.entity_type.clone(), e.entity_name.clone()))
                 .collect();
             entity.sort_unstable();
-            let key = KeptKey::Quota(entity, record.key.clone());
+            let key = OpaqueKey::Quota(entity, record.key.clone());
             (key, (!record.remove).then(|| record.into()))
         }
         MetadataRecord::DelegationToken(r) => (
-            KeptKey::Token(r.token_id.detach()),
+            OpaqueKey::Token(r.token_id.detach()),
             Some(detach_token(r).into()),
         ),
-        MetadataRecord::RemoveDelegationToken(r) => (KeptKey::Token(r.token_id.detach()), None),
+        MetadataRecord::RemoveDelegationToken(r) => (OpaqueKey::Token(r.token_id.detach()), None),
         _ => return None,
     })
 }
 
 fn detach_scram(record: &UserScramCredentialRecord) -> UserScramCredentialRecord {
-    let own = bytes::Bytes::copy_from_slice;
+    let copy = bytes::Bytes::copy_from_slice;
     UserScramCredentialRecord {
         name: record.name.detach(),
-        salt: own(&record.salt),
-        stored_key: own(&record.stored_key),
-        server_key: own(&record.server_key),
+        salt: copy(&record.salt),
+        stored_key: copy(&record.stored_key),
+        server_key: copy(&record.server_key),
         ..record.clone()
     }
 }
