@@ -9,7 +9,7 @@ use ottla_client::{
 };
 use url::Url;
 
-use crate::{decode::Kind, formats::Codec};
+use crate::{decode::Kind, encoding::Codec};
 
 /// Loads topics into HDFS, a bucket or a folder, in parallel and each record exactly once.
 ///

@@ -12,8 +12,8 @@ use ottla_client::{
 use serde::{Serialize, Serializer};
 
 use crate::{
-    decode::{Decoder, Kind, Node, fields},
-    formats::{Codec, kinds, timestamp_type},
+    decode::{Decoder, Kind, Node, fields, kind_names},
+    encoding::{Codec, timestamp_type},
 };
 
 /// Bytes of a block, which is compressed as a whole.
@@ -178,7 +178,7 @@ impl Format for Avro {
     type Rows = AvroRows;
 
     fn name(&self) -> String {
-        format!("avro of {}", kinds(&self.keys, &self.values))
+        format!("avro of {}", kind_names(&self.keys, &self.values))
     }
 
     fn extension(&self) -> &str {
@@ -375,7 +375,7 @@ pub(crate) fn offsets(file: &[u8], mut add: impl FnMut(i32, i64)) -> Result<(), 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::formats::tests::{decoder, records};
+    use crate::testing::{decoder, records};
 
     #[test]
     fn files_of_several_blocks_give_back_values_nulls_and_headers() {

@@ -11,7 +11,7 @@ use ottla_wire::records::{
     BatchBuilder, Compression, RecordHeader, RecordIter, TimestampType, batches,
 };
 
-use crate::formats::Codec;
+use crate::encoding::Codec;
 
 /// Bytes of a batch, unless one record has more.
 const BATCH_BYTES: usize = 1 << 20;
@@ -182,7 +182,7 @@ pub(crate) fn offsets(file: Bytes, mut add: impl FnMut(i64)) -> Result<(), Strin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::formats::tests::records;
+    use crate::testing::records;
 
     #[test]
     fn files_give_back_values_nulls_headers_times_and_epochs() {

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
     use crate::{
         decode::Kind,
-        formats::tests::{decoder, records},
+        testing::{decoder, records},
     };
 
     fn folder(field: &str, value: Option<&'static str>) -> Result<String, Unfit> {

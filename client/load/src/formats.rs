@@ -5,44 +5,13 @@ use ottla_client::{
     consumer::ConsumerRecord,
     load::{Format, Rows, StoreError, Unfit},
 };
-use ottla_wire::records::TimestampType;
 
 use crate::{
     avro::{self, Avro, AvroRows},
     batches::{self, BatchRows, Batches},
-    decode::{Decoder, Kind},
     lines::{JsonLines, JsonRows},
     parquet::{self, Parquet, ParquetRows},
 };
-
-/// What keys and values are, for a format's name.
-pub(crate) fn kinds(keys: &Decoder, values: &Decoder) -> String {
-    let name = |kind: Kind| format!("{kind:?}").to_lowercase();
-    match (keys.kind(), values.kind()) {
-        (one, other) if one == other => name(one),
-        (keys, values) => format!("{} keys and {} values", name(keys), name(values)),
-    }
-}
-
-/// How files are compressed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Codec {
-    /// Small files at little cost.
-    #[default]
-    Zstd,
-    /// What old readers know.
-    Snappy,
-    /// Not at all.
-    None,
-}
-
-/// As Spark has it: 0 if the time is the producer's, 1 if it is the broker's.
-pub(crate) fn timestamp_type(record: &ConsumerRecord) -> i32 {
-    match record.timestamp_type {
-        TimestampType::CreateTime => 0,
-        TimestampType::LogAppendTime => 1,
-    }
-}
 
 /// One of the formats.
 #[derive(Clone)]
@@ -231,39 +200,13 @@ fn offsets_of_lines(contents: &Bytes, mut add: impl FnMut(i32, i64)) -> Option<(
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
-    use ottla_client::Header;
-
+mod tests {
     use super::*;
-
-    /// Records of one partition: with a value, without one, and with an empty one; with headers and without.
-    pub(crate) fn records() -> [ConsumerRecord; 3] {
-        let record = |offset: i64, value: Option<&'static [u8]>, headers| ConsumerRecord {
-            topic: "t".into(),
-            partition: 3,
-            offset,
-            timestamp: 5,
-            timestamp_type: TimestampType::LogAppendTime,
-            leader_epoch: 0,
-            key: None,
-            value: value.map(Bytes::from_static),
-            headers,
-        };
-        let empty = Header {
-            key: "n".into(),
-            value: None,
-        };
-        [
-            record(7, Some(b"a"), vec![]),
-            record(9, None, vec![Header::new("h", "1"), empty]),
-            record(10, Some(b""), vec![Header::new("h", "2")]),
-        ]
-    }
-
-    /// Of values of this kind, without a registry.
-    pub(crate) fn decoder(kind: Kind) -> Decoder {
-        Decoder::new(kind, "value", "t", None).unwrap()
-    }
+    use crate::{
+        decode::Kind,
+        encoding::Codec,
+        testing::{decoder, records},
+    };
 
     #[test]
     fn what_every_format_writes_is_found_by_its_files_name() {

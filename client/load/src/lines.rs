@@ -6,10 +6,7 @@ use ottla_client::{
     load::{Format, Lines, LinesRows, Rows, StoreError, Unfit},
 };
 
-use crate::{
-    decode::{Decoder, Kind},
-    formats::kinds,
-};
+use crate::decode::{Decoder, Kind, kind_names};
 
 /// Files of lines.
 #[derive(Clone, Debug)]
@@ -38,7 +35,11 @@ impl Format for JsonLines {
         match (self.keys.kind(), self.values.kind()) {
             // Text is written alike: what is not UTF-8 fits one of them only.
             (Kind::Bytes | Kind::Text, Kind::Bytes | Kind::Text) => Lines.name(),
-            _ => format!("{} of {}", Lines.name(), kinds(&self.keys, &self.values)),
+            _ => format!(
+                "{} of {}",
+                Lines.name(),
+                kind_names(&self.keys, &self.values)
+            ),
         }
     }
 
@@ -94,7 +95,7 @@ impl Rows for JsonRows {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::formats::tests::{decoder, records};
+    use crate::testing::{decoder, records};
 
     fn line(kind: Kind, value: &'static [u8]) -> Result<String, Unfit> {
         let [record, ..] = records();

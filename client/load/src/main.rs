@@ -8,6 +8,7 @@ mod avro;
 mod bars;
 mod batches;
 mod decode;
+mod encoding;
 mod folders;
 mod formats;
 mod hdfs;
@@ -19,6 +20,8 @@ mod parquet;
 mod parts;
 mod stores;
 mod terminal;
+#[cfg(test)]
+mod testing;
 mod verify;
 
 use std::{
@@ -286,7 +289,7 @@ async fn load(io: &RealIo, store: AnyStore, place: &PlaceArgs, args: &LoadArgs) 
         tokio::select! {
             biased;
             loaded = &mut loads => break loaded,
-            () = termination.asked(), if !stopped => {
+            () = termination.requested(), if !stopped => {
                 stopped = true;
                 bars.say("stopping: what was read is written first; a second signal ends it at once");
                 stop.stop();

@@ -34,8 +34,8 @@ use parquet::{
 };
 
 use crate::{
-    decode::{Cells, Decoder, Kind, Node},
-    formats::{Codec, kinds, timestamp_type},
+    decode::{Cells, Decoder, Kind, Node, kind_names},
+    encoding::{Codec, micros, timestamp_type},
 };
 
 /// Compressed bytes of a row group. Whoever reads a file shares it by row groups, and holds one in memory.
@@ -92,7 +92,7 @@ impl Format for Parquet {
 
     fn name(&self) -> String {
         // Files that are compressed otherwise can stand in one table.
-        format!("parquet of {}", kinds(&self.keys, &self.values))
+        format!("parquet of {}", kind_names(&self.keys, &self.values))
     }
 
     fn extension(&self) -> &str {
@@ -278,12 +278,6 @@ impl Columns {
             self.header_value.push(header.value.as_ref(), HEADER_VALUE);
         }
     }
-}
-
-/// Milliseconds as the files have them: Spark counts in microseconds, and Iceberg takes whatever a file says of its least
-/// and greatest time for such.
-pub(crate) fn micros(millis: i64) -> i64 {
-    millis.saturating_mul(1000)
 }
 
 /// The columns, in the order of [`Columns`].
@@ -542,7 +536,7 @@ fn read<T: DataType>(column: ColumnReader, records: usize) -> Result<Vec<T::T>> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::formats::tests::{decoder, records};
+    use crate::testing::{decoder, records};
 
     fn of(kind: Kind, codec: Codec) -> Parquet {
         Parquet::new(decoder(kind), decoder(kind), codec)

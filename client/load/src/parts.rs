@@ -118,11 +118,9 @@ mod tests {
     use super::*;
     use crate::{
         decode::Kind,
-        formats::{
-            Codec,
-            tests::{decoder, records},
-        },
+        encoding::Codec,
         parquet::{Parquet, offsets},
+        testing::{decoder, records},
     };
 
     #[test]

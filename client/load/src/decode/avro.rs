@@ -8,7 +8,7 @@ use super::{
     columns::Datum,
     shape::{Form, Shape},
 };
-use crate::parquet::micros;
+use crate::encoding::micros;
 
 /// Converts a value that was read with the schema of `shape`.
 pub(super) fn datum(value: Value, shape: &Shape) -> Datum {

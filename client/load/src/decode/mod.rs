@@ -355,5 +355,14 @@ fn from_json(value: serde_json::Value) -> Datum {
     }
 }
 
+/// Describes the key and value kinds for a format's name, which is stored in `_ottla/load`.
+pub(crate) fn kind_names(keys: &Decoder, values: &Decoder) -> String {
+    let name = |kind: Kind| format!("{kind:?}").to_lowercase();
+    match (keys.kind(), values.kind()) {
+        (one, other) if one == other => name(one),
+        (keys, values) => format!("{} keys and {} values", name(keys), name(values)),
+    }
+}
+
 #[cfg(test)]
 mod tests;

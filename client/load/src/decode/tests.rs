@@ -18,12 +18,10 @@ mod unions;
 use super::*;
 use crate::{
     avro::Avro,
-    formats::{
-        Codec,
-        tests::{decoder, records},
-    },
+    encoding::Codec,
     parquet::Parquet,
     stores::AnyStore,
+    testing::{decoder, records},
 };
 
 fn record(value: Option<&[u8]>) -> ConsumerRecord {

@@ -12,8 +12,9 @@ use super::*;
 use crate::{
     STORE_TIMEOUT,
     decode::{Decoder, Kind},
-    formats::{Codec, tests::records},
+    encoding::Codec,
     parquet::Parquet,
+    testing::records,
 };
 
 fn file() -> Bytes {
