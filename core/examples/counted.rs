@@ -1,12 +1,12 @@
-//! What the hot functions cost, to be counted and not timed: `cargo xtask counts` runs this under
-//! valgrind, once with so many repetitions and once with twice as many; the difference is theirs.
+//! Instruction-count benchmarks of the hot functions. `cargo xtask counts` runs this under valgrind
+//! with N and then 2N repetitions; the difference is the cost of N repetitions.
 //!
 //! ```sh
 //! cargo run --release -p ottla-core --example counted -- append-small 1000
 //! ```
 #![expect(
     clippy::unwrap_used,
-    reason = "whatever fails here is a bug of this program's"
+    reason = "any failure here is a bug in this benchmark"
 )]
 
 use std::{env, hint::black_box, process::ExitCode};
@@ -32,16 +32,16 @@ use ottla_wire::{
 };
 
 const VALUE: [u8; 100] = [b'x'; 100];
-/// Records in a batch that is not small.
+/// The number of records in a large batch.
 const MANY: usize = 100;
 const PRODUCE_VERSION: i16 = 12;
 const FETCH_VERSION: i16 = 12;
 const PARTITIONS: i32 = 16;
 
-/// Repeats something so many times.
+/// A benchmark, given its repetition count.
 type Case = fn(u64);
 
-/// What is counted, by name.
+/// The benchmarks, by command-line name.
 const CASES: [(&str, Case); 7] = [
     ("append-small", |times| append(times, 1)),
     ("append-batch", |times| append(times, MANY)),
@@ -81,7 +81,7 @@ fn batch(records: usize) -> Bytes {
     builder.build()
 }
 
-/// A partition, and the least of a driver: whatever is asked for is done at once.
+/// A partition with a minimal driver that completes every effect immediately.
 struct Driven {
     partition: Partition,
     outputs: Vec<Output>,
@@ -107,7 +107,7 @@ impl Driven {
         driven
     }
 
-    /// Takes one input, and what comes of it until nothing more is asked for.
+    /// Handles one input and all the completions that follow from it.
     fn step(&mut self, input: Input) {
         let now = Now::default();
         self.partition.step(now, input, &mut self.outputs);
@@ -152,7 +152,7 @@ impl Driven {
     }
 }
 
-/// An append with acks=all, from the request's bytes to the answer.
+/// An acks=all append, from the request bytes to the reply.
 fn append(times: u64, records: usize) {
     let mut driven = Driven::new();
     let records = batch(records);
@@ -162,7 +162,7 @@ fn append(times: u64, records: usize) {
     assert_eq!(driven.replies, times);
 }
 
-/// Deciding what a reader gets that is so many batches from the end.
+/// Plans a fetch `behind` batches before the last one.
 fn fetch(times: u64, behind: i64) {
     let mut driven = Driven::new();
     let records = batch(1);
@@ -224,7 +224,7 @@ fn encode_fetch(times: u64) {
     }
 }
 
-/// What a consumer does with a batch.
+/// Verifies and iterates a batch, as a consumer does.
 fn read_records(times: u64) {
     let bytes = batch(MANY);
     for _ in 0..times {

@@ -1,11 +1,11 @@
-//! Numbers that look like chance and follow from a seed.
+//! Deterministic pseudo-random numbers.
 
-/// SplitMix64 (Steele, Lea and Flood, 2014): quick, and not fit for what nobody is to guess.
+/// SplitMix64 (Steele, Lea and Flood, 2014). Fast, but not cryptographically secure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SplitMix(pub u64);
 
 impl SplitMix {
-    /// The next 64 bits.
+    /// Advances the state and returns 64 pseudo-random bits.
     pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -19,7 +19,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gives_the_numbers_of_the_paper() {
+    fn output_matches_the_reference_values() {
         let mut random = SplitMix(1_234_567);
         let numbers: [u64; 3] = core::array::from_fn(|_| random.next_u64());
         assert_eq!(

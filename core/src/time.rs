@@ -1,8 +1,8 @@
-//! Time as the machines see it: handed in, never read.
+//! Time types. State machines receive the time as an argument and never read a clock.
 //!
-//! Two clocks travel with every input. The monotonic one ([`Instant`]) decides time-outs; the wall
-//! clock ([`Timestamp`]) only labels things (record timestamps, retention by record time) because
-//! it may jump.
+//! Every input comes with two clocks. The monotonic clock ([`Instant`]) drives timeouts. The wall
+//! clock ([`Timestamp`]) may jump, so it is used only for record timestamps and time-based
+//! retention.
 
 pub use core::time::Duration;
 
@@ -11,7 +11,7 @@ pub use core::time::Duration;
 pub struct Instant(pub u64);
 
 impl Instant {
-    /// The instant `by` later, or the last one that can be represented.
+    /// Adds `by`, saturating at the largest instant.
     #[must_use]
     pub fn after(self, by: Duration) -> Self {
         Self(
@@ -20,21 +20,21 @@ impl Instant {
         )
     }
 
-    /// The next point that is a multiple of `step` after the clock's start.
+    /// The first later instant that is a multiple of `step`, counted from the clock's start.
     #[must_use]
     pub fn next_multiple_of(self, step: Duration) -> Self {
         let step = u64::try_from(step.as_nanos()).unwrap_or(u64::MAX).max(1);
         Self((self.0 / step + 1).saturating_mul(step))
     }
 
-    /// How long ago `earlier` was; zero if it is not earlier.
+    /// The time elapsed since `earlier`, or zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// Wall-clock time as Kafka writes it: milliseconds since the Unix epoch; -1 is "none".
+/// Wall-clock time in milliseconds since the Unix epoch, as in Kafka. -1 means no timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Timestamp(pub i64);
 
@@ -46,8 +46,8 @@ impl Timestamp {
 /// The two clocks of a node at the moment of an input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Now {
-    /// For time-outs: never goes back.
+    /// For timeouts. Never decreases.
     pub monotonic: Instant,
-    /// For labels: may jump.
+    /// For timestamps. May jump in either direction.
     pub wall: Timestamp,
 }

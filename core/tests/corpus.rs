@@ -1,4 +1,4 @@
-//! The corpora of the fuzz targets for files, replayed: whatever a fuzzer once found stays found.
+//! Replays the corpora of the file format fuzz targets as regression tests.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +15,7 @@ mod files;
 mod validator;
 
 #[test]
-fn every_input_that_a_fuzzer_kept_passes() {
+fn every_corpus_input_passes() {
     for (target, _) in files::TARGETS {
         replay(target, |data| files::run(target, data));
     }
@@ -33,7 +33,7 @@ fn replay(target: &str, run: impl Fn(&[u8])) {
     for input in inputs {
         let data = fs::read(input.expect("an entry").path()).expect("a readable input");
         run(&data);
-        // Damage of the simplest kinds, since the corpus is small.
+        // The corpus is small, so also try every truncation and a corruption of every byte.
         for cut in 0..data.len() {
             run(&data[..cut]);
             let mut flipped = data.clone();

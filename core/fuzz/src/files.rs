@@ -1,17 +1,17 @@
-//! What the fuzz targets for files do with their bytes. Apart from `lib.rs`, which knows ottla-wire only;
-//! a plain test of ottla-core (`tests/corpus.rs`) replays the corpora.
+//! Fuzz target bodies for file formats. They are separate from `lib.rs`, which depends only on
+//! ottla-wire. A regular ottla-core test (`tests/corpus.rs`) replays the corpora.
 //!
-//! What was read is written and read again, and must be the same.
+//! Most targets check a round trip: a parsed value must be unchanged after formatting and parsing.
 
 use bytes::Bytes;
 use ottla_core::config::properties;
 use ottla_core::log::read::{Damaged, ReadPlan, Start, Trimmed, trim};
 use ottla_core::log::{checkpoint, index, snapshot, summary};
 
-/// A target's name, and what it does with its bytes.
+/// A target's name and body.
 pub type Target = (&'static str, fn(&[u8]));
 
-/// All of them.
+/// All file format targets.
 pub const TARGETS: [Target; 6] = [
     ("properties", properties_file),
     ("checkpoint", checkpoint_file),
@@ -76,8 +76,8 @@ fn index_file(data: &[u8]) {
 
 fn search<E: index::Entry>(data: &[u8], base: i64, target: i64) {
     let mut search = index::Search::<E>::new(base, target, data.len() as u64);
-    while let Some((at, len)) = search.wants() {
-        search.look(&data[at as usize..][..len]);
+    while let Some((at, len)) = search.next_read() {
+        search.on_read(&data[at as usize..][..len]);
     }
 }
 
@@ -94,14 +94,14 @@ fn summary_file(data: &[u8]) {
     assert_eq!(summary::parse(&file), summaries);
 }
 
-/// Where all is sound, who reads one batch at a time gets what one gets who reads all at once.
+/// On an undamaged segment, reading one batch at a time returns the same bytes as one large read.
 fn segment_file(data: &[u8]) {
     let file = Bytes::copy_from_slice(data);
     let (single, whole) = (read(&file, 1), read(&file, data.len()));
     assert!(whole.is_err() || whole == single);
 }
 
-/// What a reader gets who asks for so many bytes each time. It comes to an end, whatever the file holds.
+/// Reads the segment in fetches of `max_bytes`. Must terminate on any input.
 fn read(file: &Bytes, max_bytes: usize) -> Result<Vec<u8>, Damaged> {
     let mut plan = ReadPlan {
         segment: 0,

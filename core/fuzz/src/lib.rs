@@ -1,8 +1,7 @@
-//! What the fuzz targets do with their bytes. Apart from them, so that a plain test of ottla-wire
-//! (`tests/corpus.rs`) replays the corpora with a stable compiler.
+//! Fuzz target bodies for the wire protocol. They are separate from the targets so that a regular
+//! ottla-wire test (`tests/corpus.rs`) can replay the corpora on stable Rust.
 //!
-//! Each function panics where something that must hold does not: that what was read can be written,
-//! and that reading it again gives the same bytes.
+//! Each function panics unless a decoded value can be encoded and round-trips to the same bytes.
 
 use bytes::Bytes;
 use ottla_wire::messages::{ApiKey, RequestBody, ResponseBody};
@@ -10,13 +9,13 @@ use ottla_wire::metadata::MetadataRecord;
 use ottla_wire::records::{self, ControlRecord, RecordIter};
 use ottla_wire::{Decoder, EncodeError, Encoder, group, share, transaction};
 
-/// The most that a compressed batch may give.
+/// The limit on a batch's decompressed size.
 const DECOMPRESSED_MAX: usize = 1 << 20;
 
-/// A target's name, and what it does with its bytes.
+/// A target's name and body.
 pub type Target = (&'static str, fn(&[u8]));
 
-/// All of them.
+/// All wire protocol targets.
 pub const TARGETS: [Target; 5] = [
     ("request", request),
     ("response", response),
@@ -25,7 +24,7 @@ pub const TARGETS: [Target; 5] = [
     ("coordinator_record", coordinator_record),
 ];
 
-/// Which API and version two bytes choose, and the frame behind them.
+/// Splits `data` into an API key (one byte), a version (one byte) and the frame.
 fn api_of(data: &[u8]) -> Option<(ApiKey, i16, Bytes)> {
     let [api, version, frame @ ..] = data else {
         return None;
@@ -41,7 +40,7 @@ pub fn request(data: &[u8]) {
     };
     let read = |frame| RequestBody::decode(api, version, &mut Decoder::new(frame));
     if let Ok(body) = read(frame) {
-        stable(
+        check_round_trip(
             &body,
             |body, e| body.encode(e, version),
             |bytes| read(bytes).ok(),
@@ -56,7 +55,7 @@ pub fn response(data: &[u8]) {
     };
     let read = |frame| ResponseBody::decode(api, version, &mut Decoder::new(frame));
     if let Ok(body) = read(frame) {
-        stable(
+        check_round_trip(
             &body,
             |body, e| body.encode(e, version),
             |bytes| read(bytes).ok(),
@@ -68,7 +67,7 @@ pub fn response(data: &[u8]) {
 pub fn metadata_record(data: &[u8]) {
     if let Ok((record, version)) = MetadataRecord::decode(Bytes::copy_from_slice(data)) {
         let read = |bytes| MetadataRecord::decode(bytes).ok().map(|(record, _)| record);
-        stable(&record, |record, e| record.encode(e, version), read);
+        check_round_trip(&record, |record, e| record.encode(e, version), read);
     }
 }
 
@@ -80,7 +79,7 @@ pub fn coordinator_record(data: &[u8]) {
     macro_rules! of {
         ($($module:ident),*) => {$({
             if let Ok(key) = $module::CoordinatorKey::decode(Bytes::copy_from_slice(body)) {
-                let bytes = key.to_bytes().expect("a key that was read can be written");
+                let bytes = key.to_bytes().expect("a decoded key can be encoded");
                 let replaced = bytes.windows(3).any(|it| it == "\u{fffd}".as_bytes());
                 assert!(replaced || bytes == body, "{bytes:?} is not {body:?}");
             }
@@ -88,7 +87,7 @@ pub fn coordinator_record(data: &[u8]) {
             let read = |bytes| $module::CoordinatorValue::decode(record_type, bytes).ok();
             if let Some((value, version)) = read(Bytes::copy_from_slice(body)) {
                 if let Ok(bytes) = value.to_bytes(version) {
-                    let (again, _) = read(bytes.clone()).expect("what was written can be read");
+                    let (again, _) = read(bytes.clone()).expect("encoded bytes can be decoded");
                     assert_eq!(again.to_bytes(version), Ok(bytes));
                 }
             }
@@ -106,7 +105,7 @@ pub fn record_batch(data: &[u8]) {
             break;
         };
         covered += batch.size();
-        // A fuzzer seldom hits a checksum, so what follows does not wait for one.
+        // A fuzzer rarely produces a valid checksum, so continue without one.
         let _ = (batch.validate(), batch.validate_produced());
         let _ = batch.stamped(77, 3);
         let Ok(payload) = batch.records(DECOMPRESSED_MAX) else {
@@ -129,9 +128,9 @@ pub fn record_batch(data: &[u8]) {
     assert!(covered <= data.len());
 }
 
-/// Writes a value, reads it again and writes that: the bytes must be the same. Only the order of
-/// unknown tagged fields may keep a value that was read from being written.
-fn stable<T>(
+/// Checks that encode, decode, encode yields the same bytes. The only permitted encoding error is
+/// the order of unknown tagged fields.
+fn check_round_trip<T>(
     value: &T,
     write: impl Fn(&T, &mut Encoder) -> Result<(), EncodeError>,
     read: impl Fn(Bytes) -> Option<T>,
@@ -142,10 +141,10 @@ fn stable<T>(
     };
     match bytes(value) {
         Ok(once) => {
-            let again = read(once.clone()).expect("what was written can be read");
+            let again = read(once.clone()).expect("encoded bytes can be decoded");
             assert_eq!(bytes(&again), Ok(once));
         }
         Err(EncodeError::TagOrder { .. }) => {}
-        Err(error) => panic!("what was read cannot be written: {error}"),
+        Err(error) => panic!("a decoded value cannot be encoded: {error}"),
     }
 }

@@ -1,21 +1,21 @@
-//! The marker that ends a transaction, as a log needs it.
+//! Transaction markers.
 
 use bytes::Bytes;
 use ottla_wire::records::{BatchHeader, ControlRecord, RecordIter};
 
 use crate::limits::BATCH_HEADER_BYTES;
 
-/// The marker that ends a transaction: the record of a control batch.
+/// The control record that commits or aborts a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EndTxnMarker {
-    /// Whether it commits.
+    /// True for commit, false for abort.
     pub commit: bool,
     /// The epoch of the coordinator that wrote it.
     pub coordinator_epoch: i32,
 }
 
 impl EndTxnMarker {
-    /// The marker in a batch's first record; none if it is no control batch, or one of another kind.
+    /// Parses the batch's first record. `None` unless it is a commit or abort control record.
     #[must_use]
     pub fn parse(header: &BatchHeader, batch: &Bytes) -> Option<Self> {
         if !header.attributes.is_control() || batch.len() < BATCH_HEADER_BYTES {

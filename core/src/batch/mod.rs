@@ -1,4 +1,4 @@
-//! Record batches on their way into a log.
+//! Validation of record batches before they are appended.
 //!
 //! A log appends only [`Batches`]. Each origin has its own checks: [`validate`] reads every record
 //! of a producer's batch, and batches from a coordinator or a leader are checked by their headers.
@@ -35,66 +35,66 @@ use crate::{
 /// The checksum covers a batch from this byte on.
 const CRC_START: usize = 21;
 
-/// Who sends batches; decides how far a log checks them.
+/// The source of batches, which selects the checks (Kafka's `AppendOrigin`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// A producer: everything is checked.
     Client,
-    /// A coordinator of this node, for its own records, offset commits and transaction markers:
-    /// producers' epochs are checked, sequence numbers are not.
+    /// A local coordinator, writing its own records, offset commits or transaction markers.
+    /// Producer epochs are checked, but sequence numbers are not.
     Coordinator,
     /// The leader of the metadata quorum.
     RaftLeader,
-    /// Another replica that has taken them already: nothing is refused.
+    /// The partition leader, which has already accepted them. Producer state checks are skipped.
     Replication,
 }
 
-/// Why batches are refused before a log sees them.
+/// Why batches are rejected before they reach the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
-    /// `INVALID_RECORD`: nothing in it.
+    /// `INVALID_RECORD`: the request has no batch.
     #[error("there is no batch")]
     Empty,
-    /// `CORRUPT_MESSAGE`: a batch is not whole.
+    /// `CORRUPT_MESSAGE`: a batch is incomplete.
     #[error("the batch at byte {at} needs {needed} bytes, {left} are left")]
     Torn {
-        /// Where the batch begins.
+        /// The byte position of the batch.
         at: usize,
-        /// What its length field says, or a header's length.
+        /// The size from its length field, or the size of a header.
         needed: usize,
-        /// What there is.
+        /// The bytes available.
         left: usize,
     },
-    /// `CORRUPT_MESSAGE`: a length field no batch can have.
+    /// `CORRUPT_MESSAGE`: the length field is out of range.
     #[error("the batch at byte {at} has length field {got}")]
     Length {
-        /// Where the batch begins.
+        /// The byte position of the batch.
         at: usize,
-        /// The field.
+        /// The value of the length field.
         got: i32,
     },
-    /// `UNSUPPORTED_FOR_MESSAGE_FORMAT`: a message format of before Kafka 0.11.
+    /// `UNSUPPORTED_FOR_MESSAGE_FORMAT`: a message format older than Kafka 0.11.
     #[error("the batch at byte {at} has magic {got}, only 2 is supported")]
     Magic {
-        /// Where the batch begins.
+        /// The byte position of the batch.
         at: usize,
-        /// Its magic.
+        /// The magic byte.
         got: i8,
     },
     /// `CORRUPT_MESSAGE`: the checksum does not match.
-    #[error("the batch at byte {at} has checksum {expected:08x}, its bytes {got:08x}")]
+    #[error("the batch at byte {at} has checksum {expected:08x}, computed {got:08x}")]
     Crc {
-        /// Where the batch begins.
+        /// The byte position of the batch.
         at: usize,
-        /// What the header says.
+        /// The checksum in the header.
         expected: u32,
-        /// What the bytes give.
+        /// The computed checksum.
         got: u32,
     },
     /// `MESSAGE_TOO_LARGE`.
     #[error("a batch of {got} bytes, {max} are allowed")]
     TooLarge {
-        /// Its size.
+        /// The batch size in bytes.
         got: usize,
         /// `max.message.bytes`.
         max: usize,
@@ -107,19 +107,19 @@ pub enum BatchError {
         /// The last offset delta, which should be one less.
         last_offset_delta: i32,
     },
-    /// `INVALID_RECORD`: a producer numbers from zero.
-    #[error("base offset {got}, a producer's is 0")]
+    /// `INVALID_RECORD`: a producer's batch must have base offset 0.
+    #[error("base offset {got}, expected 0 from a producer")]
     BaseOffset {
         /// The base offset.
         got: i64,
     },
-    /// `INVALID_RECORD`: the records are not those that the header announces.
+    /// `INVALID_RECORD`: the records do not match the header.
     #[error("its records cannot be read: {0}")]
     Records(#[from] RecordError),
-    /// `INVALID_TIMESTAMP`: the time of the append is the broker's to say.
-    #[error("a batch from a client with the time of its append")]
+    /// `INVALID_TIMESTAMP`: only the broker may set the timestamp type to `LogAppendTime`.
+    #[error("a producer must not set the timestamp type to LogAppendTime")]
     AppendTime,
-    /// `INVALID_RECORD`: only one batch a partition may be in a produce request.
+    /// `INVALID_RECORD`: a Produce request may have only one batch per partition.
     #[error("more than one batch")]
     ManyBatches,
     /// `INVALID_RECORD`: clients may not write control batches.
@@ -128,9 +128,9 @@ pub enum BatchError {
     /// `INVALID_RECORD`: a producer id without epoch or sequence number.
     #[error("producer {producer_id} with epoch {producer_epoch}, sequence {base_sequence}")]
     Producer {
-        /// The id.
+        /// The producer id in the header.
         producer_id: i64,
-        /// The epoch.
+        /// The producer epoch in the header.
         producer_epoch: i16,
         /// The first sequence number.
         base_sequence: i32,
@@ -138,7 +138,7 @@ pub enum BatchError {
     /// `UNSUPPORTED_COMPRESSION_TYPE`.
     #[error("compression type {got}")]
     Compression {
-        /// The attribute's value.
+        /// The codec id in the attributes.
         got: u8,
     },
 }
@@ -163,7 +163,7 @@ impl BatchError {
 pub struct Batches {
     bytes: Bytes,
     origin: Origin,
-    /// The least and the largest timestamp of the records, where they were looked at.
+    /// The minimum and maximum record timestamps, if the records were inspected.
     times: Option<(Timestamp, Timestamp)>,
 }
 
@@ -180,7 +180,7 @@ impl Batches {
         }
         let payload = &bytes[BATCH_HEADER_BYTES..];
         let times = match compression {
-            Compression::None => Some(walk(&header, payload)?),
+            Compression::None => Some(scan_timestamps(&header, payload)?),
             _ => None,
         };
         let bytes = match times {
@@ -203,10 +203,10 @@ impl Batches {
         })
     }
 
-    /// Batches made by this node's own coordinators or raft leader; any number.
+    /// Any number of batches created by a local coordinator or the Raft leader.
     ///
     /// # Errors
-    /// If they are not whole, too large, or contradict themselves.
+    /// If a batch is incomplete, too large or has an inconsistent header.
     pub fn from_node(
         bytes: Bytes,
         origin: Origin,
@@ -235,10 +235,11 @@ impl Batches {
         }
     }
 
-    /// Batches fetched from a leader. A last one that is not whole is left out, as fetch responses may end in one.
+    /// Batches fetched from a leader. A partial last batch is dropped, since a Fetch response may
+    /// end with one.
     ///
     /// # Errors
-    /// [`BatchError::Empty`] if not even one is whole; otherwise what is wrong with one.
+    /// If there is no complete batch, or a batch is invalid.
     pub fn from_leader(bytes: Bytes) -> Result<Self, BatchError> {
         let mut whole = 0;
         for batch in Split::of_log(&bytes) {
@@ -261,20 +262,20 @@ impl Batches {
         }
     }
 
-    /// All bytes.
+    /// The encoded batches, concatenated.
     #[must_use]
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// Who sent them.
+    /// The source of the batches.
     #[must_use]
     pub fn origin(&self) -> Origin {
         self.origin
     }
 
-    /// The least and the largest timestamp of a client's records, leaving out those without one;
-    /// none where they were not looked at.
+    /// The minimum and maximum timestamps of a producer's records, ignoring records without one.
+    /// `None` if the records were not inspected.
     #[must_use]
     pub fn times(&self) -> Option<(Timestamp, Timestamp)> {
         self.times
@@ -282,13 +283,13 @@ impl Batches {
 
     /// Each batch's header and bytes.
     pub fn iter(&self) -> impl Iterator<Item = (BatchHeader, Bytes)> + '_ {
-        // They were all parsed once, so none is lost here.
+        // The constructor already parsed every batch, so no error is dropped here.
         Split::of_log(&self.bytes)
             .filter_map(Result::ok)
             .map(|(at, header, batch)| (header, self.bytes.slice(at..at + batch.len())))
     }
 
-    /// All headers.
+    /// The header of each batch, in order.
     #[must_use]
     pub fn headers(&self) -> Vec<BatchHeader> {
         self.iter().map(|(header, _)| header).collect()
@@ -299,7 +300,7 @@ impl Batches {
 pub(crate) struct Split<'a> {
     bytes: &'a [u8],
     at: usize,
-    /// Whether there may be messages of before Kafka 0.11.
+    /// Whether to accept legacy messages (before Kafka 0.11).
     old: bool,
 }
 
@@ -312,7 +313,7 @@ impl<'a> Split<'a> {
         }
     }
 
-    /// What lies in a log, or comes from one.
+    /// For bytes read from a log, which may contain legacy messages.
     const fn of_log(bytes: &'a [u8]) -> Self {
         Self {
             bytes,
@@ -346,14 +347,14 @@ impl<'a> Iterator for Split<'a> {
                 left: rest.len(),
             }));
         };
-        Some(whole(at, &header, rest).map(|size| {
+        Some(complete_size(at, &header, rest).map(|size| {
             self.at = at + size;
             (at, header, &rest[..size])
         }))
     }
 }
 
-fn whole(at: usize, header: &BatchHeader, rest: &[u8]) -> Result<usize, BatchError> {
+fn complete_size(at: usize, header: &BatchHeader, rest: &[u8]) -> Result<usize, BatchError> {
     let magic = magic_of(rest);
     if magic != MAGIC {
         return Err(BatchError::Magic { at, got: magic });
@@ -373,17 +374,17 @@ fn whole(at: usize, header: &BatchHeader, rest: &[u8]) -> Result<usize, BatchErr
     }
 }
 
-/// The header at the start of `bytes`, as it is; none if there are too few.
+/// The unvalidated header at the start of `bytes`. `None` if `bytes` is too short.
 pub(crate) fn read_header(bytes: &[u8]) -> Option<BatchHeader> {
     bytes.first_chunk().map(BatchHeader::read)
 }
 
-/// The version of the format of what `bytes` begin with. Any version's header has it at this place.
+/// The magic byte, which has the same position in every message format.
 pub(crate) fn magic_of(bytes: &[u8]) -> i8 {
     bytes.get(16).map_or(-1, |byte| byte.cast_signed())
 }
 
-/// The whole batch's size; none if the length field is impossible.
+/// The total batch size. `None` if the length field is out of range.
 pub(crate) fn size_of(header: &BatchHeader) -> Option<usize> {
     let size = usize::try_from(header.batch_length).ok()? + BATCH_OVERHEAD_BYTES;
     (BATCH_HEADER_BYTES..=BATCH_BYTES_MAX)
@@ -468,9 +469,12 @@ fn check_count(header: &BatchHeader) -> Result<(), BatchError> {
     Ok(())
 }
 
-/// Looks at every record of a batch that is not compressed. The least and the largest timestamp of
-/// those that have one.
-fn walk(header: &BatchHeader, records: &[u8]) -> Result<(Timestamp, Timestamp), RecordError> {
+/// Validates the records of an uncompressed batch. Returns their minimum and maximum timestamps,
+/// ignoring records without one.
+fn scan_timestamps(
+    header: &BatchHeader,
+    records: &[u8],
+) -> Result<(Timestamp, Timestamp), RecordError> {
     if let Some((min, max)) = timestamps(header, records) {
         return Ok((Timestamp(min), Timestamp(max)));
     }
@@ -485,7 +489,8 @@ fn walk(header: &BatchHeader, records: &[u8]) -> Result<(Timestamp, Timestamp), 
     Ok((Timestamp(min.min(max)), Timestamp(max)))
 }
 
-/// The header of `batch` as a leader with log append time writes it; what follows the header is unchanged.
+/// The header of `batch` stamped with the log append time, with a new checksum. The records are
+/// unchanged.
 #[must_use]
 pub(crate) fn with_log_append_time(batch: &[u8], now: Timestamp) -> [u8; BATCH_HEADER_BYTES] {
     let mut header = [0; BATCH_HEADER_BYTES];

@@ -1,8 +1,9 @@
-//! Messages of before Kafka 0.11 (magic 0 and 1): nobody writes them any more, and the oldest topics still hold them (KIP-724).
+//! Legacy messages (magic 0 and 1, before Kafka 0.11). Clients cannot write them, but old topics
+//! may still contain them (KIP-724).
 //!
-//! Offset, length and magic lie where a batch has them; a CRC-32 covers all from the magic on. Each is taken for a
-//! batch with one offset and without a producer or a leader's epoch. One that is compressed holds several, and has the offset
-//! of the last.
+//! Offset, length and magic have the same positions as in a batch. A CRC-32 covers everything from
+//! the magic byte on. Each message is treated as a batch with one offset, no producer and no leader
+//! epoch. A compressed message wraps several messages and has the offset of the last.
 
 use bytes::Buf as _;
 use ottla_wire::records::{
@@ -14,25 +15,26 @@ use crate::limits::BATCH_BYTES_MAX;
 /// Offset, length, checksum, magic and attributes.
 const HEAD_BYTES: usize = 18;
 
-/// Where what the checksum covers begins.
+/// The first byte that the checksum covers.
 const CRC_FROM: usize = 16;
 
-/// Compression and the kind of timestamp are where a batch has them; nothing else is.
+/// The attribute bits shared with a batch: compression and timestamp type.
 const ATTRIBUTES: u8 = 0b1111;
 
-/// What the message at the start of `bytes` is as a batch; none if it cannot be one. Whether it is, its checksum says.
+/// The message at the start of `bytes` as a batch header, or `None` if it is implausible. Only the
+/// checksum confirms that it is a message.
 pub(crate) fn header(bytes: &[u8]) -> Option<BatchHeader> {
     let (mut head, mut rest) = bytes.split_at_checked(HEAD_BYTES)?;
     let (base_offset, batch_length, crc) = (head.get_i64(), head.get_i32(), head.get_u32());
-    // With the lengths of key and value, and a timestamp.
-    let (least, timestamp) = match head.get_i8() {
+    // The minimum length includes the key and value lengths, and for magic 1 the timestamp.
+    let (min_length, timestamp) = match head.get_i8() {
         0 => (14, NO_TIMESTAMP),
         1 => (22, rest.try_get_i64().ok()?),
         _ => return None,
     };
-    let sound = (0..i64::MAX).contains(&base_offset)
-        && (least..BATCH_BYTES_MAX as i32).contains(&batch_length);
-    sound.then(|| BatchHeader {
+    let is_plausible = (0..i64::MAX).contains(&base_offset)
+        && (min_length..BATCH_BYTES_MAX as i32).contains(&batch_length);
+    is_plausible.then(|| BatchHeader {
         base_offset,
         batch_length,
         partition_leader_epoch: NO_EPOCH,
@@ -55,7 +57,7 @@ pub(super) fn crc(message: &[u8]) -> u32 {
     !covered.iter().fold(!0, add)
 }
 
-/// CRC-32 byte by byte: too little is left to be read for anything faster.
+/// A bytewise CRC-32 table. Legacy messages are too rare to need anything faster.
 const TABLE: [u32; 256] = {
     let mut table = [0; 256];
     let mut at = 0;

@@ -13,7 +13,7 @@ fn batch(times: &[i64]) -> Vec<u8> {
     builder.build().to_vec()
 }
 
-/// The batch with other bytes at `at`, its checksum made good.
+/// Overwrites the bytes at `at` and recomputes the checksum.
 fn with(mut batch: Vec<u8>, at: usize, bytes: &[u8]) -> Vec<u8> {
     batch[at..at + bytes.len()].copy_from_slice(bytes);
     let crc = crc32c(&batch[21..]);
@@ -21,46 +21,46 @@ fn with(mut batch: Vec<u8>, at: usize, bytes: &[u8]) -> Vec<u8> {
     batch
 }
 
-fn taken(batch: Vec<u8>) -> Result<Batches, BatchError> {
+fn from_producer(batch: Vec<u8>) -> Result<Batches, BatchError> {
     Batches::from_client(Bytes::from(batch), usize::MAX)
 }
 
 #[test]
-fn a_client_s_batch_whose_records_are_not_those_announced_is_refused() {
+fn batch_whose_records_do_not_match_the_header_is_rejected() {
     let good = batch(&[1, 2, 3]);
-    assert!(taken(good.clone()).is_ok());
+    assert!(from_producer(good.clone()).is_ok());
     let five = with(good.clone(), 23, &4_i32.to_be_bytes());
     let five = with(five, 57, &5_i32.to_be_bytes());
     let two = with(good.clone(), 23, &1_i32.to_be_bytes());
     let two = with(two, 57, &2_i32.to_be_bytes());
     let garbage = with(good.clone(), BATCH_HEADER_BYTES, &[0xff; 12]);
-    // The second record says that it is the first.
+    // The second record has offset delta 0.
     let record = usize::from(good[BATCH_HEADER_BYTES] / 2) + 1;
     let repeated = with(good.clone(), BATCH_HEADER_BYTES + record + 3, &[0]);
     for bad in [five, two, garbage, repeated] {
-        assert!(matches!(taken(bad), Err(BatchError::Records(_))));
+        assert!(matches!(from_producer(bad), Err(BatchError::Records(_))));
     }
 }
 
 #[test]
-fn a_client_s_batch_that_claims_an_offset_or_the_time_of_its_append_is_refused() {
+fn batch_with_a_base_offset_or_log_append_time_is_rejected() {
     let good = batch(&[1, 2, 3]);
     let moved = with(good.clone(), 0, &7_i64.to_be_bytes());
-    assert_eq!(taken(moved), Err(BatchError::BaseOffset { got: 7 }));
+    assert_eq!(from_producer(moved), Err(BatchError::BaseOffset { got: 7 }));
     let stamped = with(good, 21, &8_i16.to_be_bytes());
-    assert_eq!(taken(stamped), Err(BatchError::AppendTime));
+    assert_eq!(from_producer(stamped), Err(BatchError::AppendTime));
 }
 
 #[test]
-fn a_false_largest_timestamp_of_a_client_is_put_right() {
+fn wrong_max_timestamp_is_corrected() {
     let good = batch(&[5, 9, 2]);
-    let taken_as_it_is = taken(good.clone()).unwrap();
-    assert_eq!(taken_as_it_is.bytes(), &good);
-    assert_eq!(taken_as_it_is.times(), Some((Timestamp(2), Timestamp(9))));
-    let mended = taken(with(good.clone(), 35, &i64::MAX.to_be_bytes())).unwrap();
-    assert_eq!(mended.bytes(), &good);
-    // Records without a timestamp have no part in it.
-    let none = taken(batch(&[-1, -1])).unwrap();
+    let unchanged = from_producer(good.clone()).unwrap();
+    assert_eq!(unchanged.bytes(), &good);
+    assert_eq!(unchanged.times(), Some((Timestamp(2), Timestamp(9))));
+    let corrected = from_producer(with(good.clone(), 35, &i64::MAX.to_be_bytes())).unwrap();
+    assert_eq!(corrected.bytes(), &good);
+    // Records without a timestamp are ignored.
+    let none = from_producer(batch(&[-1, -1])).unwrap();
     assert_eq!(none.times(), Some((Timestamp::NONE, Timestamp::NONE)));
     let view = BatchView::new(none.bytes()).unwrap();
     assert_eq!(view.header().max_timestamp, -1);

@@ -1,15 +1,16 @@
-//! Incremental fetch sessions (KIP-227): what a reader asked for before, and what it was told. The reader's own side is
-//! in [`ReaderSession`].
+//! Incremental fetch sessions (KIP-227), broker side. The client side is [`FetchSessionHandler`].
 //!
-//! A reader of many partitions names them once. Later requests of the session name only what
-//! changed, and answers only hold partitions that have news: records, a moved high watermark or log
-//! start, an error. A session has an epoch that each request must continue, so a lost or repeated
-//! request is noticed and the reader starts over.
+//! A fetcher lists all of its partitions once. Later requests list only the changed ones. Responses
+//! include only partitions with records, an error, or a changed high watermark or log start offset.
+//! Each request must carry the session's next epoch, so the broker detects a lost or repeated
+//! request and the fetcher starts a new session.
 //!
-//! The cache is bounded (`max.incremental.fetch.session.cache.slots`). A reader that finds it full
-//! simply gets no session, and neither does one that names more partitions than a session may hold.
-//! Who may push out whom is Kafka's rule (KIP-227, KAFKA-9401): anyone one that has been idle; a
-//! replica any reader; a larger session a smaller one that is not young.
+//! The cache is bounded (`max.incremental.fetch.session.cache.slots`). A fetcher gets no session if
+//! the cache is full, or if it lists more partitions than one session may hold. Eviction follows
+//! Kafka's rules (KIP-227, KAFKA-9401):
+//! - any session may evict an idle session;
+//! - a follower's session may evict any consumer's session;
+//! - a larger session may evict a smaller one that is older than the minimum eviction time.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -23,48 +24,51 @@ use crate::{
     time::Instant,
 };
 
-mod reader;
+mod handler;
 #[cfg(test)]
 mod tests;
 
-pub use reader::{Asked, ReaderSession};
+pub use handler::{FetchSessionHandler, SessionRequest};
 
-/// No session.
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::fetch::*;
+
+/// The session id of a sessionless fetch.
 pub const INVALID_SESSION_ID: i32 = 0;
-/// Asks for a new session.
+/// The session epoch that requests a new session.
 pub const INITIAL_EPOCH: i32 = 0;
-/// Asks for no session, and ends the one that is named.
+/// The session epoch that closes the given session and creates no new one.
 pub const FINAL_EPOCH: i32 = -1;
 
-/// What a reader wants of one partition.
+/// The fields of a Fetch request for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wanted {
-    /// The first offset.
+pub struct PartitionRequest {
+    /// The first offset to return.
     pub fetch_offset: i64,
-    /// About how many bytes at most.
+    /// Soft limit on the record bytes returned for this partition.
     pub max_bytes: i32,
-    /// The leader epoch that the reader knows, or -1.
+    /// The leader epoch known to the fetcher, or -1.
     pub current_leader_epoch: i32,
-    /// The epoch of the last record it has, or -1.
+    /// The leader epoch of the fetcher's last record, or -1.
     pub last_fetched_epoch: i32,
-    /// Where a replica's own log starts, or -1.
+    /// The follower's log start offset, or -1.
     pub log_start_offset: i64,
-    /// How far a replica knows the log to be settled; the largest number if it does not say.
+    /// The follower's high watermark, or `i64::MAX` if the request has none.
     pub high_watermark: i64,
 }
 
-/// What a partition's answer says, as far as it decides whether the answer is sent.
+/// The parts of a partition's response that decide whether an incremental response includes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Told {
-    /// How many bytes of records.
+pub struct PartitionResponseSummary {
+    /// The size of the returned records.
     pub record_bytes: usize,
-    /// The high watermark.
+    /// The high watermark in the response.
     pub high_watermark: i64,
-    /// The log's start.
+    /// The log start offset in the response.
     pub log_start: i64,
-    /// Whether it must be sent anyway: an error, a diverging epoch, a preferred replica.
+    /// Forces inclusion: set for an error, a diverging epoch or a preferred read replica.
     pub notable: bool,
-    /// Whether it is an error.
+    /// Whether the response has an error code.
     pub error: bool,
 }
 
@@ -74,56 +78,54 @@ pub enum SessionError {
     /// `FETCH_SESSION_ID_NOT_FOUND`.
     #[error("no fetch session {id}")]
     NotFound {
-        /// The one named.
+        /// The session id in the request.
         id: i32,
     },
     /// `INVALID_FETCH_SESSION_EPOCH`.
     #[error("fetch session epoch {got}, expected {expected}")]
     InvalidEpoch {
-        /// The one that continues the session.
+        /// The session's next epoch.
         expected: i32,
-        /// The one given.
+        /// The epoch in the request.
         got: i32,
     },
     /// `FETCH_SESSION_TOPIC_ID_ERROR`.
-    #[error(
-        "the fetch session was begun with topic ids: {session}; this request uses them: {request}"
-    )]
+    #[error("inconsistent use of topic ids (fetch session: {session}, request: {request})")]
     TopicIds {
-        /// How the session was begun.
+        /// Whether the session was created with topic ids.
         session: bool,
-        /// How the request is made.
+        /// Whether the request uses topic ids.
         request: bool,
     },
 }
 
-/// A fetch request as far as sessions go. `K` names a partition.
+/// The session fields of a Fetch request. `K` identifies a partition.
 #[derive(Clone, Debug)]
 pub struct Request<K> {
-    /// Which session, or [`INVALID_SESSION_ID`].
+    /// The session to continue or close, or [`INVALID_SESSION_ID`].
     pub session_id: i32,
-    /// [`INITIAL_EPOCH`], [`FINAL_EPOCH`] or the session's next.
+    /// [`INITIAL_EPOCH`], [`FINAL_EPOCH`] or the session's next epoch.
     pub epoch: i32,
-    /// Whether topics are named by id (version 13 on).
+    /// Whether topics are identified by id (Fetch v13 and later).
     pub uses_topic_ids: bool,
-    /// Whether it comes from a replica.
+    /// Whether a follower sent the request.
     pub privileged: bool,
-    /// New partitions, and those wanted otherwise than before.
-    pub partitions: Vec<(K, Wanted)>,
-    /// Partitions no longer wanted.
+    /// Partitions to add or update.
+    pub partitions: Vec<(K, PartitionRequest)>,
+    /// Partitions to remove from the session.
     pub forgotten: Vec<K>,
 }
 
-/// A request that was taken: all that it wants, in the order in which it is to be served.
+/// An accepted request, merged with its session (Kafka's `FetchContext`).
 #[derive(Clone, Debug)]
 pub struct Context<K> {
-    /// The partitions.
-    pub partitions: Vec<(K, Wanted)>,
+    /// All partitions to read, in serving order.
+    pub partitions: Vec<(K, PartitionRequest)>,
     kind: Kind,
 }
 
 impl<K> Context<K> {
-    /// Whether this continues a session, so that its answer leaves out what has no news.
+    /// Whether the request continues a session. If so, the response omits unchanged partitions.
     #[must_use]
     pub fn is_incremental(&self) -> bool {
         matches!(self.kind, Kind::Incremental { .. })
@@ -143,29 +145,30 @@ enum Kind {
     },
 }
 
-/// How to answer.
+/// The session id and the partitions to put in the Fetch response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
-    /// The session the reader may continue, or [`INVALID_SESSION_ID`].
+pub struct SessionResponse {
+    /// The session that the fetcher may continue, or [`INVALID_SESSION_ID`].
     pub session_id: i32,
-    /// For each partition that was served, in order, whether its answer is sent.
+    /// Whether the response includes each partition of the context, in the same order.
     pub sent: Vec<bool>,
 }
 
-/// The sessions of a broker.
+/// A broker's fetch session cache.
 #[derive(Debug)]
 pub struct Sessions<K> {
     slots_max: usize,
     idle_min: Duration,
     sessions: BTreeMap<i32, Session<K>>,
     last_used: BTreeSet<(Instant, i32)>,
-    evictable_by_all: BTreeSet<Worth>,
-    evictable_by_privileged: BTreeSet<Worth>,
+    evictable_by_all: BTreeSet<EvictionKey>,
+    evictable_by_privileged: BTreeSet<EvictionKey>,
     evictions: u64,
 }
 
-/// The order in which sessions are given up: readers before replicas, small before large.
-type Worth = (bool, usize, i32);
+/// `(privileged, partition count, id)`. The lowest is evicted first: consumers before followers,
+/// then small sessions before large ones.
+type EvictionKey = (bool, usize, i32);
 
 #[derive(Debug)]
 struct Session<K> {
@@ -174,25 +177,25 @@ struct Session<K> {
     privileged: bool,
     created_at: Instant,
     last_used_at: Instant,
-    /// As it stands in the eviction order.
-    worth: Worth,
-    partitions: BTreeMap<K, Cached>,
-    /// The serving order: a partition that gave records goes to the end.
+    /// The key under which the eviction sets hold this session.
+    eviction_key: EvictionKey,
+    partitions: BTreeMap<K, CachedPartition>,
+    /// The serving order. A partition that returned records moves to the end.
     order: BTreeMap<u64, K>,
-    next_place: u64,
+    next_position: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Cached {
-    place: u64,
-    wanted: Wanted,
+struct CachedPartition {
+    position: u64,
+    params: PartitionRequest,
     high_watermark: i64,
     log_start: i64,
 }
 
 impl<K: Clone + Ord> Sessions<K> {
-    /// An empty cache of `slots_max` sessions, in which one that was idle for `idle_min` may be
-    /// pushed out by any other.
+    /// Creates a cache with `slots_max` slots. Any new session may evict one that has been idle for
+    /// longer than `idle_min`.
     #[must_use]
     pub fn new(slots_max: usize, idle_min: Duration) -> Self {
         Self {
@@ -206,31 +209,32 @@ impl<K: Clone + Ord> Sessions<K> {
         }
     }
 
-    /// How many sessions there are.
+    /// The number of cached sessions.
     #[must_use]
     pub fn len(&self) -> usize {
         self.sessions.len()
     }
 
-    /// Whether there is none.
+    /// Whether no session is cached.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty()
     }
 
-    /// How many partitions all sessions hold together.
+    /// The total number of partitions in all sessions.
     #[must_use]
     pub fn partitions(&self) -> usize {
         self.sessions.values().map(|s| s.partitions.len()).sum()
     }
 
-    /// How many sessions were pushed out so far.
+    /// The number of evictions since the cache was created.
     #[must_use]
     pub fn evictions(&self) -> u64 {
         self.evictions
     }
 
-    /// Takes a request: finds its session, brings it up to date, and says what is wanted now.
+    /// Validates a request against its session, updates the session, and returns the partitions to
+    /// read.
     pub fn begin(&mut self, now: Instant, request: Request<K>) -> Result<Context<K>, SessionError> {
         if matches!(request.epoch, INITIAL_EPOCH | FINAL_EPOCH) {
             self.remove(request.session_id);
@@ -264,8 +268,8 @@ impl<K: Clone + Ord> Sessions<K> {
                 request: request.uses_topic_ids,
             });
         }
-        for (key, wanted) in &request.partitions {
-            session.want(key, *wanted);
+        for (key, params) in &request.partitions {
+            session.upsert(key, *params);
         }
         for key in &request.forgotten {
             session.forget(key);
@@ -280,7 +284,7 @@ impl<K: Clone + Ord> Sessions<K> {
         let is_too_large = session.partitions.len() > FETCH_SESSION_PARTITIONS_MAX;
         let grew = !request.partitions.is_empty();
         if is_too_large || grew && self.partitions() > FETCH_SESSIONS_PARTITIONS_MAX {
-            return Ok(self.dissolve(id));
+            return Ok(self.close_oversized(id));
         }
         let session = self
             .sessions
@@ -289,7 +293,7 @@ impl<K: Clone + Ord> Sessions<K> {
         marks::FETCH_SESSION_RESUMED.reach();
         session.epoch = next_epoch(session.epoch);
         let next_epoch = session.epoch;
-        let partitions = session.wanted();
+        let partitions = session.requests();
         self.touch(id, now);
         Ok(Context {
             partitions,
@@ -297,18 +301,19 @@ impl<K: Clone + Ord> Sessions<K> {
         })
     }
 
-    /// Says which answers are sent, and remembers them. `told` belongs to the context's partitions,
-    /// one each and in their order. `random` is for the id of a new session.
+    /// Decides which partitions the response includes, and caches their offsets. `summaries` has
+    /// one entry per partition of `context`, in the same order. `random` supplies the id of a new
+    /// session.
     pub fn finish(
         &mut self,
         now: Instant,
         context: &Context<K>,
-        told: &[Told],
+        summaries: &[PartitionResponseSummary],
         random: u32,
-    ) -> Result<Answer, SessionError> {
-        let all = || alloc::vec![true; told.len()];
+    ) -> Result<SessionResponse, SessionError> {
+        let all = || alloc::vec![true; summaries.len()];
         match context.kind {
-            Kind::Sessionless => Ok(Answer {
+            Kind::Sessionless => Ok(SessionResponse {
                 session_id: INVALID_SESSION_ID,
                 sent: all(),
             }),
@@ -319,17 +324,17 @@ impl<K: Clone + Ord> Sessions<K> {
                 let session_id = if context.partitions.is_empty() {
                     INVALID_SESSION_ID
                 } else {
-                    self.create(now, context, told, random, uses_topic_ids, privileged)
+                    self.create(now, context, summaries, random, uses_topic_ids, privileged)
                 };
-                Ok(Answer {
+                Ok(SessionResponse {
                     session_id,
                     sent: all(),
                 })
             }
             Kind::Incremental { id, next_epoch } => {
                 let Some(session) = self.sessions.get_mut(&id) else {
-                    // Pushed out meanwhile: the reader will find out with its next request.
-                    return Ok(Answer {
+                    // The session was evicted during the fetch. The next request will get an error.
+                    return Ok(SessionResponse {
                         session_id: id,
                         sent: all(),
                     });
@@ -343,10 +348,10 @@ impl<K: Clone + Ord> Sessions<K> {
                 let sent = context
                     .partitions
                     .iter()
-                    .zip(told)
-                    .map(|((key, _), told)| session.tell(key, told))
+                    .zip(summaries)
+                    .map(|((key, _), summary)| session.update_and_should_send(key, summary))
                     .collect();
-                Ok(Answer {
+                Ok(SessionResponse {
                     session_id: id,
                     sent,
                 })
@@ -358,7 +363,7 @@ impl<K: Clone + Ord> Sessions<K> {
         &mut self,
         now: Instant,
         context: &Context<K>,
-        told: &[Told],
+        summaries: &[PartitionResponseSummary],
         random: u32,
         uses_topic_ids: bool,
         privileged: bool,
@@ -384,24 +389,24 @@ impl<K: Clone + Ord> Sessions<K> {
             privileged,
             created_at: now,
             last_used_at: now,
-            worth: (privileged, size, id),
+            eviction_key: (privileged, size, id),
             partitions: BTreeMap::new(),
             order: BTreeMap::new(),
-            next_place: 0,
+            next_position: 0,
         };
-        for ((key, wanted), told) in context.partitions.iter().zip(told) {
-            session.want(key, *wanted);
-            session.remember(key, told);
+        for ((key, params), summary) in context.partitions.iter().zip(summaries) {
+            session.upsert(key, *params);
+            session.cache_offsets(key, summary);
         }
         self.sessions.insert(id, session);
         self.touch(id, now);
         id
     }
 
-    /// Ends a session that has become too large. All that it wants is answered once more, and the
-    /// reader learns that it has none.
-    fn dissolve(&mut self, id: i32) -> Context<K> {
-        let partitions = self.sessions.get(&id).map(Session::wanted);
+    /// Closes a session that has grown too large. The fetcher gets one full response without a
+    /// session id.
+    fn close_oversized(&mut self, id: i32) -> Context<K> {
+        let partitions = self.sessions.get(&id).map(Session::requests);
         self.remove(id);
         Context {
             partitions: partitions.unwrap_or_default(),
@@ -412,8 +417,8 @@ impl<K: Clone + Ord> Sessions<K> {
     fn remove(&mut self, id: i32) {
         if let Some(session) = self.sessions.remove(&id) {
             self.last_used.remove(&(session.last_used_at, id));
-            self.evictable_by_all.remove(&session.worth);
-            self.evictable_by_privileged.remove(&session.worth);
+            self.evictable_by_all.remove(&session.eviction_key);
+            self.evictable_by_privileged.remove(&session.eviction_key);
         }
     }
 
@@ -424,34 +429,35 @@ impl<K: Clone + Ord> Sessions<K> {
         self.last_used.remove(&(session.last_used_at, id));
         session.last_used_at = now;
         self.last_used.insert((now, id));
-        self.evictable_by_all.remove(&session.worth);
-        self.evictable_by_privileged.remove(&session.worth);
-        session.worth = (session.privileged, session.partitions.len(), id);
-        let settled = now.since(session.created_at) > self.idle_min;
-        if !session.privileged || settled {
-            self.evictable_by_privileged.insert(session.worth);
+        self.evictable_by_all.remove(&session.eviction_key);
+        self.evictable_by_privileged.remove(&session.eviction_key);
+        session.eviction_key = (session.privileged, session.partitions.len(), id);
+        let past_min_age = now.since(session.created_at) > self.idle_min;
+        if !session.privileged || past_min_age {
+            self.evictable_by_privileged.insert(session.eviction_key);
         }
-        if settled {
-            self.evictable_by_all.insert(session.worth);
+        if past_min_age {
+            self.evictable_by_all.insert(session.eviction_key);
         }
     }
 
-    /// Makes room for a session of the worth given, if there is one that must yield to it.
-    fn evict(&mut self, now: Instant, newcomer: Worth) -> bool {
+    /// Evicts one session in favour of a new one with the key `candidate`. Returns false if the
+    /// eviction rules allow none.
+    fn evict(&mut self, now: Instant, candidate: EvictionKey) -> bool {
         let idle = self
             .last_used
             .first()
             .filter(|(at, _)| now.since(*at) > self.idle_min);
-        let yielding = if newcomer.0 {
+        let evictable = if candidate.0 {
             &self.evictable_by_privileged
         } else {
             &self.evictable_by_all
         };
         let victim = idle.map(|&(_, id)| id).or_else(|| {
-            yielding
+            evictable
                 .first()
-                .filter(|worth| newcomer >= **worth)
-                .map(|worth| worth.2)
+                .filter(|eviction_key| candidate >= **eviction_key)
+                .map(|eviction_key| eviction_key.2)
         });
         match victim {
             Some(_) => marks::FETCH_SESSION_EVICTED.reach(),
@@ -466,25 +472,25 @@ impl<K: Clone + Ord> Sessions<K> {
 }
 
 impl<K: Clone + Ord> Session<K> {
-    /// All that is wanted, in the serving order.
-    fn wanted(&self) -> Vec<(K, Wanted)> {
+    /// All partitions, in serving order.
+    fn requests(&self) -> Vec<(K, PartitionRequest)> {
         self.order
             .values()
-            .filter_map(|key| Some((key.clone(), self.partitions.get(key)?.wanted)))
+            .filter_map(|key| Some((key.clone(), self.partitions.get(key)?.params)))
             .collect()
     }
 
-    fn want(&mut self, key: &K, wanted: Wanted) {
+    fn upsert(&mut self, key: &K, params: PartitionRequest) {
         if let Some(cached) = self.partitions.get_mut(key) {
-            cached.wanted = wanted;
+            cached.params = params;
             return;
         }
-        let place = self.next_place;
-        self.next_place += 1;
-        self.order.insert(place, key.clone());
-        let cached = Cached {
-            place,
-            wanted,
+        let position = self.next_position;
+        self.next_position += 1;
+        self.order.insert(position, key.clone());
+        let cached = CachedPartition {
+            position,
+            params,
             high_watermark: -1,
             log_start: -1,
         };
@@ -493,51 +499,58 @@ impl<K: Clone + Ord> Session<K> {
 
     fn forget(&mut self, key: &K) {
         if let Some(cached) = self.partitions.remove(key) {
-            self.order.remove(&cached.place);
+            self.order.remove(&cached.position);
         }
     }
 
-    fn remember(&mut self, key: &K, told: &Told) {
+    fn cache_offsets(&mut self, key: &K, summary: &PartitionResponseSummary) {
         if let Some(cached) = self.partitions.get_mut(key) {
-            // After an error the partition is sent again when it is well, whatever it says then.
-            cached.high_watermark = if told.error { -1 } else { told.high_watermark };
-            cached.log_start = told.log_start;
+            // After an error, -1 forces the partition into the next response, even if its offsets
+            // are unchanged.
+            cached.high_watermark = if summary.error {
+                -1
+            } else {
+                summary.high_watermark
+            };
+            cached.log_start = summary.log_start;
         }
     }
 
-    /// Whether `told` is news, which is then remembered. A replica hears where the log starts until its own starts there: it may
-    /// have cut its log when it was told, and forgotten it with that, and it is not in sync before.
-    fn tell(&mut self, key: &K, told: &Told) -> bool {
+    /// Caches the partition's offsets and returns whether the response must include it.
+    ///
+    /// A follower is sent the log start offset until its own has caught up. It may have lost the
+    /// first update by truncating at that moment, and it cannot join the ISR without it.
+    fn update_and_should_send(&mut self, key: &K, summary: &PartitionResponseSummary) -> bool {
         let Some(cached) = self.partitions.get(key) else {
             return true;
         };
-        let news = told.record_bytes > 0
-            || told.notable
-            || told.error
-            || cached.high_watermark != told.high_watermark
-            || cached.log_start != told.log_start
-            || self.privileged && cached.wanted.log_start_offset < told.log_start;
-        self.remember(key, told);
-        if told.record_bytes > 0 {
+        let must_send = summary.record_bytes > 0
+            || summary.notable
+            || summary.error
+            || cached.high_watermark != summary.high_watermark
+            || cached.log_start != summary.log_start
+            || self.privileged && cached.params.log_start_offset < summary.log_start;
+        self.cache_offsets(key, summary);
+        if summary.record_bytes > 0 {
             self.move_to_end(key);
         }
-        news
+        must_send
     }
 
     fn move_to_end(&mut self, key: &K) {
         let Some(cached) = self.partitions.get_mut(key) else {
             return;
         };
-        let place = self.next_place;
-        self.next_place += 1;
-        if let Some(key) = self.order.remove(&cached.place) {
-            self.order.insert(place, key);
+        let position = self.next_position;
+        self.next_position += 1;
+        if let Some(key) = self.order.remove(&cached.position) {
+            self.order.insert(position, key);
         }
-        cached.place = place;
+        cached.position = position;
     }
 }
 
-/// The epoch that follows: 0 and -1 have their own meaning, so after the last comes 1.
+/// Wraps from `i32::MAX` to 1, because 0 and -1 are reserved.
 fn next_epoch(epoch: i32) -> i32 {
     match epoch {
         FINAL_EPOCH => FINAL_EPOCH,

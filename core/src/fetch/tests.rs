@@ -11,8 +11,8 @@ fn at(seconds: u64) -> Instant {
     Instant(0).after(Duration::from_secs(seconds))
 }
 
-fn wanted(fetch_offset: i64) -> Wanted {
-    Wanted {
+fn fetch_at(fetch_offset: i64) -> PartitionRequest {
+    PartitionRequest {
         fetch_offset,
         max_bytes: 1000,
         current_leader_epoch: -1,
@@ -22,8 +22,8 @@ fn wanted(fetch_offset: i64) -> Wanted {
     }
 }
 
-fn quiet(high_watermark: i64) -> Told {
-    Told {
+fn no_records(high_watermark: i64) -> PartitionResponseSummary {
+    PartitionResponseSummary {
         record_bytes: 0,
         high_watermark,
         log_start: 0,
@@ -38,16 +38,16 @@ fn request(session_id: i32, epoch: i32, partitions: &[u32]) -> Request<u32> {
         epoch,
         uses_topic_ids: true,
         privileged: false,
-        partitions: partitions.iter().map(|&p| (p, wanted(0))).collect(),
+        partitions: partitions.iter().map(|&p| (p, fetch_at(0))).collect(),
         forgotten: vec![],
     }
 }
 
 fn open(sessions: &mut Sessions<u32>, now: Instant, request: Request<u32>, id: u32) -> i32 {
     let context = sessions.begin(now, request).unwrap();
-    let told: Vec<_> = context.partitions.iter().map(|_| quiet(5)).collect();
+    let summaries: Vec<_> = context.partitions.iter().map(|_| no_records(5)).collect();
     sessions
-        .finish(now, &context, &told, id)
+        .finish(now, &context, &summaries, id)
         .unwrap()
         .session_id
 }
@@ -57,18 +57,18 @@ fn keys(context: &Context<u32>) -> Vec<u32> {
 }
 
 #[test]
-fn a_full_request_gets_a_session_and_everything() {
+fn full_request_creates_a_session_and_returns_all_partitions() {
     let mut sessions = Sessions::new(2, IDLE);
     let context = sessions
         .begin(at(0), request(0, INITIAL_EPOCH, &[1, 2]))
         .unwrap();
     assert!(!context.is_incremental());
-    let answer = sessions
-        .finish(at(0), &context, &[quiet(0), quiet(0)], 77)
+    let response = sessions
+        .finish(at(0), &context, &[no_records(0), no_records(0)], 77)
         .unwrap();
     assert_eq!(
-        answer,
-        Answer {
+        response,
+        SessionResponse {
             session_id: 77,
             sent: vec![true, true]
         }
@@ -77,7 +77,7 @@ fn a_full_request_gets_a_session_and_everything() {
 }
 
 #[test]
-fn an_incremental_answer_holds_only_news() {
+fn incremental_response_includes_only_changed_partitions() {
     let mut sessions = Sessions::new(2, IDLE);
     let id = open(
         &mut sessions,
@@ -87,39 +87,42 @@ fn an_incremental_answer_holds_only_news() {
     );
     let context = sessions.begin(at(1), request(id, 1, &[])).unwrap();
     assert_eq!(keys(&context), [1, 2, 3, 4, 5]);
-    let told = [
-        quiet(5),
-        Told {
+    let summaries = [
+        no_records(5),
+        PartitionResponseSummary {
             record_bytes: 9,
-            ..quiet(5)
+            ..no_records(5)
         },
-        quiet(6),
-        Told {
+        no_records(6),
+        PartitionResponseSummary {
             log_start: 1,
-            ..quiet(5)
+            ..no_records(5)
         },
-        Told {
+        PartitionResponseSummary {
             notable: true,
-            ..quiet(5)
+            ..no_records(5)
         },
     ];
-    let answer = sessions.finish(at(1), &context, &told, 0).unwrap();
-    assert_eq!(answer.sent, [false, true, true, true, true]);
-    // The one that gave records is served last; what was told is no news any more.
+    let response = sessions.finish(at(1), &context, &summaries, 0).unwrap();
+    assert_eq!(response.sent, [false, true, true, true, true]);
+    // The partition that returned records is served last. Offsets already sent are omitted.
     let context = sessions.begin(at(2), request(id, 2, &[])).unwrap();
     assert_eq!(keys(&context), [1, 3, 4, 5, 2]);
-    let told = [
-        quiet(5),
-        quiet(6),
-        Told {
+    let summaries = [
+        no_records(5),
+        no_records(6),
+        PartitionResponseSummary {
             log_start: 1,
-            ..quiet(5)
+            ..no_records(5)
         },
-        quiet(5),
-        quiet(5),
+        no_records(5),
+        no_records(5),
     ];
     assert_eq!(
-        sessions.finish(at(2), &context, &told, 0).unwrap().sent,
+        sessions
+            .finish(at(2), &context, &summaries, 0)
+            .unwrap()
+            .sent,
         [false; 5]
     );
 }
@@ -129,9 +132,9 @@ fn after_an_error_a_partition_is_sent_again() {
     let mut sessions = Sessions::new(2, IDLE);
     let id = open(&mut sessions, at(0), request(0, INITIAL_EPOCH, &[1]), 7);
     let context = sessions.begin(at(1), request(id, 1, &[])).unwrap();
-    let failed = Told {
+    let failed = PartitionResponseSummary {
         error: true,
-        ..quiet(-1)
+        ..no_records(-1)
     };
     assert_eq!(
         sessions.finish(at(1), &context, &[failed], 0).unwrap().sent,
@@ -140,7 +143,7 @@ fn after_an_error_a_partition_is_sent_again() {
     let context = sessions.begin(at(1), request(id, 2, &[])).unwrap();
     assert_eq!(
         sessions
-            .finish(at(1), &context, &[quiet(5)], 0)
+            .finish(at(1), &context, &[no_records(5)], 0)
             .unwrap()
             .sent,
         [true]
@@ -148,31 +151,33 @@ fn after_an_error_a_partition_is_sent_again() {
 }
 
 #[test]
-fn a_replica_hears_where_the_log_starts_until_its_own_starts_there() {
+fn follower_is_sent_the_log_start_offset_until_its_own_catches_up() {
     let mut sessions = Sessions::new(2, IDLE);
-    let asked = |session_id, epoch, log_start_offset| Request {
+    let next_request = |session_id, epoch, log_start_offset| Request {
         privileged: true,
         partitions: vec![(
             1,
-            Wanted {
+            PartitionRequest {
                 log_start_offset,
-                ..wanted(9)
+                ..fetch_at(9)
             },
         )],
         ..request(session_id, epoch, &[])
     };
-    let told = Told {
+    let summaries = PartitionResponseSummary {
         log_start: 4,
-        ..quiet(9)
+        ..no_records(9)
     };
-    let context = sessions.begin(at(0), asked(0, INITIAL_EPOCH, 0)).unwrap();
-    let id = sessions.finish(at(0), &context, &[told], 7).unwrap();
-    // It cut its log when it was told, and starts where it started before.
+    let context = sessions
+        .begin(at(0), next_request(0, INITIAL_EPOCH, 0))
+        .unwrap();
+    let id = sessions.finish(at(0), &context, &[summaries], 7).unwrap();
+    // The follower truncated when it got the update, so its log start offset is unchanged.
     for (epoch, starts_at, is_sent) in [(1, 0, true), (2, 0, true), (3, 4, false), (4, 5, false)] {
-        let request = asked(id.session_id, epoch, starts_at);
+        let request = next_request(id.session_id, epoch, starts_at);
         let context = sessions.begin(at(1), request).unwrap();
-        let answer = sessions.finish(at(1), &context, &[told], 0).unwrap();
-        assert_eq!(answer.sent, [is_sent], "epoch {epoch}");
+        let response = sessions.finish(at(1), &context, &[summaries], 0).unwrap();
+        assert_eq!(response.sent, [is_sent], "epoch {epoch}");
     }
 }
 
@@ -181,31 +186,31 @@ fn partitions_are_added_changed_and_forgotten() {
     let mut sessions = Sessions::new(2, IDLE);
     let id = open(&mut sessions, at(0), request(0, INITIAL_EPOCH, &[1, 2]), 7);
     let mut next = request(id, 1, &[]);
-    next.partitions = vec![(2, wanted(50)), (3, wanted(0))];
+    next.partitions = vec![(2, fetch_at(50)), (3, fetch_at(0))];
     next.forgotten = vec![1];
     let context = sessions.begin(at(1), next).unwrap();
-    assert_eq!(context.partitions, [(2, wanted(50)), (3, wanted(0))]);
-    // A new one is sent even if nothing happened there.
-    let answer = sessions
-        .finish(at(1), &context, &[quiet(5), quiet(0)], 0)
+    assert_eq!(context.partitions, [(2, fetch_at(50)), (3, fetch_at(0))]);
+    // A new partition is included even without records.
+    let response = sessions
+        .finish(at(1), &context, &[no_records(5), no_records(0)], 0)
         .unwrap();
-    assert_eq!(answer.sent, [false, true]);
+    assert_eq!(response.sent, [false, true]);
 }
 
 #[test]
-fn a_partition_that_gave_records_is_the_last_one_next_time() {
+fn partition_that_returned_records_is_served_last_in_the_next_fetch() {
     let mut sessions = Sessions::new(2, IDLE);
     let first = request(0, INITIAL_EPOCH, &[1, 2, 3]);
     let id = open(&mut sessions, at(0), first, 7);
-    let full = Told {
+    let full = PartitionResponseSummary {
         record_bytes: 1000,
-        ..quiet(5)
+        ..no_records(5)
     };
     for (epoch, expected) in [(1, [1, 2, 3]), (2, [2, 3, 1]), (3, [3, 1, 2])] {
         let context = sessions.begin(at(1), request(id, epoch, &[])).unwrap();
         assert_eq!(keys(&context), expected);
-        let told = [full, quiet(5), quiet(5)];
-        sessions.finish(at(1), &context, &told, 0).unwrap();
+        let summaries = [full, no_records(5), no_records(5)];
+        sessions.finish(at(1), &context, &summaries, 0).unwrap();
     }
 }
 
@@ -230,7 +235,7 @@ fn a_session_without_partitions_ends() {
 }
 
 #[test]
-fn a_full_request_that_names_a_session_ends_it_and_the_final_epoch_begins_none() {
+fn full_request_closes_the_old_session_and_final_epoch_creates_none() {
     let mut sessions = Sessions::new(2, IDLE);
     let id = open(&mut sessions, at(0), request(0, INITIAL_EPOCH, &[1]), 7);
     let other = open(&mut sessions, at(1), request(id, INITIAL_EPOCH, &[1]), 8);
@@ -243,7 +248,7 @@ fn a_full_request_that_names_a_session_ends_it_and_the_final_epoch_begins_none()
 }
 
 #[test]
-fn wrong_ids_epochs_and_ways_of_naming_are_refused() {
+fn wrong_session_id_epoch_or_topic_id_use_is_rejected() {
     let mut sessions = Sessions::new(2, IDLE);
     let id = open(&mut sessions, at(0), request(0, INITIAL_EPOCH, &[1]), 7);
     assert_eq!(
@@ -275,13 +280,15 @@ fn wrong_ids_epochs_and_ways_of_naming_are_refused() {
 }
 
 #[test]
-fn a_request_overtaken_by_the_next_is_refused_at_its_end() {
+fn request_overtaken_by_the_next_epoch_fails_in_finish() {
     let mut sessions = Sessions::new(2, IDLE);
     let id = open(&mut sessions, at(0), request(0, INITIAL_EPOCH, &[1]), 7);
     let first = sessions.begin(at(1), request(id, 1, &[])).unwrap();
     let _second = sessions.begin(at(1), request(id, 2, &[])).unwrap();
     assert_eq!(
-        sessions.finish(at(1), &first, &[quiet(5)], 0).unwrap_err(),
+        sessions
+            .finish(at(1), &first, &[no_records(5)], 0)
+            .unwrap_err(),
         SessionError::InvalidEpoch {
             expected: 3,
             got: 2
@@ -290,7 +297,7 @@ fn a_request_overtaken_by_the_next_is_refused_at_its_end() {
 }
 
 #[test]
-fn in_a_full_cache_the_young_stay_the_idle_yield_and_replicas_come_first() {
+fn full_cache_keeps_new_sessions_evicts_idle_ones_and_prefers_followers() {
     let mut sessions = Sessions::new(2, IDLE);
     assert_eq!(
         open(&mut sessions, at(0), request(0, INITIAL_EPOCH, &[1, 2]), 1),
@@ -309,14 +316,14 @@ fn in_a_full_cache_the_young_stay_the_idle_yield_and_replicas_come_first() {
         ),
         0
     );
-    // A replica pushes out the smallest reader.
+    // A follower evicts the smallest consumer session.
     let replica = Request {
         privileged: true,
         ..request(0, INITIAL_EPOCH, &[1])
     };
     assert_eq!(open(&mut sessions, at(1), replica, 4), 4);
     assert!(sessions.begin(at(1), request(2, 1, &[])).is_err());
-    // An idle one yields to anyone.
+    // Any session evicts an idle one.
     assert_eq!(
         open(&mut sessions, at(121), request(0, INITIAL_EPOCH, &[1]), 5),
         5
@@ -326,7 +333,7 @@ fn in_a_full_cache_the_young_stay_the_idle_yield_and_replicas_come_first() {
 }
 
 #[test]
-fn in_a_full_cache_the_larger_pushes_out_the_smaller_that_is_not_young() {
+fn larger_session_evicts_a_smaller_one_past_the_minimum_age() {
     let mut sessions = Sessions::new(1, IDLE);
     assert_eq!(
         open(&mut sessions, at(0), request(0, INITIAL_EPOCH, &[1, 2]), 1),
@@ -358,7 +365,7 @@ fn without_slots_there_are_no_sessions() {
 }
 
 #[test]
-fn a_reader_of_more_partitions_than_a_session_may_hold_gets_none() {
+fn fetcher_over_the_partition_limit_gets_no_session() {
     let mut sessions = Sessions::new(2, IDLE);
     let most = u32::try_from(FETCH_SESSION_PARTITIONS_MAX).unwrap();
     let too_many: Vec<u32> = (0..=most).collect();
@@ -366,7 +373,7 @@ fn a_reader_of_more_partitions_than_a_session_may_hold_gets_none() {
     assert_eq!(open(&mut sessions, at(0), full, 7), INVALID_SESSION_ID);
     let full = request(0, INITIAL_EPOCH, &too_many[1..]);
     assert_eq!(open(&mut sessions, at(0), full, 7), 7);
-    // One more ends it: all are answered once more.
+    // One more partition closes the session, with a final full response.
     let context = sessions.begin(at(1), request(7, 1, &[0])).unwrap();
     assert!(!context.is_incremental());
     assert_eq!(context.partitions.len(), too_many.len());
@@ -388,76 +395,77 @@ fn sessions_hold_a_bounded_number_of_partitions_together() {
         open(&mut sessions, at(0), another.clone(), 99),
         INVALID_SESSION_ID
     );
-    // One that was idle makes way.
+    // An idle session is evicted.
     assert_eq!(open(&mut sessions, at(121), another, 99), 99);
     assert_eq!(sessions.len(), fit);
 }
 
-/// What may happen to a reader's requests.
+/// The fault injected into one request.
 #[derive(Clone, Copy, Debug)]
-enum Fate {
-    Answered,
-    /// The broker took it, and the answer is lost.
-    AnswerLost,
-    /// It never arrived.
-    Lost,
-    /// The broker began anew.
-    Forgotten,
+enum Delivery {
+    Delivered,
+    /// The broker handled the request, but the response is lost.
+    ResponseLost,
+    /// The request never reached the broker.
+    RequestLost,
+    /// The broker restarted and lost its sessions.
+    BrokerRestarted,
 }
 
-fn fate() -> impl Strategy<Value = Fate> {
+fn delivery() -> impl Strategy<Value = Delivery> {
     prop_oneof![
-        6 => Just(Fate::Answered),
-        1 => Just(Fate::AnswerLost),
-        1 => Just(Fate::Lost),
-        1 => Just(Fate::Forgotten),
+        6 => Just(Delivery::Delivered),
+        1 => Just(Delivery::ResponseLost),
+        1 => Just(Delivery::RequestLost),
+        1 => Just(Delivery::BrokerRestarted),
     ]
 }
 
 proptest! {
-    /// Both sides together: whatever is lost, a broker that answers has served exactly what the reader wants.
+    /// Runs both sides together. Despite any earlier loss, the broker serves exactly the partitions
+    /// and offsets that the fetcher currently requests.
     #[test]
-    fn a_session_serves_what_its_reader_wants_now_whatever_was_lost_before(
+    fn session_serves_the_requested_partitions_despite_losses_and_restarts(
         steps in proptest::collection::vec(
-            (proptest::collection::btree_map(0..6_u32, 0..3_i64, 1..6), fate()),
+            (proptest::collection::btree_map(0..6_u32, 0..3_i64, 1..6), delivery()),
             1..40,
         )
     ) {
         let mut broker = Sessions::new(2, IDLE);
-        let mut reader = ReaderSession::default();
-        for (second, (offsets, fate)) in (0..).zip(steps) {
-            if let Fate::Forgotten = fate {
+        let mut handler = FetchSessionHandler::default();
+        for (second, (offsets, delivery)) in (0..).zip(steps) {
+            if let Delivery::BrokerRestarted = delivery {
                 broker = Sessions::new(2, IDLE);
             }
-            let all: BTreeMap<u32, Wanted> = offsets.iter().map(|(p, at)| (*p, wanted(*at))).collect();
-            let names_all = !reader.is_incremental();
-            let asked = reader.ask(all.clone());
-            prop_assert!(!names_all || asked.partitions.len() == all.len());
-            if let Fate::Lost = fate {
-                reader.lost();
+            let all: BTreeMap<u32, PartitionRequest> = offsets.iter().map(|(p, at)| (*p, fetch_at(*at))).collect();
+            let names_all = !handler.is_incremental();
+            let next_request = handler.build_request(all.clone());
+            prop_assert!(!names_all || next_request.partitions.len() == all.len());
+            if let Delivery::RequestLost = delivery {
+                handler.on_error();
                 continue;
             }
             let begun = broker.begin(at(second), Request {
-                session_id: asked.session_id,
-                epoch: asked.epoch,
+                session_id: next_request.session_id,
+                epoch: next_request.epoch,
                 uses_topic_ids: true,
                 privileged: true,
-                partitions: asked.partitions,
-                forgotten: asked.forgotten,
+                partitions: next_request.partitions,
+                forgotten: next_request.forgotten,
             });
             let Ok(context) = begun else {
-                prop_assert!(matches!(fate, Fate::Forgotten), "{:?}", begun);
-                reader.lost();
+                prop_assert!(matches!(delivery, Delivery::BrokerRestarted), "{:?}", begun);
+                handler.on_error();
                 continue;
             };
-            let served: BTreeMap<u32, Wanted> = context.partitions.iter().copied().collect();
+            let served: BTreeMap<u32, PartitionRequest> = context.partitions.iter().copied().collect();
             prop_assert_eq!(served, all);
-            let told: Vec<_> = context.partitions.iter().map(|_| quiet(5)).collect();
+            let summaries: Vec<_> = context.partitions.iter().map(|_| no_records(5)).collect();
             let id = u32::try_from(second).unwrap() + 1;
-            let answer = broker.finish(at(second), &context, &told, id).unwrap();
-            match fate {
-                Fate::AnswerLost => reader.lost(),
-                _ => reader.answered(answer.session_id),
+            let response = broker.finish(at(second), &context, &summaries, id).unwrap();
+            match delivery {
+                Delivery::ResponseLost => handler.on_error(),
+                _ => handler.on_response(response.session_id),
             }
         }
     }

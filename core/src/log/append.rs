@@ -1,9 +1,9 @@
-//! Appending: offsets and epochs are assigned, producers checked, segments rolled.
+//! Appends: assigns offsets and leader epochs, checks producer state and rolls segments.
 //!
-//! A leader stamps the base offset and its epoch into the sixteen bytes before a batch's checksum; the
-//! payload is passed on as a slice of what arrived. Only a topic with log append time makes it
-//! read the payload, for a new checksum. Until an append is reported written, what it changed
-//! is remembered, so that a failed write is undone without a trace.
+//! The leader writes the base offset and its epoch into the first 16 bytes of a batch, which the
+//! checksum does not cover. The payload is passed on as a slice of the request. It is read only
+//! with `LogAppendTime`, to recompute the checksum. Each append keeps an undo record until it is
+//! reported as written, so a failed write can be rolled back completely.
 
 use alloc::vec::Vec;
 
@@ -15,7 +15,7 @@ use super::{
     producers::ProducerUndo,
     read::RecentBatch,
     roll,
-    segment::SegmentMark,
+    segment::SegmentSavepoint,
 };
 use crate::{
     batch::{self, BatchHeader, Batches, EndTxnMarker, Origin},
@@ -25,43 +25,43 @@ use crate::{
     time::Timestamp,
 };
 
-/// As what batches are appended.
+/// The role in which batches are appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Append {
-    /// As the leader of `epoch`: offsets are assigned.
+    /// As the leader: the log assigns offsets.
     Leader {
-        /// The leader's epoch.
+        /// The leader epoch to write into each batch.
         epoch: i32,
     },
-    /// As a follower: the batches have their offsets and epochs.
+    /// As a follower: the batches keep their offsets and epochs.
     Follower,
 }
 
-/// An append that was taken, or that repeats an earlier one.
+/// The result of an accepted or duplicate append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
     /// The offset of the first record.
     pub base_offset: i64,
     /// The offset of the last record.
     pub last_offset: i64,
-    /// The time stamped on the records, or [`Timestamp::NONE`] if they keep their own.
+    /// The log append time, or [`Timestamp::NONE`] if the records keep their create time.
     pub log_append_time: Timestamp,
-    /// The log's start when it was taken.
+    /// The log start offset at the time of the append.
     pub log_start: i64,
-    /// Whether it repeats an append that an idempotent producer made before: nothing is written.
+    /// Whether this was an idempotent producer's duplicate, in which case nothing is written.
     pub duplicate: bool,
 }
 
-/// Why an append is refused. Nothing has changed then.
+/// Why an append is rejected. The log is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
-    /// What the producer may not do.
+    /// The batch conflicts with the producer's state.
     #[error(transparent)]
     Producer(#[from] ProducerError),
     /// `INVALID_TIMESTAMP`: too far from the broker's clock.
     #[error("timestamp {got} is not between {earliest} and {latest}")]
     InvalidTimestamp {
-        /// The batch's first or largest.
+        /// The offending timestamp.
         got: i64,
         /// The earliest allowed now.
         earliest: i64,
@@ -71,49 +71,49 @@ pub enum AppendError {
     /// `RECORD_LIST_TOO_LARGE`: larger than a segment.
     #[error("a batch of {got} bytes does not fit into a segment of {max}")]
     TooLarge {
-        /// Its size.
+        /// The batch size in bytes.
         got: u64,
         /// `segment.bytes`.
         max: u64,
     },
-    /// What a leader sent does not follow the log: the follower must truncate or start anew.
+    /// The leader's batch does not continue the log. The follower must truncate or restart its log.
     #[error("a batch begins at offset {got}, the log ends at {log_end}")]
     OffsetNotRising {
-        /// The log's end.
+        /// The log end offset.
         log_end: i64,
         /// The batch's first offset.
         got: i64,
     },
-    /// The batch's last offset would pass the largest there is.
-    #[error("no offsets are left behind {log_end}")]
+    /// The batch's last offset would overflow.
+    #[error("no offsets are left after {log_end}")]
     OffsetsExhausted {
-        /// The log's end.
+        /// The log end offset.
         log_end: i64,
     },
 }
 
-/// What an append changed.
+/// The state needed to roll back one append.
 #[derive(Debug)]
 pub(super) struct Undo {
-    /// Where its first batch begins.
+    /// The base offset of its first batch.
     pub(super) first: i64,
-    /// The log's end before and after it.
+    /// The log end offset before and after the append.
     pub(super) before: i64,
     pub(super) after: i64,
-    pub(super) active: SegmentMark,
+    pub(super) active: SegmentSavepoint,
     producers: Vec<ProducerUndo>,
     epochs: Option<LeaderEpochs>,
-    /// Producer snapshots that were made, by rolling or within the segment.
+    /// Producer snapshots created by the append, at a roll or inside the segment.
     snapshots: Vec<i64>,
-    /// Entries that the file of summaries had.
+    /// The previous number of entries in the summary file.
     summaries: u64,
 }
 
 impl Undo {
-    /// What sealing the active segment by itself changed.
+    /// The undo record of a roll without an append.
     pub(super) fn of_roll(
         log_end: i64,
-        active: SegmentMark,
+        active: SegmentSavepoint,
         snapshot: Option<i64>,
         summaries: u64,
     ) -> Self {
@@ -130,8 +130,8 @@ impl Undo {
     }
 }
 
-/// One batch with its place.
-struct Placed {
+/// A batch with its assigned offsets, epoch and timestamp.
+struct AssignedBatch {
     header: BatchHeader,
     bytes: Bytes,
     base: i64,
@@ -141,66 +141,66 @@ struct Placed {
 }
 
 impl Log {
-    /// Appends batches at the log's end, all or none. The effects are pushed to `out`; once they are
-    /// performed, [`Log::written`] is to be called with [`Appended::last_offset`] + 1 or more.
+    /// Appends batches atomically and pushes the effects to `out`. Once they are complete, the
+    /// caller must call [`Log::written`] with at least [`Appended::last_offset`] + 1.
     ///
     /// # Errors
-    /// If the batches may not be appended. Nothing has changed and nothing was pushed.
+    /// If a batch is rejected. The log and `out` are then unchanged.
     pub fn append(
         &mut self,
         now: Timestamp,
         batches: &Batches,
-        how: Append,
+        mode: Append,
         out: &mut Vec<Effect>,
     ) -> Result<Appended, AppendError> {
         let origin = batches.origin();
         if origin == Origin::Client
-            && let Some(repeat) = batches
+            && let Some(original) = batches
                 .iter()
                 .find_map(|(header, _)| self.producers.duplicate(&header))
         {
             marks::DUPLICATE_RECOGNISED.reach();
-            if repeat.last_offset < self.opened_at {
+            if original.last_offset < self.opened_at {
                 marks::DUPLICATE_AFTER_RESTART.reach();
             }
             return Ok(Appended {
-                base_offset: repeat.first_offset(),
-                last_offset: repeat.last_offset,
-                log_append_time: self.stamped_time(Timestamp(repeat.timestamp), how),
+                base_offset: original.first_offset(),
+                last_offset: original.last_offset,
+                log_append_time: self.stamped_time(Timestamp(original.timestamp), mode),
                 log_start: self.log_start,
                 duplicate: true,
             });
         }
-        let placed = self.place(now, batches, how)?;
+        let assigned = self.assign_offsets(now, batches, mode)?;
         let undo_len = out.len();
         self.undo.push_back(Undo {
-            first: placed.first().map_or(self.log_end, |batch| batch.base),
+            first: assigned.first().map_or(self.log_end, |batch| batch.base),
             before: self.log_end,
-            after: placed.last().map_or(self.log_end, |batch| batch.last + 1),
-            active: self.active().mark(),
+            after: assigned.last().map_or(self.log_end, |batch| batch.last + 1),
+            active: self.active().savepoint(),
             producers: Vec::new(),
             epochs: None,
             snapshots: Vec::new(),
             summaries: self.summaries,
         });
-        if let Err(error) = self.write(now, &placed, how, origin, out) {
-            // What was pushed is not performed, so what would make up for it is not wanted either.
+        if let Err(error) = self.write(now, &assigned, mode, origin, out) {
+            // The pushed effects never run, so discard the compensating effects too.
             if let Some(undo) = self.undo.pop_back() {
-                self.take_back(undo, out);
+                self.roll_back(undo, out);
             }
             out.truncate(undo_len);
             return Err(error.into());
         }
         Ok(Appended {
-            base_offset: placed.first().map_or(self.log_end, |batch| batch.base),
+            base_offset: assigned.first().map_or(self.log_end, |batch| batch.base),
             last_offset: self.log_end - 1,
-            log_append_time: self.stamped_time(now, how),
+            log_append_time: self.stamped_time(now, mode),
             log_start: self.log_start,
             duplicate: false,
         })
     }
 
-    /// All effects of appends that end at or before `upto` have been performed.
+    /// Reports that the effects of all appends ending at or before `upto` are complete.
     pub fn written(&mut self, upto: i64) {
         while self.undo.front().is_some_and(|undo| undo.after <= upto) {
             self.undo.pop_front();
@@ -210,22 +210,25 @@ impl Log {
         let held = self.undo.front().map(|undo| &undo.active);
         let mut active = true;
         for segment in self.segments.iter_mut().rev() {
-            // A seal or a snapshot adds a time for a record that is written; it may yet be taken back.
+            // A roll or snapshot adds a time index entry for an already written record. That entry
+            // may still be rolled back, so keep it in memory.
             let times_held = held
-                .filter(|mark| mark.base == segment.base)
-                .map_or(u64::MAX, |mark| mark.times);
-            segment.shed(self.written, active, times_held);
+                .filter(|saved| saved.base == segment.base)
+                .map_or(u64::MAX, |saved| saved.times);
+            segment.evict_cached_entries(self.written, active, times_held);
             active = false;
             if segment.base < before {
-                // Those before it had ended by then, and were shed.
+                // Earlier segments were fully written before this call, and are already evicted.
                 break;
             }
         }
     }
 
-    /// Takes back all appends that were not reported written, newest first, and pushes what makes the
-    /// files agree. For a failed write: the log is then as if they had never been asked for. Says whether the leader epochs are
-    /// to be written down with what comes next: that takes room, and what lies behind the log's end is left out at a start.
+    /// Rolls back all unwritten appends after a failed write, newest first, and pushes the effects
+    /// that restore the files.
+    ///
+    /// Returns whether the leader epoch checkpoint must be written with the next append. It is not
+    /// written here, because that needs disk space and recovery ignores epochs beyond the log end.
     pub fn undo_unwritten(&mut self, out: &mut Vec<Effect>) -> bool {
         if self.undo.is_empty() {
             return false;
@@ -233,10 +236,10 @@ impl Log {
         let epochs_changed = self.undo.iter().any(|undo| undo.epochs.is_some());
         let summaries = self.summaries;
         while let Some(undo) = self.undo.pop_back() {
-            self.take_back(undo, out);
+            self.roll_back(undo, out);
         }
-        // The cuts wait for this, and what is written next waits for the cuts: a segment whose name came back with a loss
-        // of power would lie over that.
+        // The truncations wait for this sync, and later writes wait for the truncations. Otherwise
+        // a deleted segment could reappear after a power loss and overlap the new records.
         out.push(Effect::SyncDir);
         out.extend(
             self.active()
@@ -244,14 +247,15 @@ impl Log {
                 .map(|(file, len)| Effect::Truncate { file, len }),
         );
         let kept = core::mem::replace(&mut self.summaries, summaries);
-        self.keep_summaries(kept, out);
-        // A roll may have synced what is taken back: without this a power loss would bring it back.
+        self.truncate_summaries(kept, out);
+        // A roll may have synced the rolled-back records. Without this sync, a power loss would
+        // restore them.
         out.extend(self.active().files().map(Effect::Sync));
         epochs_changed
     }
 
-    /// Takes back one append. Pushes the making and removing of files, not their lengths.
-    fn take_back(&mut self, undo: Undo, out: &mut Vec<Effect>) {
+    /// Rolls back one append. Pushes file creations and deletions, but not truncations.
+    fn roll_back(&mut self, undo: Undo, out: &mut Vec<Effect>) {
         for change in undo.producers.into_iter().rev() {
             self.producers.undo(change);
         }
@@ -260,36 +264,38 @@ impl Log {
         }
         self.log_end = undo.before;
         self.summaries = undo.summaries;
-        let mark = undo.active;
-        let mut made = undo.snapshots;
-        // Those that it made. One may begin before that for which it made way: see `Log::place`.
+        let saved = undo.active;
+        let mut new_snapshots = undo.snapshots;
+        // Delete the segments that the append created. One may start below the empty segment that
+        // it replaced: see `Log::assign_offsets`.
         while let Some(segment) = self
             .segments
-            .pop_back_if(|segment| segment.base >= undo.first && segment.base != mark.base)
+            .pop_back_if(|segment| segment.base >= undo.first && segment.base != saved.base)
         {
             let mut files = segment.files().to_vec();
-            if made.contains(&segment.base) && self.snapshots.remove(&segment.base) {
+            if new_snapshots.contains(&segment.base) && self.snapshots.remove(&segment.base) {
                 files.push(FileName::ProducerSnapshot(segment.base));
             }
-            // Each for good: of several a loss of power takes any, and leaves a gap.
+            // Sync after each deletion. A power loss may keep any subset of unsynced deletions,
+            // which would leave a gap.
             out.extend([Effect::Delete(files), Effect::SyncDir]);
         }
-        made.retain(|offset| self.snapshots.remove(offset));
-        if !made.is_empty() {
-            let files = made.into_iter().map(FileName::ProducerSnapshot);
+        new_snapshots.retain(|offset| self.snapshots.remove(offset));
+        if !new_snapshots.is_empty() {
+            let files = new_snapshots.into_iter().map(FileName::ProducerSnapshot);
             out.push(Effect::Delete(files.collect()));
         }
         if self
             .segments
             .back()
-            .is_none_or(|segment| segment.base != mark.base)
+            .is_none_or(|segment| segment.base != saved.base)
         {
-            // An empty segment had made way for one with another base.
-            let segment = Segment::new(mark.base, mark.created);
+            // The append replaced an empty segment with one at another base offset.
+            let segment = Segment::new(saved.base, saved.created);
             out.extend(roll::create_files(&segment));
             self.segments.push_back(segment);
         }
-        self.active_mut().reset(&mark);
+        self.active_mut().reset(&saved);
         self.sealed_bytes = self
             .segments
             .iter()
@@ -300,27 +306,28 @@ impl Log {
         self.recent.retain(|batch| batch.last < self.log_end);
     }
 
-    fn stamped_time(&self, time: Timestamp, how: Append) -> Timestamp {
-        match (self.config.timestamp_type, how) {
+    fn stamped_time(&self, time: Timestamp, mode: Append) -> Timestamp {
+        match (self.config.timestamp_type, mode) {
             (TimestampType::LogAppendTime, Append::Leader { .. }) => time,
             _ => Timestamp::NONE,
         }
     }
 
-    /// Gives each batch its offsets and checks what does not depend on producers.
-    fn place(
+    /// Assigns offsets, and runs the checks that do not depend on producer state.
+    fn assign_offsets(
         &self,
         now: Timestamp,
         batches: &Batches,
-        how: Append,
-    ) -> Result<Vec<Placed>, AppendError> {
+        mode: Append,
+    ) -> Result<Vec<AssignedBatch>, AppendError> {
         let (mut next, log_end) = (self.log_end, self.log_end);
-        // A log may start within a batch (DeleteRecords): a follower that has nothing gets all of that batch.
-        let mut may_begin_before = matches!(how, Append::Follower) && self.has_nothing();
-        let mut placed = Vec::with_capacity(1);
+        // After `DeleteRecords` the log start offset may be inside a batch. An empty follower
+        // receives that whole batch.
+        let mut may_begin_before = matches!(mode, Append::Follower) && self.is_empty();
+        let mut assigned = Vec::with_capacity(1);
         for (header, bytes) in batches.iter() {
             let delta = i64::from(header.last_offset_delta);
-            let (base, epoch) = match how {
+            let (base, epoch) = match mode {
                 Append::Leader { epoch } => (next, epoch),
                 Append::Follower => (header.base_offset, header.partition_leader_epoch),
             };
@@ -341,7 +348,7 @@ impl Log {
                     max,
                 });
             }
-            let stamped = self.stamped_time(now, how);
+            let stamped = self.stamped_time(now, mode);
             if batches.origin() == Origin::Client && stamped == Timestamp::NONE {
                 let times = batches.times().map_or(
                     [header.base_timestamp, header.max_timestamp],
@@ -354,7 +361,7 @@ impl Log {
             } else {
                 stamped.0
             };
-            placed.push(Placed {
+            assigned.push(AssignedBatch {
                 header,
                 bytes,
                 base,
@@ -364,11 +371,11 @@ impl Log {
             });
             next = last + 1;
         }
-        Ok(placed)
+        Ok(assigned)
     }
 
-    /// Whether timestamps are near enough to the broker's clock: the least and the largest of the
-    /// records, or what the header of a batch that is not opened says.
+    /// Checks timestamps against the broker's clock. `times` holds the minimum and maximum record
+    /// timestamps, or the header's values if the records were not inspected.
     fn check_timestamps(&self, now: Timestamp, times: [i64; 2]) -> Result<(), AppendError> {
         let (earliest, latest) = self.config.allowed_timestamps(now).into_inner();
         for got in times {
@@ -384,17 +391,17 @@ impl Log {
         Ok(())
     }
 
-    /// Takes batch after batch into the log's state, and pushes their writes, segment by segment.
+    /// Applies each batch to the log's state and pushes the writes, grouped by segment.
     fn write(
         &mut self,
         now: Timestamp,
-        placed: &[Placed],
-        how: Append,
+        assigned: &[AssignedBatch],
+        mode: Append,
         origin: Origin,
         out: &mut Vec<Effect>,
     ) -> Result<(), ProducerError> {
         let interval = u64::from(self.config.index_interval_bytes);
-        if let Some(first) = placed.first()
+        if let Some(first) = assigned.first()
             && self.snapshot_is_due()
             && !self.roll_is_due(
                 now,
@@ -404,34 +411,34 @@ impl Log {
                 first.bytes.len() as u64,
             )
         {
-            let made = self.snapshot_within_segment(out);
+            let new_snapshots = self.snapshot_within_segment(out);
             if let Some(undo) = self.undo.back_mut() {
-                undo.snapshots.extend(made);
+                undo.snapshots.extend(new_snapshots);
             }
         }
-        let mut pending = Pending::at(self.active());
-        for batch in placed {
+        let mut pending = PendingWrites::at(self.active());
+        for batch in assigned {
             let size = batch.bytes.len() as u64;
             if self.roll_is_due(now, batch.base, batch.last, batch.timestamp, size) {
                 pending.push_to(self.active(), out);
-                // The snapshot taken here holds the producers as they stand before this batch.
-                let made = self.roll(now, batch.base, out);
+                // The snapshot written here holds the producer state before this batch.
+                let new_snapshots = self.roll(now, batch.base, out);
                 if let Some(undo) = self.undo.back_mut() {
-                    undo.snapshots.extend(made.then_some(batch.base));
+                    undo.snapshots.extend(new_snapshots.then_some(batch.base));
                 }
-                pending = Pending::at(self.active());
+                pending = PendingWrites::at(self.active());
             }
-            let ended = self.fold(now, batch, origin, out)?;
-            self.stamp(batch, now, how, &mut pending.pieces);
+            let completed = self.update_producers_and_epochs(now, batch, origin, out)?;
+            self.stamp(batch, now, mode, &mut pending.pieces);
             let segment = self.active_mut();
             let (base, position) = (segment.base, segment.size);
             segment.push_batch(batch.last, batch.timestamp, size, interval);
-            if let Some(ended) = ended.filter(|ended| ended.aborted) {
+            if let Some(completed) = completed.filter(|completed| completed.aborted) {
                 segment.push_aborted(AbortedTxn {
-                    producer_id: ended.producer_id,
-                    first_offset: ended.first_offset,
-                    last_offset: ended.last_offset,
-                    last_stable_offset: ended.last_stable_offset,
+                    producer_id: completed.producer_id,
+                    first_offset: completed.first_offset,
+                    last_offset: completed.last_offset,
+                    last_stable_offset: completed.last_stable_offset,
                 });
             }
             self.log_end = batch.last + 1;
@@ -448,11 +455,11 @@ impl Log {
         Ok(())
     }
 
-    /// Takes one batch into the producers and epochs, with a record in the newest undo.
-    fn fold(
+    /// Updates producer state and leader epochs for one batch, and extends the newest undo record.
+    fn update_producers_and_epochs(
         &mut self,
         now: Timestamp,
-        batch: &Placed,
+        batch: &AssignedBatch,
         origin: Origin,
         out: &mut Vec<Effect>,
     ) -> Result<Option<CompletedTxn>, ProducerError> {
@@ -461,7 +468,7 @@ impl Log {
             return Ok(None);
         };
         let offsets = (batch.base, batch.last);
-        let ended = self.producers.apply(
+        let completed = self.producers.apply(
             &batch.header,
             offsets,
             (batch.timestamp, now),
@@ -473,17 +480,17 @@ impl Log {
             epoch: batch.epoch,
             start_offset: batch.base,
         };
-        // An old message has none.
+        // Legacy messages have no leader epoch.
         if batch.epoch >= 0 && self.epochs.would_change(entry) {
             undo.epochs.get_or_insert_with(|| self.epochs.clone());
             self.epochs.assign(entry);
             out.push(self.epochs_effect());
         }
-        Ok(ended)
+        Ok(completed)
     }
 
-    fn stamp(&self, batch: &Placed, now: Timestamp, how: Append, pieces: &mut Vec<Bytes>) {
-        let Append::Leader { epoch } = how else {
+    fn stamp(&self, batch: &AssignedBatch, now: Timestamp, mode: Append, pieces: &mut Vec<Bytes>) {
+        let Append::Leader { epoch } = mode else {
             pieces.push(batch.bytes.clone());
             return;
         };
@@ -507,8 +514,8 @@ impl Log {
 /// Bytes that a leader stamps: base offset, length, leader epoch.
 const STAMPED_BYTES: usize = 16;
 
-/// Writes to one segment that are being gathered.
-struct Pending {
+/// Accumulated writes to one segment.
+struct PendingWrites {
     lengths: [(FileName, u64); 4],
     offsets: u64,
     times: u64,
@@ -516,7 +523,7 @@ struct Pending {
     pieces: Vec<Bytes>,
 }
 
-impl Pending {
+impl PendingWrites {
     fn at(segment: &Segment) -> Self {
         Self {
             lengths: segment.lengths(),
@@ -530,9 +537,9 @@ impl Pending {
     fn push_to(self, segment: &Segment, out: &mut Vec<Effect>) {
         let contents = [
             self.pieces,
-            one(segment.encode_offsets_from(self.offsets)),
-            one(segment.encode_times_from(self.times)),
-            one(segment.encode_aborted_from(self.aborted)),
+            into_pieces(segment.encode_offsets_from(self.offsets)),
+            into_pieces(segment.encode_times_from(self.times)),
+            into_pieces(segment.encode_aborted_from(self.aborted)),
         ];
         for ((file, at), pieces) in self.lengths.into_iter().zip(contents) {
             if !pieces.is_empty() {
@@ -542,7 +549,7 @@ impl Pending {
     }
 }
 
-fn one(bytes: Vec<u8>) -> Vec<Bytes> {
+fn into_pieces(bytes: Vec<u8>) -> Vec<Bytes> {
     if bytes.is_empty() {
         Vec::new()
     } else {

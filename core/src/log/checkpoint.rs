@@ -1,10 +1,11 @@
 //! The small text files of a log directory, in Kafka's formats.
 //!
-//! Checkpoints are a version line (`0`), a line with the number of entries, and a line each:
-//! `topic partition offset` for offsets, `epoch offset` for leader epochs. `partition.metadata` and
-//! `meta.properties` are `key: value` and `key=value` lines; `.kafka_cleanshutdown` is a JSON object.
-//! Parsing is strict: these files are replaced atomically, so what does not parse is damage, and an error
-//! names the line.
+//! A checkpoint has a version line (`0`), a line with the entry count, and one line per entry:
+//! `topic partition offset` for offsets, `epoch offset` for leader epochs. `partition.metadata` has
+//! `key: value` lines, `meta.properties` has `key=value` lines, and `.kafka_cleanshutdown` is a
+//! JSON object.
+//!
+//! Parsing is strict. These files are replaced atomically, so a parse error means corruption.
 
 use alloc::{
     collections::BTreeMap,
@@ -18,55 +19,55 @@ use bytes::Bytes;
 
 use super::epochs::EpochEntry;
 
-/// What is wrong with a file, and in which line (from 1).
+/// A malformed line in a file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {reason}")]
 pub struct ParseError {
-    /// The line.
+    /// The line number, from 1.
     pub line: usize,
-    /// What is wrong there.
+    /// The problem with that line.
     pub reason: Reason,
 }
 
-/// What is wrong with a line.
+/// Why a line is malformed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
-    /// It is not UTF-8.
+    /// The line is not UTF-8.
     #[error("not UTF-8")]
     Utf8,
-    /// It is missing.
+    /// The file ends before this line.
     #[error("missing")]
     Missing,
-    /// There should be no such line.
-    #[error("more lines than the {expected} counted")]
+    /// The file has more entries than its count line declares.
+    #[error("more entries than the declared {expected}")]
     Extra {
-        /// The count.
+        /// The declared count.
         expected: usize,
     },
-    /// Another version.
-    #[error("version {got:?}, expected {expected}")]
+    /// The version is not supported.
+    #[error("version \"{got}\", expected {expected}")]
     Version {
-        /// The version this code knows.
+        /// The supported version.
         expected: u32,
-        /// The line.
+        /// The version in the file.
         got: String,
     },
-    /// Not so many words.
-    #[error("{got} words, expected {expected}")]
+    /// The line has the wrong number of fields.
+    #[error("{got} fields, expected {expected}")]
     Words {
-        /// How many there should be.
+        /// The required number of fields.
         expected: usize,
-        /// How many there are.
+        /// The number of fields found.
         got: usize,
     },
-    /// A word that should be a number (not below zero).
-    #[error("{0:?} is no number that may stand here")]
+    /// A field is not a non-negative number.
+    #[error("\"{0}\" is not a valid non-negative number")]
     Number(String),
-    /// A line without a key, or a key that may not stand here.
-    #[error("{0:?} is no key and value")]
+    /// The line has no key, or an unexpected one.
+    #[error("\"{0}\" is not a valid key and value")]
     Key(String),
-    /// A key that must be there is not.
-    #[error("key {0:?} is missing")]
+    /// A required key is missing.
+    #[error("key \"{0}\" is missing")]
     MissingKey(&'static str),
 }
 
@@ -85,7 +86,7 @@ fn text(bytes: &[u8]) -> Result<&str, ParseError> {
 }
 
 fn number<T: FromStr>(line: usize, word: &str) -> Result<T, ParseError> {
-    // Kafka writes plain decimals; a sign or blanks are damage.
+    // Kafka writes plain decimals, so a sign or whitespace means corruption.
     let digits = word.bytes().all(|byte| byte.is_ascii_digit());
     word.parse()
         .ok()
@@ -93,7 +94,7 @@ fn number<T: FromStr>(line: usize, word: &str) -> Result<T, ParseError> {
         .map_or_else(|| err(line, Reason::Number(word.to_string())), Ok)
 }
 
-/// The lines of a checkpoint after its two head lines, with their numbers.
+/// The entry lines of a checkpoint, with their line numbers.
 fn checkpoint_lines(bytes: &[u8]) -> Result<Vec<(usize, &str)>, ParseError> {
     let mut lines = text(bytes)?
         .lines()
@@ -110,7 +111,7 @@ fn checkpoint_lines(bytes: &[u8]) -> Result<Vec<(usize, &str)>, ParseError> {
                 },
             );
         }
-        // Apache Kafka makes the file before it has anything to say: that of a follower without records stays like this.
+        // Kafka creates the file empty, and leaves it so on a follower without records.
         None => return Ok(Vec::new()),
     }
     let Some((at, count)) = lines.next() else {
@@ -141,7 +142,7 @@ pub type Offsets = BTreeMap<(String, i32), i64>;
 /// Reads a `*-offset-checkpoint`.
 ///
 /// # Errors
-/// Names the first line that is wrong.
+/// If a line is malformed.
 pub fn parse_offsets(bytes: &[u8]) -> Result<Offsets, ParseError> {
     let mut offsets = Offsets::new();
     for (at, line) in checkpoint_lines(bytes)? {
@@ -167,7 +168,7 @@ pub fn format_offsets<'a>(offsets: impl ExactSizeIterator<Item = (&'a str, i32, 
 /// Reads a `leader-epoch-checkpoint`.
 ///
 /// # Errors
-/// Names the first line that is wrong.
+/// If a line is malformed.
 pub fn parse_epochs(bytes: &[u8]) -> Result<Vec<EpochEntry>, ParseError> {
     checkpoint_lines(bytes)?
         .into_iter()
@@ -198,7 +199,7 @@ pub fn format_epochs(epochs: &[EpochEntry]) -> Bytes {
 /// Reads a `partition.metadata`: the topic's id, in Kafka's base64 form.
 ///
 /// # Errors
-/// Names the line that is wrong.
+/// If a line is malformed or a required key is missing.
 pub fn parse_partition_metadata(bytes: &[u8]) -> Result<String, ParseError> {
     let text = text(bytes)?;
     let mut id = None;
@@ -235,18 +236,18 @@ pub fn format_partition_metadata(topic_id: &str) -> Bytes {
 /// A log directory's `meta.properties` (version 1).
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct MetaProperties {
-    /// The cluster.
+    /// `cluster.id`.
     pub cluster_id: String,
-    /// The node whose directory it is.
+    /// `node.id`: the node that owns the directory.
     pub node_id: i32,
-    /// The directory's own id; directories of before KIP-858 have none.
+    /// `directory.id`. Absent in directories created before KIP-858.
     pub directory_id: Option<String>,
 }
 
-/// Reads a `meta.properties`. Keys that are not known are let pass, as Kafka does.
+/// Reads a `meta.properties`. Unknown keys are ignored, as in Kafka.
 ///
 /// # Errors
-/// Names the line that is wrong.
+/// If a line is malformed or a required key is missing.
 pub fn parse_meta_properties(bytes: &[u8]) -> Result<MetaProperties, ParseError> {
     let text = text(bytes)?;
     let mut found = BTreeMap::new();
@@ -299,10 +300,10 @@ pub fn format_meta_properties(meta: &MetaProperties) -> Bytes {
     out.into()
 }
 
-/// Reads a `.kafka_cleanshutdown`: the broker's epoch when it stopped, -1 if it is not known.
+/// Reads the broker epoch from a `.kafka_cleanshutdown`, or -1 if it is unknown.
 ///
 /// # Errors
-/// If it is no such JSON object. (The shutdown was clean all the same: the file is there.)
+/// If the JSON is malformed. The file's presence still means that the shutdown was clean.
 pub fn parse_clean_shutdown(bytes: &[u8]) -> Result<i64, ParseError> {
     let all = text(bytes)?.trim();
     // Kafka before 3.9 left it empty.
@@ -354,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn offsets_survive_the_file() {
+    fn offsets_round_trip() {
         let file = format_offsets([("a", 0, 5), ("my-topic", 12, i64::MAX)].into_iter());
         assert_eq!(file, "0\n2\na 0 5\nmy-topic 12 9223372036854775807\n");
         let offsets = parse_offsets(&file).unwrap();
@@ -381,13 +382,13 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_that_kafka_has_made_and_not_written_to_has_no_entries() {
+    fn empty_checkpoint_file_has_no_entries() {
         assert_eq!(parse_epochs(b""), Ok(Vec::new()));
         assert_eq!(parse_offsets(b""), Ok(Offsets::new()));
     }
 
     #[test]
-    fn epochs_survive_the_file() {
+    fn epochs_round_trip() {
         let epochs = [
             EpochEntry {
                 epoch: 0,
@@ -404,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn partition_metadata_survives_the_file() {
+    fn partition_metadata_round_trips() {
         let file = format_partition_metadata("mDtNmMYWSOKY5jOjC0zbNg");
         assert_eq!(file, "version: 0\ntopic_id: mDtNmMYWSOKY5jOjC0zbNg");
         assert_eq!(
@@ -419,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn meta_properties_survive_the_file_and_kafkas_are_read() {
+    fn meta_properties_round_trip_and_kafka_files_parse() {
         let meta = MetaProperties {
             cluster_id: "c".into(),
             node_id: 3,
@@ -448,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clean_shutdown_survives_the_file() {
+    fn clean_shutdown_file_round_trips() {
         assert_eq!(
             format_clean_shutdown(17),
             "{\"version\":0,\"brokerEpoch\":17}"

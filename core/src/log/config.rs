@@ -1,4 +1,4 @@
-//! The topic configuration that a log works by.
+//! The topic configuration used by a log.
 
 use core::ops::RangeInclusive;
 
@@ -7,25 +7,25 @@ use crate::{
     time::{Duration, Timestamp},
 };
 
-/// Whose timestamp a record carries: `message.timestamp.type`.
+/// `message.timestamp.type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum TimestampType {
-    /// The producer's.
+    /// The timestamp set by the producer.
     #[default]
     CreateTime,
     /// The time at which the leader appended it.
     LogAppendTime,
 }
 
-/// The values a log works by; names and defaults are Kafka's. May be changed while the log is open
-/// ([`super::Log::set_config`]); a change is felt by the next append or timer.
+/// A log's settings, with Kafka's names and defaults. They may change while the log is open
+/// ([`super::Log::set_config`]); a change applies from the next append or timer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogConfig {
     /// `segment.bytes`: a segment is rolled before an append that would make it larger.
     pub segment_bytes: u32,
     /// `segment.ms`: a segment is rolled when its first record is this old.
     pub segment_ms: Duration,
-    /// `segment.jitter.ms`: at most this much is taken off `segment.ms`, differently for each segment.
+    /// `segment.jitter.ms`: the upper bound of a per-segment amount subtracted from `segment.ms`.
     pub segment_jitter_ms: Duration,
     /// `segment.index.bytes`: a segment is rolled when an index would outgrow it.
     pub segment_index_bytes: u32,
@@ -35,19 +35,19 @@ pub struct LogConfig {
     pub max_message_bytes: u32,
     /// `message.timestamp.type`.
     pub timestamp_type: TimestampType,
-    /// `message.timestamp.before.max.ms`: how far in the past a timestamp may lie.
+    /// `message.timestamp.before.max.ms`: how far a timestamp may be in the past.
     pub timestamp_before_max_ms: i64,
-    /// `message.timestamp.after.max.ms`: how far in the future a timestamp may lie.
+    /// `message.timestamp.after.max.ms`: how far a timestamp may be in the future.
     pub timestamp_after_max_ms: i64,
-    /// `retention.ms`; none keeps records of any age.
+    /// `retention.ms`. `None` means unlimited.
     pub retention_ms: Option<Duration>,
-    /// `retention.bytes`; none keeps any amount.
+    /// `retention.bytes`. `None` means unlimited.
     pub retention_bytes: Option<u64>,
     /// Whether `cleanup.policy` has `delete`. Without it retention by time and size does not apply.
     pub delete: bool,
     /// Whether `cleanup.policy` has `compact`.
     pub compact: bool,
-    /// Bytes of log between two snapshots of the producers within a segment; no key of Kafka's.
+    /// Bytes of log between producer snapshots inside a segment. Kafka has no such setting.
     pub snapshot_interval_bytes: u64,
     /// `producer.id.expiration.ms`: how long an idle producer is remembered.
     pub producer_id_expiration: Duration,
@@ -93,7 +93,7 @@ impl LogConfig {
             / limits::OFFSET_INDEX_ENTRY_BYTES as u64
     }
 
-    /// How many entries a time index may hold before the one that is kept for the roll.
+    /// How many entries a time index may hold, less the one reserved for the roll.
     pub(super) fn time_index_entries_max(&self) -> u64 {
         u64::from(self.segment_index_bytes.max(limits::INDEX_BYTES_MIN))
             / limits::TIME_INDEX_ENTRY_BYTES as u64

@@ -1,72 +1,73 @@
-//! What a log asks of the disk.
+//! The disk operations that a log requests.
 
 use alloc::{string::String, vec::Vec};
 
 use bytes::Bytes;
 
-use super::{FileName, Mark};
+use super::{FileName, FileSuffix};
 
-/// One change to a partition's directory. A log pushes them in durability order.
+/// One operation on a partition directory. A log pushes effects in durability order.
 ///
-/// The driver performs the effects of one log in the order pushed: an effect may rely on all before
-/// it. It may perform a [`Effect::Sync`] beside later `Write`s (beside nothing else: a new segment's name
-/// must not outlive the end of the one before it), but an append is durable only when every
-/// `Sync` and `SyncDir` pushed before the one that covers it has succeeded too.
+/// The driver executes a log's effects in order, so each may depend on all earlier ones. An
+/// [`Effect::Sync`] may overlap later `Write`s but nothing else: a new segment must not become
+/// durable before the end of the previous one. An append is durable only when the sync that covers
+/// it and every earlier `Sync` and `SyncDir` have succeeded.
 ///
-/// When a `Write` or `Create` fails (a full disk), the driver performs nothing further until it has called
-/// [`super::Log::undo_unwritten`] and performed what that pushes. When a sync fails, the log is lost to
-/// this process: it is opened anew through [`super::Recovery`].
+/// If a `Write` or `Create` fails (a full disk), the driver stops, calls
+/// [`super::Log::undo_unwritten`], and executes the effects that it pushes. If a sync fails, the
+/// driver discards the log and reopens it through [`super::Recovery`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Makes an empty file. Whatever has the name is emptied.
+    /// Creates an empty file, truncating any existing one.
     Create(FileName),
-    /// Writes the pieces, one after the other, at `at`. Makes the file if it is missing.
+    /// Writes `pieces` consecutively. Creates the file if it is missing.
     Write {
-        /// The file.
+        /// The file to write.
         file: FileName,
-        /// Where in it.
+        /// The byte position of the first piece.
         at: u64,
-        /// What; payload pieces are slices of what was appended.
+        /// The data. Payload pieces are slices of the appended batches.
         pieces: Vec<Bytes>,
     },
-    /// Makes the file's bytes and length durable. A missing file is no error.
+    /// Syncs the file's contents and length. A missing file is ignored.
     Sync(FileName),
-    /// Makes the directory's names durable.
+    /// Syncs the directory entries.
     SyncDir,
-    /// Cuts the file to `len`, if it is longer. A missing or shorter file is left as it is.
+    /// Truncates the file to `len`. A missing or shorter file is left unchanged.
     Truncate {
-        /// The file.
+        /// The file to truncate.
         file: FileName,
-        /// Its new length.
+        /// The new length in bytes.
         len: u64,
     },
-    /// Gives the file the length `len` such that the next sync makes it durable, even if that is the
-    /// length which it shows already: a sync that failed may have lost an earlier cut. The file is a
-    /// byte longer on the way, so it is one that may have a torn end: the last segment's.
+    /// Sets the file's length so that the next sync persists it, even if the file already appears
+    /// to have that length: a failed sync may have lost an earlier truncation. The file is briefly
+    /// one byte longer, so this is only for the last segment, which may have a torn tail.
     Recut {
-        /// The file.
+        /// The file to truncate.
         file: FileName,
-        /// Its length.
+        /// The new length in bytes.
         len: u64,
     },
-    /// Puts a whole small file in place, atomically and durably.
+    /// Replaces a small file atomically and durably.
     Replace {
-        /// The file.
+        /// The file to replace.
         file: FileName,
-        /// All that is in it.
+        /// The complete new contents.
         contents: Bytes,
     },
-    /// Renames to `.deleted` at once and deletes later, after `file.delete.delay.ms`; readers keep
-    /// their handles. Missing files are no error. A file of the name may be made anew meanwhile.
+    /// Renames the files to `.deleted` now, and removes them after `file.delete.delay.ms`. Open
+    /// handles stay valid, and the original names may be reused immediately. Missing files are
+    /// ignored.
     Delete(Vec<FileName>),
-    /// Removes files at once, by their exact names: leftovers that recovery found, which nobody reads.
-    /// Missing files are no error.
+    /// Removes files immediately by exact name. Used for leftovers that recovery finds, which have
+    /// no open handles. Missing files are ignored.
     Remove(Vec<String>),
-    /// Takes the mark off a file's name, replacing a file of the plain name.
+    /// Renames a file to drop its suffix, replacing any existing file.
     Unmark {
-        /// The plain name.
+        /// The name without the suffix.
         file: FileName,
-        /// The mark it bears.
-        mark: Mark,
+        /// The suffix to drop.
+        mark: FileSuffix,
     },
 }

@@ -1,14 +1,15 @@
-//! Which leader epoch began at which offset (KIP-101, KIP-279).
+//! The leader epoch cache: the start offset of each epoch (KIP-101, KIP-279).
 //!
-//! A follower compares these with its leader's to find where their logs part; a consumer to see
-//! whether what it read is still there. Entries rise strictly in both epoch and start offset. The
-//! list is kept in the file `leader-epoch-checkpoint`; losing the file's last entries is harmless,
-//! because each batch carries its epoch and recovery assigns them again, and entries past the log's
-//! end are cut when the log is opened.
+//! Followers use it to find where their log diverges from the leader's, and consumers to detect
+//! truncation. Entries increase strictly in both epoch and start offset.
+//!
+//! The cache is persisted in `leader-epoch-checkpoint`. Losing its last entries is harmless,
+//! because recovery restores them from the batch headers. Entries beyond the log end are dropped
+//! when the log is opened.
 
 use alloc::vec::Vec;
 
-/// One epoch and where it began.
+/// A leader epoch and its start offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochEntry {
     /// The leader epoch.
@@ -17,12 +18,13 @@ pub struct EpochEntry {
     pub start_offset: i64,
 }
 
-/// The end of what was written under an epoch.
+/// The end offset of a leader epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EndOffset {
-    /// The largest known epoch that is not above the one asked for (the one asked for itself if it is below all).
+    /// The largest known epoch at or below the requested one, or the requested epoch if it is below
+    /// all known ones.
     pub epoch: i32,
-    /// Where it ends: the start of the next one, or the log's end.
+    /// The start offset of the next epoch, or the log end offset.
     pub end_offset: i64,
 }
 
@@ -33,8 +35,7 @@ pub struct LeaderEpochs {
 }
 
 impl LeaderEpochs {
-    /// Takes entries as read from a file; those that do not rise are dropped as an assignment in
-    /// the file's order would have dropped them.
+    /// Builds the cache by assigning `entries` in order, which drops non-monotonic ones.
     #[must_use]
     pub fn new(entries: impl IntoIterator<Item = EpochEntry>) -> Self {
         let mut epochs = Self::default();
@@ -56,8 +57,8 @@ impl LeaderEpochs {
         self.entries.last().copied()
     }
 
-    /// Notes that `entry.epoch` begins at `entry.start_offset`; removes entries that this belies
-    /// (one that begins there or later, or a larger epoch). Says whether anything changed.
+    /// Records the start of an epoch. Removes conflicting entries: those with a larger epoch or
+    /// with a start offset at or after the new one. Returns whether anything changed.
     pub fn assign(&mut self, entry: EpochEntry) -> bool {
         if !self.would_change(entry) {
             return false;
@@ -68,7 +69,7 @@ impl LeaderEpochs {
         {
             self.entries.pop();
         }
-        // It may go on behind an epoch under which nothing was written.
+        // The epoch may already be the latest, if the removed epochs had no records.
         if self.latest().is_none_or(|last| last.epoch < entry.epoch) {
             self.entries.push(entry);
         }
@@ -83,7 +84,8 @@ impl LeaderEpochs {
         entry.epoch >= 0 && entry.start_offset >= 0 && !self.latest().is_some_and(known)
     }
 
-    /// Where the records of `epoch` end (`OffsetsForLeaderEpoch`); none if it is newer than any known, or none.
+    /// The end offset of `epoch` (`OffsetsForLeaderEpoch`). `None` if `epoch` is negative or newer
+    /// than all known epochs.
     #[must_use]
     pub fn end_offset_for(&self, epoch: i32, log_end: i64) -> Option<EndOffset> {
         if epoch < 0 {
@@ -115,7 +117,7 @@ impl LeaderEpochs {
         Some(self.entries[after.checked_sub(1)?].epoch)
     }
 
-    /// Drops epochs that begin at or after `end_offset`. Says whether any did.
+    /// Drops epochs that start at or after `end_offset`. Returns whether anything changed.
     pub fn truncate_from_end(&mut self, end_offset: i64) -> bool {
         let kept = self
             .entries
@@ -125,19 +127,19 @@ impl LeaderEpochs {
         changed
     }
 
-    /// Drops epochs that ended at or before `start_offset`; the one that holds it then begins there.
-    /// Says whether anything changed.
+    /// Drops epochs that end at or before `start_offset`, and moves the start of the epoch that
+    /// contains it up to that offset. Returns whether anything changed.
     pub fn truncate_from_start(&mut self, start_offset: i64) -> bool {
         let below = self
             .entries
             .partition_point(|entry| entry.start_offset <= start_offset);
-        let Some(holder) = below.checked_sub(1) else {
+        let Some(containing) = below.checked_sub(1) else {
             return false;
         };
-        if holder == 0 && self.entries[0].start_offset == start_offset {
+        if containing == 0 && self.entries[0].start_offset == start_offset {
             return false;
         }
-        self.entries.drain(..holder);
+        self.entries.drain(..containing);
         self.entries[0].start_offset = start_offset;
         true
     }
@@ -169,14 +171,14 @@ mod tests {
     }
 
     #[test]
-    fn assigning_removes_what_it_belies() {
+    fn assign_removes_conflicting_entries() {
         let mut epochs = sample();
         assert!(epochs.assign(entry(8, 10)));
         assert_eq!(epochs.entries(), [entry(2, 5), entry(8, 10)]);
         assert!(epochs.assign(entry(3, 40)));
         assert_eq!(epochs.entries(), [entry(2, 5), entry(3, 40)]);
         assert!(epochs.assign(entry(6, 50)));
-        assert!(epochs.assign(entry(3, 50)), "nothing was written under 6");
+        assert!(epochs.assign(entry(3, 50)), "epoch 6 has no records");
         assert_eq!(epochs.entries(), [entry(2, 5), entry(3, 40)]);
     }
 
@@ -216,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn offsets_have_the_epoch_that_began_last_before_them() {
+    fn offset_maps_to_the_last_epoch_that_starts_at_or_before_it() {
         let epochs = sample();
         for (offset, epoch) in [
             (4, None),
@@ -230,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn truncating_keeps_the_epoch_that_holds_the_new_edge() {
+    fn truncation_keeps_the_epoch_at_the_new_boundary() {
         let mut epochs = sample();
         assert!(epochs.truncate_from_end(30));
         assert!(!epochs.truncate_from_end(30));

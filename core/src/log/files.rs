@@ -1,9 +1,9 @@
-//! The files of a partition's directory, by Kafka's names.
+//! File names in a partition directory, as in Kafka. Only this module parses and formats them.
 //!
-//! Names are parsed and written here and nowhere else. A segment's files are named for its base
-//! offset in twenty digits, so that names sort as offsets do; a producer snapshot for the offset up
-//! to which it holds. `.cleaned`, `.swap` and `.deleted` are Kafka's marks for the steps of a
-//! segment's replacement (see `LogLoader`), `.tmp` that of a file which is put in place whole.
+//! Segment files are named by base offset, padded to twenty digits so that names sort like offsets.
+//! A producer snapshot is named by the first offset that it does not cover. `.cleaned`, `.swap` and
+//! `.deleted` are Kafka's suffixes for the steps of a segment replacement (see `LogLoader`). `.tmp`
+//! is the temporary file of an atomic replacement.
 
 use alloc::{format, string::String};
 use core::fmt;
@@ -11,39 +11,39 @@ use core::fmt;
 /// A file in a partition's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FileName {
-    /// Record batches of the segment that starts here.
+    /// The record batches of the segment with this base offset.
     Log(i64),
     /// Offset to position, sparse.
     OffsetIndex(i64),
     /// Timestamp to offset, sparse.
     TimeIndex(i64),
-    /// Aborted transactions. Made when the first one is written.
+    /// The aborted transactions. Created with the first entry.
     TxnIndex(i64),
-    /// Producers as they stood before this offset.
+    /// The producer state before this offset.
     ProducerSnapshot(i64),
-    /// Which leader epoch began where.
+    /// The start offset of each leader epoch.
     LeaderEpochCheckpoint,
     /// The topic's id.
     PartitionMetadata,
-    /// What is known of the sealed segments ([`super::summary`]). Ours alone.
+    /// Summaries of the sealed segments ([`super::summary`]). Kafka has no such file.
     Summaries,
 }
 
-/// A mark at the end of a file's name.
+/// A suffix that marks a file as being in transition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Mark {
-    /// To be deleted.
+pub enum FileSuffix {
+    /// `.deleted`: awaiting deletion.
     Deleted,
-    /// The output of a cleaning that is not complete.
+    /// `.cleaned`: incomplete output of the log cleaner.
     Cleaned,
-    /// The output of a complete cleaning, about to take the place of what it replaces.
+    /// `.swap`: complete output of the log cleaner, about to replace the original segments.
     Swap,
-    /// New contents of a file, not complete.
+    /// `.tmp`: the incomplete new contents of a file.
     Unfinished,
 }
 
 impl FileName {
-    /// The segment it belongs to, by base offset; for a snapshot its offset.
+    /// The base offset of the file's segment, or the offset of a snapshot.
     #[must_use]
     pub fn base_offset(self) -> Option<i64> {
         match self {
@@ -56,29 +56,29 @@ impl FileName {
         }
     }
 
-    /// Reads a name; none if it is not one of a partition's files. A mark is given beside it.
+    /// Parses a file name and its optional suffix. `None` for files that do not belong to a log.
     #[must_use]
-    pub fn parse(name: &str) -> Option<(Self, Option<Mark>)> {
-        let (name, mark) = [
-            (".deleted", Mark::Deleted),
-            (".cleaned", Mark::Cleaned),
-            (".swap", Mark::Swap),
-            (".tmp", Mark::Unfinished),
+    pub fn parse(name: &str) -> Option<(Self, Option<FileSuffix>)> {
+        let (name, suffix) = [
+            (".deleted", FileSuffix::Deleted),
+            (".cleaned", FileSuffix::Cleaned),
+            (".swap", FileSuffix::Swap),
+            (".tmp", FileSuffix::Unfinished),
         ]
         .into_iter()
-        .find_map(|(suffix, mark)| Some((name.strip_suffix(suffix)?, Some(mark))))
+        .find_map(|(text, suffix)| Some((name.strip_suffix(text)?, Some(suffix))))
         .unwrap_or((name, None));
         let file = match name {
             "leader-epoch-checkpoint" => Self::LeaderEpochCheckpoint,
             "partition.metadata" => Self::PartitionMetadata,
             "ottla-segments" => Self::Summaries,
             _ => {
-                let (digits, suffix) = name.split_once('.')?;
+                let (digits, extension) = name.split_once('.')?;
                 if digits.len() != 20 || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
                     return None;
                 }
                 let base = digits.parse().ok()?;
-                match suffix {
+                match extension {
                     "log" => Self::Log(base),
                     "index" => Self::OffsetIndex(base),
                     "timeindex" => Self::TimeIndex(base),
@@ -88,13 +88,13 @@ impl FileName {
                 }
             }
         };
-        Some((file, mark))
+        Some((file, suffix))
     }
 
-    /// The name with a mark.
+    /// The file name with `suffix` appended.
     #[must_use]
-    pub fn marked(self, mark: Mark) -> String {
-        format!("{self}{mark}")
+    pub fn with_suffix(self, suffix: FileSuffix) -> String {
+        format!("{self}{suffix}")
     }
 }
 
@@ -113,7 +113,7 @@ impl fmt::Display for FileName {
     }
 }
 
-impl fmt::Display for Mark {
+impl fmt::Display for FileSuffix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Deleted => ".deleted",
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_kafkas_and_parse_back() {
+    fn names_match_kafka_and_round_trip() {
         let names = [
             (FileName::Log(0), "00000000000000000000.log"),
             (FileName::OffsetIndex(42), "00000000000000000042.index"),
@@ -151,17 +151,22 @@ mod tests {
         for (file, name) in names {
             assert_eq!(file.to_string(), name);
             assert_eq!(FileName::parse(name), Some((file, None)));
-            for mark in [Mark::Deleted, Mark::Cleaned, Mark::Swap, Mark::Unfinished] {
+            for suffix in [
+                FileSuffix::Deleted,
+                FileSuffix::Cleaned,
+                FileSuffix::Swap,
+                FileSuffix::Unfinished,
+            ] {
                 assert_eq!(
-                    FileName::parse(&file.marked(mark)),
-                    Some((file, Some(mark)))
+                    FileName::parse(&file.with_suffix(suffix)),
+                    Some((file, Some(suffix)))
                 );
             }
         }
     }
 
     #[test]
-    fn other_names_are_nobodys() {
+    fn unknown_names_do_not_parse() {
         for name in [
             "0.log",
             "00000000000000000000",

@@ -1,9 +1,9 @@
-//! Finding offsets by time (`ListOffsets`, KIP-734).
+//! Offset lookup by timestamp (`ListOffsets`, KIP-734).
 //!
-//! A log plans the search segment by segment, by their largest timestamps; within a segment the time index
-//! gives an offset, the offset index a position, and from there batches are scanned by their headers until one
-//! reaches the wanted time ([`search`]). Only that one batch is decoded by the caller, which then
-//! takes the record with [`pick`].
+//! The log selects segments by their largest timestamps. Within a segment, the time index gives an
+//! offset and the offset index gives a position. [`search`] scans batch headers from there until
+//! one reaches the target time. The caller decodes only that batch and selects the record with
+//! [`pick`].
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -12,20 +12,20 @@ use bytes::Bytes;
 
 use super::{
     FileName, Log, Start,
-    index::{Looked, Search, time::TimeEntry},
-    read::{Damage, Damaged, header_at, header_bytes, is_enough},
+    index::{Lookup, Search, time::TimeEntry},
+    read::{Damage, Damaged, header_at, header_bytes, is_header_trusted},
 };
 
-/// Which record is wanted.
+/// The record to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeTarget {
-    /// The first stamped at this time or later.
+    /// The first record with this timestamp or a later one.
     AtOrAfter(i64),
-    /// The first with the largest timestamp.
+    /// The first record with the largest timestamp.
     Largest {
-        /// Which is not less than this,
+        /// An inclusive lower bound on that timestamp.
         least: i64,
-        /// nor more.
+        /// An inclusive upper bound on that timestamp.
         most: i64,
     },
 }
@@ -46,31 +46,31 @@ impl TimeTarget {
 pub struct TimePlan {
     /// The segment, by base offset.
     pub segment: i64,
-    /// What is wanted.
+    /// The record to find.
     pub target: TimeTarget,
-    /// Records below this offset do not count.
+    /// Records below this offset are ignored.
     pub from: i64,
-    /// Nor do those at or past this one.
+    /// Records at or after this offset are ignored.
     pub upto: i64,
     /// Do not read at or past this position.
     pub end: u64,
-    /// How many bytes of the segment's time index are to be searched; none: nothing need be read.
+    /// The length of the time index prefix to search. `None` if the index need not be read.
     lookup: Option<u64>,
     known: i64,
 }
 
 impl TimePlan {
-    /// The time index that is to be searched, and the search.
+    /// The time index file and the search to run on it, if one is needed.
     #[must_use]
     pub fn search(&self) -> Option<(FileName, Search<TimeEntry>)> {
         let index = FileName::TimeIndex(self.segment);
-        // For the exact time the entry's own batch may be the wanted one.
+        // On an exact match the target may be in or before the entry's batch, so search below it.
         let before = self.target.timestamp() - 1;
         self.lookup
             .map(|len| (index, Search::new(self.segment, before, len)))
     }
 
-    /// An offset at or before the wanted record, given what the search found if there was one.
+    /// An offset at or before the target record, given the result of the index search, if any.
     #[must_use]
     pub fn offset(&self, found: Option<TimeEntry>) -> i64 {
         found
@@ -88,7 +88,8 @@ impl TimePlan {
         }
     }
 
-    /// What is wanted behind a record with this timestamp; none if that record is the one.
+    /// The plan to continue with after finding a record with `timestamp`. `None` if that record is
+    /// the result.
     #[must_use]
     pub fn beyond(self, timestamp: i64) -> Option<Self> {
         let least = timestamp.saturating_add(1);
@@ -101,10 +102,10 @@ impl TimePlan {
         }
     }
 
-    /// The search without what was known of the largest timestamp, for when it finds nothing: the log may start within a batch, behind
-    /// the record that had it.
+    /// A fallback for a search that found nothing. The log start offset may be inside a batch,
+    /// after the record that supplied the lower bound.
     #[must_use]
-    pub fn anew(self) -> Option<Self> {
+    pub fn without_lower_bound(self) -> Option<Self> {
         match self.target {
             TimeTarget::Largest { least: 1.., most } if self.segment < self.from => Some(Self {
                 target: TimeTarget::Largest { least: 0, most },
@@ -118,8 +119,8 @@ impl TimePlan {
 }
 
 impl Log {
-    /// Plans the search for the first record at or past `timestamp` among offsets `log_start..upto`. None if no segment
-    /// reaches that time. `after`: the segment that was searched in vain.
+    /// Plans the search for the first record with at least `timestamp` in `log_start..upto`. `None`
+    /// if no segment reaches that time. `after` is the last segment searched without a result.
     #[must_use]
     pub fn plan_time(&self, timestamp: i64, upto: i64, after: Option<i64>) -> Option<TimePlan> {
         let first = after.map_or(0, |base| {
@@ -137,9 +138,9 @@ impl Log {
         Some(self.time_plan(first + at, TimeTarget::AtOrAfter(timestamp), upto))
     }
 
-    /// Plans the search for the record with the largest timestamp among offsets `log_start..upto`: in one segment after the other,
-    /// as long as the next one may have a larger one than was found. The range ends within a segment or two, of which what lies
-    /// outside may have had the largest.
+    /// Plans the search for the record with the largest timestamp in `log_start..upto`. The caller
+    /// runs the plans in order while the next may still hold a larger timestamp. Several are needed
+    /// because a segment at either end of the range may have its maximum outside the range.
     #[must_use]
     pub fn plan_max_timestamp(&self, upto: i64) -> Vec<TimePlan> {
         let range = self.log_start..upto;
@@ -153,12 +154,13 @@ impl Log {
             .map(|(at, (segment, _))| (Reverse(segment.largest.timestamp), at))
             .collect();
         found.sort_unstable();
-        let is_there = |(_, at): &(_, usize)| range.contains(&self.segments[*at].largest.offset);
-        let count = found.iter().position(is_there);
+        let max_is_in_range =
+            |(_, at): &(_, usize)| range.contains(&self.segments[*at].largest.offset);
+        let count = found.iter().position(max_is_in_range);
         found.truncate(count.map_or(found.len(), |at| at + 1));
         let plans = found.into_iter().map(|(Reverse(most), at)| {
             let segment = &self.segments[at];
-            // Each has the largest timestamp up to its offset.
+            // Each entry holds the largest timestamp up to its offset.
             let known = segment.times.from(0).chain([segment.largest]);
             let known = known.filter(|entry| range.contains(&entry.offset)).last();
             let least = known.map_or(0, |entry| entry.timestamp);
@@ -177,9 +179,9 @@ impl Log {
     fn time_plan(&self, at: usize, target: TimeTarget, upto: i64) -> TimePlan {
         let segment = &self.segments[at];
         let (lookup, known) = match segment.times.lookup(target.timestamp() - 1) {
-            Looked::Entry(entry) => (None, entry.offset),
-            Looked::None => (None, segment.base),
-            Looked::InFile { len } => (Some(len), segment.base),
+            Lookup::Entry(entry) => (None, entry.offset),
+            Lookup::None => (None, segment.base),
+            Lookup::InFile { len } => (Some(len), segment.base),
         };
         let (end, from) = (segment.size, self.log_start);
         TimePlan {
@@ -194,31 +196,31 @@ impl Log {
     }
 }
 
-/// How a search in some bytes of a segment went.
+/// The result of [`search`] on one chunk of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TimeAnswer {
-    /// The wanted record is in this batch, unless its header lies: decode it, and [`pick`] the record.
+    /// The header indicates that this batch holds the record. Decode it and call [`pick`].
     Batch {
-        /// The batch.
+        /// The encoded batch.
         bytes: Bytes,
-        /// Where the search goes on if the record is not in it.
+        /// The position at which to continue if the header was wrong.
         next: u64,
     },
-    /// Read again: at least `len` bytes from this position.
+    /// More bytes are needed.
     More {
-        /// From where.
+        /// The position to read from.
         at: u64,
-        /// How much.
+        /// The minimum number of bytes to read.
         len: usize,
     },
     /// Not in this segment.
     None,
 }
 
-/// Searches bytes that were read at `position` for the batch that `plan` wants, by headers.
+/// Scans the batch headers in `bytes`, which were read at `position`, for the target of `plan`.
 ///
 /// # Errors
-/// If there is something else than a batch where one must be.
+/// If the bytes are not valid batches.
 pub fn search(bytes: &Bytes, position: u64, plan: &TimePlan) -> Result<TimeAnswer, Damaged> {
     let mut at = 0;
     loop {
@@ -232,11 +234,11 @@ pub fn search(bytes: &Bytes, position: u64, plan: &TimePlan) -> Result<TimeAnswe
         if left == 0 {
             return Ok(TimeAnswer::None);
         }
-        let least_len = header_bytes(left);
-        let Some(rest) = bytes.get(at..).filter(|rest| rest.len() >= least_len) else {
+        let min_len = header_bytes(left);
+        let Some(rest) = bytes.get(at..).filter(|rest| rest.len() >= min_len) else {
             return Ok(TimeAnswer::More {
                 at: here,
-                len: least_len,
+                len: min_len,
             });
         };
         let (header, size) = header_at(rest).map_err(damaged)?;
@@ -249,16 +251,16 @@ pub fn search(bytes: &Bytes, position: u64, plan: &TimePlan) -> Result<TimeAnswe
         if header.base_offset >= plan.upto {
             return Ok(TimeAnswer::None);
         }
-        let wanted =
+        let matching =
             header.max_timestamp >= plan.target.timestamp() && header.last_offset() >= plan.from;
-        let enough = is_enough(rest, &header, size).map_err(damaged)?;
-        if !enough || wanted && size > rest.len() {
+        let enough = is_header_trusted(rest, &header, size).map_err(damaged)?;
+        if !enough || matching && size > rest.len() {
             return Ok(TimeAnswer::More {
                 at: here,
                 len: size,
             });
         }
-        if wanted {
+        if matching {
             return Ok(TimeAnswer::Batch {
                 bytes: bytes.slice(at..at + size),
                 next: here + size as u64,
@@ -271,14 +273,14 @@ pub fn search(bytes: &Bytes, position: u64, plan: &TimePlan) -> Result<TimeAnswe
     }
 }
 
-/// The wanted one of a batch's records, given as offset and timestamp each.
+/// Selects the target from a batch's `(offset, timestamp)` pairs.
 pub fn pick(records: impl IntoIterator<Item = (i64, i64)>, plan: &TimePlan) -> Option<(i64, i64)> {
-    let mut wanted = records.into_iter().filter(|&(offset, timestamp)| {
+    let mut matching = records.into_iter().filter(|&(offset, timestamp)| {
         (plan.from..plan.upto).contains(&offset) && timestamp >= plan.target.timestamp()
     });
     match plan.target {
-        TimeTarget::AtOrAfter(_) => wanted.next(),
-        TimeTarget::Largest { .. } => wanted.reduce(|best, next| match next.1 > best.1 {
+        TimeTarget::AtOrAfter(_) => matching.next(),
+        TimeTarget::Largest { .. } => matching.reduce(|best, next| match next.1 > best.1 {
             true => next,
             false => best,
         }),

@@ -1,15 +1,13 @@
-//! A partition's log: segments of record batches, their indexes, and what is known of its leaders
-//! and producers.
+//! A partition's log: segments, indexes, leader epochs and producer state.
 //!
-//! [`Log`] decides and remembers; it neither reads nor writes. Its methods push [`Effect`]s, which a
-//! driver performs in order, and give plans ([`ReadPlan`], [`TimePlan`]) that say where to read;
-//! bytes that were read are judged by pure functions ([`read`], [`index`], [`find`]). Opening a
-//! directory ([`Recovery`]) and cutting a log ([`Log::truncate_to`]) need to read before they decide: they are
-//! small machines of their own that ask for reads one at a time.
+//! [`Log`] does no I/O. Its methods push [`Effect`]s, which a driver executes in order, and return
+//! plans ([`ReadPlan`], [`TimePlan`]) that specify what to read. Pure functions ([`read`],
+//! [`index`], [`find`]) interpret the bytes. [`Recovery`] and truncation ([`Log::truncate_to`])
+//! depend on file contents, so they are separate state machines that request one read at a time.
 //!
-//! Files and formats are Kafka's (KIP-98, KIP-101, `DefaultRecordBatch`, `OffsetIndex`, `TimeIndex`,
-//! `TransactionIndex`, `ProducerStateManager`): its tools read what is written here, and it starts on
-//! our directories as we do on its.
+//! The file formats are Kafka's (KIP-98, KIP-101, `DefaultRecordBatch`, `OffsetIndex`, `TimeIndex`,
+//! `TransactionIndex`, `ProducerStateManager`). Kafka's tools can read them, and either broker can
+//! start on the other's directories.
 
 mod append;
 pub mod checkpoint;
@@ -39,15 +37,18 @@ use alloc::{
 pub use append::{Append, AppendError, Appended};
 pub use config::{LogConfig, TimestampType};
 pub use effect::Effect;
-pub use files::{FileName, Mark};
+pub use files::{FileName, FileSuffix};
 pub use find::{TimeAnswer, TimePlan, TimeTarget};
-pub use producers::{CompletedTxn, KeptBatch, ProducerEntry, ProducerError, Producers};
+pub use producers::{BatchMetadata, CompletedTxn, ProducerEntry, ProducerError, Producers};
 pub use read::{AbortedPlan, OffsetOutOfRange, ReadPlan, Start};
 pub use recovery::{Cut, Listed, Recovered, Recovery, RecoveryError, RecoveryInput, Step};
 pub use retention::{LogStartError, Retained};
 pub use scan::Request;
 pub use segment::Segment;
 pub use truncation::{Truncation, TruncationStep};
+
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::log::*;
 
 use self::{
     append::Undo,
@@ -56,18 +57,19 @@ use self::{
 };
 use crate::time::Timestamp;
 
-/// A partition's log.
+/// The in-memory state of a partition's log.
 ///
-/// Call contract. Every method that takes `out` pushes effects that the driver performs in the order
-/// pushed, over all calls. When those of an append have been performed, the driver says so with
-/// [`Log::written`]; when one failed it stops, calls [`Log::undo_unwritten`], and goes on with what that
-/// pushed. Reads may be planned at any time, but only below an offset that was reported written.
-/// [`Log::truncate_to`] and [`Log::close`] want everything written ([`Log::is_written`]). After a failed sync the
-/// log is dropped and opened anew.
+/// Call contract:
+/// - The driver executes effects in the order pushed, across all calls.
+/// - When an append's effects are complete, it calls [`Log::written`]. If one fails, it stops,
+///   calls [`Log::undo_unwritten`], and continues with the effects that this pushes.
+/// - Reads may be planned at any time, but only below an offset reported as written.
+/// - [`Log::truncate_to`] and [`Log::close`] require [`Log::is_written`].
+/// - After a failed sync, the driver drops the log and reopens it.
 #[derive(Debug)]
 pub struct Log {
     config: LogConfig,
-    /// Never empty; the last is the active one. Rising base offsets.
+    /// Sorted by base offset and never empty. The last is the active segment.
     segments: VecDeque<Segment>,
     log_start: i64,
     log_end: i64,
@@ -78,23 +80,24 @@ pub struct Log {
     snapshots: BTreeSet<i64>,
     undo: VecDeque<Undo>,
     recent: VecDeque<RecentBatch>,
-    /// Where the log ended when it was opened.
+    /// The log end offset when the log was opened.
     opened_at: i64,
-    /// The segment that was written to when the log was opened after a crash: a sync of its indexes may have failed
-    /// before.
-    doubtful: Option<i64>,
-    /// Drawn from for `segment.jitter.ms`.
+    /// The active segment's base offset after an unclean shutdown. An earlier sync of its indexes
+    /// may have failed.
+    unclean_segment: Option<i64>,
+    /// The seed for `segment.jitter.ms`.
     seed: u64,
     /// Bytes of all segments but the active one.
     sealed_bytes: u64,
-    /// Entries in the file of summaries.
+    /// The number of entries in the summary file.
     summaries: u64,
-    /// Whether a sealed segment has none there.
+    /// Whether a sealed segment lacks a summary.
     summaries_missing: bool,
 }
 
 impl Log {
-    /// A new, empty log whose first record will have offset `start`. `seed` is for `segment.jitter.ms`.
+    /// A new, empty log whose first record will have offset `start`. `seed` is for
+    /// `segment.jitter.ms`.
     pub fn create(
         config: LogConfig,
         start: i64,
@@ -117,7 +120,7 @@ impl Log {
             undo: VecDeque::new(),
             recent: VecDeque::new(),
             opened_at: start,
-            doubtful: None,
+            unclean_segment: None,
             seed,
             sealed_bytes: 0,
             summaries: 0,
@@ -125,24 +128,24 @@ impl Log {
         }
     }
 
-    /// The offset the next record gets.
+    /// The log end offset: the offset of the next record.
     #[must_use]
     pub fn log_end(&self) -> i64 {
         self.log_end
     }
 
-    /// The newest snapshot of the producers at or below an offset.
+    /// The offset of the newest producer snapshot at or below `upto`.
     pub(crate) fn newest_snapshot(&self, upto: i64) -> Option<i64> {
         self.snapshots.range(..=upto).next_back().copied()
     }
 
-    /// The first offset that can be read.
+    /// The log start offset: the first readable offset.
     #[must_use]
     pub fn log_start(&self) -> i64 {
         self.log_start
     }
 
-    /// Up to where (exclusive) appends have been reported written.
+    /// The end offset of the appends reported as written.
     #[must_use]
     pub fn written_end(&self) -> i64 {
         self.written
@@ -154,7 +157,7 @@ impl Log {
         self.undo.is_empty()
     }
 
-    /// Bytes of all its segments.
+    /// The total size of the segments' log files, in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.sealed_bytes + self.active().size
@@ -165,43 +168,43 @@ impl Log {
         self.segments.iter()
     }
 
-    /// The file that appends go to: the one to sync for what was just appended.
+    /// The active segment's log file. Syncing it makes the latest appends durable.
     #[must_use]
     pub fn active_file(&self) -> FileName {
         FileName::Log(self.active().base)
     }
 
-    /// The first offset of the segment that appends go to.
+    /// The base offset of the active segment.
     #[must_use]
     pub fn active_base(&self) -> i64 {
         self.active().base
     }
 
-    /// The leader epochs.
+    /// The leader epoch cache.
     #[must_use]
     pub fn epochs(&self) -> &LeaderEpochs {
         &self.epochs
     }
 
-    /// The producers.
+    /// The state of idempotent and transactional producers.
     #[must_use]
     pub fn producers(&self) -> &Producers {
         &self.producers
     }
 
-    /// The configuration it works by.
+    /// The configuration in effect.
     #[must_use]
     pub fn config(&self) -> &LogConfig {
         &self.config
     }
 
-    /// Works by another configuration from now on.
+    /// Replaces the configuration. It applies from the next append or retention check.
     pub fn set_config(&mut self, config: LogConfig) {
         self.config = config;
     }
 
-    /// The end of what readers of committed records may see, below `high_watermark` (KIP-98). The log may start behind the
-    /// first record of a transaction that is open.
+    /// The end offset for `read_committed` consumers (KIP-98). It is clamped to the log start
+    /// offset, which may be inside an open transaction, and to `high_watermark`.
     #[must_use]
     pub fn last_stable_offset(&self, high_watermark: i64) -> i64 {
         self.producers
@@ -211,13 +214,13 @@ impl Log {
             })
     }
 
-    /// Notes the high watermark, which makes ended transactions below it stable.
+    /// Makes transactions that completed below `high_watermark` stable.
     pub fn on_high_watermark(&mut self, high_watermark: i64) {
         self.producers.on_high_watermark(high_watermark);
     }
 
-    /// Notes that `epoch` begins at the log's end, before anything is written under it: for a new leader.
-    /// Says whether that was not known.
+    /// Starts `epoch` at the log end offset, for a new leader that has not appended yet. Returns
+    /// whether the epoch cache changed.
     pub fn assign_epoch(&mut self, epoch: i32) -> bool {
         self.epochs.assign(EpochEntry {
             epoch,
@@ -225,18 +228,18 @@ impl Log {
         })
     }
 
-    /// Whether there is not a single batch, whatever was there before.
-    pub(crate) fn has_nothing(&self) -> bool {
+    /// Whether the log holds no batch at all, not even below the log start offset.
+    pub(crate) fn is_empty(&self) -> bool {
         self.log_end == self.log_start && self.size() == 0
     }
 
-    /// Notes that the log starts at `offset`, as that of a follower whose leader's does, and not where its own records lie.
-    /// All that is there goes when it is opened again.
-    pub(crate) fn skip_to(&mut self, offset: i64) {
+    /// Sets the log start offset to the leader's, regardless of the local records. The caller must
+    /// then reopen the log, which discards them.
+    pub(crate) fn force_log_start(&mut self, offset: i64) {
         self.log_start = offset;
     }
 
-    /// Writes the leader epochs down.
+    /// The effect that checkpoints the leader epochs.
     pub(crate) fn epochs_effect(&self) -> Effect {
         Effect::Replace {
             file: FileName::LeaderEpochCheckpoint,
@@ -253,7 +256,7 @@ impl Log {
         &mut self.segments[last]
     }
 
-    /// The place of the segment that holds `offset`, or would.
+    /// The index of the segment that contains `offset`, or would contain it.
     fn segment_at(&self, offset: i64) -> usize {
         self.segments
             .partition_point(|segment| segment.base <= offset)

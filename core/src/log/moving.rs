@@ -1,11 +1,13 @@
-//! Moving a log to another directory while it is written to (KIP-113).
+//! Moves a live log to another log directory (KIP-113).
 //!
-//! Most of what a log's folder holds stays as it is: sealed segments, snapshots of the producers, and what is written of the
-//! segment that appends go to ([`Log::steady`]). That is copied beside the log's work, and [`Copied`] says what comes next. What
-//! is left is little, and is copied while nothing is written ([`Copied::rest`]).
+//! Most of a log is immutable: sealed segments, producer snapshots and the written part of the
+//! active segment ([`Log::stable_ranges`]). The driver copies those while appends continue, and
+//! [`Copied`] tracks its progress. It then pauses writes and copies the small remainder
+//! ([`Copied::rest`]).
 //!
-//! For a moment both folders then have the partition's name. Each holds a [`Note`] of the move, and [`holder`] says after a crash
-//! which of them the log is in (`docs/adr/0019-moves-between-directories.md`).
+//! For a moment both directories have the partition's name. Each contains a [`MoveMarker`], from
+//! which [`holder`] identifies the current log after a crash
+//! (`docs/adr/0019-moves-between-directories.md`).
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -17,109 +19,114 @@ use bytes::Bytes;
 use ottla_wire::Uuid;
 
 use super::{FileName, Listed, Log, Segment};
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::log_moving::*;
 
-/// How much of a file is copied, and made durable, at a time.
-const PIECE_BYTES: u64 = 16 << 20;
+/// The most bytes copied and synced at a time.
+const CHUNK_BYTES: u64 = 16 << 20;
 
-/// What of a file stays as it is for as long as the log is not cut.
+/// A file prefix that is immutable unless the log is truncated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Steady {
-    /// The file.
+pub struct StableRange {
+    /// The file that the prefix belongs to.
     pub file: FileName,
-    /// Up to there. None: all of it.
+    /// The length of the prefix. `None` means the whole file.
     pub upto: Option<u64>,
 }
 
-/// Some bytes of a file.
+/// A byte range to copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Piece {
-    /// The file.
+pub struct CopyChunk {
+    /// The source and destination file name.
     pub file: FileName,
-    /// Where they begin.
+    /// The start position.
     pub at: u64,
-    /// How many; fewer if the file ends before.
+    /// The maximum length. The file may end earlier.
     pub len: u64,
 }
 
-/// How much a copy has of a log's files, durably.
+/// How much of each file has been durably copied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Copied {
-    files: BTreeMap<FileName, Part>,
+    files: BTreeMap<FileName, FileProgress>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Part {
+struct FileProgress {
     len: u64,
-    is_whole: bool,
+    is_complete: bool,
 }
 
 impl Log {
-    /// What of its files stays as it is. What is not reported written does not: it may be taken back, and other records come
-    /// there instead.
+    /// The immutable parts of the log's files. Unwritten appends are excluded, because they may be
+    /// rolled back and overwritten.
     #[must_use]
-    pub fn steady(&self) -> Vec<Steady> {
+    pub fn stable_ranges(&self) -> Vec<StableRange> {
         let active = self.active();
-        let (mut base, mut size, mut unsure_from) = (active.base, active.size, i64::MAX);
+        let (mut base, mut size, mut unwritten_from) = (active.base, active.size, i64::MAX);
         if let Some(undo) = self.undo.front() {
             (base, size) = (undo.active.base, undo.active.size);
-            unsure_from = undo.first.min(undo.before);
+            unwritten_from = undo.first.min(undo.before);
         }
-        let snapshots = self.snapshots.range(..unsure_from);
+        let snapshots = self.snapshots.range(..unwritten_from);
         let snapshots = snapshots.map(|offset| FileName::ProducerSnapshot(*offset));
         let segments = self.segments.iter();
-        let sealed = segments.take_while(|segment| segment.base < base.min(unsure_from));
+        let sealed = segments.take_while(|segment| segment.base < base.min(unwritten_from));
         let sealed = sealed.flat_map(|segment| {
-            let kept = if segment.has_txn_index() { 4 } else { 3 };
-            segment.files().into_iter().take(kept)
+            let file_count = if segment.has_txn_index() { 4 } else { 3 };
+            segment.files().into_iter().take(file_count)
         });
         let whole = snapshots.chain(sealed);
-        let mut steady: Vec<_> = whole.map(|file| Steady { file, upto: None }).collect();
-        steady.push(Steady {
+        let mut stable_ranges: Vec<_> =
+            whole.map(|file| StableRange { file, upto: None }).collect();
+        stable_ranges.push(StableRange {
             file: FileName::Log(base),
             upto: Some(size),
         });
-        steady
+        stable_ranges
     }
 }
 
 impl Copied {
-    /// What is to be copied next. None if of the segment that is written to no more than `rest` bytes are left, and of all
-    /// others nothing.
+    /// The next chunk to copy. `None` if all other files are complete and at most `rest` bytes of
+    /// the active segment remain.
     #[must_use]
-    pub fn next_piece(&self, steady: &[Steady], rest: u64) -> Option<Piece> {
-        steady.iter().find_map(|&Steady { file, upto }| {
-            let part = self.part(file);
-            let (left, may_be_left) = match upto {
-                Some(upto) => (upto.saturating_sub(part.len), rest),
-                None if part.is_whole => (0, 0),
-                // Its end shows when it is read.
-                None => (PIECE_BYTES, 0),
-            };
-            (left > may_be_left).then(|| Piece {
-                file,
-                at: part.len,
-                len: left.min(PIECE_BYTES),
+    pub fn next_chunk(&self, stable_ranges: &[StableRange], rest: u64) -> Option<CopyChunk> {
+        stable_ranges
+            .iter()
+            .find_map(|&StableRange { file, upto }| {
+                let part = self.part(file);
+                let (left, may_be_left) = match upto {
+                    Some(upto) => (upto.saturating_sub(part.len), rest),
+                    None if part.is_complete => (0, 0),
+                    // The length is unknown until a read comes up short.
+                    None => (CHUNK_BYTES, 0),
+                };
+                (left > may_be_left).then(|| CopyChunk {
+                    file,
+                    at: part.len,
+                    len: left.min(CHUNK_BYTES),
+                })
             })
-        })
     }
 
-    /// So many bytes of a piece were there, and are in the copy.
-    pub fn has_copied(&mut self, piece: Piece, bytes: u64) {
-        let part = Part {
-            len: piece.at + bytes,
-            is_whole: bytes < piece.len,
+    /// Records that `bytes` bytes of `chunk` were copied. A short count marks the file as complete.
+    pub fn has_copied(&mut self, chunk: CopyChunk, bytes: u64) {
+        let part = FileProgress {
+            len: chunk.at + bytes,
+            is_complete: bytes < chunk.len,
         };
-        self.files.insert(piece.file, part);
+        self.files.insert(chunk.file, part);
     }
 
-    /// What the copy lacks of a folder in which nothing changes any more: the files, and from where on.
+    /// The files still to copy once writes are paused, each with its start position.
     #[must_use]
     pub fn rest(&self, listed: &[Listed]) -> Vec<(FileName, u64)> {
         let lacking = files(listed).filter_map(|(file, len)| {
             let part = self.part(file);
             match file {
-                _ if part.is_whole && part.len == len => None,
-                // Nothing is written to a log but behind its end.
+                _ if part.is_complete && part.len == len => None,
+                // Log files are append-only.
                 FileName::Log(_) if part.len <= len => Some((file, part.len)),
                 _ => Some((file, 0)),
             }
@@ -127,17 +134,17 @@ impl Copied {
         lacking.collect()
     }
 
-    /// Copying the rest took too long, and may still go on: gives the files of the copy that are to be removed for that. Those that were
-    /// whole before stay.
+    /// Handles a timeout of the final copy, which may still be running. Returns the destination
+    /// files to remove: all except those that were already complete.
     pub fn keep_whole(&mut self, listed: &[Listed]) -> Vec<FileName> {
-        self.files.retain(|_, part| part.is_whole);
+        self.files.retain(|_, part| part.is_complete);
         let in_copy = files(listed).map(|(file, _)| file);
         in_copy
             .filter(|file| !self.files.contains_key(file))
             .collect()
     }
 
-    /// How many bytes of a log are copied, and up to which offset there is no gap.
+    /// The number of log bytes copied, and the offset below which the copy is complete.
     #[must_use]
     pub fn progress(&self, log: &Log) -> (u64, i64) {
         let len = |segment: &Segment| self.part(FileName::Log(segment.base)).len;
@@ -150,49 +157,50 @@ impl Copied {
         )
     }
 
-    fn part(&self, file: FileName) -> Part {
+    fn part(&self, file: FileName) -> FileProgress {
         self.files.get(&file).copied().unwrap_or_default()
     }
 }
 
-/// What is in the folder of a copy, and not in the log's: it has let go of that since, or of what was begun to be copied. A start
-/// would take it for a part of the log.
+/// Files in the copy that the source has since deleted, including partly copied ones. Recovery
+/// would treat them as part of the log.
 #[must_use]
-pub fn gone(copy: &[Listed], listed: &[Listed]) -> Vec<FileName> {
-    let there: BTreeSet<FileName> = files(listed).map(|(file, _)| file).collect();
+pub fn obsolete_files(copy: &[Listed], listed: &[Listed]) -> Vec<FileName> {
+    let in_source: BTreeSet<FileName> = files(listed).map(|(file, _)| file).collect();
     let in_copy = files(copy).map(|(file, _)| file);
-    in_copy.filter(|file| !there.contains(file)).collect()
+    in_copy.filter(|file| !in_source.contains(file)).collect()
 }
 
-/// The log's files in a folder, with their lengths. What bears a mark is on its way out.
+/// The log's files with their lengths, excluding files with a suffix.
 fn files(listed: &[Listed]) -> impl Iterator<Item = (FileName, u64)> {
     listed.iter().filter_map(|listed| {
-        let (file, mark) = FileName::parse(&listed.name)?;
-        mark.is_none().then_some((file, listed.len))
+        let (file, suffix) = FileName::parse(&listed.name)?;
+        suffix.is_none().then_some((file, listed.len))
     })
 }
 
-/// The file that a [`Note`] stands in. Kafka passes over files of other names than its own.
-pub const NOTE: &str = "ottla-move";
+/// The file that stores a [`MoveMarker`]. Kafka ignores files with unknown names.
+pub const MOVE_MARKER_FILE: &str = "ottla-move";
 
-/// What a partition's folder says of the last move that it was part of.
+/// A partition directory's record of the last move that it took part in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Note {
-    /// Which move: the folder that was moved says the same as its copy.
+pub struct MoveMarker {
+    /// Identifies the move. The source and the destination have the same id.
     pub id: Uuid,
-    /// The log went on in this folder when the other one may have had the partition's name as well.
+    /// Whether the log resumed in this directory while the other may also have had the partition's
+    /// name.
     pub went_on: bool,
 }
 
-impl Note {
-    /// As it stands in its file.
+impl MoveMarker {
+    /// Encodes the marker in the file format.
     #[must_use]
     pub fn format(&self) -> Bytes {
         let Self { id, went_on } = self;
         format!("version: 0\nmove_id: {id}\nwent_on: {went_on}\n").into()
     }
 
-    /// Reads a file. None if there is something else in it.
+    /// Parses a marker file. `None` if it is malformed.
     #[must_use]
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let mut lines = core::str::from_utf8(bytes).ok()?.lines();
@@ -209,17 +217,17 @@ fn value<'a>(line: Option<&'a str>, key: &str) -> Option<&'a str> {
     line?.strip_prefix(key)?.strip_prefix(": ")
 }
 
-/// Which of two folders that have one partition's name its log is in, by their notes. None if they are not of one move: then it
-/// is for the owner to say.
+/// The index of the current log among two directories with the same partition name. `None` if the
+/// markers do not decide it, in which case the operator must.
 #[must_use]
-pub fn holder(notes: [Option<Note>; 2]) -> Option<usize> {
-    let [one, other] = notes;
+pub fn holder(markers: [Option<MoveMarker>; 2]) -> Option<usize> {
+    let [one, other] = markers;
     let (one, other) = (one?, other?);
     match (one.went_on, other.went_on) {
         _ if one.id != other.id => None,
         (true, true) => None,
         (false, true) => Some(1),
-        // Where neither went on, both have all that there was.
+        // If the log resumed in neither, both are complete.
         (_, false) => Some(0),
     }
 }
@@ -230,48 +238,47 @@ mod tests {
 
     const ID: Uuid = Uuid::from_parts(7, 7);
 
-    /// Golden bytes: a move that an earlier version began may be judged by a later one.
+    /// Golden bytes: a later version must be able to recover a move that an earlier one started.
     #[test]
-    fn a_note_has_its_bytes_and_what_is_none_says_nothing() {
-        let note = Note {
+    fn marker_matches_golden_bytes_and_malformed_markers_are_rejected() {
+        let marker = MoveMarker {
             id: ID,
             went_on: true,
         };
-        let bytes = note.format();
+        let bytes = marker.format();
         assert_eq!(
             bytes,
             "version: 0\nmove_id: AAAAAAAAAAcAAAAAAAAABw\nwent_on: true\n"
         );
-        assert_eq!(Note::parse(&bytes), Some(note));
+        assert_eq!(MoveMarker::parse(&bytes), Some(marker));
         for other in [
             "",
             "version: 1\nmove_id: AAAAAAAAAAcAAAAAAAAABw\nwent_on: true\n",
             "version: 0\nmove_id: AAAA\nwent_on: true\n",
             "version: 0\nmove_id: AAAAAAAAAAcAAAAAAAAABw\n",
         ] {
-            assert_eq!(Note::parse(other.as_bytes()), None, "{other}");
+            assert_eq!(MoveMarker::parse(other.as_bytes()), None, "{other}");
         }
     }
 
     #[test]
-    fn the_folder_in_which_a_log_went_on_holds_it_and_folders_of_no_common_move_are_the_owners_to_judge()
-     {
-        let note = |went_on| Some(Note { id: ID, went_on });
-        let of_another = Some(Note {
+    fn holder_picks_the_resumed_directory_and_rejects_unrelated_markers() {
+        let marker = |went_on| Some(MoveMarker { id: ID, went_on });
+        let of_another = Some(MoveMarker {
             id: Uuid::from_parts(8, 8),
             went_on: true,
         });
-        for (notes, expected) in [
-            ([note(false), note(false)], Some(0)),
-            ([note(true), note(false)], Some(0)),
-            ([note(false), note(true)], Some(1)),
-            ([note(true), note(true)], None),
-            ([note(false), of_another], None),
-            ([note(true), None], None),
-            ([None, note(false)], None),
+        for (markers, expected) in [
+            ([marker(false), marker(false)], Some(0)),
+            ([marker(true), marker(false)], Some(0)),
+            ([marker(false), marker(true)], Some(1)),
+            ([marker(true), marker(true)], None),
+            ([marker(false), of_another], None),
+            ([marker(true), None], None),
+            ([None, marker(false)], None),
             ([None, None], None),
         ] {
-            assert_eq!(holder(notes), expected, "{notes:?}");
+            assert_eq!(holder(markers), expected, "{markers:?}");
         }
     }
 }

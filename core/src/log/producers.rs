@@ -1,11 +1,10 @@
-//! What is remembered of the producers that wrote to a log, so that a repeated batch is answered and
-//! not written again, a lost one is noticed, and a fenced one is refused (KIP-98, KIP-360, KIP-447,
-//! KIP-890).
+//! Producer state (Kafka's `ProducerStateManager`): detects duplicate batches, sequence gaps and
+//! fenced producers (KIP-98, KIP-360, KIP-447, KIP-890).
 //!
-//! State is a fold over the log's batches: replaying them from any snapshot gives the same answers.
-//! Each change is recorded in a [`ProducerUndo`], so that an append whose write fails leaves no
-//! trace. Transactions are followed as far as the log needs: where each open one began (the
-//! first unstable offset), and which ended by a marker that is not yet below the high watermark.
+//! The state is a fold over the log's batches, so replaying from any snapshot gives the same
+//! result. Each change is recorded in a [`ProducerUndo`], so that a failed append can be rolled
+//! back. For transactions, the log tracks the first offset of each open one, and the completed ones
+//! whose markers are not yet below the high watermark.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -16,20 +15,20 @@ use crate::{
     time::{Duration, Timestamp},
 };
 
-/// A batch of a producer's, as remembered.
+/// One of a producer's most recent batches, retained for duplicate detection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeptBatch {
-    /// Its last sequence number.
+pub struct BatchMetadata {
+    /// The sequence number of the last record.
     pub last_sequence: i32,
-    /// Its last offset.
+    /// The offset of the last record.
     pub last_offset: i64,
-    /// Its last offset less its first.
+    /// The last offset minus the first offset.
     pub offset_delta: i32,
-    /// Its largest timestamp.
+    /// The batch's max timestamp.
     pub timestamp: i64,
 }
 
-impl KeptBatch {
+impl BatchMetadata {
     const NONE: Self = Self {
         last_sequence: -1,
         last_offset: -1,
@@ -37,7 +36,7 @@ impl KeptBatch {
         timestamp: -1,
     };
 
-    /// Its first sequence number; sequence numbers go round from `i32::MAX` to 0.
+    /// The sequence number of the first record. Sequence numbers wrap from `i32::MAX` to 0.
     #[must_use]
     pub fn first_sequence(&self) -> i32 {
         let first = i64::from(self.last_sequence) - i64::from(self.offset_delta);
@@ -48,26 +47,26 @@ impl KeptBatch {
         }
     }
 
-    /// Its first offset.
+    /// The offset of the first record.
     #[must_use]
     pub fn first_offset(&self) -> i64 {
         self.last_offset - i64::from(self.offset_delta)
     }
 }
 
-/// A producer.
+/// The state of one producer on one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerEntry {
-    /// Its epoch; -1 before the first batch.
+    /// The producer epoch, or -1 before the first batch.
     pub producer_epoch: i16,
-    /// The epoch of the coordinator that last ended a transaction of its; -1 if none did.
+    /// The coordinator epoch of the last transaction marker, or -1.
     pub coordinator_epoch: i32,
-    /// When it last wrote: by the broker's clock, or by what it wrote if that is later.
+    /// The time of the last append: the later of the broker's clock and the batch's timestamp.
     pub last_timestamp: i64,
-    /// Where its open transaction began.
+    /// The first offset of the open transaction, if any.
     pub current_txn_first_offset: Option<i64>,
-    kept: [KeptBatch; PRODUCER_BATCHES_KEPT],
-    kept_count: u8,
+    recent: [BatchMetadata; PRODUCER_BATCHES_KEPT],
+    recent_count: u8,
 }
 
 impl ProducerEntry {
@@ -76,18 +75,18 @@ impl ProducerEntry {
         coordinator_epoch: -1,
         last_timestamp: -1,
         current_txn_first_offset: None,
-        kept: [KeptBatch::NONE; PRODUCER_BATCHES_KEPT],
-        kept_count: 0,
+        recent: [BatchMetadata::NONE; PRODUCER_BATCHES_KEPT],
+        recent_count: 0,
     };
 
-    /// A producer as one entry of a snapshot holds it: with one batch.
+    /// Builds the state from one snapshot entry, which holds at most one batch.
     #[must_use]
     pub fn from_snapshot(
         producer_epoch: i16,
         coordinator_epoch: i32,
         last_timestamp: i64,
         current_txn_first_offset: Option<i64>,
-        last: Option<KeptBatch>,
+        last: Option<BatchMetadata>,
     ) -> Self {
         let mut entry = Self {
             producer_epoch,
@@ -97,37 +96,37 @@ impl ProducerEntry {
             ..Self::EMPTY
         };
         if let Some(batch) = last {
-            entry.keep(batch);
+            entry.push_batch(batch);
         }
         entry
     }
 
-    /// This entry with the batches of `before`, the entry that stands before it in a snapshot.
+    /// Prepends the batches of `before`, the same producer's preceding snapshot entry.
     #[must_use]
-    pub fn behind(self, before: &Self) -> Self {
+    pub fn merged_after(self, before: &Self) -> Self {
         if before.producer_epoch != self.producer_epoch {
             return self;
         }
         let mut entry = Self {
-            kept: before.kept,
-            kept_count: before.kept_count,
+            recent: before.recent,
+            recent_count: before.recent_count,
             ..self
         };
         for batch in self.batches() {
-            entry.keep(*batch);
+            entry.push_batch(*batch);
         }
         entry
     }
 
-    /// Its last batches of this epoch, oldest first.
+    /// The most recent batches of the current epoch, oldest first.
     #[must_use]
-    pub fn batches(&self) -> &[KeptBatch] {
-        &self.kept[..usize::from(self.kept_count)]
+    pub fn batches(&self) -> &[BatchMetadata] {
+        &self.recent[..usize::from(self.recent_count)]
     }
 
-    /// Its last batch of this epoch.
+    /// The most recent batch of the current epoch.
     #[must_use]
-    pub fn last_batch(&self) -> Option<&KeptBatch> {
+    pub fn last_batch(&self) -> Option<&BatchMetadata> {
         self.batches().last()
     }
 
@@ -137,22 +136,22 @@ impl ProducerEntry {
         self.last_batch().map_or(-1, |batch| batch.last_sequence)
     }
 
-    fn keep(&mut self, batch: KeptBatch) {
-        let count = usize::from(self.kept_count);
+    fn push_batch(&mut self, batch: BatchMetadata) {
+        let count = usize::from(self.recent_count);
         if count == PRODUCER_BATCHES_KEPT {
-            self.kept.copy_within(1.., 0);
-            self.kept[count - 1] = batch;
+            self.recent.copy_within(1.., 0);
+            self.recent[count - 1] = batch;
         } else {
-            self.kept[count] = batch;
-            self.kept_count += 1;
+            self.recent[count] = batch;
+            self.recent_count += 1;
         }
     }
 
     fn set_epoch(&mut self, epoch: i16) {
         if self.producer_epoch != epoch {
             self.producer_epoch = epoch;
-            self.kept = [KeptBatch::NONE; PRODUCER_BATCHES_KEPT];
-            self.kept_count = 0;
+            self.recent = [BatchMetadata::NONE; PRODUCER_BATCHES_KEPT];
+            self.recent_count = 0;
         }
     }
 
@@ -163,48 +162,46 @@ impl ProducerEntry {
     }
 }
 
-/// Why a producer's batch is refused.
+/// Why a producer's batch is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProducerError {
     /// `INVALID_PRODUCER_EPOCH`: a newer incarnation of the producer has written.
-    #[error("producer {producer_id} has epoch {current}, the batch {got}")]
+    #[error("producer {producer_id} has epoch {current}, but the batch has epoch {got}")]
     InvalidProducerEpoch {
-        /// Whose batch.
+        /// The batch's producer id.
         producer_id: i64,
-        /// The epoch known.
+        /// The current producer epoch.
         current: i16,
-        /// The batch's.
+        /// The producer epoch in the batch.
         got: i16,
     },
-    /// `OUT_OF_ORDER_SEQUENCE_NUMBER`: a batch before this one is missing, or the batch is an old
-    /// one that is no longer remembered.
+    /// `OUT_OF_ORDER_SEQUENCE_NUMBER`: an earlier batch is missing, or this is a duplicate too old
+    /// to be recognised.
     #[error("producer {producer_id} is at sequence {last}, the batch begins at {got}")]
     OutOfOrderSequence {
-        /// Whose batch.
+        /// The batch's producer id.
         producer_id: i64,
         /// The last sequence number known, or -1.
         last: i32,
-        /// The batch's first.
+        /// The batch's base sequence.
         got: i32,
     },
-    /// `INVALID_TXN_STATE`: a plain batch while the producer's transaction is open.
+    /// `INVALID_TXN_STATE`: a non-transactional batch while the producer's transaction is open.
     #[error("producer {producer_id} has a transaction open since offset {first_offset}")]
     InvalidTxnState {
-        /// Whose batch.
+        /// The batch's producer id.
         producer_id: i64,
-        /// Where its transaction began.
+        /// The first offset of the open transaction.
         first_offset: i64,
     },
     /// `TRANSACTION_COORDINATOR_FENCED`: a newer coordinator has written a marker.
-    #[error(
-        "producer {producer_id} has a marker of coordinator epoch {current}, this one is of {got}"
-    )]
+    #[error("producer {producer_id} has coordinator epoch {current}, but the marker has {got}")]
     TransactionCoordinatorFenced {
-        /// Whose transaction.
+        /// The marker's producer id.
         producer_id: i64,
-        /// The coordinator's epoch known.
+        /// The current coordinator epoch.
         current: i32,
-        /// The marker's.
+        /// The coordinator epoch in the marker.
         got: i32,
     },
 }
@@ -212,19 +209,20 @@ pub enum ProducerError {
 /// A transaction that a marker has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompletedTxn {
-    /// Whose it was.
+    /// The transaction's producer.
     pub producer_id: i64,
-    /// Its first record.
+    /// The offset of its first record.
     pub first_offset: i64,
-    /// Its marker.
+    /// The offset of its marker.
     pub last_offset: i64,
     /// Whether it was aborted.
     pub aborted: bool,
-    /// The last stable offset once it is ended: where the first transaction still open began, or behind the marker.
+    /// The last stable offset after completion: the first offset of the oldest open transaction, or
+    /// the offset after the marker.
     pub last_stable_offset: i64,
 }
 
-/// How to take back one batch's effect on its producer.
+/// The state needed to roll back one batch's change to its producer.
 #[derive(Clone, Debug)]
 pub struct ProducerUndo {
     producer_id: i64,
@@ -237,14 +235,15 @@ pub struct ProducerUndo {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Producers {
     entries: BTreeMap<i64, ProducerEntry>,
-    /// First offset of each open transaction, and whose it is.
+    /// The producer id of each open transaction, by first offset.
     open: BTreeMap<i64, i64>,
-    /// First offset and marker of each transaction that ended at or above the high watermark.
+    /// The marker offset of each transaction completed at or above the high watermark, by first
+    /// offset.
     unreplicated: BTreeMap<i64, i64>,
 }
 
 impl Producers {
-    /// The producers of a snapshot, less those that are long idle.
+    /// Loads a snapshot, dropping expired producers.
     #[must_use]
     pub fn from_snapshot(
         entries: impl IntoIterator<Item = (i64, ProducerEntry)>,
@@ -271,15 +270,15 @@ impl Producers {
         self.entries.iter().map(|(&id, entry)| (id, entry))
     }
 
-    /// One producer.
+    /// The producer's state, unless it is unknown or has expired.
     #[must_use]
     pub fn get(&self, producer_id: i64) -> Option<&ProducerEntry> {
         self.entries.get(&producer_id)
     }
 
-    /// The batch that `header` repeats, if it is among those remembered.
+    /// The retained batch that `header` duplicates, if any.
     #[must_use]
-    pub fn duplicate(&self, header: &BatchHeader) -> Option<KeptBatch> {
+    pub fn duplicate(&self, header: &BatchHeader) -> Option<BatchMetadata> {
         let entry = self.entries.get(&header.producer_id)?;
         if entry.producer_epoch != header.producer_epoch || header.attributes.is_control() {
             return None;
@@ -287,15 +286,15 @@ impl Producers {
         entry
             .batches()
             .iter()
-            .find(|kept| {
-                kept.first_sequence() == header.base_sequence
-                    && kept.last_sequence == header.last_sequence()
+            .find(|recent| {
+                recent.first_sequence() == header.base_sequence
+                    && recent.last_sequence == header.last_sequence()
             })
             .copied()
     }
 
-    /// The first offset that a reader of committed records may not see: where the first transaction
-    /// begins that is open or whose marker is not below the high watermark.
+    /// The first offset of the oldest transaction that is open or whose marker is not below the
+    /// high watermark. `read_committed` consumers cannot read from there on.
     #[must_use]
     pub fn first_unstable_offset(&self) -> Option<i64> {
         let open = self.open.keys().next().copied();
@@ -303,19 +302,19 @@ impl Producers {
         open.into_iter().chain(ended).min()
     }
 
-    /// Where the first open transaction began, and whose it is.
+    /// The first offset and producer id of the oldest open transaction.
     #[must_use]
     pub fn first_open_transaction(&self) -> Option<(i64, i64)> {
         self.open.iter().next().map(|(&first, &id)| (first, id))
     }
 
-    /// Folds in a batch that takes offsets `base..=last`. `header` may still bear the producer's own offsets;
-    /// `timestamp` is what its largest will be, and `now` the broker's time. On success `undo` has one more entry; on
-    /// failure nothing has changed.
+    /// Applies a batch with offsets `base..=last`; `header` may still have the producer's offsets.
+    /// `timestamp` is the batch's final max timestamp, and `now` the broker's time. Pushes one
+    /// entry to `undo` on success, and changes nothing on failure.
     ///
     /// # Errors
-    /// If the producer may not write this batch. Never for [`Origin::Replication`]: what the leader
-    /// took is taken.
+    /// If the batch conflicts with the producer's state. Never for [`Origin::Replication`], since
+    /// the leader has already accepted the batch.
     pub fn apply(
         &mut self,
         header: &BatchHeader,
@@ -355,7 +354,7 @@ impl Producers {
                 &mut record,
             )?
         } else {
-            self.data(
+            self.apply_data_batch(
                 &mut entry,
                 header,
                 (base, last),
@@ -365,17 +364,17 @@ impl Producers {
             )?;
             None
         };
-        // Records may bear times of long ago, and their producer is not idle.
+        // A producer that writes old timestamps is not idle.
         entry.last_timestamp = entry.last_timestamp.max(now.0);
         if before.is_none() {
-            self.make_room();
+            self.evict_if_full();
         }
         self.entries.insert(producer_id, entry);
         undo.push(record);
         Ok(completed)
     }
 
-    fn data(
+    fn apply_data_batch(
         &mut self,
         entry: &mut ProducerEntry,
         header: &BatchHeader,
@@ -389,7 +388,7 @@ impl Producers {
             check_sequence(entry, header)?;
         }
         entry.set_epoch(header.producer_epoch);
-        entry.keep(KeptBatch {
+        entry.push_batch(BatchMetadata {
             last_sequence: header.last_sequence(),
             last_offset: last,
             offset_delta: (last - base) as i32,
@@ -398,7 +397,8 @@ impl Producers {
         entry.last_timestamp = timestamp;
         match entry.current_txn_first_offset {
             Some(first_offset) if !header.attributes.is_transactional() => {
-                // A log may hold such a batch from a time before this rule; replaying it must not fail.
+                // A log written before this rule may contain such a batch, and replaying it must
+                // not fail.
                 if origin != Origin::Replication {
                     return Err(ProducerError::InvalidTxnState {
                         producer_id,
@@ -438,7 +438,7 @@ impl Producers {
         entry.set_epoch(header.producer_epoch);
         entry.coordinator_epoch = marker.coordinator_epoch;
         entry.last_timestamp = timestamp;
-        // A marker without records before it changes nothing that readers see.
+        // The marker of an empty transaction does not affect consumers.
         let Some(first_offset) = ended else {
             return Ok(None);
         };
@@ -455,7 +455,7 @@ impl Producers {
         }))
     }
 
-    /// Takes back what [`Self::apply`] recorded; newest first.
+    /// Rolls back one [`Self::apply`]. Must be called newest first.
     pub fn undo(&mut self, undo: ProducerUndo) {
         if let Some(first) = undo.opened {
             self.open.remove(&first);
@@ -470,7 +470,7 @@ impl Producers {
         };
     }
 
-    /// Everything below is on the in-sync replicas: transactions that ended there are stable.
+    /// Makes transactions that completed below `high_watermark` stable.
     pub fn on_high_watermark(&mut self, high_watermark: i64) {
         self.unreplicated
             .retain(|_, &mut marker| marker >= high_watermark);
@@ -482,7 +482,7 @@ impl Producers {
             .retain(|_, entry| !entry.expired(now, expiration));
     }
 
-    /// When the next producer becomes expired (wall clock), if nothing is written until then.
+    /// The last append time of the producer that will expire first.
     #[must_use]
     pub fn oldest_timestamp(&self) -> Option<Timestamp> {
         let idle = self
@@ -492,8 +492,8 @@ impl Producers {
         idle.map(|entry| Timestamp(entry.last_timestamp)).min()
     }
 
-    /// Makes room for one more. Forgets those idle longest, an eighth at once.
-    fn make_room(&mut self) {
+    /// At the producer limit, evicts the eighth of the producers that has been idle longest.
+    fn evict_if_full(&mut self) {
         if self.entries.len() < PRODUCERS_PER_PARTITION_MAX {
             return;
         }
@@ -502,7 +502,7 @@ impl Producers {
             .iter()
             .filter(|(_, entry)| entry.current_txn_first_offset.is_none())
             .map(|(&id, entry)| {
-                // Those that were read from the log have one time.
+                // Producers replayed from the log share one timestamp, so break ties by offset.
                 let last = entry.last_batch().map(|batch| batch.last_offset);
                 (entry.last_timestamp, last, id)
             })
@@ -517,12 +517,12 @@ impl Producers {
 /// Whether a client's batch follows the producer's last one.
 fn check_sequence(entry: &ProducerEntry, header: &BatchHeader) -> Result<(), ProducerError> {
     let got = header.base_sequence;
-    let refused = ProducerError::OutOfOrderSequence {
+    let error = ProducerError::OutOfOrderSequence {
         producer_id: header.producer_id,
         last: entry.last_sequence(),
         got,
     };
-    // Nothing is known of it (all its records are deleted, or it is new): any sequence number will do.
+    // An unknown producer (new, or with all records deleted) may start at any sequence number.
     if entry.producer_epoch < 0 {
         return Ok(());
     }
@@ -536,5 +536,5 @@ fn check_sequence(entry: &ProducerEntry, header: &BatchHeader) -> Result<(), Pro
         return Ok(());
     }
     marks::SEQUENCE_GAP_REFUSED.reach();
-    Err(refused)
+    Err(error)
 }

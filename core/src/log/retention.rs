@@ -1,7 +1,7 @@
-//! Letting go of old records, and stopping cleanly.
+//! Retention, the log start offset, and clean shutdown.
 //!
-//! Whole segments go, oldest first, and only what lies below the high watermark: retention never takes what
-//! is not replicated. The producers forget their batches on their own time, not with the segments.
+//! Retention deletes whole segments, oldest first, and only below the high watermark, so it never
+//! deletes unreplicated records. Producer state expires independently of segments.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
@@ -13,49 +13,49 @@ use super::{
 };
 use crate::{marks, time::Timestamp};
 
-/// Segments that one call lets go: each takes the disk a while, and writes wait for all of them.
-const SEGMENTS_AT_ONCE: usize = 16;
+/// The most segments deleted per call. Each deletion takes time, and writes wait for all of them.
+const SEGMENTS_PER_ROUND: usize = 16;
 
-/// Why the log's start cannot be moved there.
+/// Why the log start offset cannot advance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogStartError {
-    /// `OFFSET_OUT_OF_RANGE`: it lies above the high watermark.
-    #[error("offset {got} lies above the high watermark {high_watermark}")]
+    /// `OFFSET_OUT_OF_RANGE`: the offset is above the high watermark.
+    #[error("offset {got} is above the high watermark {high_watermark}")]
     AboveHighWatermark {
-        /// The offset asked for.
+        /// The requested log start offset.
         got: i64,
-        /// The high watermark.
+        /// The largest valid log start offset.
         high_watermark: i64,
     },
 }
 
-/// What retention did.
+/// The result of one retention round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Retained {
-    /// How many segments go.
+    /// The number of segments deleted.
     pub segments: usize,
-    /// How many bytes of log go.
+    /// The log bytes deleted.
     pub bytes: u64,
-    /// Whether the active segment was sealed, because it is to go too.
+    /// Whether the active segment was rolled so that it can be deleted too.
     pub rolled: bool,
-    /// Whether others are to go as well, with the next call.
+    /// Whether more segments are due for deletion in the next call.
     pub more: bool,
 }
 
 impl Log {
-    /// Lets go of segments that are past `retention.ms` or `retention.bytes`, or lie below the log's start,
-    /// and do not reach above `high_watermark`. Moves the log's start; the driver checkpoints it.
+    /// Deletes segments below `high_watermark` that exceed `retention.ms` or `retention.bytes`, or
+    /// are below the log start offset. Advances the log start offset, which the driver checkpoints.
     ///
-    /// The active segment is sealed if its time has come. That takes room on the disk, so it is done and
-    /// undone as an append is ([`Log::written`]); the segment goes with the call after that.
+    /// An expired active segment is rolled first. A roll needs disk space, so it is completed or
+    /// rolled back like an append ([`Log::written`]). The next call deletes the segment.
     pub fn retain(
         &mut self,
         now: Timestamp,
         high_watermark: i64,
         out: &mut Vec<Effect>,
     ) -> Retained {
-        // An append that may yet be undone must find its segment again.
-        let held = self.undo.front().map_or(i64::MAX, |undo| undo.active.base);
+        // Keep the segment that a pending rollback would return to.
+        let pinned_from = self.undo.front().map_or(i64::MAX, |undo| undo.active.base);
         let mut excess = self.excess_bytes(high_watermark);
         let mut count = 0;
         let mut bytes = 0;
@@ -67,13 +67,14 @@ impl Log {
             let below_start = end <= self.log_start && !last;
             let oversize = excess.is_some_and(|excess| excess >= segment.size);
             let too_old = self.is_too_old(now, segment, next);
-            let gone = below_start || too_old || oversize;
-            // Kafka's cleaner leaves empty ones among the others.
+            let expired = below_start || too_old || oversize;
+            // Only an empty active segment stops deletion. Kafka's cleaner leaves empty sealed
+            // ones.
             let unused = last && segment.size == 0;
-            if !gone || end > high_watermark || segment.base >= held || unused {
+            if !expired || end > high_watermark || segment.base >= pinned_from || unused {
                 break;
             }
-            if count == SEGMENTS_AT_ONCE {
+            if count == SEGMENTS_PER_ROUND {
                 more = true;
                 break;
             }
@@ -88,7 +89,7 @@ impl Log {
                 (_, true) => marks::SEGMENT_DELETED_BY_TIME.reach(),
                 _ => marks::SEGMENT_DELETED_BY_SIZE.reach(),
             }
-            // Whatever it goes for, the log is smaller without it.
+            // Every deletion reduces the excess size, whatever its reason.
             excess = excess.and_then(|excess| excess.checked_sub(segment.size));
             count += 1;
             bytes += segment.size;
@@ -106,20 +107,25 @@ impl Log {
         }
     }
 
-    /// Begins a segment at the log's end, in such a way that it can be taken back.
+    /// Rolls at the log end offset, with an undo record.
     fn seal_active(&mut self, now: Timestamp, out: &mut Vec<Effect>) {
-        let (end, active) = (self.log_end, self.active().mark());
+        let (end, active) = (self.log_end, self.active().savepoint());
         let summaries = self.summaries;
-        let made = self.roll(now, end, out);
-        self.undo
-            .push_back(Undo::of_roll(end, active, made.then_some(end), summaries));
+        let wrote_snapshot = self.roll(now, end, out);
+        self.undo.push_back(Undo::of_roll(
+            end,
+            active,
+            wrote_snapshot.then_some(end),
+            summaries,
+        ));
     }
 
-    /// Makes `offset` the first that can be read (`DeleteRecords`, or a leader's log start); does nothing if it
-    /// is not higher than it is. Segments below it go with the next [`Log::retain`].
+    /// Advances the log start offset, for `DeleteRecords` or to follow the leader. Returns false if
+    /// `offset` is not above the current one. The next [`Log::retain`] deletes the segments below
+    /// it.
     ///
     /// # Errors
-    /// If it lies above the high watermark.
+    /// If `offset` is above the high watermark.
     pub fn advance_log_start(
         &mut self,
         offset: i64,
@@ -152,14 +158,14 @@ impl Log {
             .expire(now, self.config.producer_id_expiration);
     }
 
-    /// Makes the log ready for a clean stop: everything durable, indexes complete, and a snapshot of
-    /// the producers at the log's end, so that it opens without reading any record. To be called when
-    /// everything is written; appends after it are allowed, the log is then merely not clean.
+    /// Prepares a clean shutdown: completes the indexes, syncs everything and snapshots the
+    /// producer state, so that the log reopens without a replay. All appends must be written. Later
+    /// appends are allowed, but make the log unclean again.
     pub fn close(&mut self, out: &mut Vec<Effect>) {
         self.finish_indexes(out);
         out.extend(roll::sync_segment(self.active()));
         if !self.snapshots.contains(&self.log_end) {
-            self.name_txn_index(out);
+            self.sync_txn_index_entry(out);
             self.push_snapshot(self.log_end, out);
         }
         if core::mem::take(&mut self.summaries_missing) {
@@ -168,7 +174,7 @@ impl Log {
         out.push(Effect::SyncDir);
     }
 
-    /// Writes the file of summaries anew.
+    /// Rewrites the summary file.
     fn all_summaries(&mut self) -> Effect {
         let sealed = self.segments.iter().rev().skip(1).rev();
         let summaries: Vec<Summary> = sealed.map(Summary::of).collect();
@@ -181,7 +187,8 @@ impl Log {
 
     fn is_too_old(&self, now: Timestamp, segment: &Segment, next: Option<&Segment>) -> bool {
         let retention = self.config.retention_ms.filter(|_| self.config.delete);
-        // One without any timestamp was written to until the next one was begun, as far as this node knows.
+        // For a segment without timestamps, the next segment's creation time approximates the last
+        // write.
         let newest = match (segment.largest.timestamp, next) {
             (largest @ 0.., _) => largest,
             (_, Some(next)) => next.created.0,
@@ -192,21 +199,21 @@ impl Log {
         })
     }
 
-    /// Bytes above `retention.bytes`. What lies above the high watermark may yet be lost, and then more
-    /// would be gone than was to go.
+    /// The bytes in excess of `retention.bytes`. Records above the high watermark are not counted:
+    /// they may still be truncated, and retention would then have deleted too much.
     fn excess_bytes(&self, high_watermark: i64) -> Option<u64> {
         let kept = self.config.retention_bytes.filter(|_| self.config.delete)?;
         self.bytes_below(high_watermark).checked_sub(kept)
     }
 
-    /// Bytes of log below an offset. Fewer where that lies further from the end than batches are remembered:
-    /// its segment does not count then.
+    /// The log bytes below `upto`. If the position of `upto` is not cached, its whole segment is
+    /// excluded.
     fn bytes_below(&self, upto: i64) -> u64 {
         if upto >= self.log_end {
             return self.size();
         }
         let at = self.recent.partition_point(|batch| batch.last < upto);
-        // Before the first that is remembered there may be others.
+        // The oldest cached batch may not be the first one that reaches `upto`.
         let batch = self.recent.get(at).filter(|_| at > 0);
         let (segment, position) = match batch {
             Some(batch) => (batch.segment, batch.position),
@@ -217,8 +224,8 @@ impl Log {
         self.size() - above.map(Segment::size).sum::<u64>() + position
     }
 
-    /// Lets go of snapshots within segments that were sealed before the last sealed one: recovery
-    /// seldom begins there, and can do without.
+    /// Deletes mid-segment snapshots older than the last sealed segment. Recovery rarely starts
+    /// there, and works without them.
     fn delete_snapshots_within_sealed(&mut self, out: &mut Vec<Effect>) {
         let before = self.segments.len().saturating_sub(2);
         let bases: BTreeSet<i64> = self.segments.iter().map(|segment| segment.base).collect();
@@ -226,10 +233,10 @@ impl Log {
             return;
         };
         let within = |offset: &i64| *offset < below && !bases.contains(offset);
-        let gone: Vec<i64> = self.snapshots.iter().copied().filter(within).collect();
-        if !gone.is_empty() {
-            self.snapshots.retain(|offset| !gone.contains(offset));
-            let files = gone.into_iter().map(FileName::ProducerSnapshot);
+        let obsolete: Vec<i64> = self.snapshots.iter().copied().filter(within).collect();
+        if !obsolete.is_empty() {
+            self.snapshots.retain(|offset| !obsolete.contains(offset));
+            let files = obsolete.into_iter().map(FileName::ProducerSnapshot);
             out.push(Effect::Delete(files.collect()));
         }
     }
@@ -252,7 +259,8 @@ impl Log {
         for segment in self.segments.drain(..count) {
             self.sealed_bytes -= segment.size;
             files.extend(segment.files());
-            // One after the other, each for good: of several a loss of power takes any, and leaves a gap.
+            // Sync after each deletion. A power loss may keep any subset of unsynced deletions,
+            // which would leave a gap.
             out.extend([Effect::Delete(core::mem::take(&mut files)), Effect::SyncDir]);
         }
         self.log_start = self.log_start.max(first);

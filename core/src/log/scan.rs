@@ -1,13 +1,13 @@
-//! Walking a log file batch by batch, in chunks that somebody else reads.
+//! Scans a log file batch by batch, in chunks that the driver reads.
 //!
-//! Every batch that a scan gives has a plausible header, whole bytes and a matching checksum, and its
-//! offsets rise; anything else ends the scan with what is wrong and where. Recovery, truncation
-//! and the rebuilding of producers all read through it, so damage is noticed whoever meets it.
+//! Every returned batch is complete and has a plausible header, a valid checksum and increasing
+//! offsets. Otherwise the scan ends with the position and kind of corruption. Recovery, truncation
+//! and producer state replay all use it, so each of them detects corruption.
 
 use bytes::Bytes;
 
 use super::{
-    FileName, Mark,
+    FileName, FileSuffix,
     read::{Damage, header_at, header_bytes},
 };
 use crate::{
@@ -15,24 +15,24 @@ use crate::{
     limits::{SCAN_CHUNK_BYTES, SEGMENT_OFFSETS_MAX},
 };
 
-/// Bytes that are wanted from a file: exactly `len` of them unless the file ends before.
+/// A read for the driver to execute. It returns exactly `len` bytes unless the file ends earlier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// The file.
+    /// The file to read.
     pub file: FileName,
-    /// A mark on its name.
-    pub mark: Option<Mark>,
-    /// From where.
+    /// The suffix on the file name, if any.
+    pub mark: Option<FileSuffix>,
+    /// The start position.
     pub at: u64,
-    /// How many. Bounded by [`SCAN_CHUNK_BYTES`], a batch's size, or a small file's.
+    /// The length. Bounded by [`SCAN_CHUNK_BYTES`], a batch's size or a small file's size.
     pub len: usize,
 }
 
-/// A scan of one log file, from a batch on to an end.
+/// A scan of a byte range of one log file, starting at a batch boundary.
 #[derive(Debug)]
 pub(super) struct Scan {
     file: FileName,
-    mark: Option<Mark>,
+    mark: Option<FileSuffix>,
     /// Position of the next batch.
     pub(super) at: u64,
     end: u64,
@@ -43,7 +43,7 @@ pub(super) struct Scan {
     requested: usize,
 }
 
-/// What a scan met next.
+/// The result of one scan step.
 #[derive(Debug)]
 pub(super) enum Scanned {
     Batch {
@@ -51,7 +51,7 @@ pub(super) enum Scanned {
         bytes: Bytes,
         position: u64,
     },
-    /// Give these bytes to [`Scan::supply`].
+    /// Read these bytes and pass them to [`Scan::supply`].
     Need(Request),
     End,
     Damaged {
@@ -61,7 +61,13 @@ pub(super) enum Scanned {
 }
 
 impl Scan {
-    pub(super) fn new(base: i64, mark: Option<Mark>, at: u64, end: u64, next_offset: i64) -> Self {
+    pub(super) fn new(
+        base: i64,
+        mark: Option<FileSuffix>,
+        at: u64,
+        end: u64,
+        next_offset: i64,
+    ) -> Self {
         Self {
             file: FileName::Log(base),
             mark,
@@ -75,7 +81,7 @@ impl Scan {
     }
 
     pub(super) fn supply(&mut self, bytes: Bytes) {
-        // Fewer bytes than were asked for: the file is shorter than it was listed.
+        // A short read means that the file is shorter than listed.
         if bytes.len() < self.requested {
             self.end = self.end.min(self.at + bytes.len() as u64);
         }
@@ -101,7 +107,7 @@ impl Scan {
             Ok(found) => found,
             Err(reason) => return damaged(reason),
         };
-        // No checksum covers a base offset. An index could not name one so far from the segment's.
+        // No checksum covers the base offset. Reject one that an index entry could not represent.
         let first = self.file.base_offset().unwrap_or(0);
         let too_far = header.last_offset().saturating_sub(first) > SEGMENT_OFFSETS_MAX;
         if header.base_offset < self.next_offset || too_far {
@@ -150,7 +156,7 @@ mod tests {
     use crate::log::tests::batch_of;
 
     #[test]
-    fn a_file_shorter_than_listed_ends_where_it_ends() {
+    fn scan_of_a_file_shorter_than_listed_ends_cleanly() {
         let batch = batch_of(0, 1, 10);
         let mut scan = Scan::new(0, None, 0, batch.len() as u64 * 2, 0);
         let Scanned::Need(request) = scan.next() else {
@@ -163,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_is_damage_at_its_batch() {
+    fn flipped_bit_is_reported_at_the_position_of_its_batch() {
         let batch = batch_of(0, 1, 10);
         for at in [8, 16, 17, 30, 70] {
             let mut bytes = [&batch[..], &batch_of(1, 1, 10)[..]].concat();

@@ -1,13 +1,13 @@
-//! A segment: one `.log` file and its indexes, as far as the log must know them.
+//! The in-memory state of a segment: one `.log` file and its indexes.
 //!
-//! A sealed segment costs a few words, however large it is; the index entries of the one that is
-//! written to are held in memory until they are written, and a while longer.
+//! A sealed segment needs a small constant amount of memory. The active segment also caches its
+//! unwritten and most recent index entries.
 
 use alloc::vec::Vec;
 
 use super::{
     FileName,
-    index::{Entry as _, Looked, Tail, offset::OffsetEntry, time::TimeEntry, txn::AbortedTxn},
+    index::{Entry as _, Lookup, Tail, offset::OffsetEntry, time::TimeEntry, txn::AbortedTxn},
     read::Start,
 };
 use crate::{limits::TXN_INDEX_ENTRY_BYTES, time::Timestamp};
@@ -18,26 +18,27 @@ pub struct Segment {
     pub(super) base: i64,
     /// Bytes of the log file, planned writes included.
     pub(super) size: u64,
-    /// The largest timestamp and the last offset of the batch that has it; timestamp -1 if there is none.
+    /// The largest timestamp and the last offset of the batch that has it; timestamp -1 if there is
+    /// none.
     pub(super) largest: TimeEntry,
     /// The largest timestamp of the first batch.
     pub(super) first_timestamp: Option<i64>,
-    /// When it was made, or found on opening.
+    /// When it was created, or when the log was opened.
     pub(super) created: Timestamp,
     /// Bytes of log since the last index entry.
     pub(super) since_index: u64,
-    /// Its size when the producers were last written to a snapshot.
+    /// Its size at the last producer snapshot.
     pub(super) snapshot_size: u64,
     pub(super) offsets: Tail<OffsetEntry>,
     pub(super) times: Tail<TimeEntry>,
-    /// Entries of the transaction index; `aborted` holds those of the active segment.
+    /// The number of transaction index entries. `aborted` caches those of the active segment.
     pub(super) aborted_count: u64,
     pub(super) aborted: Vec<AbortedTxn>,
 }
 
-/// What an append changes of a segment, to be put back if it is undone.
+/// A segment's state before an append, for rollback.
 #[derive(Clone, Debug)]
-pub(super) struct SegmentMark {
+pub(super) struct SegmentSavepoint {
     pub(super) base: i64,
     pub(super) size: u64,
     largest: TimeEntry,
@@ -70,13 +71,13 @@ impl Segment {
         }
     }
 
-    /// Its first offset, after which its files are named.
+    /// The base offset, which names the segment's files.
     #[must_use]
     pub fn base_offset(&self) -> i64 {
         self.base
     }
 
-    /// Bytes of its log file.
+    /// The size of the log file in bytes, including pending writes.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.size
@@ -94,7 +95,7 @@ impl Segment {
         self.aborted_count > 0
     }
 
-    /// All files it may have.
+    /// The log file and the offset, time and transaction indexes. The last may not exist.
     #[must_use]
     pub fn files(&self) -> [FileName; 4] {
         [
@@ -108,9 +109,9 @@ impl Segment {
     /// Where a scan for `offset` begins.
     pub(super) fn start_for(&self, offset: i64) -> Start {
         match self.offsets.lookup(offset) {
-            Looked::Entry(entry) => Start::At(u64::from(entry.position)),
-            Looked::None => Start::At(0),
-            Looked::InFile { len } => Start::Lookup {
+            Lookup::Entry(entry) => Start::At(u64::from(entry.position)),
+            Lookup::None => Start::At(0),
+            Lookup::InFile { len } => Start::Lookup {
                 index: FileName::OffsetIndex(self.base),
                 len,
                 base: self.base,
@@ -119,8 +120,8 @@ impl Segment {
         }
     }
 
-    pub(super) fn mark(&self) -> SegmentMark {
-        SegmentMark {
+    pub(super) fn savepoint(&self) -> SegmentSavepoint {
+        SegmentSavepoint {
             base: self.base,
             size: self.size,
             largest: self.largest,
@@ -134,19 +135,19 @@ impl Segment {
         }
     }
 
-    /// Puts back what `mark` remembers. Gives the lengths its files then have.
-    pub(super) fn reset(&mut self, mark: &SegmentMark) -> [(FileName, u64); 4] {
-        self.size = mark.size;
-        self.largest = mark.largest;
-        self.first_timestamp = mark.first_timestamp;
-        self.since_index = mark.since_index;
-        self.snapshot_size = mark.snapshot_size;
-        self.offsets.undo_to(mark.offsets);
-        self.times.undo_to(mark.times);
-        let undone = self.aborted_count - mark.aborted;
+    /// Restores the saved state and returns the resulting file lengths.
+    pub(super) fn reset(&mut self, saved: &SegmentSavepoint) -> [(FileName, u64); 4] {
+        self.size = saved.size;
+        self.largest = saved.largest;
+        self.first_timestamp = saved.first_timestamp;
+        self.since_index = saved.since_index;
+        self.snapshot_size = saved.snapshot_size;
+        self.offsets.undo_to(saved.offsets);
+        self.times.undo_to(saved.times);
+        let undone = self.aborted_count - saved.aborted;
         self.aborted
             .truncate(self.aborted.len().saturating_sub(undone as usize));
-        self.aborted_count = mark.aborted;
+        self.aborted_count = saved.aborted;
         self.lengths()
     }
 
@@ -163,9 +164,9 @@ impl Segment {
         ]
     }
 
-    /// Adds a batch at the end, and the index entries it is due. Kafka's rules: an entry before the
-    /// first batch that begins more than an interval behind the last entry; a time entry with it,
-    /// if time has moved on.
+    /// Appends a batch and any index entries. As in Kafka, a batch gets an offset entry if it
+    /// starts more than `interval` bytes after the last entry, and a time entry too if the largest
+    /// timestamp has increased.
     pub(super) fn push_batch(
         &mut self,
         last_offset: i64,
@@ -194,15 +195,15 @@ impl Segment {
         self.since_index += size;
     }
 
-    /// Passes over a batch at the end that the indexes have entries for already, if it was due any.
-    pub(super) fn pass_batch(&mut self, last_offset: i64, max_timestamp: i64, size: u64) {
-        self.note_timestamp(max_timestamp, last_offset);
+    /// Accounts for a batch whose index entries, if any, already exist.
+    pub(super) fn push_indexed_batch(&mut self, last_offset: i64, max_timestamp: i64, size: u64) {
+        self.update_largest_timestamp(max_timestamp, last_offset);
         self.size += size;
         self.since_index += size;
     }
 
-    /// Notes a batch's largest timestamp.
-    pub(super) fn note_timestamp(&mut self, timestamp: i64, offset: i64) {
+    /// Updates the largest timestamp.
+    pub(super) fn update_largest_timestamp(&mut self, timestamp: i64, offset: i64) {
         if timestamp > self.largest.timestamp {
             self.largest = TimeEntry { timestamp, offset };
         }
@@ -226,9 +227,9 @@ impl Segment {
         self.aborted_count += 1;
     }
 
-    /// Entries of batches below `written` are in the files: forgets what need not be in memory, of the time
-    /// index only among the first `times`.
-    pub(super) fn shed(&mut self, written: i64, active: bool, times: u64) {
+    /// Evicts cached index entries below `written`. Only the first `times` time index entries may
+    /// be evicted.
+    pub(super) fn evict_cached_entries(&mut self, written: i64, active: bool, times: u64) {
         self.offsets.written(written, active, u64::MAX);
         self.times.written(written, active, times);
         if !active

@@ -1,46 +1,48 @@
-//! `OFFSET.snapshot`: the producers of a log as they stood before an offset, in Kafka's format.
+//! `OFFSET.snapshot`: the producer state before an offset, in Kafka's format.
 //!
-//! Version (`i16`, 1), CRC-32C of what follows, count (`i32`), and 46 bytes an entry. Kafka writes one
-//! entry a producer, with its last batch: after a restart it no longer knows the four before it, and
-//! a client whose five batches in flight were all written but never answered writes them twice. Here
-//! each remembered batch is an entry, the oldest first. Kafka reads such a file as its own, because
-//! the last entry of a producer is the one that it keeps.
+//! The file has a version (`i16`, 1), a CRC-32C of the rest, a count (`i32`), and 46 bytes per
+//! entry.
+//!
+//! Kafka writes one entry per producer, with its last batch. After a restart it has lost the
+//! previous four, so a client that retries five written but unacknowledged batches can duplicate
+//! them. Ottla writes one entry per retained batch, oldest first. Kafka can read such a file,
+//! because it keeps the last entry of each producer.
 
 use alloc::vec::Vec;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
-use super::producers::{KeptBatch, ProducerEntry};
+use super::producers::{BatchMetadata, ProducerEntry};
 use crate::{batch, limits::PRODUCER_SNAPSHOT_ENTRY_BYTES};
 
 const VERSION: i16 = 1;
 const HEADER_BYTES: usize = 10;
-/// The checksum covers what lies behind it.
+/// The first byte that the checksum covers.
 const CRC_FROM: usize = 6;
 
-/// Why a snapshot cannot be used. It is then deleted, and an older one taken.
+/// Why a snapshot is invalid. The caller deletes it and falls back to an older one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// Its length is not what its count says.
+    /// The file length does not match the entry count.
     #[error("{got} bytes, expected {expected}")]
     Length {
-        /// From the count.
+        /// The length implied by the count.
         expected: u64,
-        /// The file's.
+        /// The actual length.
         got: u64,
     },
-    /// Another version.
+    /// The version is not supported.
     #[error("version {got}, expected {VERSION}")]
     Version {
-        /// The file's.
+        /// The version in the file.
         got: i16,
     },
     /// The checksum does not match.
-    #[error("checksum {expected:08x}, the bytes give {got:08x}")]
+    #[error("checksum {expected:08x}, computed {got:08x}")]
     Crc {
-        /// The file's.
+        /// The checksum in the file.
         expected: u32,
-        /// The bytes'.
+        /// The computed checksum.
         got: u32,
     },
 }
@@ -81,7 +83,7 @@ fn put_entry(
     out: &mut Vec<u8>,
     id: i64,
     entry: &ProducerEntry,
-    batch: Option<&KeptBatch>,
+    batch: Option<&BatchMetadata>,
     timestamp: i64,
     open: Option<i64>,
 ) {
@@ -95,10 +97,10 @@ fn put_entry(
     out.put_i64(open.unwrap_or(-1));
 }
 
-/// Reads a snapshot, Kafka's or ours.
+/// Parses a snapshot written by Kafka or Ottla.
 ///
 /// # Errors
-/// Says what is wrong with it.
+/// If the length, version or checksum is wrong.
 pub fn parse(bytes: &[u8]) -> Result<Vec<(i64, ProducerEntry)>, SnapshotError> {
     let length = |expected: usize| SnapshotError::Length {
         expected: expected as u64,
@@ -132,7 +134,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<(i64, ProducerEntry)>, SnapshotError> {
         );
         let (timestamp, coordinator_epoch, first) =
             (rest.get_i64(), rest.get_i32(), rest.get_i64());
-        let last = KeptBatch {
+        let last = BatchMetadata {
             last_sequence,
             last_offset,
             offset_delta,
@@ -142,7 +144,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<(i64, ProducerEntry)>, SnapshotError> {
         let open = (first >= 0).then_some(first);
         let entry = ProducerEntry::from_snapshot(epoch, coordinator_epoch, timestamp, open, last);
         match producers.last_mut().filter(|(before, _)| *before == id) {
-            Some((_, before)) => *before = entry.behind(before),
+            Some((_, before)) => *before = entry.merged_after(before),
             None => producers.push((id, entry)),
         }
     }
@@ -156,14 +158,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn producers_survive_the_file_and_damage_is_noticed() {
-        let last = KeptBatch {
+    fn snapshot_round_trips_and_corruption_is_detected() {
+        let last = BatchMetadata {
             last_sequence: 9,
             last_offset: 100,
             offset_delta: 4,
             timestamp: 77,
         };
-        let older = KeptBatch {
+        let older = BatchMetadata {
             last_sequence: 4,
             last_offset: 50,
             offset_delta: 4,
@@ -172,7 +174,7 @@ mod tests {
         let older = ProducerEntry::from_snapshot(0, -1, 70, None, Some(older));
         let newest = ProducerEntry::from_snapshot(0, -1, 77, None, Some(last));
         let producers = vec![
-            (1, newest.behind(&older)),
+            (1, newest.merged_after(&older)),
             (5, ProducerEntry::from_snapshot(3, 2, 99, Some(40), None)),
         ];
         let file = format(producers.iter().map(|(id, entry)| (*id, entry)));

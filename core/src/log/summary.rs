@@ -1,13 +1,13 @@
-//! `ottla-segments`: what must be known of each sealed segment, in one file.
+//! `ottla-segments`: a summary of each sealed segment, in one file.
 //!
-//! A log is opened with the last entries of its segments' indexes: where the offsets end and which
-//! timestamp is the largest. Read from the indexes themselves that is two files a segment, so a start
-//! takes longer the more is stored. Here a roll leaves one entry of 44 bytes, and opening reads one file.
+//! Opening a log needs the last entry of each segment's offset and time index. Reading the indexes
+//! costs two files per segment, so start-up time would grow with the data. Instead, each roll
+//! appends a 44-byte entry to this file.
 //!
-//! The file is a shortcut, never the truth: an entry has a checksum and counts only if all three lengths that
-//! it names are those of the files, and what has no entry is read from the indexes as before. What is cut
-//! or taken back loses its entries durably before anything else is written there, so that none
-//! outlives what it says. Kafka passes over files of other names; what it changes gets other lengths.
+//! The file is only a cache. An entry is used only if its checksum is valid and its three lengths
+//! match the files; otherwise recovery reads the indexes. Truncation and rollback durably remove
+//! entries before the segments are rewritten, so no stale entry survives. Kafka ignores the file,
+//! and its changes to a segment alter the lengths.
 
 use alloc::vec::Vec;
 
@@ -27,7 +27,7 @@ use crate::{
 /// A sealed segment: the lengths of its files, and the last entries of its indexes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Summary {
-    /// Its first offset.
+    /// The segment's base offset.
     pub base: i64,
     size: u64,
     offsets: u64,
@@ -48,11 +48,11 @@ impl Summary {
         }
     }
 
-    /// Gives a segment the ends of its indexes, if this is about it: about these lengths of its log, its
-    /// offset index and its time index.
-    pub(super) fn tell(&self, segment: &mut Segment, lengths: [u64; 3]) -> bool {
-        let is_its = self.base == segment.base && [self.size, self.offsets, self.times] == lengths;
-        if is_its {
+    /// Sets the segment's index tails if the base offset and the lengths of the log, offset index
+    /// and time index match. Returns whether they did.
+    pub(super) fn apply_to(&self, segment: &mut Segment, lengths: [u64; 3]) -> bool {
+        let matches = self.base == segment.base && [self.size, self.offsets, self.times] == lengths;
+        if matches {
             let entries = |len: u64, size: usize| len / size as u64;
             let count = entries(self.offsets, OFFSET_INDEX_ENTRY_BYTES);
             segment.offsets = Tail::in_file(count, self.last_offset);
@@ -62,11 +62,11 @@ impl Summary {
                 segment.largest = largest;
             }
         }
-        is_its
+        matches
     }
 
-    /// As it stands in the file: base offset, lengths of the log and of its indexes, the last entries of
-    /// those (as they stand there, or zeros), and a checksum of all that.
+    /// Encodes the base offset, the three file lengths, the last entry of each index (in the
+    /// index's format, or zeros) and a checksum.
     #[must_use]
     pub fn encode(&self) -> [u8; SEGMENT_SUMMARY_BYTES] {
         let mut entry = [0; SEGMENT_SUMMARY_BYTES];
@@ -86,17 +86,17 @@ impl Summary {
     }
 
     fn decode(entry: &[u8; SEGMENT_SUMMARY_BYTES]) -> Option<Self> {
-        let (said, mut crc) = entry.split_at(CRC_AT);
-        if batch::crc32c(said) != crc.get_u32() {
+        let (payload, mut crc) = entry.split_at(CRC_AT);
+        if batch::crc32c(payload) != crc.get_u32() {
             return None;
         }
-        let mut rest = said;
+        let mut rest = payload;
         let base = rest.get_i64();
         let [size, offsets, times] = [(); 3].map(|()| u64::from(rest.get_u32()));
         let (last_offset, largest) = rest.split_at(OFFSET_INDEX_ENTRY_BYTES);
         let whole = offsets.is_multiple_of(OFFSET_INDEX_ENTRY_BYTES as u64)
             && times.is_multiple_of(TIME_INDEX_ENTRY_BYTES as u64);
-        // An entry is relative to the base, which must not overflow for it.
+        // Index entries are relative to the base offset, so bound it to avoid overflow.
         let plausible = (0..i64::MAX >> 1).contains(&base) && size <= SEGMENT_BYTES_MAX.into();
         (plausible && whole).then(|| Self {
             base,
@@ -113,17 +113,17 @@ impl Summary {
     }
 }
 
-/// The checksum is the entry's end.
+/// The position of the checksum, at the end of the entry.
 const CRC_AT: usize = SEGMENT_SUMMARY_BYTES - size_of::<u32>();
 
-/// The file's entries up to the first that is none: what is behind it was never whole.
+/// Parses entries up to the first invalid one, which marks an incomplete write.
 #[must_use]
 pub fn parse(file: &[u8]) -> Vec<Summary> {
     let (entries, _) = file.as_chunks();
     entries.iter().map_while(Summary::decode).collect()
 }
 
-/// A whole file.
+/// Encodes a complete summary file.
 #[must_use]
 pub fn format(summaries: &[Summary]) -> Vec<u8> {
     summaries.iter().flat_map(Summary::encode).collect()
@@ -152,17 +152,17 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_is_told_what_its_indexes_end_with() {
+    fn summary_restores_the_index_tails_of_a_segment() {
         for indexed in [true, false] {
             let sealed = segment(70, indexed);
             let file = format(&[Summary::of(&segment(0, true)), Summary::of(&sealed)]);
             assert_eq!(file.len(), 2 * SEGMENT_SUMMARY_BYTES);
-            let [_, told] = parse(&file)[..] else {
+            let [_, parsed] = parse(&file)[..] else {
                 panic!("two were written");
             };
             let mut found = Segment::new(70, Timestamp(9));
             found.size = sealed.size;
-            assert!(told.tell(&mut found, lengths(&sealed)));
+            assert!(parsed.apply_to(&mut found, lengths(&sealed)));
             assert_eq!(found.offsets.last(), sealed.offsets.last());
             assert_eq!(found.times.last(), sealed.times.last());
             assert_eq!(lengths(&found), lengths(&sealed));
@@ -172,15 +172,15 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_about_other_lengths_or_with_a_flipped_bit_says_nothing() {
+    fn entry_with_wrong_lengths_or_a_flipped_bit_is_ignored() {
         let sealed = segment(70, true);
         let summary = Summary::of(&sealed);
         for part in 0..3 {
             let mut others = lengths(&sealed);
             others[part] += 12;
-            assert!(!summary.tell(&mut Segment::new(70, Timestamp(9)), others));
+            assert!(!summary.apply_to(&mut Segment::new(70, Timestamp(9)), others));
         }
-        assert!(!summary.tell(&mut Segment::new(71, Timestamp(9)), lengths(&sealed)));
+        assert!(!summary.apply_to(&mut Segment::new(71, Timestamp(9)), lengths(&sealed)));
         let file = format(&[summary, summary]);
         for at in 0..file.len() * 8 {
             let mut file = file.clone();
@@ -190,13 +190,13 @@ mod tests {
         assert_eq!(parse(&file[..SEGMENT_SUMMARY_BYTES + 7]), [summary]);
     }
 
-    /// Golden bytes: a file that an earlier version wrote must be read, or nothing gained by it.
+    /// Golden bytes: files written by earlier versions must stay readable to be of any use.
     #[test]
-    fn an_entry_has_its_bytes() {
+    fn entry_matches_golden_bytes() {
         let bytes = Summary::of(&segment(70, true)).encode();
         assert_eq!(bytes[..8], [0, 0, 0, 0, 0, 0, 0, 70]);
         assert_eq!(bytes[8..20], [0, 0, 2, 168, 0, 0, 0, 24, 0, 0, 0, 36]);
-        // The last batch, at byte 510; and the largest time.
+        // The last batch, at position 510, then the largest timestamp.
         assert_eq!(bytes[20..28], [0, 0, 0, 7, 0, 0, 1, 254]);
         assert_eq!(bytes[28..40], [0, 0, 0, 0, 0, 0, 3, 235, 0, 0, 0, 7]);
     }

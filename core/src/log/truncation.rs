@@ -1,8 +1,8 @@
-//! Cutting a log to an offset, as a follower does where its log parted from its leader's (KIP-101).
+//! Truncates a log to an offset, as a follower does when it diverges from the leader (KIP-101).
 //!
-//! Finding the place takes a look into the segment's indexes and a short scan; the producers are then
-//! built anew from the newest snapshot below the cut and the batches behind it. Whole later segments go
-//! first and durably, so that no crash brings one back behind records that were written since.
+//! An index lookup and a short scan find the position. Producer state is then rebuilt from the
+//! newest snapshot below it and the following batches. Later segments are durably deleted first, so
+//! that a crash cannot restore one after new records were written.
 
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 
@@ -20,25 +20,25 @@ use super::{
 };
 use crate::{limits::TXN_INDEX_ENTRY_BYTES, time::Timestamp};
 
-/// A truncation under way.
+/// A truncation in progress.
 ///
-/// Call contract: as for [`super::Recovery`], except that the log is lent to each step. Between the steps
-/// the log may be asked, but nothing may be appended. Before it begins, everything is written
-/// ([`Log::is_written`]) and the checkpointed recovery point lies no higher than the offset.
+/// Call contract: as for [`super::Recovery`], except that each step borrows the log. The log may be
+/// queried between steps, but not appended to. Before the first step, all appends must be written
+/// ([`Log::is_written`]) and the checkpointed recovery point must be at or below the offset.
 #[derive(Debug)]
 pub struct Truncation {
     offset: i64,
     now: Timestamp,
-    asked: bool,
+    read_pending: bool,
     phase: Phase,
 }
 
-/// What the driver does next. First it performs what was pushed.
+/// The driver's next action, after it has executed the pushed effects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TruncationStep {
-    /// Read this, and give the bytes to the next step.
+    /// Read these bytes and pass them to the next step.
     Read(Request),
-    /// The log ends at the offset. It is durable there once what was pushed is performed.
+    /// The log ends at the offset. The truncation is durable once the pushed effects are complete.
     Done,
 }
 
@@ -47,7 +47,7 @@ enum Phase {
     Offsets,
     Times,
     Aborted,
-    Place(Box<Scan>),
+    FindPosition(Box<Scan>),
     Snapshots,
     Replay(Box<Replay>),
     Done,
@@ -62,25 +62,26 @@ struct Replay {
     undo: Vec<ProducerUndo>,
 }
 
-enum Turn {
+enum PhaseOutcome {
     Next(Phase),
     Read(Request),
 }
 
 impl Log {
-    /// Plans to cut the log so that it ends at `offset`; none if it ends there or before.
+    /// Starts a truncation to `offset`. `None` if the log already ends at or below it.
     #[must_use]
     pub fn truncate_to(&self, offset: i64, now: Timestamp) -> Option<Truncation> {
         (offset < self.log_end).then_some(Truncation {
             offset,
             now,
-            asked: false,
+            read_pending: false,
             phase: Phase::Offsets,
         })
     }
 
-    /// Deletes everything and begins anew at `offset`: for a follower whose log ends before its
-    /// leader's begins, and for one that must be truncated to before its first segment.
+    /// Deletes all segments and restarts the log at `offset` (Kafka's `truncateFullyAndStartAt`).
+    /// Used when a follower's log ends below the leader's log start offset, or must be truncated
+    /// below its first segment.
     pub fn restart_at(&mut self, offset: i64, now: Timestamp, out: &mut Vec<Effect>) {
         let mut files: Vec<_> = self.segments.iter().flat_map(Segment::files).collect();
         files.extend(
@@ -88,7 +89,7 @@ impl Log {
                 .into_iter()
                 .map(FileName::ProducerSnapshot),
         );
-        self.keep_summaries(0, out);
+        self.truncate_summaries(0, out);
         let segment = Segment::new(offset, now);
         out.extend([Effect::Delete(files), Effect::SyncDir]);
         out.extend(roll::create_files(&segment));
@@ -110,23 +111,23 @@ impl Log {
 }
 
 impl Truncation {
-    /// Where the log will end.
+    /// The log end offset after the truncation.
     #[must_use]
     pub fn offset(&self) -> i64 {
         self.offset
     }
 
-    /// Goes on, with the bytes that the last step asked for.
+    /// Continues with the bytes that the previous step requested.
     ///
     /// # Errors
-    /// If what is read is damaged. The partition cannot be used then.
+    /// If the log is corrupt. The partition is then unusable.
     pub fn step(
         &mut self,
         log: &mut Log,
         read: Option<Bytes>,
         out: &mut Vec<Effect>,
     ) -> Result<TruncationStep, Damaged> {
-        let mut read = read.filter(|_| core::mem::take(&mut self.asked));
+        let mut read = read.filter(|_| core::mem::take(&mut self.read_pending));
         if log
             .segments
             .front()
@@ -137,32 +138,32 @@ impl Truncation {
         }
         loop {
             let read = read.take();
-            let turn = match &mut self.phase {
+            let outcome = match &mut self.phase {
                 Phase::Offsets => self.offsets(log, read),
                 Phase::Times => self.times(log, read),
                 Phase::Aborted => self.aborted(log, read),
-                Phase::Place(scan) => match place(scan, self.offset, log, read)? {
-                    Some(request) => Turn::Read(request),
+                Phase::FindPosition(scan) => match find_position(scan, self.offset, log, read)? {
+                    Some(request) => PhaseOutcome::Read(request),
                     None => {
                         let position = scan.at;
-                        self.cut(log, position, out);
-                        Turn::Next(Phase::Snapshots)
+                        self.truncate_at(log, position, out);
+                        PhaseOutcome::Next(Phase::Snapshots)
                     }
                 },
                 Phase::Snapshots => self.snapshots(log, read, out),
                 Phase::Replay(replay) => match replay.step(log, self.now, read)? {
-                    Some(request) => Turn::Read(request),
+                    Some(request) => PhaseOutcome::Read(request),
                     None => {
                         log.producers = core::mem::take(&mut replay.producers);
-                        Turn::Next(Phase::Done)
+                        PhaseOutcome::Next(Phase::Done)
                     }
                 },
                 Phase::Done => return Ok(TruncationStep::Done),
             };
-            match turn {
-                Turn::Next(phase) => self.phase = phase,
-                Turn::Read(request) => {
-                    self.asked = true;
+            match outcome {
+                PhaseOutcome::Next(phase) => self.phase = phase,
+                PhaseOutcome::Read(request) => {
+                    self.read_pending = true;
                     return Ok(TruncationStep::Read(request));
                 }
             }
@@ -174,7 +175,7 @@ impl Truncation {
         &mut log.segments[at]
     }
 
-    fn offsets(&self, log: &mut Log, read: Option<Bytes>) -> Turn {
+    fn offsets(&self, log: &mut Log, read: Option<Bytes>) -> PhaseOutcome {
         let segment = self.segment(log);
         match read {
             None if segment.offsets.reaches_into_file(self.offset) => {
@@ -186,14 +187,14 @@ impl Truncation {
             None => segment.offsets.truncate(self.offset),
             Some(bytes) => {
                 let entries = index::offset::entries(&bytes, segment.base);
-                let (count, last) = kept(entries, |entry| entry.offset < self.offset);
+                let (count, last) = retained_prefix(entries, |entry| entry.offset < self.offset);
                 segment.offsets = Tail::in_file(count, last);
             }
         }
-        Turn::Next(Phase::Times)
+        PhaseOutcome::Next(Phase::Times)
     }
 
-    fn times(&self, log: &mut Log, read: Option<Bytes>) -> Turn {
+    fn times(&self, log: &mut Log, read: Option<Bytes>) -> PhaseOutcome {
         let segment = self.segment(log);
         match read {
             None if segment.times.reaches_into_file(self.offset) => {
@@ -202,17 +203,17 @@ impl Truncation {
             None => segment.times.truncate(self.offset),
             Some(bytes) => {
                 let entries = index::time::entries(&bytes, segment.base);
-                let (count, last) = kept(entries, |entry| entry.offset < self.offset);
+                let (count, last) = retained_prefix(entries, |entry| entry.offset < self.offset);
                 segment.times = Tail::in_file(count, last);
             }
         }
-        Turn::Next(Phase::Aborted)
+        PhaseOutcome::Next(Phase::Aborted)
     }
 
-    fn aborted(&self, log: &mut Log, read: Option<Bytes>) -> Turn {
+    fn aborted(&self, log: &mut Log, read: Option<Bytes>) -> PhaseOutcome {
         let segment = self.segment(log);
         if let Some(bytes) = read {
-            // An index that does not parse has nothing that can be kept: readers would have found it too.
+            // Drop an index that does not parse. Fetches could not have used it either.
             segment.aborted = index::txn::decode_all(&bytes).unwrap_or_default();
         } else if (segment.aborted.len() as u64) < segment.aborted_count {
             let len = segment.aborted_count * TXN_INDEX_ENTRY_BYTES as u64;
@@ -231,15 +232,16 @@ impl Truncation {
             offset: segment.base,
         });
         let scan = Scan::new(segment.base, None, start, segment.size, segment.base);
-        Turn::Next(Phase::Place(Box::new(scan)))
+        PhaseOutcome::Next(Phase::FindPosition(Box::new(scan)))
     }
 
-    /// The place is known: everything behind it goes.
-    fn cut(&self, log: &mut Log, position: u64, out: &mut Vec<Effect>) {
+    /// Removes everything from `position` on, including later segments.
+    fn truncate_at(&self, log: &mut Log, position: u64, out: &mut Vec<Effect>) {
         let at = log.segment_at(self.offset);
         let later = log.snapshots.split_off(&(self.offset + 1));
         let mut files: Vec<_> = later.into_iter().map(FileName::ProducerSnapshot).collect();
-        // The last first, each for good: of several a loss of power takes any, and leaves a gap.
+        // Delete newest first and sync after each deletion. A power loss may keep any subset of
+        // unsynced deletions, which would leave a gap.
         for segment in log.segments.drain(at + 1..).rev() {
             files.extend(segment.files());
             out.extend([Effect::Delete(core::mem::take(&mut files)), Effect::SyncDir]);
@@ -247,8 +249,8 @@ impl Truncation {
         if !files.is_empty() {
             out.extend([Effect::Delete(files), Effect::SyncDir]);
         }
-        // One that was sealed may be written to again, and come to the same lengths.
-        log.keep_summaries(0, out);
+        // A sealed segment may become active again and regrow to the same lengths.
+        log.truncate_summaries(0, out);
         log.summaries_missing = log.segments.len() > 1;
         let segment = log.active_mut();
         segment.size = position;
@@ -263,7 +265,8 @@ impl Truncation {
                 .lengths()
                 .map(|(file, len)| Effect::Truncate { file, len }),
         );
-        // The indexes too, and those that were emptied: recovery may rely on them below a later snapshot.
+        // Sync the indexes too, even emptied ones. Recovery may rely on them below a later
+        // snapshot.
         out.extend(segment.files().map(Effect::Sync));
         log.sealed_bytes = log.segments.iter().rev().skip(1).map(Segment::size).sum();
         log.log_end = self.offset;
@@ -275,8 +278,8 @@ impl Truncation {
         }
     }
 
-    /// Finds the newest sound snapshot.
-    fn snapshots(&self, log: &mut Log, read: Option<Bytes>, out: &mut Vec<Effect>) -> Turn {
+    /// Loads the newest valid producer snapshot.
+    fn snapshots(&self, log: &mut Log, read: Option<Bytes>, out: &mut Vec<Effect>) -> PhaseOutcome {
         let newest = log.snapshots.last().copied();
         let (from, producers) = match (newest, read) {
             (None, _) => (
@@ -299,12 +302,12 @@ impl Truncation {
                     out.push(Effect::Delete(alloc::vec![FileName::ProducerSnapshot(
                         offset
                     )]));
-                    return Turn::Next(Phase::Snapshots);
+                    return PhaseOutcome::Next(Phase::Snapshots);
                 }
             },
         };
         let at = log.segment_at(from);
-        Turn::Next(Phase::Replay(Box::new(Replay {
+        PhaseOutcome::Next(Phase::Replay(Box::new(Replay {
             from,
             producers,
             at,
@@ -354,8 +357,8 @@ impl Replay {
     }
 }
 
-/// Scans for the first batch that reaches `offset`; the scan then stands before it.
-fn place(
+/// Positions the scan at the first batch that reaches `offset`.
+fn find_position(
     scan: &mut Scan,
     offset: i64,
     log: &mut Log,
@@ -376,7 +379,7 @@ fn place(
                     scan.at = position;
                     return Ok(None);
                 }
-                segment.note_timestamp(header.max_timestamp, header.last_offset());
+                segment.update_largest_timestamp(header.max_timestamp, header.last_offset());
             }
             Scanned::End => return Ok(None),
             Scanned::Damaged { position, reason } => {
@@ -390,9 +393,9 @@ fn place(
     }
 }
 
-fn read_all(file: FileName, len: u64) -> Turn {
+fn read_all(file: FileName, len: u64) -> PhaseOutcome {
     let len = usize::try_from(len).unwrap_or(usize::MAX);
-    Turn::Read(Request {
+    PhaseOutcome::Read(Request {
         file,
         mark: None,
         at: 0,
@@ -400,8 +403,11 @@ fn read_all(file: FileName, len: u64) -> Turn {
     })
 }
 
-/// How many entries are kept, and the last of them.
-fn kept<E>(entries: impl Iterator<Item = E>, keep: impl Fn(&E) -> bool) -> (u64, Option<E>) {
+/// The number of leading entries that satisfy `keep`, and the last of them.
+fn retained_prefix<E>(
+    entries: impl Iterator<Item = E>,
+    keep: impl Fn(&E) -> bool,
+) -> (u64, Option<E>) {
     entries
         .take_while(keep)
         .fold((0, None), |(count, _), entry| (count + 1, Some(entry)))

@@ -1,4 +1,4 @@
-//! Taking appends.
+//! The append path: validation, backpressure and acknowledgement.
 
 use alloc::vec::Vec;
 
@@ -45,7 +45,7 @@ impl Partition {
         self.append(now, from, Records::Validated(batch), options, out);
     }
 
-    /// Takes an append, or parks it behind others when too much is unwritten.
+    /// Appends the records, or queues them in arrival order if too many bytes are unwritten.
     pub(super) fn append(
         &mut self,
         now: Now,
@@ -59,17 +59,17 @@ impl Partition {
             out.push(Output::Reply { to: from, answer });
             return;
         }
-        // One that is larger than the bound by itself is taken when nothing else is unwritten.
-        let no_room = self.unwritten_bytes > 0
+        // An append that exceeds the limit by itself proceeds once nothing else is unwritten.
+        let over_limit = self.unwritten_bytes > 0
             && self.unwritten_bytes + records.len() > self.config.unwritten_bytes_max;
-        if self.condition == Condition::Online && (no_room || !self.parked.is_empty()) {
+        if self.condition == Condition::Online && (over_limit || !self.parked.is_empty()) {
             self.parked.push_back((from, records, options));
             return;
         }
-        self.take(now, from, records, options, out);
+        self.append_and_reply(now, from, records, options, out);
     }
 
-    /// Takes appends that were parked, as far as there is room.
+    /// Processes queued appends while they fit under the unwritten-bytes limit.
     pub(super) fn unpark(&mut self, now: Now, out: &mut Vec<Output>) {
         while let Some((_, records, _)) = self.parked.front() {
             if self.unwritten_bytes > 0
@@ -80,11 +80,11 @@ impl Partition {
             let Some((from, records, options)) = self.parked.pop_front() else {
                 break;
             };
-            self.take(now, from, records, options, out);
+            self.append_and_reply(now, from, records, options, out);
         }
     }
 
-    fn take(
+    fn append_and_reply(
         &mut self,
         now: Now,
         from: Ticket,
@@ -92,18 +92,18 @@ impl Partition {
         options: AppendOptions,
         out: &mut Vec<Output>,
     ) {
-        match self.try_take(now, records, &options, out) {
+        match self.try_append(now, records, &options, out) {
             Err(error) => {
                 out.push(Output::Reply {
                     to: from,
                     answer: Answer::Appended(Err(error)),
                 });
             }
-            Ok(appended) => self.promise(from, options.acks, appended, out),
+            Ok(appended) => self.acknowledge_or_wait(from, options.acks, appended, out),
         }
     }
 
-    pub(super) fn try_take(
+    pub(super) fn try_append(
         &mut self,
         now: Now,
         records: Records,
@@ -120,13 +120,13 @@ impl Partition {
             (Records::Raw(raw), origin) => Batches::from_node(raw, origin, max)?,
         };
         let epoch = self.replication.epoch();
-        let how = match options.origin {
+        let mode = match options.origin {
             Origin::Replication => Append::Follower,
             _ => Append::Leader { epoch },
         };
-        let taken = self
+        let result = self
             .log
-            .append(now.wall, &batches, how, &mut self.effects)?;
+            .append(now.wall, &batches, mode, &mut self.effects)?;
         let log_end = self.log.log_end();
         if let Some(last) = self.push_effects(out) {
             self.unwritten_bytes += bytes;
@@ -137,26 +137,27 @@ impl Partition {
             });
         }
         Ok(Appended {
-            base_offset: taken.base_offset,
-            last_offset: taken.last_offset,
-            log_append_time: taken.log_append_time,
-            log_start: taken.log_start,
+            base_offset: result.base_offset,
+            last_offset: result.last_offset,
+            log_append_time: result.log_append_time,
+            log_start: result.log_start,
             leader_epoch: epoch,
-            duplicate: taken.duplicate,
+            duplicate: result.duplicate,
         })
     }
 
     fn check_writable(&self, options: &AppendOptions) -> Result<(), AppendError> {
         let current = self.replication.epoch();
-        let leads = self.replication.is_leader();
-        // A follower's files are opened anew when they are cut, and its clients are to go elsewhere all the same.
-        if leads == (options.origin == Origin::Replication) {
+        let is_leader = self.replication.is_leader();
+        // Check the role first. A follower is offline while it reopens its log to truncate, and
+        // clients must still be redirected to the leader.
+        if is_leader == (options.origin == Origin::Replication) {
             return Err(AppendError::NotLeader {
                 leader_epoch: current,
             });
         }
         match self.condition {
-            // Those that were parked before the close began are still taken.
+            // Appends queued before the close began are still accepted.
             Condition::Online | Condition::Closing { .. } => {}
             Condition::Offline => return Err(AppendError::Storage),
             Condition::Closed => return Err(AppendError::Closed),
@@ -167,30 +168,36 @@ impl Partition {
         {
             return Err(AppendError::WrongLeaderEpoch { expected, current });
         }
-        // No more can be asked for than there are (as for Kafka): else a topic with one replica could
-        // not be written to.
+        // As in Kafka, `min.insync.replicas` is capped at the replica count. Otherwise a topic with
+        // one replica could be unwritable.
         let replicas = self.replication.replicas().len().max(1);
         let required = self.config.min_insync_replicas.min(replicas);
         let in_sync = self.isr.members.len();
-        if options.acks == Acks::All && leads && in_sync < required {
+        if options.acks == Acks::All && is_leader && in_sync < required {
             return Err(AppendError::NotEnoughReplicas { in_sync, required });
         }
         Ok(())
     }
 
-    /// Answers when what `acks` promises is so. Appends end in rising order, but a repeated one
-    /// (a duplicate) ends where the first did.
-    fn promise(&mut self, to: Ticket, acks: Acks, appended: Appended, out: &mut Vec<Output>) {
+    /// Replies once the `acks` condition holds. End offsets normally increase, but a duplicate has
+    /// the end offset of the original, so the waiter is inserted in order.
+    fn acknowledge_or_wait(
+        &mut self,
+        to: Ticket,
+        acks: Acks,
+        appended: Appended,
+        out: &mut Vec<Output>,
+    ) {
         let end = appended.last_offset + 1;
-        let (promised, waiting) = match acks {
-            Acks::None => (true, &mut self.on_written),
-            Acks::Leader => (end <= self.log.written_end(), &mut self.on_written),
+        let (is_complete, waiting) = match acks {
+            Acks::None => (true, &mut self.awaiting_write),
+            Acks::Leader => (end <= self.log.written_end(), &mut self.awaiting_write),
             Acks::All => (
                 end <= self.replication.high_watermark(),
-                &mut self.on_settled,
+                &mut self.awaiting_commit,
             ),
         };
-        if promised {
+        if is_complete {
             out.push(Output::Reply {
                 to,
                 answer: Answer::Appended(Ok(appended)),
@@ -198,17 +205,18 @@ impl Partition {
         } else {
             let at = waiting.partition_point(|(other, ..)| *other <= end);
             waiting.insert(at, (end, to, appended));
-            // A repeated one, of which the first was not to be synced: no write will end that begins one.
+            // This is a duplicate whose original needed no sync. No write completion will start
+            // one, so start it here.
             if acks == Acks::All && end <= self.log.written_end() {
-                self.hurry(out);
+                self.sync_for_waiter(out);
             }
         }
     }
 
-    /// Refuses everything that is taken or parked and not answered yet.
-    pub(super) fn refuse_all(&mut self, error: AppendError, out: &mut Vec<Output>) {
-        let written = self.on_written.drain(..).map(|(_, ticket, _)| ticket);
-        let settled = self.on_settled.drain(..).map(|(_, ticket, _)| ticket);
+    /// Fails every waiting or queued append with `error`.
+    pub(super) fn fail_pending_appends(&mut self, error: AppendError, out: &mut Vec<Output>) {
+        let written = self.awaiting_write.drain(..).map(|(_, ticket, _)| ticket);
+        let settled = self.awaiting_commit.drain(..).map(|(_, ticket, _)| ticket);
         let parked = self.parked.drain(..).map(|(ticket, ..)| ticket);
         out.extend(
             written

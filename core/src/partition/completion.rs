@@ -1,9 +1,10 @@
-//! What the driver reports, and what follows from it.
+//! Handles write and sync completions, disk failures, group commit and close.
 
 use alloc::vec::Vec;
 
 use super::{
-    Answer, AppendError, Condition, EffectId, FlushPolicy, Following, Output, Partition, QueryError,
+    Answer, AppendError, Condition, EffectId, FetchState, FlushPolicy, Output, Partition,
+    QueryError,
 };
 use crate::{
     limits::SYNC_ROUND,
@@ -13,13 +14,13 @@ use crate::{
 };
 
 impl Partition {
-    pub(super) fn changed(&mut self, now: Now, through: EffectId, out: &mut Vec<Output>) {
+    pub(super) fn on_changed(&mut self, now: Now, through: EffectId, out: &mut Vec<Output>) {
         self.last_change[1] = self.last_change[1].max(through);
         if self.condition == Condition::Offline {
             return;
         }
-        if self.undoing.is_some_and(|last| last <= through) {
-            self.undoing = None;
+        if self.rollback_in_flight.is_some_and(|last| last <= through) {
+            self.rollback_in_flight = None;
         }
         while self
             .deleting
@@ -34,133 +35,138 @@ impl Partition {
         }
         if let Some(end) = written {
             self.log.written(end);
-            // A segment that was sealed may have brought its own sync with it.
+            // A segment roll may already have synced these records.
             if self.log.written_end() > self.synced_end {
                 self.oldest_unsynced.get_or_insert(now.monotonic);
             }
-            while let Some((_, to, appended)) = self.on_written.pop_front_if(|(at, ..)| *at <= end)
+            while let Some((_, to, appended)) =
+                self.awaiting_write.pop_front_if(|(at, ..)| *at <= end)
             {
                 out.push(Output::Reply {
                     to,
                     answer: Answer::Appended(Ok(appended)),
                 });
             }
-            self.note_durable(now, out);
-            self.commit(now, out);
+            self.report_durable_end(now, out);
+            self.maybe_sync(now, out);
             self.wake(out);
-            if core::mem::take(&mut self.retaining) && self.is_online() {
+            if core::mem::take(&mut self.retention_roll_pending) && self.is_online() {
                 self.retain(now, out);
             }
         }
         self.unpark(now, out);
-        self.ask_leader(out);
+        self.maybe_fetch(out);
         self.finish_closing(out);
     }
 
-    /// Takes back what was not written. Reads go on, and so do appends: the next may find room.
-    pub(super) fn change_failed(&mut self, now: Now, full: bool, out: &mut Vec<Output>) {
+    /// Handles a failed change. On a full disk, rolls back the unwritten appends and stays online,
+    /// because a later append may find space. Any other failure takes the partition offline.
+    pub(super) fn on_change_failed(&mut self, now: Now, full: bool, out: &mut Vec<Output>) {
         if self.condition == Condition::Offline {
             return;
         }
-        let last_words = matches!(self.condition, Condition::Closing { last: Some(_), .. });
-        if !full || self.undoing.is_some() || last_words {
-            // What is written is in the file, whatever became of the rest.
-            self.lose(self.log.written_end(), out);
+        let is_final_write = matches!(self.condition, Condition::Closing { last: Some(_), .. });
+        if !full || self.rollback_in_flight.is_some() || is_final_write {
+            // Completed writes are in the file regardless of this failure.
+            self.go_offline(self.log.written_end(), out);
             return;
         }
         marks::WRITE_TAKEN_BACK.reach();
-        let names_owed = self.last_dir_sync > self.last_sync[1];
-        let epochs_owed = self.epochs_owed || self.last_replace > self.last_change[1];
-        // Syncs that had not begun are gone; the next write asks again.
-        self.committing = None;
-        self.sealing.clear();
-        self.retaining = false;
+        let dir_sync_pending = self.last_dir_sync > self.last_sync[1];
+        let epoch_checkpoint_pending =
+            self.epoch_checkpoint_pending || self.last_replace > self.last_change[1];
+        // The driver drops syncs that had not started. The next write requests one again.
+        self.sync_in_flight = None;
+        self.roll_syncs.clear();
+        self.retention_roll_pending = false;
         self.last_sync[1] = self.last_sync[0];
         self.last_change[1] = self.last_change[0];
         self.unwritten.clear();
         self.unwritten_bytes = 0;
-        // Not so what frees space, and what others of the folder rely on: that is asked for again.
+        // Reissue deletions, because they free space. Also reissue the directory sync, because
+        // other files in the directory depend on it.
         let deletions = core::mem::take(&mut self.deleting).into_iter();
         self.effects
             .extend(deletions.flat_map(|(_, effect)| [effect, Effect::SyncDir]));
-        self.note_deletions();
-        if names_owed && self.effects.is_empty() {
+        self.track_deletions();
+        if dir_sync_pending && self.effects.is_empty() {
             self.effects.push(Effect::SyncDir);
         }
         let epochs_changed = self.log.undo_unwritten(&mut self.effects);
-        // The epoch under which this node leads may have begun behind what was taken back.
+        // The current leader epoch may have started after the rolled-back records.
         let epoch = self.replication.epoch();
-        let begins_anew = self.replication.is_leader() && self.log.assign_epoch(epoch);
+        let epoch_reassigned = self.replication.is_leader() && self.log.assign_epoch(epoch);
         self.replication.truncated(self.log.log_end());
-        self.rest(now);
-        self.epochs_owed = false;
-        self.undoing = self.push_effects(out);
+        self.back_off(now);
+        self.epoch_checkpoint_pending = false;
+        self.rollback_in_flight = self.push_effects(out);
         let written = self.log.written_end();
-        let (mut refused, parked) = (Vec::new(), core::mem::take(&mut self.parked));
-        for waiting in [&mut self.on_written, &mut self.on_settled] {
+        let (mut rejected, parked) = (Vec::new(), core::mem::take(&mut self.parked));
+        for waiting in [&mut self.awaiting_write, &mut self.awaiting_commit] {
             let kept = waiting.partition_point(|(end, ..)| *end <= written);
-            refused.extend(waiting.drain(kept..).map(|(_, ticket, _)| ticket));
+            rejected.extend(waiting.drain(kept..).map(|(_, ticket, _)| ticket));
         }
-        refused.extend(parked.into_iter().map(|(ticket, ..)| ticket));
-        for to in refused {
+        rejected.extend(parked.into_iter().map(|(ticket, ..)| ticket));
+        for to in rejected {
             out.push(Output::Reply {
                 to,
                 answer: Answer::Appended(Err(AppendError::Full)),
             });
         }
-        // What was written before and lost its sync.
-        self.hurry(out);
-        // They take room: the next append brings them along.
-        self.epochs_owed = epochs_owed || begins_anew || epochs_changed;
+        // Sync earlier writes whose sync was dropped.
+        self.sync_for_waiter(out);
+        // The epoch checkpoint needs disk space, so defer it to the next append.
+        self.epoch_checkpoint_pending =
+            epoch_checkpoint_pending || epoch_reassigned || epochs_changed;
         self.finish_closing(out);
     }
 
-    pub(super) fn synced(&mut self, now: Now, through: EffectId, out: &mut Vec<Output>) {
+    pub(super) fn on_synced(&mut self, now: Now, through: EffectId, out: &mut Vec<Output>) {
         self.last_sync[1] = self.last_sync[1].max(through);
         if self.condition == Condition::Offline {
             return;
         }
         let mut synced = self
-            .committing
+            .sync_in_flight
             .take_if(|(id, _)| *id <= through)
             .map(|(_, end)| end);
-        while let Some((_, end)) = self.sealing.pop_front_if(|(id, _)| *id <= through) {
-            // What is not reported written may yet be taken back.
+        while let Some((_, end)) = self.roll_syncs.pop_front_if(|(id, _)| *id <= through) {
+            // Records not yet reported as written may still be rolled back.
             synced = synced.max(Some(end.min(self.log.written_end())));
         }
         if let Some(end) = synced {
-            if self.on_settled.len() > 1 {
+            if self.awaiting_commit.len() > 1 {
                 marks::SYNC_SHARED.reach();
             }
             self.synced_end = self.synced_end.max(end);
             self.oldest_unsynced =
                 (self.log.written_end() > self.synced_end).then_some(now.monotonic);
-            self.note_durable(now, out);
-            self.commit(now, out);
-            self.ask_leader(out);
+            self.report_durable_end(now, out);
+            self.maybe_sync(now, out);
+            self.maybe_fetch(out);
         }
         self.finish_closing(out);
     }
 
-    /// What lies above the last sync may be in the page cache only, and lost there. It was promised to
-    /// nobody, unless the page cache is what the policy promises.
-    pub(super) fn sync_failed(&mut self, out: &mut Vec<Output>) {
-        let promised = self
+    /// Records above the last sync may exist only in the page cache and may be lost. They were not
+    /// committed, unless the flush policy counts written records as durable.
+    pub(super) fn on_sync_failed(&mut self, out: &mut Vec<Output>) {
+        let committed = self
             .replication
             .high_watermark()
             .min(self.log.written_end());
-        self.lose(self.durable_end().max(promised), out);
+        self.go_offline(self.durable_end().max(committed), out);
     }
 
-    /// The files can no longer be trusted from `cut_to` on.
-    fn lose(&mut self, cut_to: i64, out: &mut Vec<Output>) {
+    /// Takes the partition offline. Its files are unreliable from offset `cut_to` on.
+    fn go_offline(&mut self, cut_to: i64, out: &mut Vec<Output>) {
         if self.check_online().is_ok() {
             marks::PARTITION_LOST.reach();
         }
         self.reopen(cut_to, out);
     }
 
-    /// Gives the files up: whoever opens them anew cuts the log at `cut_to`.
+    /// Releases the files, and asks the driver to reopen the log and truncate it to `cut_to`.
     pub(super) fn reopen(&mut self, cut_to: i64, out: &mut Vec<Output>) {
         let closing = match self.condition {
             Condition::Offline | Condition::Closed => return,
@@ -174,8 +180,8 @@ impl Partition {
         };
         self.unwritten.clear();
         self.unwritten_bytes = 0;
-        self.committing = None;
-        self.refuse_all(AppendError::Storage, out);
+        self.sync_in_flight = None;
+        self.fail_pending_appends(AppendError::Storage, out);
         self.wake_all(Err(QueryError::Offline), out);
         out.push(match closing {
             Some(to) => Output::Reply {
@@ -186,7 +192,7 @@ impl Partition {
         });
     }
 
-    /// Up to where this node counts its log as durable.
+    /// The offset below which the local log is durable under the flush policy.
     #[must_use]
     pub fn durable_end(&self) -> i64 {
         match self.config.flush {
@@ -195,24 +201,24 @@ impl Partition {
         }
     }
 
-    /// Tells replication what this node has made durable.
-    pub(super) fn note_durable(&mut self, now: Now, out: &mut Vec<Output>) {
+    /// Reports the local durable end offset to the replication state.
+    pub(super) fn report_durable_end(&mut self, now: Now, out: &mut Vec<Output>) {
         let (durable, log_end) = (self.durable_end(), self.log.log_end());
         if self
             .replication
-            .made_durable(now.monotonic, self.me, durable, log_end)
+            .on_durable_end(now.monotonic, self.me, durable, log_end)
             .is_some()
         {
-            self.settle(out);
+            self.on_high_watermark(out);
         }
     }
 
-    /// The high watermark may have moved: those that wait for it are answered.
-    pub(super) fn settle(&mut self, out: &mut Vec<Output>) {
+    /// Completes the appends and reads that the current high watermark satisfies.
+    pub(super) fn on_high_watermark(&mut self, out: &mut Vec<Output>) {
         let high_watermark = self.replication.high_watermark();
         self.log.on_high_watermark(high_watermark);
         while let Some((_, to, appended)) = self
-            .on_settled
+            .awaiting_commit
             .pop_front_if(|(end, ..)| *end <= high_watermark)
         {
             out.push(Output::Reply {
@@ -223,31 +229,31 @@ impl Partition {
         self.wake(out);
     }
 
-    /// Begins a sync if the policy wants one now.
-    pub(super) fn commit(&mut self, now: Now, out: &mut Vec<Output>) {
+    /// Starts a sync if the flush policy requires one now.
+    pub(super) fn maybe_sync(&mut self, now: Now, out: &mut Vec<Output>) {
         let unsynced = self.log.written_end() - self.synced_end;
-        let wanted = match self.config.flush {
-            FlushPolicy::Synced => self.is_waited_for(),
+        let is_required = match self.config.flush {
+            FlushPolicy::Synced => self.has_sync_waiter(),
             FlushPolicy::Written { messages, .. } => {
                 messages.is_some_and(|messages| unsynced >= messages)
             }
         };
-        if wanted || self.flush_due().is_some_and(|due| due <= now.monotonic) {
+        if is_required || self.flush_due().is_some_and(|due| due <= now.monotonic) {
             self.sync(out);
         }
     }
 
-    /// Whether somebody waits for the high watermark.
-    pub(super) fn is_waited_for(&self) -> bool {
-        let mut readers = self.readers.values();
-        self.following == Following::Settling
-            || !self.on_settled.is_empty()
-            || readers.any(|(_, isolation)| isolation.needs_leader())
+    /// Whether a producer, a consumer or this follower's next fetch is waiting for a sync.
+    pub(super) fn has_sync_waiter(&self) -> bool {
+        let mut delayed_reads = self.delayed_reads.values();
+        self.fetch_state == FetchState::AwaitingSync
+            || !self.awaiting_commit.is_empty()
+            || delayed_reads.any(|(_, isolation)| isolation.needs_leader())
     }
 
-    /// Somebody has begun to wait for what is written: the high watermark may depend on a sync that nobody
-    /// wanted so far.
-    pub(super) fn hurry(&mut self, out: &mut Vec<Output>) {
+    /// Starts a sync for a new waiter. The high watermark may depend on written records that no
+    /// request has waited for so far.
+    pub(super) fn sync_for_waiter(&mut self, out: &mut Vec<Output>) {
         if self.config.flush == FlushPolicy::Synced {
             if self.flush_due().is_some() {
                 marks::SYNC_HURRIED.reach();
@@ -256,36 +262,38 @@ impl Partition {
         }
     }
 
-    /// Begins a sync of all that is written, unless one runs: then its end begins the next.
+    /// Starts a sync of all written records. If one is in flight, its completion starts the next.
     pub(super) fn sync(&mut self, out: &mut Vec<Output>) {
         let end = self.log.written_end();
-        if self.committing.is_some() || end <= self.synced_end {
+        if self.sync_in_flight.is_some() || end <= self.synced_end {
             return;
         }
         self.effects.push(Effect::Sync(self.log.active_file()));
         self.push_effects(out);
-        self.committing = Some((self.last_sync[0], end));
+        self.sync_in_flight = Some((self.last_sync[0], end));
     }
 
-    /// When what was written must be synced for its age.
+    /// The deadline for syncing the oldest unsynced write.
     pub(super) fn flush_due(&self) -> Option<Instant> {
-        let oldest = self.oldest_unsynced.filter(|_| self.committing.is_none())?;
+        let oldest = self
+            .oldest_unsynced
+            .filter(|_| self.sync_in_flight.is_none())?;
         match self.config.flush {
             FlushPolicy::Synced => Some(oldest.next_multiple_of(SYNC_ROUND)),
             FlushPolicy::Written { interval, .. } => Some(oldest.after(interval?)),
         }
     }
 
-    /// Takes the steps of a close as far as the effects are done: first all that is in flight, then
-    /// the log's own last words, then the answer.
+    /// Advances a close as effects complete: drain in-flight effects, write the log's final state,
+    /// then reply.
     pub(super) fn finish_closing(&mut self, out: &mut Vec<Output>) {
         let Condition::Closing { ticket, last } = self.condition else {
             return;
         };
-        let at_rest = self.parked.is_empty()
+        let is_drained = self.parked.is_empty()
             && self.last_change[0] == self.last_change[1]
             && self.last_sync[0] == self.last_sync[1];
-        if !at_rest {
+        if !is_drained {
             return;
         }
         match last {
@@ -294,7 +302,7 @@ impl Partition {
                 self.effects.push(Effect::Sync(self.log.active_file()));
                 self.effects.push(Effect::SyncDir);
                 self.push_effects(out);
-                self.committing = Some((self.last_sync[0], self.log.written_end()));
+                self.sync_in_flight = Some((self.last_sync[0], self.log.written_end()));
                 self.condition = Condition::Closing {
                     ticket,
                     last: Some(self.last_sync[0]),
@@ -302,7 +310,7 @@ impl Partition {
             }
             Some(_) => {
                 self.condition = Condition::Closed;
-                self.refuse_all(AppendError::Closed, out);
+                self.fail_pending_appends(AppendError::Closed, out);
                 self.wake_all(Err(QueryError::Offline), out);
                 out.push(Output::Reply {
                     to: ticket,

@@ -1,19 +1,21 @@
-//! The configuration that a partition works by.
+//! Per-partition configuration.
 
 use ottla_wire::records::Compression;
 
 use crate::{log::LogConfig, replication::Policy, time::Duration};
 
-/// When what was written counts as durable, and when it is synced.
+/// When written records count as durable, and when they are synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlushPolicy {
-    /// Once it is synced: `log.flush.interval.messages` = 1, Ottla's default. A sync begins at once where
-    /// somebody waits for it, a producer (acks=all) or a reader at the log's end; what arrives while it runs
-    /// shares the next (group commit). What nobody waits for is synced soon
-    /// ([`SYNC_ROUND`](crate::limits::SYNC_ROUND)), with that of all other partitions.
+    /// Durable once synced. This is `log.flush.interval.messages` = 1, Ottla's default.
+    ///
+    /// A sync starts immediately if an acks=all producer or a consumer at the log end is waiting.
+    /// Records that arrive during a sync share the next one (group commit). Other records are
+    /// synced with those of all other partitions in the next periodic round
+    /// ([`SYNC_ROUND`](crate::limits::SYNC_ROUND)).
     Synced,
-    /// Once it is written; synced when either bound is met. Both absent is Kafka's default: the
-    /// operating system decides.
+    /// Durable once written, and synced when either limit is reached. Kafka's default sets neither
+    /// limit and leaves flushing to the operating system.
     Written {
         /// `log.flush.interval.messages`, `flush.messages`.
         messages: Option<i64>,
@@ -23,7 +25,7 @@ pub enum FlushPolicy {
 }
 
 impl FlushPolicy {
-    /// The policy that Kafka's two keys choose; their largest value means never.
+    /// Derives the policy from `flush.messages` and `flush.ms`. `i64::MAX` means never.
     #[must_use]
     pub fn from_keys(messages: i64, interval_ms: Option<i64>) -> Self {
         if messages <= 1 {
@@ -41,31 +43,31 @@ impl FlushPolicy {
 /// `compression.type`, with the codec's level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum TopicCompression {
-    /// Batches stay as producers made them.
+    /// Keep the producer's codec.
     #[default]
     Producer,
-    /// Batches of another compression are compressed anew.
+    /// Recompress batches that use a different codec.
     Codec(Compression, Option<i32>),
 }
 
-/// What a partition works by. May be changed while it is open.
+/// A partition's configuration. It may change while the partition is open.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionConfig {
-    /// The log's part.
+    /// Segment, index, timestamp and retention settings.
     pub log: LogConfig,
-    /// When what was written counts.
+    /// When written records count as durable.
     pub flush: FlushPolicy,
     /// `compression.type`.
     pub compression: TopicCompression,
-    /// Which replicas must hold a record before it is settled. What it is when the partition is opened stays.
+    /// The commit rule. Changes after the partition is opened have no effect on it.
     pub policy: Policy,
     /// `min.insync.replicas`.
     pub min_insync_replicas: usize,
     /// `log.retention.check.interval.ms`.
     pub retention_check_interval: Duration,
-    /// `file.delete.delay.ms`: how long deleted files stay; the node's own delay if there is none.
+    /// `file.delete.delay.ms`: how long deleted files remain. `None` uses the broker's setting.
     pub file_delete_delay: Option<Duration>,
-    /// Bytes taken but not yet written; further appends wait in order until there is room.
+    /// Limit on bytes accepted but not yet written. Further appends are queued in order.
     pub unwritten_bytes_max: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Deleting records from a log's beginning: by retention, and for those who ask (`DeleteRecords`, KIP-107).
+//! Deletes records from the start of the log, for retention and for `DeleteRecords` (KIP-107).
 
 use alloc::vec::Vec;
 
@@ -8,22 +8,23 @@ use crate::{
     time::{Duration, Now},
 };
 
-/// What others have of the disk between some segments that retention deletes and the next.
+/// The delay between rounds of segment deletion, which leaves the disk to other work.
 const RETENTION_PAUSE: Duration = Duration::from_millis(100);
 
 impl Partition {
-    /// Lets go of what is past its retention. If that is all there is, the active segment is sealed
-    /// first, and goes when that is done: a full disk can take it back like an append.
+    /// Deletes segments past retention. If the active segment has expired too, it is rolled first
+    /// and deleted once the roll is written, because a full disk can roll back a roll like an
+    /// append.
     pub(super) fn retain(&mut self, now: Now, out: &mut Vec<Output>) {
         let high_watermark = self.replication.high_watermark();
         let retained = self.log.retain(now.wall, high_watermark, &mut self.effects);
         if retained.more {
             self.retention_due = Some(now.monotonic.after(RETENTION_PAUSE));
         }
-        self.note_deletions();
+        self.track_deletions();
         let last = self.push_effects(out);
         if let (true, Some(last)) = (retained.rolled, last) {
-            self.retaining = true;
+            self.retention_roll_pending = true;
             self.unwritten.push_back(Unwritten {
                 last,
                 log_end: self.log.log_end(),
@@ -33,8 +34,8 @@ impl Partition {
         self.wake(out);
     }
 
-    /// Remembers the deletions among the effects that are about to be pushed.
-    pub(super) fn note_deletions(&mut self) {
+    /// Tracks the deletions among the effects that are about to be pushed.
+    pub(super) fn track_deletions(&mut self) {
         let numbered = (self.next_effect..).map(EffectId).zip(&self.effects);
         let deletions = numbered.filter(|(_, effect)| matches!(effect, Effect::Delete(_)));
         self.deleting
@@ -50,7 +51,7 @@ impl Partition {
                 true => self.check_readable(None),
                 false => Ok(()),
             });
-        let refused = match usable {
+        let error = match usable {
             Err(error) => error,
             Ok(()) if !(0..=high_watermark).contains(&start) => QueryError::OffsetOutOfRange {
                 offset: start,
@@ -65,23 +66,24 @@ impl Partition {
                         .advance_log_start(start, high_watermark, &mut self.effects);
                     self.push_effects(out);
                 }
-                self.on_deleted.push((self.log.log_start(), from));
-                return self.tell_deleted(out);
+                self.awaiting_deletion.push((self.log.log_start(), from));
+                return self.complete_delete_records(out);
             }
         };
         out.push(Output::Reply {
             to: from,
-            answer: Answer::RecordsDeleted(Err(refused)),
+            answer: Answer::RecordsDeleted(Err(error)),
         });
     }
 
-    /// Answers those whose records are deleted wherever they might come back from.
-    pub(super) fn tell_deleted(&mut self, out: &mut Vec<Output>) {
+    /// Completes each `DeleteRecords` request once no replica that could become leader has the
+    /// records.
+    pub(super) fn complete_delete_records(&mut self, out: &mut Vec<Output>) {
         let replication = &self.replication;
-        let told = self
-            .on_deleted
+        let completed = self
+            .awaiting_deletion
             .extract_if(.., |(start, _)| replication.all_start_at(*start));
-        out.extend(told.map(|(start, to)| Output::Reply {
+        out.extend(completed.map(|(start, to)| Output::Reply {
             to,
             answer: Answer::RecordsDeleted(Ok(start)),
         }));

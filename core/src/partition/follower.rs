@@ -1,11 +1,12 @@
-//! Following: copying the leader's log (KIP-101, KIP-595).
+//! The follower role: replicating the leader's log (KIP-101, KIP-595).
 //!
-//! A follower asks for what comes behind its log once all of that is durable. So the offset that it asks from tells
-//! the leader how much it holds for good, and what arrives while it syncs comes with the next answer, as in a
-//! group commit. Until the answer is there its log does not change, so an answer fits the log or is not for it.
+//! A follower fetches only when its whole log is durable. The fetch offset therefore reports its
+//! durable end offset to the leader. Records that the leader receives during the follower's sync
+//! arrive in the next response, as in group commit. The log does not change while a fetch is in
+//! flight, so a response either matches the log or is stale.
 //!
-//! Where the leader's log is another one, the files are opened anew, and cut: what is done after a failed write
-//! serves here too. The records that go were never settled.
+//! If the logs have diverged, the follower reopens and truncates its log, using the same path as
+//! after a failed write. The truncated records were never committed.
 
 use alloc::vec::Vec;
 
@@ -20,93 +21,96 @@ use crate::{
     time::{Instant, Now},
 };
 
-/// What a follower asks its leader for.
+/// A follower's Fetch request for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaFetch {
-    /// Who leads.
+    /// The leader's node id.
     pub leader: i32,
-    /// Under which epoch.
+    /// The current leader epoch.
     pub epoch: i32,
-    /// Where the follower's log ends, all of it durable.
+    /// The follower's log end offset. Everything below it is durable.
     pub offset: i64,
-    /// The epoch of its last record, if it has one.
+    /// The leader epoch of the follower's last record, if any.
     pub last_epoch: Option<i32>,
-    /// Where its log starts.
+    /// The follower's log start offset.
     pub log_start: i64,
-    /// How far it knows the log to be settled.
+    /// The follower's high watermark.
     pub high_watermark: i64,
 }
 
-/// What a leader answers to a [`ReplicaFetch`].
+/// The leader's response to a [`ReplicaFetch`].
 #[derive(Clone, Debug)]
 pub struct LeaderLog {
-    /// Where its log starts.
+    /// The leader's log start offset.
     pub log_start: i64,
-    /// Its high watermark.
+    /// The leader's high watermark.
     pub high_watermark: i64,
-    /// What it has for the follower.
+    /// The records, or the reason why there are none.
     pub found: Found,
 }
 
-/// What a leader has behind the end of a follower's log.
+/// The result of a follower's fetch.
 #[derive(Clone, Debug)]
 pub enum Found {
-    /// These records. None, if there are no more yet.
+    /// The batches at the fetch offset. Empty if the follower has caught up.
     Records(Bytes),
-    /// Other records before it: the logs part where this epoch ends, or earlier.
+    /// The logs diverge at the end of this epoch, or earlier.
     Parted(EpochEnd),
-    /// Nothing there: its log ends before (`OFFSET_OUT_OF_RANGE`), or starts later.
+    /// `OFFSET_OUT_OF_RANGE`: the leader's log ends before the fetch offset or starts after it.
     OutOfRange {
-        /// Its end.
+        /// The leader's log end offset.
         log_end: i64,
     },
-    /// A snapshot, which this node has now, of all that lies before the leader's `log_start`.
+    /// This node has downloaded a snapshot that covers everything below the leader's `log_start`.
     Snapshot,
 }
 
-/// How far a node is with copying.
+/// The state of the follower's fetch loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Following {
-    /// It copies nobody's log.
-    Nobody,
-    /// It asks as soon as all that it has is durable.
-    Settling,
-    /// It waits for the answer.
-    Asked(ReplicaFetch),
-    /// What it got could not be written: it asks again, but not at once.
-    Resting(Instant),
+pub(super) enum FetchState {
+    /// This replica is not a follower.
+    NotFollowing,
+    /// The next fetch is sent as soon as the whole log is durable.
+    AwaitingSync,
+    /// This fetch is awaiting its response.
+    InFlight(ReplicaFetch),
+    /// The last response could not be applied. The follower retries at this instant.
+    BackingOff(Instant),
 }
 
 impl Partition {
-    /// Begins to copy the log of `leader`, or goes on with it.
-    pub(super) fn begin_to_follow(&mut self, now: Now, out: &mut Vec<Output>) {
-        self.following = Following::Settling;
+    /// Starts or restarts the fetch loop.
+    pub(super) fn start_following(&mut self, now: Now, out: &mut Vec<Output>) {
+        self.fetch_state = FetchState::AwaitingSync;
         if self.is_online() {
-            self.commit(now, out);
+            self.maybe_sync(now, out);
         }
-        self.ask_leader(out);
+        self.maybe_fetch(out);
     }
 
-    /// Copies nobody's log any more.
+    /// Stops the fetch loop and cancels the fetch in flight.
     pub(super) fn stop_following(&mut self, out: &mut Vec<Output>) {
-        if let Following::Asked(_) = core::mem::replace(&mut self.following, Following::Nobody) {
+        if let FetchState::InFlight(_) =
+            core::mem::replace(&mut self.fetch_state, FetchState::NotFollowing)
+        {
             out.push(Output::Fetch(None));
         }
     }
 
-    /// Asks the leader for more, if all that it gave is durable.
-    pub(super) fn ask_leader(&mut self, out: &mut Vec<Output>) {
+    /// Sends the next fetch if the whole log is durable.
+    pub(super) fn maybe_fetch(&mut self, out: &mut Vec<Output>) {
         let Role::Follower { leader } = self.replication.role() else {
             return;
         };
-        // Readers of an offset that retention has deleted here, and not there, would be sent here for ever.
+        // Report a changed log start offset promptly. Otherwise the leader would keep redirecting
+        // consumers here for offsets that local retention has deleted.
         let start = self.log.log_start();
-        if matches!(self.following, Following::Asked(asked) if asked.log_start != start) {
-            self.following = Following::Settling;
+        if matches!(self.fetch_state, FetchState::InFlight(fetch) if fetch.log_start != start) {
+            self.fetch_state = FetchState::AwaitingSync;
         }
         let offset = self.log.log_end();
-        let is_settled = self.undoing.is_none() && self.durable_end() >= offset;
-        if self.following != Following::Settling || !is_settled || !self.is_online() {
+        let is_durable = self.rollback_in_flight.is_none() && self.durable_end() >= offset;
+        if self.fetch_state != FetchState::AwaitingSync || !is_durable || !self.is_online() {
             return;
         }
         let fetch = ReplicaFetch {
@@ -117,56 +121,61 @@ impl Partition {
             log_start: self.log.log_start(),
             high_watermark: self.replication.high_watermark(),
         };
-        self.following = Following::Asked(fetch);
+        self.fetch_state = FetchState::InFlight(fetch);
         out.push(Output::Fetch(Some(fetch)));
     }
 
-    /// Asks again later.
-    pub(super) fn rest(&mut self, now: Now) {
-        if self.following != Following::Nobody {
+    /// Delays the next fetch by `REPLICA_FETCH_BACKOFF`.
+    pub(super) fn back_off(&mut self, now: Now) {
+        if self.fetch_state != FetchState::NotFollowing {
             let due = now.monotonic.after(REPLICA_FETCH_BACKOFF);
-            self.following = Following::Resting(due);
+            self.fetch_state = FetchState::BackingOff(due);
         }
     }
 
     pub(super) fn fetch_due(&self) -> Option<Instant> {
-        match self.following {
-            Following::Resting(due) => Some(due),
+        match self.fetch_state {
+            FetchState::BackingOff(due) => Some(due),
             _ => None,
         }
     }
 
-    pub(super) fn leader_answered(
+    pub(super) fn on_fetch_response(
         &mut self,
         now: Now,
         to: &ReplicaFetch,
         leader: LeaderLog,
         out: &mut Vec<Output>,
     ) {
-        if self.following != Following::Asked(*to) || self.condition != Condition::Online {
+        if self.fetch_state != FetchState::InFlight(*to) || self.condition != Condition::Online {
             return;
         }
-        self.following = Following::Settling;
+        self.fetch_state = FetchState::AwaitingSync;
         match leader.found {
             Found::Records(records) => {
                 let durable = self.durable_end();
-                let settled = leader.high_watermark;
-                if self.replication.leader_settled(settled, durable).is_some() {
-                    self.settle(out);
+                let high_watermark = leader.high_watermark;
+                if self
+                    .replication
+                    .on_leader_high_watermark(high_watermark, durable)
+                    .is_some()
+                {
+                    self.on_high_watermark(out);
                 }
-                self.note_log_start(leader.log_start, out);
+                self.on_leader_log_start(leader.log_start, out);
                 let records = up_to_epoch(&records, to.epoch);
-                let was_another = self.ends_within(&records);
-                if was_another && leader.log_start < to.offset {
-                    // The leader has what is missing here, as after an unclean election.
-                    self.begin_at(leader.log_start, out);
+                let has_diverged = self.ends_within(&records);
+                if has_diverged && leader.log_start < to.offset {
+                    // The leader has earlier records that this log lacks, as after an unclean
+                    // election.
+                    self.truncate_fully_and_start_at(leader.log_start, out);
                 } else if !records.is_empty() {
-                    if was_another {
+                    if has_diverged {
                         let end = self.log.log_end();
                         self.log.restart_at(end, now.wall, &mut self.effects);
                         self.push_effects(out);
                     }
-                    self.copy(now, &records, out);
+                    self.append_as_follower(now, &records, out);
                 }
             }
             Found::Parted(end) => {
@@ -175,96 +184,104 @@ impl Partition {
                     .epochs()
                     .end_offset_for(end.leader_epoch, to.offset);
                 let own = own.map_or(self.log.log_start(), |own| own.end_offset);
-                self.cut_to(now, own.min(end.end_offset), leader.log_start, out);
+                self.truncate_to(now, own.min(end.end_offset), leader.log_start, out);
             }
             Found::OutOfRange { .. } if leader.log_start > to.offset => {
-                self.begin_at(leader.log_start, out);
+                self.truncate_fully_and_start_at(leader.log_start, out);
             }
-            Found::Snapshot => self.begin_at(leader.log_start, out),
-            Found::OutOfRange { log_end } => self.cut_to(now, log_end, leader.log_start, out),
+            Found::Snapshot => self.truncate_fully_and_start_at(leader.log_start, out),
+            Found::OutOfRange { log_end } => self.truncate_to(now, log_end, leader.log_start, out),
         }
-        self.ask_leader(out);
+        self.maybe_fetch(out);
     }
 
-    /// Whether this log ends within the first of these batches. It was another one then before the leader deleted what it had there,
-    /// and nobody could tell: nothing of it is of use.
+    /// Whether the local log ends inside the first batch of `records`. If so, the logs diverged,
+    /// and the leader deleted its records there before the divergence could be detected. The whole
+    /// local log is then unusable.
     fn ends_within(&self, records: &Bytes) -> bool {
         let first = batch::read_header(records);
-        !self.log.has_nothing() && first.is_some_and(|first| first.base_offset < self.log.log_end())
+        !self.log.is_empty() && first.is_some_and(|first| first.base_offset < self.log.log_end())
     }
 
-    fn copy(&mut self, now: Now, records: &Bytes, out: &mut Vec<Output>) {
+    fn append_as_follower(&mut self, now: Now, records: &Bytes, out: &mut Vec<Output>) {
         let options = AppendOptions {
             acks: Acks::None,
             origin: Origin::Replication,
             expected_leader_epoch: None,
         };
-        match self.try_take(now, Records::Raw(records.clone()), &options, out) {
-            // A log that has nothing may get a batch that begins before its end, and is not synced there.
-            Ok(taken) => self.synced_end = self.synced_end.min(taken.base_offset),
+        match self.try_append(now, Records::Raw(records.clone()), &options, out) {
+            // An empty log may receive a batch that starts below its end offset. That range is not
+            // synced yet.
+            Ok(appended) => self.synced_end = self.synced_end.min(appended.base_offset),
             Err(error) => {
                 let offset = self.log.log_end();
-                tracing::error!(%error, offset, "what the leader sent does not fit");
-                self.rest(now);
+                tracing::error!(%error, offset, "cannot append the leader's records; retrying the fetch");
+                self.back_off(now);
             }
         }
     }
 
-    fn note_log_start(&mut self, log_start: i64, out: &mut Vec<Output>) {
+    fn on_leader_log_start(&mut self, log_start: i64, out: &mut Vec<Output>) {
         if !self.replication.shares_log_start() {
             return;
         }
-        let settled = self.replication.high_watermark();
-        // What is not settled here yet is deleted after a later answer.
-        let moved = self
-            .log
-            .advance_log_start(log_start.min(settled), settled, &mut self.effects);
+        let high_watermark = self.replication.high_watermark();
+        // Records above the local high watermark are deleted after a later response.
+        let moved = self.log.advance_log_start(
+            log_start.min(high_watermark),
+            high_watermark,
+            &mut self.effects,
+        );
         if moved == Ok(true) {
             self.push_effects(out);
         }
     }
 
-    /// All of the log goes, and what comes there instead may begin anywhere.
-    fn begin_at(&mut self, log_start: i64, out: &mut Vec<Output>) {
-        self.log.skip_to(log_start);
+    /// Discards the whole log and restarts it at `log_start`. The first batch may start below that.
+    fn truncate_fully_and_start_at(&mut self, log_start: i64, out: &mut Vec<Output>) {
+        self.log.force_log_start(log_start);
         self.reopen(0, out);
     }
 
-    /// The leader's log, which starts at `log_start`, is another one from `offset` on, at the latest.
-    fn cut_to(&mut self, now: Now, offset: i64, log_start: i64, out: &mut Vec<Output>) {
+    /// Truncates to `offset`, at or below which the logs diverge. `log_start` is the leader's.
+    fn truncate_to(&mut self, now: Now, offset: i64, log_start: i64, out: &mut Vec<Output>) {
         if offset >= self.log.log_end() {
-            // Nothing would go, and the same would be asked again.
-            self.rest(now);
+            // Nothing would be truncated, so an immediate retry would repeat the same fetch.
+            self.back_off(now);
             return;
         }
         if offset < self.replication.high_watermark() {
-            tracing::error!(offset, "the leader lacks records that were settled");
+            tracing::error!(
+                offset,
+                "the leader's log diverges below the local high watermark"
+            );
             if self.config.policy == Policy::Majority {
-                // Nodes have gone by these records, and would go on so while the log says something else. Such a leader
-                // was made of old or empty disks: it is for the owner to say which of them count.
+                // Nodes have applied these metadata records, and their state would contradict the
+                // truncated log. Such a leader was elected from stale or empty disks. The operator
+                // must decide which data is authoritative.
                 marks::SETTLED_METADATA_CUT.reach();
-                self.rest(now);
+                self.back_off(now);
                 return;
             }
         }
         if offset < self.log.log_start() {
-            // What the leader has from before is missing here.
-            self.begin_at(log_start, out);
+            // The leader has earlier records that this log lacks.
+            self.truncate_fully_and_start_at(log_start, out);
             return;
         }
         self.reopen(offset, out);
     }
 }
 
-/// The records that whoever led under `epoch` can have had. He may follow another by now, and a read that took long then gives
-/// what that one wrote there: it does not go on where the reader's log ends (KAFKA-18723).
+/// Drops batches from epochs after `epoch`. The former leader may have become a follower during a
+/// slow read and returned the new leader's records, which do not continue this log (KAFKA-18723).
 fn up_to_epoch(records: &Bytes, epoch: i32) -> Bytes {
     let mut end = 0;
     while let Some(header) = records.get(end..).and_then(batch::read_header) {
         if header.partition_leader_epoch > epoch {
             return records.slice(..end);
         }
-        // What is no batch is refused when it is appended.
+        // The append rejects an invalid batch.
         let Some(size) = batch::size_of(&header) else {
             break;
         };

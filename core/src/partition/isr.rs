@@ -1,8 +1,9 @@
-//! Which replicas are in sync, as their leader sees it (KIP-497, KIP-903).
+//! ISR expansion and shrinking on the leader (KIP-497, KIP-903).
 //!
-//! The controller decides, the leader proposes: one change at a time, of one version of the partition. Until the answer is
-//! there, a record is settled when it is durable on all that are in sync before the change and on all that are after it: so
-//! whoever may lead next has it, whichever holds.
+//! The leader proposes one change at a time, against one partition epoch, and the controller
+//! decides. While a change is pending, the high watermark follows the maximal ISR: the union of the
+//! old and the proposed ISR. Every possible next leader then has all committed records, whatever
+//! the outcome.
 
 use alloc::vec::Vec;
 
@@ -13,40 +14,41 @@ use crate::{
     time::{Instant, Now},
 };
 
-/// A change of the replicas in sync that a leader asks the controller for.
+/// An `AlterPartition` request for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsrChange {
-    /// The leader's epoch.
+    /// The current leader epoch.
     pub epoch: i32,
-    /// The version of the partition that is changed (Kafka's partition epoch).
+    /// The partition epoch that the change applies to.
     pub version: i32,
-    /// Who is to be in sync, each with the epoch of the broker that was found fit; -1 is the leader itself, or one that did
-    /// not say.
+    /// The proposed ISR, as broker ids with the broker epochs from their fetches. The epoch is -1
+    /// for the leader and for a follower that sent none.
     pub isr: Vec<(i32, i64)>,
 }
 
-/// What the controller says of it.
+/// The controller's response to an [`IsrChange`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IsrAnswer {
-    /// It is so.
+    /// The controller committed the change.
     Done {
-        /// The partition's version now.
+        /// The new partition epoch.
         version: i32,
     },
-    /// It is not so: one of them is fenced, shuts down, or has started anew.
+    /// The controller rejected the change: a proposed member is fenced, shutting down or restarted.
     Refused,
-    /// The partition has changed before; how, [`Input::Lead`](super::Input::Lead) or `Follow` will tell.
+    /// The partition had already changed. [`Input::Lead`](super::Input::Lead) or `Follow` will
+    /// deliver the new state.
     Outdated,
 }
 
-/// The replicas in sync as the controller has them, and what was proposed to it.
+/// The ISR committed by the controller, and the pending change.
 #[derive(Debug, Default)]
 pub(super) struct Isr {
     pub(super) version: i32,
     pub(super) members: Vec<i32>,
     proposed: Option<IsrChange>,
-    /// Nothing is proposed before.
-    rests_until: Option<Instant>,
+    /// After a rejection, the leader proposes nothing before this instant.
+    backoff_until: Option<Instant>,
 }
 
 impl Isr {
@@ -58,31 +60,33 @@ impl Isr {
         }
     }
 
-    /// Whether the leader knows no more of the partition's replicas than it did.
+    /// Whether an update with this partition epoch should be ignored: it is older, or it is the
+    /// epoch that a pending change is based on.
     pub(super) fn is_known(&self, version: i32) -> bool {
         version < self.version || version == self.version && self.proposed.is_some()
     }
 }
 
 impl Partition {
-    /// Proposes to take in who has caught up, and to leave out who lags behind.
-    pub(super) fn review_isr(&mut self, now: Now, out: &mut Vec<Output>) {
-        let rests = self
+    /// Proposes to add followers that have caught up and to remove lagging ones.
+    pub(super) fn maybe_alter_isr(&mut self, now: Now, out: &mut Vec<Output>) {
+        let in_backoff = self
             .isr
-            .rests_until
+            .backoff_until
             .is_some_and(|until| until > now.monotonic);
-        // Who votes in the metadata quorum is said elsewhere.
-        let is_voted_on = self.config.policy == Policy::Majority;
-        let is_asked = self.isr.proposed.is_some() || rests || is_voted_on;
-        if is_asked || !self.replication.is_leader() || self.condition != Condition::Online {
+        // The metadata quorum's voter set is managed elsewhere.
+        let is_quorum = self.config.policy == Policy::Majority;
+        let is_blocked = self.isr.proposed.is_some() || in_backoff || is_quorum;
+        if is_blocked || !self.replication.is_leader() || self.condition != Condition::Online {
             return;
         }
-        self.isr.rests_until = None;
+        self.isr.backoff_until = None;
         let replication = &self.replication;
         let log_start = self.log.log_start();
         let lagging: Vec<i32> = replication.lagging(now.monotonic).collect();
         let replicas = replication.replicas().iter();
-        // Who has only what is settled may lag behind the rest, and would have to leave again at once.
+        // A follower at the high watermark may still lag the log end, and would be removed again
+        // immediately.
         let joins = |id: i32| {
             !replication.lags(now.monotonic, id) && replication.has_caught_up(id, log_start)
         };
@@ -93,7 +97,7 @@ impl Partition {
         if lagging.is_empty() && joining.is_empty() {
             return;
         }
-        self.replication.count_also(&joining);
+        self.replication.expand_maximal_isr(&joining);
         let members = self.replication.replicas().iter();
         let members = members.filter(|replica| replica.counts && !lagging.contains(&replica.id));
         let change = IsrChange {
@@ -107,17 +111,18 @@ impl Partition {
         out.push(Output::AlterIsr(change));
     }
 
-    /// Whether this leader may have been replaced by what it has asked for: the replica that it proposes may be the last one for
-    /// which a reassignment waits, and then the controller has another one lead at once. News of the partition tells.
+    /// Whether an `AlterPartition` is pending. If so, this leader may already be replaced: adding
+    /// the last replica of a reassignment makes the controller move leadership immediately. The
+    /// next metadata update resolves the question.
     #[must_use]
-    pub fn may_have_handed_over(&self) -> bool {
+    pub fn has_pending_isr_change(&self) -> bool {
         self.isr.proposed.is_some()
     }
 
-    /// While this node leads: under which epoch, the version of the partition that it knows, and the replicas without which nothing
-    /// is settled. The controller may know a newer version, but none with a replica that is not among them.
+    /// On an online leader, returns the leader epoch, the partition epoch and the maximal ISR. The
+    /// controller may have a newer partition epoch, but its ISR is a subset of these replicas.
     #[must_use]
-    pub fn counted(&self) -> Option<(i32, i32, Vec<i32>)> {
+    pub fn maximal_isr(&self) -> Option<(i32, i32, Vec<i32>)> {
         let replicas = self.replication.replicas().iter();
         let counted = replicas.filter(|replica| replica.counts);
         let known = (self.replication.epoch(), self.isr.version);
@@ -131,7 +136,7 @@ impl Partition {
         })
     }
 
-    pub(super) fn isr_answered(
+    pub(super) fn on_alter_isr_response(
         &mut self,
         now: Now,
         to: &IsrChange,
@@ -146,45 +151,50 @@ impl Partition {
                 let members: Vec<i32> = to.isr.iter().map(|(id, _)| *id).collect();
                 let mut before = self.isr.members.iter();
                 if version > self.isr.version && before.any(|id| !members.contains(id)) {
-                    // The controller may go by a newer `min.insync.replicas`, with which one that leaves can still be elected.
-                    // The news of this change comes after that configuration: until then both sets are minded.
+                    // The controller may be using a newer `min.insync.replicas`, under which the
+                    // removed replica stays eligible for election. The metadata update for this
+                    // change arrives after that configuration, so keep the maximal ISR until then.
                     return;
                 }
                 self.isr = Isr::new(version, members);
             }
             IsrAnswer::Refused => {
                 self.isr.proposed = None;
-                self.isr.rests_until = Some(now.monotonic.after(ISR_REFUSED_DELAY));
+                self.isr.backoff_until = Some(now.monotonic.after(ISR_REFUSED_DELAY));
             }
-            // It may be so or not: both are minded until there is news.
+            // The change may or may not be committed. Keep the maximal ISR until the metadata
+            // update.
             IsrAnswer::Outdated => return,
         }
-        self.replication.count_only(&self.isr.members);
+        self.replication.set_maximal_isr(&self.isr.members);
         if answer == IsrAnswer::Refused {
-            // The one that is not fit would keep out the others for ever.
-            self.replication.forget_outsiders();
+            // Otherwise the ineligible replica would be in every proposal and block the others.
+            self.replication.reset_out_of_sync_replicas();
         }
-        self.mind_min_isr(out);
-        self.review_isr(now, out);
+        self.enforce_min_isr(out);
+        self.maybe_alter_isr(now, out);
     }
 
-    /// Nothing is settled while fewer are in sync than `min.insync.replicas`: whoever leaves them then still has all that is
-    /// (KIP-966).
-    pub(super) fn mind_min_isr(&mut self, out: &mut Vec<Output>) {
+    /// Freezes the high watermark while the ISR is smaller than `min.insync.replicas`. A replica
+    /// that leaves the ISR in that state still has every committed record (KIP-966).
+    pub(super) fn enforce_min_isr(&mut self, out: &mut Vec<Output>) {
         let replicas = self.replication.replicas().len().max(1);
         let required = self.config.min_insync_replicas.min(replicas);
         let too_few = self.isr.members.len() < required;
-        if self.replication.hold(too_few).is_some() {
-            self.settle(out);
+        if self.replication.freeze_high_watermark(too_few).is_some() {
+            self.on_high_watermark(out);
         }
-        self.tell_deleted(out);
+        self.complete_delete_records(out);
     }
 
-    /// When a replica will have lagged for too long, or one that was refused may be proposed again.
+    /// When the back-off after a rejection ends, or else when the next follower exceeds the lag
+    /// limit.
     pub(super) fn isr_due(&self) -> Option<Instant> {
         if self.isr.proposed.is_some() || !self.replication.is_leader() {
             return None;
         }
-        self.isr.rests_until.or_else(|| self.replication.lags_at())
+        self.isr
+            .backoff_until
+            .or_else(|| self.replication.next_lag_deadline())
     }
 }

@@ -1,16 +1,16 @@
-//! One partition: a log, a role in its replication, and the readers and writers that wait on it.
+//! The state machine of one partition replica: its log, its replication role and its pending
+//! requests.
 //!
-//! [`Partition`] decides when an append is taken, when it is answered, what readers may see, and what
-//! becomes of all of them when a disk fails. It performs nothing: it pushes [`Output`]s, and the
-//! driver (`server::storage`) performs their effects in the order given and reports back.
+//! [`Partition`] decides when an append is accepted and acknowledged, which offsets a fetch may
+//! see, and how disk failures affect them. It does no I/O. It pushes [`Output`]s, and the driver
+//! (`server::storage`) executes the effects in order and reports their completion.
 //!
-//! What an answer promises is reported done before the answer is pushed:
-//! * acks = 1: the records are in the file (the page cache);
-//! * acks = all: they are below the high watermark, which follows what the in-sync replicas have
-//!   made durable ([`FlushPolicy`] says what durable means).
+//! An append is acknowledged only after its guarantee holds:
+//! * acks=1: the records are written to the file (the page cache);
+//! * acks=all: the records are below the high watermark, which follows the durable end offsets of
+//!   the ISR ([`FlushPolicy`] defines durable).
 //!
-//! Group commit: while one sync runs further writes go on; when it ends, the next covers all that
-//! was written since.
+//! Syncs use group commit. Writes continue during a sync, and the next sync covers all of them.
 
 mod append;
 mod completion;
@@ -32,7 +32,7 @@ use alloc::{
 use bytes::Bytes;
 
 pub use config::{FlushPolicy, PartitionConfig, TopicCompression};
-use follower::Following;
+use follower::FetchState;
 pub use follower::{Found, LeaderLog, ReplicaFetch};
 use isr::Isr;
 pub use isr::{IsrAnswer, IsrChange};
@@ -50,115 +50,114 @@ use crate::{
     time::{Instant, Now},
 };
 
-/// What happens to a partition.
+/// An event or request for [`Partition::step`].
 #[derive(Debug)]
 pub enum Input {
-    /// Someone appends whole batches.
+    /// Appends whole batches, checked according to their origin.
     Append {
-        /// Who is answered, with [`Answer::Appended`].
+        /// Receives [`Answer::Appended`].
         from: Ticket,
-        /// The batches.
+        /// The encoded batches.
         records: Bytes,
-        /// How.
+        /// The acks level, origin and expected leader epoch.
         options: AppendOptions,
     },
-    /// All changes up to this one are made (every effect but syncs).
+    /// The driver completed changes. A change is any effect other than a sync.
     Changed {
-        /// The last of them.
+        /// The last completed change. All earlier ones are complete too.
         through: EffectId,
     },
-    /// A change failed, part of it may be made; nothing that was pushed after it is performed and no
-    /// sync runs any more.
+    /// A change failed and may be partly applied. The driver has dropped all later effects, and no
+    /// sync is in flight.
     ChangeFailed {
-        /// Whether for want of space, so that it may work later.
+        /// Whether the disk was full, in which case a retry may succeed.
         full: bool,
     },
-    /// All syncs up to this one are made.
+    /// The driver completed syncs.
     Synced {
-        /// The last of them.
+        /// The last completed sync. All earlier ones are complete too.
         through: EffectId,
     },
-    /// A sync failed. Nothing that was pushed is performed any more.
+    /// A sync failed. The driver has dropped all pending effects.
     SyncFailed,
-    /// Someone waits until there is something to read.
+    /// Waits until records are available to read.
     Await {
-        /// Who is answered, with [`Answer::Ready`].
+        /// Receives [`Answer::Ready`].
         from: Ticket,
-        /// The end that is shown must be above this offset.
+        /// The wait ends when the visible end offset exceeds this offset.
         beyond: i64,
-        /// Which end.
+        /// Selects the visible end offset.
         isolation: Isolation,
     },
-    /// Someone waits no more.
+    /// Cancels an [`Input::Await`] without a reply.
     Cancel {
-        /// Who.
+        /// The ticket of the wait.
         ticket: Ticket,
     },
-    /// This node leads from now on, or the set of replicas changed.
+    /// This node becomes leader, or its replica set or ISR changed.
     Lead {
-        /// The leader's epoch.
+        /// The leader epoch.
         epoch: i32,
-        /// The version of what is said of the replicas (Kafka's partition epoch).
+        /// The partition epoch.
         version: i32,
-        /// All replicas, and whether each is in sync. Without any: this node alone.
+        /// All replicas, each with whether it is in the ISR. Empty means this node alone.
         members: Vec<(i32, bool)>,
     },
-    /// Another node leads from now on.
+    /// This node becomes a follower.
     Follow {
-        /// The leader's epoch.
+        /// The leader epoch.
         epoch: i32,
-        /// Who leads.
+        /// The leader's node id.
         leader: i32,
     },
-    /// Nobody is known to lead under this epoch.
+    /// The partition has no known leader.
     Detach {
-        /// The epoch.
+        /// The leader epoch.
         epoch: i32,
     },
-    /// The leader has answered what [`Output::Fetch`] asked for.
+    /// The leader responded to an [`Output::Fetch`].
     LeaderAnswered {
-        /// What was asked.
+        /// The request, used to detect a stale response.
         to: ReplicaFetch,
-        /// What it says.
+        /// The response.
         leader: LeaderLog,
     },
     /// The configuration changed.
     Configure(Box<PartitionConfig>),
-    /// A replica has fetched, and its log is the beginning of this one: it has made durable what lies below the
-    /// offset that it fetched from.
+    /// A follower fetched. Its log is a prefix of this one and is durable up to the fetch offset.
     ReplicaFetched {
-        /// Which.
+        /// The follower's node id.
         replica: i32,
-        /// Below it everything is.
+        /// The fetch offset.
         durable_end: i64,
-        /// The epoch of its last record, if it has one.
+        /// The leader epoch of the follower's last record, if any.
         last_epoch: Option<i32>,
-        /// Where its log starts.
+        /// The follower's log start offset.
         log_start: i64,
-        /// The epoch of its broker's registration; -1 if it did not say.
+        /// The follower's broker epoch, or -1 if the request has none.
         broker_epoch: i64,
-        /// A time after which it sent that: it may have been on its way for long.
+        /// A lower bound on when the follower sent the request, which may have been delayed.
         sent_after: Instant,
     },
-    /// The controller has answered an [`Output::AlterIsr`].
+    /// The controller responded to an [`Output::AlterIsr`].
     IsrAnswered {
-        /// What was asked.
+        /// The request, used to detect a stale response.
         to: IsrChange,
-        /// What it says.
+        /// The response.
         answer: IsrAnswer,
     },
-    /// Records below an offset are no longer wanted.
+    /// Advances the log start offset (`DeleteRecords`).
     DeleteRecords {
-        /// Who is answered, with [`Answer::RecordsDeleted`].
+        /// Receives [`Answer::RecordsDeleted`].
         from: Ticket,
-        /// The new start; -1 is the high watermark.
+        /// The new log start offset. -1 means the high watermark.
         before: i64,
     },
-    /// The time of [`Partition::next_timer`] has come.
+    /// The deadline from [`Partition::next_timer`] has passed.
     Timer,
-    /// The partition is to be closed in good order.
+    /// Closes the partition cleanly.
     Close {
-        /// Who is answered, with [`Answer::Closed`].
+        /// Receives [`Answer::Closed`].
         from: Ticket,
     },
     /// A producer appends a batch that [`validate`](crate::batch::validate) has accepted.
@@ -172,65 +171,67 @@ pub enum Input {
     },
 }
 
-/// What must happen.
+/// An action for the driver to execute.
 #[derive(Debug)]
 pub enum Output {
-    /// A change to the partition's folder, or a sync. Performed in the order of the ids; a sync may run
-    /// beside later writes, but not beside any other later change (a new file among them).
+    /// A change to the partition directory, or a sync. The driver executes effects in id order. A
+    /// sync may overlap later writes, but no other later change, including file creation.
     Effect {
-        /// Stands for it.
+        /// Identifies the effect in [`Input::Changed`] or [`Input::Synced`].
         id: EffectId,
-        /// What.
+        /// The disk operation.
         effect: Effect,
     },
-    /// Someone is answered. At once.
+    /// Completes a request. The driver delivers the reply without waiting for earlier effects.
     Reply {
-        /// Who.
+        /// The ticket of the request.
         to: Ticket,
-        /// What.
+        /// The result.
         answer: Answer,
     },
-    /// What this node wants of the leader from now on, until it is told so anew; none: nothing. One whose leader cannot
-    /// be reached, or says that it does not lead, is asked again and again.
+    /// Replaces the pending fetch from the leader; `None` cancels it. The driver retries while the
+    /// leader is unreachable or denies being leader.
     Fetch(Option<ReplicaFetch>),
-    /// The controller is asked for this, again and again until it answers.
+    /// Sends `AlterPartition` to the controller. The driver retries until it gets a response.
     AlterIsr(IsrChange),
-    /// The files can no longer be trusted, or are not the leader's: the log is to be opened anew, and to end at
-    /// `cut_to` if it is longer. Until then everything is refused. A recovery point that was written down is to be no
-    /// higher than `cut_to` before that begins. One that led other replicas does not lead them under this epoch any
-    /// more: they may hold what is cut.
+    /// The log is unreliable or has diverged from the leader's. The driver must reopen it and
+    /// truncate it to `cut_to`. Until then the partition rejects all requests.
+    ///
+    /// Before truncating, the driver must lower the checkpointed recovery point to at most
+    /// `cut_to`. A leader with followers must not lead again in the same epoch, because they may
+    /// hold the truncated records.
     Reopen {
-        /// What lies from here on is taken for lost, whatever the files show.
+        /// Records from this offset on count as lost, even if the files contain them.
         cut_to: i64,
     },
 }
 
-/// An answer.
+/// The result of a request, delivered in [`Output::Reply`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// To [`Input::Append`].
+    /// The reply to [`Input::Append`] and [`Input::Produce`].
     Appended(Result<Appended, AppendError>),
-    /// To [`Input::Await`].
+    /// The reply to [`Input::Await`].
     Ready(Result<(), QueryError>),
-    /// To [`Input::DeleteRecords`]: the log's new start.
+    /// The reply to [`Input::DeleteRecords`], with the new log start offset.
     RecordsDeleted(Result<i64, QueryError>),
-    /// To [`Input::Close`]: whether everything is durable and in good order.
+    /// The reply to [`Input::Close`].
     Closed {
-        /// Whether it is.
+        /// Whether the log is fully durable and needs no recovery.
         clean: bool,
     },
 }
 
-/// Why a timer is wanted.
+/// The work that the next timer is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimerReason {
-    /// When to look for segments to delete and producers to forget.
+    /// Delete expired segments and expire idle producers.
     Retention,
-    /// When to sync what was written a while ago (`log.flush.interval.ms`).
+    /// Sync records that have been unsynced for too long (`log.flush.interval.ms`).
     Flush,
-    /// When to ask the leader again, after what it sent could not be written.
+    /// Retry the fetch after a back-off.
     Fetch,
-    /// When to look which replicas lag behind.
+    /// Check for lagging followers.
     Replicas,
 }
 
@@ -238,9 +239,9 @@ pub enum TimerReason {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Condition {
     Online,
-    /// A sync failed, or a failed write could not be undone.
+    /// A sync failed, a failed write could not be rolled back, or the log must be truncated.
     Offline,
-    /// Being closed: answered when all effects up to this one are done.
+    /// A close is in progress. `last` is the final sync, once it has been pushed.
     Closing {
         ticket: Ticket,
         last: Option<EffectId>,
@@ -248,10 +249,10 @@ enum Condition {
     Closed,
 }
 
-/// A partition.
+/// One replica of a partition.
 ///
-/// Call contract: one input at a time, its outputs carried out before or while the next is given.
-/// Effects are reported in order: changes with `Changed`, syncs with `Synced`.
+/// Call contract: the driver passes one input at a time, and may still be executing earlier
+/// outputs. It reports completed effects in order: changes with `Changed`, syncs with `Synced`.
 #[derive(Debug)]
 pub struct Partition {
     log: Log,
@@ -260,45 +261,46 @@ pub struct Partition {
     me: i32,
     condition: Condition,
     next_effect: u64,
-    /// Appends whose effects are not all made: last effect, log end after, bytes.
+    /// Appends and rolls with incomplete effects, oldest first.
     unwritten: VecDeque<Unwritten>,
     unwritten_bytes: usize,
-    /// The effects that take a failed append back, up to this one, are not all made.
-    undoing: Option<EffectId>,
-    /// The sync that runs for the group, and up to where it makes the log durable.
-    committing: Option<(EffectId, i64)>,
-    /// Effects in flight: the last change and the last sync asked for, and reported.
+    /// The last effect of a rollback that is in progress.
+    rollback_in_flight: Option<EffectId>,
+    /// The group commit sync in flight, and the end offset that it makes durable.
+    sync_in_flight: Option<(EffectId, i64)>,
+    /// `[last pushed, last completed]`, for changes and for syncs.
     last_change: [EffectId; 2],
     last_sync: [EffectId; 2],
-    /// Below it everything is synced.
+    /// Everything below this offset is synced.
     synced_end: i64,
-    /// Syncs of segments that were sealed and are not reported done, and where those segments end.
-    sealing: VecDeque<(EffectId, i64)>,
-    /// First offset of the segment that was written to when effects were last pushed.
+    /// In-flight syncs of rolled segments, with the end offsets of those segments.
+    roll_syncs: VecDeque<(EffectId, i64)>,
+    /// The active segment's base offset when effects were last pushed.
     active_base: i64,
-    /// Deletions of what retention let go, not reported done: they outlive a full disk.
+    /// Incomplete retention deletions. They are reissued after a disk-full failure.
     deleting: VecDeque<(EffectId, Effect)>,
-    /// The last effects that were asked for of two kinds that a full disk must not lose either.
+    /// The last `SyncDir` and `Replace` pushed. A disk-full failure must not drop these either.
     last_dir_sync: EffectId,
     last_replace: EffectId,
-    /// The leader epochs are to be written down with the next records: there was no room before, or no need.
-    epochs_owed: bool,
-    /// Retention sealed the active segment, to let go of it when that is done.
-    retaining: bool,
+    /// The leader epoch checkpoint must be written with the next records. It was deferred because
+    /// the disk was full or the epoch had no records.
+    epoch_checkpoint_pending: bool,
+    /// Retention rolled the active segment, and deletes it once the roll is written.
+    retention_roll_pending: bool,
     oldest_unsynced: Option<Instant>,
-    /// Taken and waiting to be written (acks = 1), by log end.
-    on_written: VecDeque<(i64, Ticket, Appended)>,
-    /// Taken and waiting for the high watermark (acks = all), by log end.
-    on_settled: VecDeque<(i64, Ticket, Appended)>,
-    /// Not taken yet, for want of room.
+    /// acks=1 appends waiting for their write, ordered by end offset.
+    awaiting_write: VecDeque<(i64, Ticket, Appended)>,
+    /// acks=all appends waiting for the high watermark, ordered by end offset.
+    awaiting_commit: VecDeque<(i64, Ticket, Appended)>,
+    /// Appends queued by `unwritten_bytes_max`.
     parked: VecDeque<(Ticket, append::Records, AppendOptions)>,
-    readers: BTreeMap<Ticket, (i64, Isolation)>,
-    /// Who had records deleted that another replica still has: the log's start, and whom to tell.
-    on_deleted: Vec<(i64, Ticket)>,
-    /// None until the configuration is known: what a topic keeps for ever must not be judged by the
-    /// broker's defaults.
+    delayed_reads: BTreeMap<Ticket, (i64, Isolation)>,
+    /// `DeleteRecords` requests waiting for followers to reach the given log start offset.
+    awaiting_deletion: Vec<(i64, Ticket)>,
+    /// `None` until the topic's configuration is known, so that broker defaults never delete the
+    /// records of a topic with longer retention.
     retention_due: Option<Instant>,
-    following: Following,
+    fetch_state: FetchState,
     isr: Isr,
     /// Effects of the current step.
     effects: Vec<Effect>,
@@ -312,9 +314,9 @@ struct Unwritten {
 }
 
 impl Partition {
-    /// Takes a log that was just created or recovered, everything in which is durable. It has no
-    /// leader yet, and retention waits for [`Input::Configure`]. `high_watermark` is the one that was
-    /// written down.
+    /// Wraps a newly created or recovered log, which must be fully durable. `high_watermark` is the
+    /// checkpointed value. The partition starts without a leader, and retention waits for
+    /// [`Input::Configure`].
     #[must_use]
     pub fn open(me: i32, log: Log, config: PartitionConfig, high_watermark: i64) -> Self {
         let high_watermark = high_watermark.clamp(log.log_start(), log.log_end());
@@ -326,26 +328,26 @@ impl Partition {
             next_effect: 1,
             unwritten: VecDeque::new(),
             unwritten_bytes: 0,
-            undoing: None,
-            committing: None,
+            rollback_in_flight: None,
+            sync_in_flight: None,
             last_change: [none; 2],
             last_sync: [none; 2],
             synced_end: log.log_end(),
-            sealing: VecDeque::new(),
+            roll_syncs: VecDeque::new(),
             active_base: log.active_base(),
             deleting: VecDeque::new(),
             last_dir_sync: none,
             last_replace: none,
-            epochs_owed: false,
-            retaining: false,
+            epoch_checkpoint_pending: false,
+            retention_roll_pending: false,
             oldest_unsynced: None,
-            on_written: VecDeque::new(),
-            on_settled: VecDeque::new(),
+            awaiting_write: VecDeque::new(),
+            awaiting_commit: VecDeque::new(),
             parked: VecDeque::new(),
-            readers: BTreeMap::new(),
-            on_deleted: Vec::new(),
+            delayed_reads: BTreeMap::new(),
+            awaiting_deletion: Vec::new(),
             retention_due: None,
-            following: Following::Nobody,
+            fetch_state: FetchState::NotFollowing,
             isr: Isr::default(),
             effects: Vec::new(),
             log,
@@ -355,18 +357,19 @@ impl Partition {
         partition
     }
 
-    /// When retention is looked at next.
+    /// The time of the next retention check.
     #[must_use]
     pub fn retention_due(&self) -> Option<Instant> {
         self.retention_due
     }
 
-    /// A partition that is opened anew looks at retention when it would have done so without that.
+    /// Restores the retention deadline after a reopen, so that reopening does not postpone the
+    /// check.
     pub fn keep_retention_due(&mut self, due: Option<Instant>) {
         self.retention_due = due;
     }
 
-    /// Takes one input and pushes what must happen.
+    /// Handles one input and pushes the resulting actions to `out`.
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
         match input {
             Input::Append {
@@ -375,17 +378,17 @@ impl Partition {
                 options,
             } => self.append(now, from, append::Records::Raw(records), options, out),
             Input::Produce { from, batch, acks } => self.produce(now, from, batch, acks, out),
-            Input::Changed { through } => self.changed(now, through, out),
-            Input::ChangeFailed { full } => self.change_failed(now, full, out),
-            Input::Synced { through } => self.synced(now, through, out),
-            Input::SyncFailed => self.sync_failed(out),
+            Input::Changed { through } => self.on_changed(now, through, out),
+            Input::ChangeFailed { full } => self.on_change_failed(now, full, out),
+            Input::Synced { through } => self.on_synced(now, through, out),
+            Input::SyncFailed => self.on_sync_failed(out),
             Input::Await {
                 from,
                 beyond,
                 isolation,
             } => self.wait(from, beyond, isolation, out),
             Input::Cancel { ticket } => {
-                self.readers.remove(&ticket);
+                self.delayed_reads.remove(&ticket);
             }
             Input::Lead {
                 epoch,
@@ -394,17 +397,17 @@ impl Partition {
             } => self.lead(now, epoch, version, &members, out),
             Input::Follow { epoch, leader } => {
                 let followed = self.replication.follow(epoch, leader);
-                if self.does_not_lead(followed, out) {
-                    self.begin_to_follow(now, out);
+                if self.on_non_leader_transition(followed, out) {
+                    self.start_following(now, out);
                 }
             }
             Input::Detach { epoch } => {
                 let detached = self.replication.detach(epoch);
-                if self.does_not_lead(detached, out) {
+                if self.on_non_leader_transition(detached, out) {
                     self.stop_following(out);
                 }
             }
-            Input::LeaderAnswered { to, leader } => self.leader_answered(now, &to, leader, out),
+            Input::LeaderAnswered { to, leader } => self.on_fetch_response(now, &to, leader, out),
             Input::Configure(config) => self.configure(now, *config, out),
             Input::ReplicaFetched {
                 replica,
@@ -414,31 +417,31 @@ impl Partition {
                 broker_epoch,
                 sent_after,
             } => {
-                if !self.begins_with(durable_end, last_epoch) {
-                    // What it holds was taken back here since it was answered.
+                if !self.has_prefix(durable_end, last_epoch) {
+                    // The follower holds records that this leader has since rolled back.
                     return;
                 }
                 self.replication
-                    .reported(replica, log_start, broker_epoch, sent_after);
-                self.tell_deleted(out);
+                    .on_replica_fetch(replica, log_start, broker_epoch, sent_after);
+                self.complete_delete_records(out);
                 let log_end = self.log.log_end();
                 if self
                     .replication
-                    .made_durable(now.monotonic, replica, durable_end, log_end)
+                    .on_durable_end(now.monotonic, replica, durable_end, log_end)
                     .is_some()
                 {
-                    self.settle(out);
+                    self.on_high_watermark(out);
                 }
-                self.review_isr(now, out);
+                self.maybe_alter_isr(now, out);
             }
-            Input::IsrAnswered { to, answer } => self.isr_answered(now, &to, answer, out),
+            Input::IsrAnswered { to, answer } => self.on_alter_isr_response(now, &to, answer, out),
             Input::DeleteRecords { from, before } => self.delete_records(from, before, out),
             Input::Timer => self.timer(now, out),
             Input::Close { from } => self.close(from, out),
         }
     }
 
-    /// When [`Input::Timer`] is next wanted, and why.
+    /// The deadline for the next [`Input::Timer`], and its reason.
     #[must_use]
     pub fn next_timer(&self) -> Option<(Instant, TimerReason)> {
         if self.condition != Condition::Online {
@@ -454,49 +457,49 @@ impl Partition {
             .min_by_key(|due| due.0)
     }
 
-    /// Below it everything is synced: where the check after a crash begins. 0 for a log that has nothing, whose
-    /// first batch may begin before its start (DeleteRecords).
+    /// The offset below which the log is synced; crash recovery starts here. It is 0 for an empty
+    /// log, whose first batch may start below the log start offset (after `DeleteRecords`).
     #[must_use]
     pub fn recovery_point(&self) -> i64 {
-        if self.log.has_nothing() {
+        if self.log.is_empty() {
             0
         } else {
             self.synced_end
         }
     }
 
-    /// What the check after a crash need not read, if it knows the recovery point: all below the newest snapshot
-    /// of the producers there.
+    /// The offset of the newest producer snapshot at or below the recovery point. Crash recovery
+    /// need not read below it, provided that it knows the recovery point.
     #[must_use]
     pub fn recovery_anchor(&self) -> Option<i64> {
         self.log.newest_snapshot(self.synced_end)
     }
 
-    /// The log.
+    /// The local log, including appends that are not written yet.
     #[must_use]
     pub fn log(&self) -> &Log {
         &self.log
     }
 
-    /// Its configuration.
+    /// The configuration in effect.
     #[must_use]
     pub fn config(&self) -> &PartitionConfig {
         &self.config
     }
 
-    /// Its replication.
+    /// The role, leader epoch, high watermark and follower states.
     #[must_use]
     pub fn replication(&self) -> &Replication {
         &self.replication
     }
 
-    /// Whether its files can be used.
+    /// False once the partition is offline, closing or closed.
     #[must_use]
     pub fn is_online(&self) -> bool {
         self.condition == Condition::Online
     }
 
-    /// Whether it was closed and has nothing left to do.
+    /// Whether the close has finished.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.condition == Condition::Closed
@@ -515,14 +518,14 @@ impl Partition {
             return;
         }
         let (durable, log_end) = (self.durable_end(), self.log.log_end());
-        // Until it is known whether enough are in sync.
-        self.replication.hold(true);
+        // Stay frozen until the new ISR has been checked against `min.insync.replicas`.
+        self.replication.freeze_high_watermark(true);
         if let Err(error) = self
             .replication
             .lead(now.monotonic, epoch, members, durable, log_end)
         {
-            tracing::warn!(%error, "a change of leadership is not followed");
-            return self.mind_min_isr(out);
+            tracing::warn!(%error, "ignoring an invalid leadership change");
+            return self.enforce_min_isr(out);
         }
         self.stop_following(out);
         let replicas = self.replication.replicas().iter();
@@ -530,28 +533,28 @@ impl Partition {
             .filter(|replica| replica.counts)
             .map(|replica| replica.id);
         self.isr = Isr::new(version, members.collect());
-        self.mind_min_isr(out);
+        self.enforce_min_isr(out);
         if was != (epoch, true) && self.is_online() {
-            // Written down with the first records under it: without any, nobody misses it, and a start with
-            // ten thousand partitions writes no file for each.
-            self.epochs_owed |= self.log.assign_epoch(epoch);
+            // Checkpoint the epoch with its first records. An epoch without records is not needed,
+            // and a broker that starts with ten thousand partitions avoids writing a file for each.
+            self.epoch_checkpoint_pending |= self.log.assign_epoch(epoch);
         }
-        self.tell_deleted(out);
-        self.settle(out);
+        self.complete_delete_records(out);
+        self.on_high_watermark(out);
     }
 
-    /// Tells those who wait that this node does not lead, if the change of leadership is one.
-    fn does_not_lead(
+    /// If the transition succeeded, fails all pending requests with `NotLeader` and returns true.
+    fn on_non_leader_transition(
         &mut self,
         change: Result<(), TransitionError>,
         out: &mut Vec<Output>,
     ) -> bool {
         if let Err(error) = change {
-            tracing::warn!(%error, "a change of leadership is not followed");
+            tracing::warn!(%error, "ignoring an invalid leadership change");
             return false;
         }
         let leader_epoch = self.replication.epoch();
-        self.refuse_all(AppendError::NotLeader { leader_epoch }, out);
+        self.fail_pending_appends(AppendError::NotLeader { leader_epoch }, out);
         self.wake_all(Err(QueryError::NotLeader { leader_epoch }), out);
         true
     }
@@ -561,10 +564,10 @@ impl Partition {
         let due = now.monotonic.after(config.retention_check_interval);
         self.retention_due = Some(self.retention_due.map_or(due, |known| known.min(due)));
         self.config = config;
-        self.mind_min_isr(out);
+        self.enforce_min_isr(out);
         if self.check_online().is_ok() {
-            self.note_durable(now, out);
-            self.commit(now, out);
+            self.report_durable_end(now, out);
+            self.maybe_sync(now, out);
         }
     }
 
@@ -577,11 +580,11 @@ impl Partition {
             self.sync(out);
         }
         if self.fetch_due().is_some_and(|due| due <= now.monotonic) {
-            self.following = Following::Settling;
-            self.ask_leader(out);
+            self.fetch_state = FetchState::AwaitingSync;
+            self.maybe_fetch(out);
         }
         if self.isr_due().is_some_and(|due| due <= now.monotonic) {
-            self.review_isr(now, out);
+            self.maybe_alter_isr(now, out);
         }
         if self.retention_due.is_some_and(|due| due <= now.monotonic) {
             self.retention_due = Some(now.monotonic.after(self.config.retention_check_interval));
@@ -610,11 +613,11 @@ impl Partition {
         self.finish_closing(out);
     }
 
-    /// Gives effects their ids. The last of them.
+    /// Assigns ids to the collected effects and pushes them. Returns the id of the last change.
     fn push_effects(&mut self, out: &mut Vec<Output>) -> Option<EffectId> {
         let writes = |effect: &Effect| matches!(effect, Effect::Write { .. });
-        if self.epochs_owed && self.effects.iter().any(writes) {
-            self.epochs_owed = false;
+        if self.epoch_checkpoint_pending && self.effects.iter().any(writes) {
+            self.epoch_checkpoint_pending = false;
             self.effects.push(self.log.epochs_effect());
         }
         let mut last = None;
@@ -636,8 +639,8 @@ impl Partition {
         }
         let active = self.log.active_base();
         if active > self.active_base {
-            // A segment is synced when it is sealed.
-            self.sealing.push_back((self.last_sync[0], active));
+            // A roll syncs the old segment.
+            self.roll_syncs.push_back((self.last_sync[0], active));
         }
         self.active_base = active;
         last

@@ -1,4 +1,4 @@
-//! Questions that are answered from memory, and readers that wait.
+//! Queries served from memory, and delayed reads.
 
 use alloc::vec::Vec;
 
@@ -11,45 +11,44 @@ use crate::{
     time::Instant,
 };
 
-/// What a reader wants.
+/// A read of one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchQuery {
-    /// The first offset wanted.
+    /// The first offset to return.
     pub offset: i64,
-    /// About how many bytes at most.
+    /// Soft limit on the bytes returned.
     pub max_bytes: usize,
-    /// Whether one whole batch is given even if it is larger than `max_bytes`.
+    /// Whether to return the first batch even if it exceeds `max_bytes`.
     pub at_least_one: bool,
-    /// How far the reader may see.
+    /// Selects the visible end offset.
     pub isolation: Isolation,
-    /// The leader epoch the reader knows.
+    /// The leader epoch known to the fetcher, for fencing.
     pub current_leader_epoch: Option<i32>,
-    /// The epoch of the last record the reader has: tells one whose log has parted from this one
-    /// where to go back to (KIP-595).
+    /// The leader epoch of the fetcher's last record, for divergence detection (KIP-595).
     pub last_fetched_epoch: Option<i32>,
-    /// Whether a replica that does not lead may answer (KIP-392).
+    /// Whether a follower may serve the read (KIP-392).
     pub anywhere: bool,
 }
 
-/// What a reader gets, and where the log stood when that was decided.
+/// The result of planning a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetched {
-    /// Where the log stood.
+    /// The partition's offsets at planning time.
     pub offsets: Offsets,
-    /// The reader's log is another's from here on; there is nothing to read.
+    /// Set if the fetcher's log has diverged. There is then nothing to read.
     pub diverging: Option<EpochEnd>,
-    /// What to read; none at the end.
+    /// The range to read. `None` at the visible end offset.
     pub plan: Option<ReadPlan>,
-    /// Where aborted transactions are found, for a reader of committed records.
+    /// Where to find aborted transactions, for `read_committed`.
     pub aborted: Vec<AbortedPlan>,
-    /// The end that the reader is shown.
+    /// The end offset visible at the query's isolation level.
     pub end: i64,
-    /// Whether this node leads.
+    /// Whether this replica is the leader.
     pub by_leader: bool,
 }
 
 impl Partition {
-    /// Where the log stands.
+    /// The current offsets and leader epoch.
     #[must_use]
     pub fn offsets(&self) -> Offsets {
         let high_watermark = self.replication.high_watermark();
@@ -62,7 +61,7 @@ impl Partition {
         }
     }
 
-    /// The end that `isolation` shows. What is not written yet is not shown to anyone.
+    /// The end offset visible at `isolation`. Unwritten records are never visible.
     #[must_use]
     pub fn end_for(&self, isolation: Isolation) -> i64 {
         self.end_at(&self.offsets(), isolation)
@@ -71,12 +70,12 @@ impl Partition {
     fn end_at(&self, offsets: &Offsets, isolation: Isolation) -> i64 {
         match isolation {
             Isolation::LogEnd => self.log.written_end(),
-            Isolation::Settled | Isolation::ReadUncommitted => offsets.high_watermark,
+            Isolation::LocalHighWatermark | Isolation::ReadUncommitted => offsets.high_watermark,
             Isolation::ReadCommitted => offsets.last_stable,
         }
     }
 
-    /// Decides what a reader gets.
+    /// Validates a fetch and plans its read.
     pub fn fetch(&self, query: &FetchQuery) -> Result<Fetched, QueryError> {
         self.check_online()?;
         let by_leader = self.replication.is_leader();
@@ -88,11 +87,11 @@ impl Partition {
         let mut offsets = self.offsets();
         let upto = self.end_at(&offsets, query.isolation);
         if query.isolation.needs_leader() {
-            let told = self.replication.told_end();
+            let reported = self.replication.reported_high_watermark();
             if offsets.last_stable == offsets.high_watermark {
-                offsets.last_stable = told;
+                offsets.last_stable = reported;
             }
-            offsets.high_watermark = told;
+            offsets.high_watermark = reported;
         }
         let none = Fetched {
             offsets,
@@ -102,17 +101,19 @@ impl Partition {
             end: upto,
             by_leader,
         };
-        // First of all: it may lead no more, and then what is not there is elsewhere. Whoever only waits for more does so.
-        let is_of_later = |epoch: i32| epoch > self.replication.epoch();
-        let is_elsewhere = query.offset > offsets.log_end
-            || query.offset >= upto && query.last_fetched_epoch.is_some_and(is_of_later);
-        if query.isolation.needs_leader() && is_elsewhere {
-            self.check_end()?;
+        // Check this first: a new leader may itself be stale, and a later leader may have the
+        // missing offsets. A consumer that is only waiting at the end keeps waiting.
+        let is_later_epoch = |epoch: i32| epoch > self.replication.epoch();
+        let is_beyond_log = query.offset > offsets.log_end
+            || query.offset >= upto && query.last_fetched_epoch.is_some_and(is_later_epoch);
+        if query.isolation.needs_leader() && is_beyond_log {
+            self.check_high_watermark_known()?;
         }
-        // A replica that does not lead may lag, or lack what it lost: what is in the log only the leader can say. A reader
-        // that was not sent here takes this node for the leader, and would begin again at the first record.
+        // A follower may lag or have lost records, so only the leader may report an offset as out
+        // of range. A consumer that was not redirected here assumes that this node is the leader,
+        // and would reset to the first record.
         let may_lag = query.anywhere && !by_leader;
-        let not_here = |out_of_range| match may_lag {
+        let redirect_if_follower = |out_of_range| match may_lag {
             true => self.not_leader(),
             false => out_of_range,
         };
@@ -123,10 +124,10 @@ impl Partition {
                 log_end: offsets.log_end,
             };
             if self.needs_snapshot(query.offset, query.last_fetched_epoch) {
-                return Err(not_here(out_of_range));
+                return Err(redirect_if_follower(out_of_range));
             }
             let end = self.epoch_end(epoch);
-            let end = end.ok_or_else(|| not_here(out_of_range))?;
+            let end = end.ok_or_else(|| redirect_if_follower(out_of_range))?;
             if end.leader_epoch < epoch || end.end_offset < query.offset {
                 if may_lag {
                     return Err(self.not_leader());
@@ -140,7 +141,7 @@ impl Partition {
         let plan = self
             .log
             .plan_read(query.offset, upto, query.max_bytes, query.at_least_one)
-            .map_err(|out_of_range| not_here(out_of_range.into()))?;
+            .map_err(|out_of_range| redirect_if_follower(out_of_range.into()))?;
         let aborted = match query.isolation {
             Isolation::ReadCommitted if plan.is_some() => self.log.plan_aborted(query.offset),
             _ => Vec::new(),
@@ -152,19 +153,22 @@ impl Partition {
         })
     }
 
-    /// Whether only a snapshot can tell a replica of the metadata what it lacks (KIP-630): it wants what lies before the log, or
-    /// its own log parted from this one there. Its end may lie behind the log's start even so.
+    /// Whether a metadata follower needs a snapshot (KIP-630). It does if its fetch offset is below
+    /// the log start offset, or if its log diverged below it. In the second case its log end offset
+    /// may be above the log start offset.
     #[must_use]
     pub fn needs_snapshot(&self, offset: i64, last_fetched_epoch: Option<i32>) -> bool {
         let log_start = self.log.log_start();
         let first = self.log.epochs().entries().first();
-        let parted_before = last_fetched_epoch.zip(first);
-        let parted_before = parted_before.is_some_and(|(last, first)| last < first.epoch);
+        let diverged_before_start = last_fetched_epoch.zip(first);
+        let diverged_before_start =
+            diverged_before_start.is_some_and(|(last, first)| last < first.epoch);
         !self.replication.shares_log_start()
-            && (offset < log_start || log_start > 0 && parted_before)
+            && (offset < log_start || log_start > 0 && diverged_before_start)
     }
 
-    /// The end of what was written under `leader_epoch`, as far as this log knows.
+    /// The end offset of `leader_epoch` (`OffsetForLeaderEpoch`). Both fields are -1 if it is
+    /// unknown.
     pub fn epoch_end_offset(
         &self,
         current_leader_epoch: Option<i32>,
@@ -178,7 +182,7 @@ impl Partition {
         }))
     }
 
-    /// How many records this replica lacks of those that its leader has said are settled.
+    /// The number of offsets between this follower's log end and the leader's high watermark.
     #[must_use]
     pub fn lag(&self) -> i64 {
         self.replication.lag(self.log.log_end())
@@ -190,7 +194,7 @@ impl Partition {
         self.log.epochs().epoch_for_offset(offset).unwrap_or(-1)
     }
 
-    /// The producers that are active.
+    /// The state of each active producer (`DescribeProducers`).
     pub fn producers(&self) -> Result<Producers, QueryError> {
         self.check_online()?;
         self.check_readable(None)?;
@@ -209,7 +213,7 @@ impl Partition {
             .collect())
     }
 
-    /// Whether files can be read.
+    /// Fails if the partition is offline or closed.
     pub fn check_online(&self) -> Result<(), QueryError> {
         match self.condition {
             Condition::Offline | Condition::Closed => Err(QueryError::Offline),
@@ -217,7 +221,7 @@ impl Partition {
         }
     }
 
-    /// Whether a reader who knows this epoch may read here.
+    /// Fails unless this replica is the leader and the given leader epoch, if any, is current.
     pub fn check_readable(&self, current_leader_epoch: Option<i32>) -> Result<(), QueryError> {
         self.check_epoch(current_leader_epoch)?;
         match self.replication.is_leader() {
@@ -241,10 +245,10 @@ impl Partition {
         }
     }
 
-    /// The replicas in sync besides this leader that a reader could go on at from `offset`, each with the end of its log.
-    /// None where this node does not lead.
+    /// The ISR followers that can serve a consumer at `offset`, with their log end offsets. Empty
+    /// unless this replica is the leader.
     #[must_use]
-    pub fn others_with(&self, offset: i64) -> Vec<(i32, i64)> {
+    pub fn read_replica_candidates(&self, offset: i64) -> Vec<(i32, i64)> {
         if !self.replication.is_leader() {
             return Vec::new();
         }
@@ -259,29 +263,29 @@ impl Partition {
             .collect()
     }
 
-    /// Whether the end that readers are shown is not before one that they were shown already.
-    pub fn check_end(&self) -> Result<(), QueryError> {
-        match self.replication.knows_its_end() {
+    /// Fails while a new leader's high watermark may be below one that clients have already seen.
+    pub fn check_high_watermark_known(&self) -> Result<(), QueryError> {
+        match self.replication.is_high_watermark_known() {
             true => Ok(()),
             false => Err(QueryError::EndUnknown),
         }
     }
 
-    /// Whether no other replica can have led before `then` without this leader's knowing, because all that may be elected have
-    /// followed it since.
-    pub fn is_followed_since(&self, then: Instant) -> Result<bool, QueryError> {
+    /// Whether every replica eligible for election has fetched from this leader after `then`. If
+    /// so, no newer leader existed at that time.
+    pub fn is_leadership_confirmed_since(&self, then: Instant) -> Result<bool, QueryError> {
         self.check_online()?;
         self.check_readable(None)?;
-        Ok(self.replication.is_followed_since(then))
+        Ok(self.replication.is_leadership_confirmed_since(then))
     }
 
-    /// Whether a log that ends at `end`, with a record of `last_epoch` if it has any, is the beginning of this one.
-    pub(super) fn begins_with(&self, end: i64, last_epoch: Option<i32>) -> bool {
-        let has_it = |epoch| {
+    /// Whether a log with end offset `end` and last epoch `last_epoch` is a prefix of this log.
+    pub(super) fn has_prefix(&self, end: i64, last_epoch: Option<i32>) -> bool {
+        let has_epoch = |epoch| {
             let known = self.epoch_end(epoch);
             known.is_some_and(|known| known.leader_epoch >= epoch && known.end_offset >= end)
         };
-        end <= self.log.log_end() && last_epoch.is_none_or(has_it)
+        end <= self.log.log_end() && last_epoch.is_none_or(has_epoch)
     }
 
     fn epoch_end(&self, epoch: i32) -> Option<EpochEnd> {
@@ -295,7 +299,8 @@ impl Partition {
         })
     }
 
-    /// Answers a reader at once if there is something for it, or lets it wait.
+    /// Replies immediately if records are available or the read is invalid. Otherwise delays the
+    /// read.
     pub(super) fn wait(
         &mut self,
         from: Ticket,
@@ -303,39 +308,39 @@ impl Partition {
         isolation: Isolation,
         out: &mut Vec<Output>,
     ) {
-        let refused = self.check_online().and_then(|()| match isolation {
+        let result = self.check_online().and_then(|()| match isolation {
             isolation if isolation.needs_leader() => self.check_readable(None),
             _ => Ok(()),
         });
-        // A reader below the log's start or above its end has its answer in the next plan.
+        // If the offset is out of range, the caller's next fetch returns the error.
         let moved = self.end_for(isolation) > beyond || self.log.log_start() > beyond;
-        if refused.is_err() || moved {
+        if result.is_err() || moved {
             out.push(Output::Reply {
                 to: from,
-                answer: Answer::Ready(refused),
+                answer: Answer::Ready(result),
             });
         } else {
-            self.readers.insert(from, (beyond, isolation));
+            self.delayed_reads.insert(from, (beyond, isolation));
             if isolation.needs_leader() {
-                self.hurry(out);
+                self.sync_for_waiter(out);
             }
         }
     }
 
-    /// Answers the readers for whom there is something now.
+    /// Completes the delayed reads that now have records.
     pub(super) fn wake(&mut self, out: &mut Vec<Output>) {
-        if self.readers.is_empty() {
+        if self.delayed_reads.is_empty() {
             return;
         }
         let ends = [
             Isolation::LogEnd,
-            Isolation::Settled,
+            Isolation::LocalHighWatermark,
             Isolation::ReadUncommitted,
             Isolation::ReadCommitted,
         ]
         .map(|isolation| (isolation, self.end_for(isolation)));
         let log_start = self.log.log_start();
-        self.readers.retain(|&to, &mut (beyond, isolation)| {
+        self.delayed_reads.retain(|&to, &mut (beyond, isolation)| {
             let end = ends
                 .iter()
                 .find(|(of, _)| *of == isolation)
@@ -351,14 +356,15 @@ impl Partition {
         });
     }
 
-    /// Answers all readers, whose next plan tells them why, and those who wait for a deletion.
+    /// Completes all delayed reads and pending `DeleteRecords` requests with `answer`. A fetcher
+    /// learns the cause from its next fetch.
     pub(super) fn wake_all(&mut self, answer: Result<(), QueryError>, out: &mut Vec<Output>) {
-        let readers = core::mem::take(&mut self.readers);
-        out.extend(readers.into_keys().map(|to| Output::Reply {
+        let delayed_reads = core::mem::take(&mut self.delayed_reads);
+        out.extend(delayed_reads.into_keys().map(|to| Output::Reply {
             to,
             answer: Answer::Ready(answer),
         }));
-        let deleted = core::mem::take(&mut self.on_deleted);
+        let deleted = core::mem::take(&mut self.awaiting_deletion);
         out.extend(deleted.into_iter().map(|(start, to)| Output::Reply {
             to,
             answer: Answer::RecordsDeleted(answer.map(|()| start)),

@@ -1,10 +1,11 @@
-//! One partition on a disk that crashes, fills up and fails, driven as the storage drives it.
+//! Tests of one partition on a disk that crashes, fills up and fails.
 //!
-//! Invariants, looked at after every step:
-//! * `DurableHighWatermark`: what is below the high watermark is on the disk, not only in its cache;
-//! * `AcknowledgedStays`: what was acknowledged with acks=all is in the log, at its offset, for ever;
-//!   with acks=1, or under Kafka's policy, until power is lost or a sync fails;
-//! * `AnsweredOnce`: no ticket is answered twice, and in the end each is, unless a crash took it.
+//! Invariants checked after every step:
+//! * `DurableHighWatermark`: records below the high watermark are on disk, not only in the page
+//!   cache;
+//! * `AcknowledgedStays`: a record acknowledged with acks=all stays at its offset forever. With
+//!   acks=1 or Kafka's flush policy, it stays until a power loss or a failed sync;
+//! * `AnsweredOnce`: every ticket gets exactly one reply, unless a crash intervenes.
 
 use alloc::{boxed::Box, vec, vec::Vec};
 
@@ -23,7 +24,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn a_synced_partition_keeps_what_it_acknowledged(
+    fn synced_policy_never_loses_acknowledged_records(
         actions in proptest::collection::vec(action(), 1..150),
     ) {
         let mut world = World::new(FlushPolicy::Synced);
@@ -36,25 +37,25 @@ proptest! {
         world.run_until_idle();
         let end = |world: &World| world.partition.offsets().high_watermark;
         let log_end = world.partition.log().log_end();
-        prop_assert!(end(&world) == log_end || !world.partition.is_waited_for());
+        prop_assert!(end(&world) == log_end || !world.partition.has_sync_waiter());
         world.pass(SYNC_ROUND);
         prop_assert_eq!(end(&world), log_end);
         let from = world.ticket();
         world.step(Input::Close { from });
         world.run_until_idle();
         prop_assert!(world.partition.is_closed());
-        prop_assert!(world.open.is_empty(), "not answered: {:?}", world.open);
+        prop_assert!(world.open.is_empty(), "no reply: {:?}", world.open);
     }
 
     #[test]
-    fn under_kafkas_policy_only_a_loss_of_power_takes_what_was_acknowledged(
+    fn written_policy_loses_acknowledged_records_only_on_power_loss(
         actions in proptest::collection::vec(action(), 1..150),
         messages in prop_oneof![Just(None), (2..20_i64).prop_map(Some)],
     ) {
         let mut world = World::new(FlushPolicy::Written { messages, interval: None });
         for action in actions {
             match action {
-                // Whether the page cache still has it is then anyone's guess.
+                // After a failed sync the page cache contents are undefined.
                 Action::SyncFails => continue,
                 action => world.act(action),
             }
@@ -66,7 +67,7 @@ proptest! {
 }
 
 #[test]
-fn one_sync_serves_all_that_was_written_while_the_last_one_ran() {
+fn one_sync_covers_all_writes_made_during_the_previous_sync() {
     let mut world = World::new(FlushPolicy::Synced);
     world.config.log.segment_bytes = 1 << 20;
     world.step(Input::Configure(Box::new(world.config.clone())));
@@ -97,7 +98,7 @@ fn one_sync_serves_all_that_was_written_while_the_last_one_ran() {
 }
 
 #[test]
-fn appends_that_find_no_room_are_taken_when_what_was_before_them_is_written() {
+fn queued_appends_resume_when_earlier_writes_complete() {
     let mut world = World::new(FlushPolicy::Synced);
     (0..20).for_each(|_| world.append(Acks::All));
     assert!(world.partition.offsets().log_end < 20);
@@ -106,7 +107,7 @@ fn appends_that_find_no_room_are_taken_when_what_was_before_them_is_written() {
 }
 
 #[test]
-fn what_nobody_waits_for_is_synced_in_the_next_round_and_at_once_when_somebody_does() {
+fn sync_is_periodic_without_waiters_and_immediate_with_one() {
     let mut world = World::new(FlushPolicy::Synced);
     let end = |world: &World| world.partition.offsets().high_watermark;
     let wait = |world: &mut World, beyond| {
@@ -140,7 +141,7 @@ fn what_nobody_waits_for_is_synced_in_the_next_round_and_at_once_when_somebody_d
 }
 
 #[test]
-fn retention_that_seals_a_synced_segment_leaves_no_timer_for_a_sync_of_nothing() {
+fn retention_roll_of_a_synced_segment_sets_no_flush_timer() {
     let mut world = World::new(FlushPolicy::Synced);
     world.append(Acks::All);
     world.run_until_idle();
@@ -154,7 +155,7 @@ fn retention_that_seals_a_synced_segment_leaves_no_timer_for_a_sync_of_nothing()
 }
 
 #[test]
-fn a_batch_repeated_with_acks_all_is_answered_although_its_first_was_not_to_be_synced() {
+fn acks_all_duplicate_of_an_unsynced_batch_triggers_a_sync() {
     let mut world = World::new(FlushPolicy::Synced);
     let repeat = |world: &mut World, acks| {
         let from = world.ticket();
@@ -181,7 +182,7 @@ fn a_batch_repeated_with_acks_all_is_answered_although_its_first_was_not_to_be_s
 }
 
 #[test]
-fn on_a_full_disk_writes_fail_reads_go_on_and_writes_work_again_when_there_is_room() {
+fn full_disk_fails_appends_but_not_reads_and_appends_recover() {
     let mut world = World::new(FlushPolicy::Synced);
     world.append(Acks::All);
     world.run_until_idle();
@@ -189,7 +190,7 @@ fn on_a_full_disk_writes_fail_reads_go_on_and_writes_work_again_when_there_is_ro
     world.append(Acks::All);
     world.append(Acks::Leader);
     world.change(Some(true));
-    assert!(world.open.is_empty(), "all are answered");
+    assert!(world.open.is_empty(), "every request has a reply");
     assert_eq!(world.acknowledged.len(), 1);
     assert!(world.partition.is_online());
     let query = FetchQuery {
@@ -212,7 +213,7 @@ fn on_a_full_disk_writes_fail_reads_go_on_and_writes_work_again_when_there_is_ro
     );
 }
 
-/// The deletions that are queued.
+/// The queued deletions.
 fn deletions(world: &World) -> Vec<Vec<FileName>> {
     let queued = world.queue.iter();
     queued
@@ -223,7 +224,7 @@ fn deletions(world: &World) -> Vec<Vec<FileName>> {
         .collect()
 }
 
-/// Has retention look for what to delete.
+/// Runs a retention check with `retention.bytes` set to `bytes`.
 fn run_retention(world: &mut World, bytes: u64) {
     world.config.log.retention_bytes = Some(bytes);
     world.step(Input::Configure(Box::new(world.config.clone())));
@@ -232,7 +233,7 @@ fn run_retention(world: &mut World, bytes: u64) {
 }
 
 #[test]
-fn what_retention_deletes_is_deleted_although_a_full_disk_failed_a_write_before_it() {
+fn retention_deletions_are_reissued_after_a_disk_full_failure() {
     let mut world = World::new(FlushPolicy::Synced);
     for _ in 0..20 {
         world.append(Acks::All);
@@ -242,15 +243,15 @@ fn what_retention_deletes_is_deleted_although_a_full_disk_failed_a_write_before_
     assert!(segments > 3);
     world.append(Acks::All);
     run_retention(&mut world, 300);
-    let wanted = deletions(&world);
-    assert!(!wanted.is_empty());
+    let expected = deletions(&world);
+    assert!(!expected.is_empty());
     while !matches!(world.queue.front(), Some((_, Effect::Write { .. }))) {
         world.change(None);
         world.end_sync(true);
     }
     world.change(Some(true));
     assert!(world.partition.is_online());
-    assert_eq!(deletions(&world)[..wanted.len()], wanted);
+    assert_eq!(deletions(&world)[..expected.len()], expected);
     let (_, first) = world.queue.front().unwrap();
     assert!(matches!(first, Effect::Delete(_)), "space is freed first");
     assert!(world.queue.iter().any(|(_, e)| *e == Effect::SyncDir));
@@ -261,7 +262,7 @@ fn what_retention_deletes_is_deleted_although_a_full_disk_failed_a_write_before_
 }
 
 #[test]
-fn retention_of_many_segments_lets_others_write_between_a_few_and_the_next() {
+fn retention_deletes_many_segments_in_bounded_rounds() {
     let mut world = World::new(FlushPolicy::Synced);
     while world.partition.log().segments().len() <= 40 {
         world.append(Acks::All);
@@ -283,7 +284,7 @@ fn retention_of_many_segments_lets_others_write_between_a_few_and_the_next() {
 }
 
 #[test]
-fn the_name_of_a_new_segment_is_synced_although_a_full_disk_failed_a_write_before_that() {
+fn directory_sync_for_a_new_segment_is_reissued_after_a_disk_full_failure() {
     let mut world = World::new(FlushPolicy::Written {
         messages: None,
         interval: None,
@@ -300,7 +301,7 @@ fn the_name_of_a_new_segment_is_synced_although_a_full_disk_failed_a_write_befor
     }
     let from = world.ticket();
     let before = world.partition.log().written_end();
-    // Up to the write into the new segment; the sync of its name waits behind a running one.
+    // Run until the write to the new segment. Its directory sync is queued after a running sync.
     while world.partition.log().written_end() == before {
         match world.queue.front() {
             Some((_, Effect::SyncDir)) => _ = world.queue.pop_front(),
@@ -316,7 +317,7 @@ fn the_name_of_a_new_segment_is_synced_although_a_full_disk_failed_a_write_befor
 }
 
 #[test]
-fn a_leaders_epoch_is_written_with_its_first_records_although_a_full_disk_failed_them_before() {
+fn epoch_checkpoint_is_written_with_the_first_records_even_after_disk_full() {
     let mut world = World::new(FlushPolicy::Synced);
     let written = |world: &World| {
         world.queue.iter().any(|(_, effect)| {
@@ -332,7 +333,7 @@ fn a_leaders_epoch_is_written_with_its_first_records_although_a_full_disk_failed
         version,
         members,
     });
-    assert!(!written(&world), "there is nothing of that epoch yet");
+    assert!(!written(&world), "the epoch has no records yet");
     for fails in [true, false] {
         world.append(Acks::All);
         assert!(written(&world), "{fails}");
@@ -344,7 +345,7 @@ fn a_leaders_epoch_is_written_with_its_first_records_although_a_full_disk_failed
 }
 
 #[test]
-fn a_log_of_which_nothing_is_retained_survives_a_full_disk_and_goes_when_there_is_room() {
+fn fully_expired_log_survives_a_full_disk_and_is_deleted_later() {
     let mut world = World::new(FlushPolicy::Synced);
     world.append(Acks::All);
     world.run_until_idle();
@@ -378,7 +379,7 @@ fn a_log_of_which_nothing_is_retained_survives_a_full_disk_and_goes_when_there_i
 }
 
 #[test]
-fn a_reader_of_committed_records_waits_though_the_log_starts_within_an_open_transaction() {
+fn read_committed_waits_when_the_log_starts_inside_an_open_transaction() {
     let mut world = World::new(FlushPolicy::Synced);
     let mut batch = BatchBuilder::new().producer(7, 0, 0).transactional(true);
     for value in 0..3 {
@@ -416,7 +417,7 @@ fn a_reader_of_committed_records_waits_though_the_log_starts_within_an_open_tran
 }
 
 #[test]
-fn nothing_is_retained_or_deleted_before_the_configuration_is_known() {
+fn retention_does_not_run_before_the_configuration_is_known() {
     let mut world = World::new(FlushPolicy::Synced);
     world.append(Acks::All);
     world.run_until_idle();
@@ -432,7 +433,7 @@ fn nothing_is_retained_or_deleted_before_the_configuration_is_known() {
 }
 
 #[test]
-fn under_kafkas_policy_a_sealed_segment_raises_the_recovery_point() {
+fn segment_roll_advances_the_recovery_point_under_the_written_policy() {
     let mut world = World::new(FlushPolicy::Written {
         messages: None,
         interval: None,
@@ -447,7 +448,7 @@ fn under_kafkas_policy_a_sealed_segment_raises_the_recovery_point() {
 }
 
 #[test]
-fn a_failed_write_takes_nothing_that_was_written_before_it() {
+fn failed_write_keeps_earlier_writes() {
     let mut world = World::new(FlushPolicy::Synced);
     world.append(Acks::Leader);
     while matches!(
@@ -465,7 +466,7 @@ fn a_failed_write_takes_nothing_that_was_written_before_it() {
 }
 
 #[test]
-fn a_close_whose_last_words_meet_a_full_disk_is_not_clean() {
+fn close_is_unclean_if_its_final_writes_hit_a_full_disk() {
     let mut world = World::new(FlushPolicy::Synced);
     world.append(Acks::All);
     world.run_until_idle();
@@ -494,7 +495,7 @@ fn a_close_whose_last_words_meet_a_full_disk_is_not_clean() {
 }
 
 #[test]
-fn with_kafkas_policy_a_write_counts_at_once_and_is_synced_after_so_many() {
+fn written_policy_acknowledges_on_write_and_syncs_after_flush_messages() {
     let mut world = World::new(FlushPolicy::Written {
         messages: Some(3),
         interval: None,
@@ -528,9 +529,9 @@ fn with_kafkas_policy_a_write_counts_at_once_and_is_synced_after_so_many() {
 }
 
 #[test]
-fn appends_are_fenced_by_role_epoch_and_replicas_in_sync() {
+fn appends_are_checked_against_role_leader_epoch_and_min_isr() {
     let mut world = World::new(FlushPolicy::Synced);
-    let ask = |world: &mut World, options: AppendOptions| {
+    let try_append = |world: &mut World, options: AppendOptions| {
         let from = world.ticket();
         let mut builder = BatchBuilder::new();
         builder.push(1, None, None).unwrap();
@@ -562,7 +563,7 @@ fn appends_are_fenced_by_role_epoch_and_replicas_in_sync() {
         };
         let current = 0;
         let wrong = AppendError::WrongLeaderEpoch { expected, current };
-        assert_eq!(ask(&mut world, other), Some(Err(wrong)));
+        assert_eq!(try_append(&mut world, other), Some(Err(wrong)));
     }
     let needs_two = PartitionConfig {
         min_insync_replicas: 2,
@@ -578,22 +579,22 @@ fn appends_are_fenced_by_role_epoch_and_replicas_in_sync() {
         in_sync: 1,
         required: 2,
     };
-    assert_eq!(ask(&mut world, all), Some(Err(few)));
+    assert_eq!(try_append(&mut world, all), Some(Err(few)));
     world.step(Input::Follow {
         epoch: 1,
         leader: 2,
     });
-    // Also while its files are opened anew, as they are when its log is cut.
+    // The same holds while the log is offline for a reopen, as during truncation.
     for _ in 0..2 {
-        let elsewhere = AppendError::NotLeader { leader_epoch: 1 };
-        assert_eq!(ask(&mut world, all), Some(Err(elsewhere)));
+        let not_leader = AppendError::NotLeader { leader_epoch: 1 };
+        assert_eq!(try_append(&mut world, all), Some(Err(not_leader)));
         let (now, failed) = (Now::default(), Input::SyncFailed);
         world.partition.step(now, failed, &mut Vec::new());
     }
 }
 
 #[test]
-fn a_topic_with_one_replica_asks_for_no_more_of_them_in_sync() {
+fn min_isr_is_capped_at_the_replica_count() {
     let mut world = World::new(FlushPolicy::Synced);
     let needs_two = PartitionConfig {
         min_insync_replicas: 2,
@@ -606,7 +607,7 @@ fn a_topic_with_one_replica_asks_for_no_more_of_them_in_sync() {
 }
 
 #[test]
-fn a_close_waits_for_what_is_in_flight_and_answers_it() {
+fn close_completes_in_flight_appends() {
     let mut world = World::new(FlushPolicy::Synced);
     for _ in 0..4 {
         world.append(Acks::All);
@@ -620,7 +621,7 @@ fn a_close_waits_for_what_is_in_flight_and_answers_it() {
 }
 
 #[test]
-fn a_replica_that_the_controller_refuses_does_not_keep_out_another() {
+fn replica_rejected_by_the_controller_does_not_block_another_from_the_isr() {
     let mut world = World::empty(0, FlushPolicy::Synced);
     let members = vec![(0, true), (1, false), (2, false)];
     world.step(Input::Lead {
@@ -640,7 +641,7 @@ fn a_replica_that_the_controller_refuses_does_not_keep_out_another() {
     world.step(fetched(2));
     let to = world.proposal.take().unwrap();
     assert_eq!(to.isr, [(0, -1), (1, 7)]);
-    // It has just died. Only the other one fetches again.
+    // Replica 1 has just crashed. Only replica 2 fetches again.
     let answer = IsrAnswer::Refused;
     world.step(Input::IsrAnswered { to, answer });
     world.step(fetched(2));

@@ -1,4 +1,4 @@
-//! What is asked of a partition and what it answers, in types that do not depend on its files.
+//! Request, response and error types of a partition, independent of its file layout.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::fmt;
@@ -9,21 +9,22 @@ use crate::{
     time::Timestamp,
 };
 
-/// Stands for a requester: the driver maps it to the future that waits. The machine only hands it back.
+/// An opaque request id. The partition returns it with the reply, and the driver maps it to the
+/// waiting future.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// The name of a partition.
+/// Identifies a partition. Displayed as `topic-partition`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicPartition {
-    /// The topic.
+    /// The topic name.
     pub topic: Arc<str>,
-    /// Which of its partitions.
+    /// The partition index.
     pub partition: i32,
 }
 
 impl TopicPartition {
-    /// Names a partition.
+    /// Identifies partition `partition` of `topic`.
     pub fn new(topic: impl Into<Arc<str>>, partition: i32) -> Self {
         Self {
             topic: topic.into(),
@@ -38,87 +39,87 @@ impl fmt::Display for TopicPartition {
     }
 }
 
-/// What an append waits for before it is answered.
+/// When an append is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acks {
-    /// Kafka's 0: answered as soon as the append is accepted; nobody reads the answer.
+    /// acks=0: as soon as the append is accepted. The producer gets no response.
     None,
-    /// Kafka's 1: answered when the leader has written it (page cache).
+    /// acks=1: when the leader has written the records to the page cache.
     Leader,
-    /// Kafka's -1: answered when it is below the high watermark, that is, durable on the in-sync replicas.
+    /// acks=all: when the records are below the high watermark, and so durable on the ISR.
     All,
 }
 
-/// How far a reader may see.
+/// The end offset visible to a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
-    /// Up to the log's end: replicas, and the loaders of this node's own state.
+    /// The log end offset. Used by followers and for loading this node's own state.
     LogEnd,
-    /// Up to the high watermark as far as this node knows it, whether it leads or not.
-    Settled,
-    /// Up to the high watermark.
+    /// The local high watermark, in any role.
+    LocalHighWatermark,
+    /// The leader's high watermark.
     ReadUncommitted,
-    /// Up to the last stable offset: no record of an open transaction, or behind one.
+    /// The last stable offset, which hides everything from the first open transaction on.
     ReadCommitted,
 }
 
 impl Isolation {
-    /// Whether only the leader may say what such a reader sees.
+    /// Whether this is a consumer's isolation level, which by default only the leader serves.
     #[must_use]
     pub fn needs_leader(self) -> bool {
         matches!(self, Self::ReadUncommitted | Self::ReadCommitted)
     }
 }
 
-/// Where a partition's log stands.
+/// A partition's offsets and leader epoch at one instant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Offsets {
-    /// The first offset that can be read.
+    /// The log start offset: the first readable offset.
     pub log_start: i64,
-    /// Below it no transaction is open; never above the high watermark.
+    /// The last stable offset. No transaction is open below it. At most the high watermark.
     pub last_stable: i64,
-    /// Below it everything is durable on the in-sync replicas.
+    /// Everything below this offset is durable on the ISR.
     pub high_watermark: i64,
-    /// The offset the next record gets.
+    /// The log end offset: the offset of the next record.
     pub log_end: i64,
     /// The epoch of the current leader.
     pub leader_epoch: i32,
 }
 
 impl Offsets {
-    /// Whether a replica whose log ends at `end`, and that knows what is settled below `known`, is to hear at once that
-    /// more is (KIP-1166). Beyond its own log's end that is of no use to it.
+    /// Whether a follower with log end offset `end` and high watermark `known` should be sent the
+    /// new high watermark immediately (KIP-1166). It cannot use a value above its log end offset.
     #[must_use]
-    pub fn is_news_to(&self, end: i64, known: i64) -> bool {
+    pub fn follower_needs_high_watermark(&self, end: i64, known: i64) -> bool {
         known < self.high_watermark.min(end)
     }
 }
 
-/// An append that was taken.
+/// The result of an accepted append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
     /// The offset of its first record.
     pub base_offset: i64,
     /// The offset of its last record.
     pub last_offset: i64,
-    /// The time stamped on its records, or [`Timestamp::NONE`] if they keep their own.
+    /// The log append time, or [`Timestamp::NONE`] if the records keep their create time.
     pub log_append_time: Timestamp,
-    /// The log's start when it was taken.
+    /// The log start offset at the time of the append.
     pub log_start: i64,
-    /// The leader's epoch under which it was taken.
+    /// The leader epoch at the time of the append.
     pub leader_epoch: i32,
-    /// Whether it repeats an append that an idempotent producer had made before: nothing was written.
+    /// Whether this was an idempotent producer's duplicate, in which case nothing was written.
     pub duplicate: bool,
 }
 
-/// Which offset is asked for.
+/// The target of a `ListOffsets` query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OffsetSpec {
-    /// -2: the log's start.
+    /// -2: the log start offset.
     Earliest,
-    /// -1: the end that the isolation level allows.
+    /// -1: the end offset visible at the isolation level.
     Latest,
-    /// -3: that of the record with the greatest timestamp.
+    /// -3: the offset of the record with the largest timestamp.
     MaxTimestamp,
     /// -4: the first offset held locally (the log's start, without tiered storage).
     EarliestLocal,
@@ -126,26 +127,26 @@ pub enum OffsetSpec {
     LatestTiered,
     /// -6: the first offset that has yet to be copied to tiered storage.
     EarliestPendingUpload,
-    /// The first record stamped at this time or later.
+    /// The first record with this timestamp or a later one.
     Timestamp(i64),
 }
 
 impl OffsetSpec {
-    /// Whether it asks where the log starts, whatever lies at its end.
+    /// Whether the query is for the log start offset, and so does not depend on the log end.
     #[must_use]
     pub fn is_start(self) -> bool {
         matches!(self, Self::Earliest | Self::EarliestLocal)
     }
 }
 
-/// An offset that was asked for; without one there is no such record.
+/// The result of a `ListOffsets` query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListedOffset {
-    /// The offset, or -1.
+    /// The offset, or -1 if no record matches.
     pub offset: i64,
     /// The record's timestamp, or -1.
     pub timestamp: i64,
-    /// The epoch of the leader that wrote it, or -1.
+    /// The record's leader epoch, or -1.
     pub leader_epoch: i32,
 }
 
@@ -158,147 +159,149 @@ impl ListedOffset {
     };
 }
 
-/// The end of what was written under an epoch (KIP-101, KIP-279).
+/// The end offset of a leader epoch (KIP-101, KIP-279).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochEnd {
-    /// The largest epoch known that is not above the one asked for, or -1.
+    /// The largest known epoch at or below the requested one, or -1.
     pub leader_epoch: i32,
-    /// Where it ends, or -1.
+    /// The exclusive end offset of that epoch, or -1.
     pub end_offset: i64,
 }
 
-/// A producer that is active on a partition.
+/// An active producer, as reported by `DescribeProducers`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerView {
-    /// Its id.
+    /// The id assigned by `InitProducerId`.
     pub producer_id: i64,
-    /// Its epoch.
+    /// The latest producer epoch seen on this partition.
     pub producer_epoch: i16,
     /// The last sequence number it used.
     pub last_sequence: i32,
-    /// When it last wrote.
+    /// The time of its last append, in milliseconds since the Unix epoch.
     pub last_timestamp: i64,
     /// The epoch of the coordinator that last wrote a marker for it, or -1.
     pub coordinator_epoch: i32,
-    /// Where its open transaction starts, or -1.
+    /// The first offset of its open transaction, or -1.
     pub current_transaction_start: i64,
 }
 
 /// The list form of [`ProducerView`].
 pub type Producers = Vec<ProducerView>;
 
-/// Why a partition refuses a query. Each maps to one Kafka error code.
+/// Why a query failed. Each variant maps to one Kafka error code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QueryError {
-    /// This node does not lead the partition: `NOT_LEADER_OR_FOLLOWER`.
-    #[error("this node does not lead the partition (epoch {leader_epoch})")]
+    /// This replica is not the leader: `NOT_LEADER_OR_FOLLOWER`.
+    #[error("this broker is not the partition leader (leader epoch {leader_epoch})")]
     NotLeader {
-        /// The epoch this node knows.
+        /// The local leader epoch.
         leader_epoch: i32,
     },
-    /// The requester's epoch is old: `FENCED_LEADER_EPOCH`.
-    #[error("the requester knows leader epoch {got}, older than {current}")]
+    /// The request's leader epoch is stale: `FENCED_LEADER_EPOCH`.
+    #[error("leader epoch {got} in the request is older than the current epoch {current}")]
     FencedLeaderEpoch {
-        /// The epoch this node knows.
+        /// The local leader epoch.
         current: i32,
-        /// The requester's.
+        /// The leader epoch in the request.
         got: i32,
     },
-    /// The requester's epoch is newer than this node's: `UNKNOWN_LEADER_EPOCH`.
-    #[error("the requester knows leader epoch {got}, newer than {current}")]
+    /// The request's leader epoch is newer than the local one: `UNKNOWN_LEADER_EPOCH`.
+    #[error("leader epoch {got} in the request is newer than the current epoch {current}")]
     UnknownLeaderEpoch {
-        /// The epoch this node knows.
+        /// The local leader epoch.
         current: i32,
-        /// The requester's.
+        /// The leader epoch in the request.
         got: i32,
     },
     /// The offset is not in the log: `OFFSET_OUT_OF_RANGE`.
     #[error("offset {offset} is not between {log_start} and {log_end}")]
     OffsetOutOfRange {
-        /// The offset asked for.
+        /// The requested offset.
         offset: i64,
-        /// The first that can be read.
+        /// The log start offset.
         log_start: i64,
-        /// The end for this reader.
+        /// The largest offset valid for this request.
         log_end: i64,
     },
-    /// A leader that has just begun does not know yet how much of its log is settled (KIP-207): `OFFSET_NOT_AVAILABLE`.
-    #[error("the leader does not know the log's end yet")]
+    /// A new leader's high watermark has not reached the start of its epoch (KIP-207):
+    /// `OFFSET_NOT_AVAILABLE`.
+    #[error("the new leader's high watermark has not caught up yet")]
     EndUnknown,
     /// The partition's files cannot be used: `KAFKA_STORAGE_ERROR`.
     #[error("the partition is offline")]
     Offline,
     /// The partition was deleted: `UNKNOWN_TOPIC_OR_PARTITION`.
-    #[error("the partition is gone")]
+    #[error("the partition was deleted")]
     Gone,
     /// A batch fails its checksum: `CORRUPT_MESSAGE`.
     #[error("the batch at offset {offset} is corrupt")]
     Corrupt {
-        /// Where, in offsets.
+        /// The offset of the corrupt batch.
         offset: i64,
     },
 }
 
-/// Why an append is not acknowledged. Each maps to one Kafka error code.
+/// Why an append failed. Each variant maps to one Kafka error code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
-    /// This node does not lead the partition: `NOT_LEADER_OR_FOLLOWER`.
-    #[error("this node does not lead the partition (epoch {leader_epoch})")]
+    /// This replica is not the leader: `NOT_LEADER_OR_FOLLOWER`.
+    #[error("this broker is not the partition leader (leader epoch {leader_epoch})")]
     NotLeader {
-        /// The epoch this node knows.
+        /// The local leader epoch.
         leader_epoch: i32,
     },
-    /// The writer means another epoch of the leader than the current one: `FENCED_LEADER_EPOCH`
-    /// or `UNKNOWN_LEADER_EPOCH`.
-    #[error("the writer expects leader epoch {expected}, the partition is at {current}")]
+    /// The expected leader epoch is not the current one: `FENCED_LEADER_EPOCH` or
+    /// `UNKNOWN_LEADER_EPOCH`.
+    #[error("the append expects leader epoch {expected}, but the current epoch is {current}")]
     WrongLeaderEpoch {
-        /// The writer's.
+        /// The leader epoch in the request.
         expected: i32,
-        /// The partition's.
+        /// The local leader epoch.
         current: i32,
     },
-    /// The partition's files cannot be used, or the write or sync failed: `KAFKA_STORAGE_ERROR`.
-    /// Whether the records are in the log is unknown to the writer; they will not be acknowledged.
+    /// The partition is offline, or the write or sync failed: `KAFKA_STORAGE_ERROR`. The records
+    /// may or may not be in the log.
     #[error("the write failed or the partition is offline")]
     Storage,
-    /// The disk had no room: `KAFKA_STORAGE_ERROR`. Nothing of it is in the log, and the partition goes
-    /// on; the next append may find room.
+    /// The disk is full: `KAFKA_STORAGE_ERROR`. The append was rolled back. The partition stays
+    /// online, and a retry may succeed.
     #[error("the disk is full")]
     Full,
-    /// Fewer replicas in sync than `min.insync.replicas`; nothing was appended: `NOT_ENOUGH_REPLICAS`.
+    /// The ISR is smaller than `min.insync.replicas`: `NOT_ENOUGH_REPLICAS`. Nothing was appended.
     #[error("{in_sync} replicas in sync, {required} required")]
     NotEnoughReplicas {
-        /// How many are in sync.
+        /// The size of the ISR.
         in_sync: usize,
         /// `min.insync.replicas`.
         required: usize,
     },
-    /// The partition was closed or deleted before the append was acknowledged: `NOT_LEADER_OR_FOLLOWER`.
+    /// The partition was closed or deleted before the append was acknowledged:
+    /// `NOT_LEADER_OR_FOLLOWER`.
     #[error("the partition was closed")]
     Closed,
     /// The partition was deleted before the append was acknowledged: `UNKNOWN_TOPIC_OR_PARTITION`.
-    #[error("the partition is gone")]
+    #[error("the partition was deleted")]
     Gone,
-    /// The batches are refused for what they are. Nothing was appended.
+    /// The batches are invalid. Nothing was appended.
     #[error(transparent)]
     Batch(#[from] BatchError),
-    /// The log refuses them for what it holds. Nothing was appended.
+    /// The log rejected the batches, for example because of producer state. Nothing was appended.
     #[error(transparent)]
     Log(#[from] log::AppendError),
 }
 
-/// Stands for an effect: the driver hands it back when the effect is done. Later ones are larger.
+/// Identifies an effect when the driver reports its completion. Ids increase in push order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EffectId(pub u64);
 
-/// How an append is to be taken.
+/// The parameters of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppendOptions {
-    /// What it waits for.
+    /// When the append is acknowledged.
     pub acks: Acks,
-    /// Who writes: this decides what is checked.
+    /// The source of the batches, which selects the validation.
     pub origin: Origin,
-    /// The leader epoch the writer means; the append is refused if it is another.
+    /// If set, the append fails unless this is the current leader epoch.
     pub expected_leader_epoch: Option<i32>,
 }
 
@@ -307,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_hears_at_once_of_what_is_settled_as_far_as_its_log_goes() {
+    fn follower_needs_the_high_watermark_only_up_to_its_log_end() {
         let offsets = Offsets {
             log_start: 0,
             last_stable: 10,
@@ -315,8 +318,13 @@ mod tests {
             log_end: 20,
             leader_epoch: 1,
         };
-        for (end, known, is_news) in [(20, 9, true), (20, 10, false), (7, 6, true), (7, 7, false)] {
-            assert_eq!(offsets.is_news_to(end, known), is_news, "{end}, {known}");
+        for (end, known, expected) in [(20, 9, true), (20, 10, false), (7, 6, true), (7, 7, false)]
+        {
+            assert_eq!(
+                offsets.follower_needs_high_watermark(end, known),
+                expected,
+                "{end}, {known}"
+            );
         }
     }
 }

@@ -1,12 +1,12 @@
-//! Log replication: whose log is the truth under which epoch, and how much of it is settled.
+//! Replication state: the role, the leader epoch and the high watermark.
 //!
-//! One machine serves the metadata quorum (KRaft, KIP-595: a majority settles) and data partitions
-//! (KIP-101, KIP-966: every replica in sync settles); only the [`Policy`] tells them apart. It
-//! counts what each replica has made *durable*, not what it has received: an offset below the high
-//! watermark survives the loss of power on all nodes at once. It holds no log and sends nothing:
-//! its owner reports ends of logs and asks where the high watermark is.
+//! One state machine serves the metadata quorum (KIP-595: a majority commits) and data partitions
+//! (KIP-101, KIP-966: the whole ISR commits). Only the [`Policy`] differs. It tracks each replica's
+//! *durable* end offset, so records below the high watermark survive a simultaneous power loss on
+//! all nodes. It holds no log and sends no messages: the caller reports end offsets and reads the
+//! high watermark.
 //!
-//! A partition with one replica is a set of one.
+//! A partition with one replica is an ISR of one.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -19,58 +19,58 @@ mod throttle;
 
 pub use throttle::Throttle;
 
-/// Which replicas must hold a record durably before it is settled.
+/// Which replicas must hold a record durably before it is committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Policy {
-    /// More than half of the voters, this epoch's first record included: a leader may not settle
-    /// older epochs' records by counting copies alone (Raft, figure 8).
+    /// A majority of the voters, which must also hold the first record of the current epoch. A
+    /// leader may not commit records of older epochs by counting replicas alone (Raft, figure 8).
     Majority,
-    /// All that are in the in-sync set. One that has not caught up for `lag_max` is to leave it.
+    /// Every ISR member. A follower that has not caught up for `lag_max` should leave the ISR.
     InSyncSet {
         /// `replica.lag.time.max.ms`.
         lag_max: Duration,
     },
 }
 
-/// What a node is to a replicated log.
+/// A node's role in the current epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It knows of no leader under the current epoch.
+    /// No leader is known.
     Unattached,
-    /// Its log is the truth, its own epoch's records start at `epoch_start`.
+    /// This node is the leader.
     Leader {
-        /// The log's end when it became leader.
+        /// The log end offset when it became leader, where its epoch starts.
         epoch_start: i64,
     },
-    /// It copies the log of `leader`.
+    /// This node replicates the leader's log.
     Follower {
-        /// Whose log it copies.
+        /// The leader's node id.
         leader: i32,
     },
 }
 
-/// A member of the replica set, as the leader sees it.
+/// The leader's view of one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replica {
     /// The node's id.
     pub id: i32,
-    /// Below it everything is durable there; `None` until it reported under this epoch.
+    /// The replica's durable end offset. `None` until it fetches in this epoch.
     pub durable_end: Option<i64>,
-    /// Where its log started when it last reported.
+    /// The log start offset in its last fetch.
     pub log_start: i64,
-    /// The epoch of the broker's registration under which it reported; -1 if it did not say.
+    /// The broker epoch in its last fetch, or -1 if that had none.
     pub broker_epoch: i64,
-    /// Whether it counts: a voter, or in the in-sync set.
+    /// Whether it counts towards the high watermark: it is a voter or in the maximal ISR.
     pub counts: bool,
-    /// When its log was last as long as the leader's was, at the latest.
+    /// The last time at which it is known to have reached the leader's log end offset.
     pub caught_up_at: Instant,
-    /// When it last reported, and where the leader's log ended then.
-    seen: (Instant, i64),
-    /// The latest time after which it is known to have sent a report.
-    followed: Instant,
+    /// The time of its last fetch, and the leader's log end offset at that time.
+    last_fetch: (Instant, i64),
+    /// A lower bound on when it sent its latest fetch.
+    fetch_sent_after: Instant,
 }
 
-/// An epoch may only grow, and one epoch has one leader.
+/// An invalid role change. Epochs never decrease, and each has at most one leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransitionError {
     /// The epoch is older than the current one.
@@ -78,13 +78,13 @@ pub enum TransitionError {
     OldEpoch {
         /// The current epoch.
         current: i32,
-        /// The one given.
+        /// The requested epoch.
         got: i32,
     },
     /// This epoch already has another leader.
-    #[error("epoch {epoch} has another leader already")]
+    #[error("epoch {epoch} already has a different leader")]
     OtherLeader {
-        /// The epoch.
+        /// The requested epoch, which is also the current one.
         epoch: i32,
     },
 }
@@ -97,26 +97,26 @@ pub enum TransitionError {
 /// | Follower(e, l) | e' > e | e' > e, or e' = e and the same l | e' > e |
 /// | Leader(e) | e' >= e | e' > e | e' >= e |
 ///
-/// Entering `Leader` with the epoch it already leads changes the set only. The high watermark never
-/// goes back, except that a follower which truncates below it (its copy was lost) goes with its log.
+/// Re-entering `Leader` in the same epoch only updates the replica set. The high watermark never
+/// decreases, unless a follower that lost its copy truncates below it.
 #[derive(Clone, Debug)]
 pub struct Replication {
     me: i32,
     epoch: i32,
     role: Role,
     policy: Policy,
-    /// Sorted by id; holds `me` while leader.
+    /// Sorted by id. Includes `me` on a leader, and is empty in other roles.
     replicas: Vec<Replica>,
     high_watermark: i64,
-    /// Where a leader has said that its own high watermark is. What was copied from it below that is in the log of
-    /// every later leader.
-    told: i64,
-    /// Too few are in sync: nothing is settled.
-    held: bool,
+    /// The last high watermark received from a leader. Records replicated from that leader below it
+    /// are in every later leader's log.
+    leader_high_watermark: i64,
+    /// Stops the high watermark from advancing while the ISR is below `min.insync.replicas`.
+    frozen: bool,
 }
 
 impl Replication {
-    /// A node that knows of no leader. `epoch` and `high_watermark` are what it had written down.
+    /// Starts unattached, from the persisted `epoch` and `high_watermark`.
     #[must_use]
     pub fn new(me: i32, policy: Policy, epoch: i32, high_watermark: i64) -> Self {
         Self {
@@ -126,93 +126,98 @@ impl Replication {
             policy,
             replicas: Vec::new(),
             high_watermark,
-            told: 0,
-            held: false,
+            leader_high_watermark: 0,
+            frozen: false,
         }
     }
 
-    /// This node.
+    /// This node's id.
     #[must_use]
     pub fn me(&self) -> i32 {
         self.me
     }
 
-    /// The current epoch.
+    /// The current leader epoch.
     #[must_use]
     pub fn epoch(&self) -> i32 {
         self.epoch
     }
 
-    /// What this node is.
+    /// This node's role in the current epoch.
     #[must_use]
     pub fn role(&self) -> Role {
         self.role
     }
 
-    /// Whether this node's log is the truth.
+    /// Whether this node is the leader of the current epoch.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         matches!(self.role, Role::Leader { .. })
     }
 
-    /// Below it everything is settled.
+    /// The offset below which all records are committed.
     #[must_use]
     pub fn high_watermark(&self) -> i64 {
         self.high_watermark
     }
 
-    /// Whether a leader knows that all that was in its log when it began is settled. Before, its high watermark may be lower
-    /// than the one that its predecessor had told.
+    /// False on a new leader until its high watermark reaches the start of its epoch. Until then
+    /// the high watermark may be lower than one that the previous leader reported.
     #[must_use]
-    pub fn knows_its_end(&self) -> bool {
+    pub fn is_high_watermark_known(&self) -> bool {
         match self.role {
             Role::Leader { epoch_start } => self.high_watermark >= epoch_start,
             _ => true,
         }
     }
 
-    /// How far a log that ends at `log_end` is behind what its leader has said is settled. A leader's is not.
+    /// How far `log_end` is behind the leader's high watermark. Zero on the leader.
     #[must_use]
     pub fn lag(&self, log_end: i64) -> i64 {
         match self.is_leader() {
             true => 0,
-            false => (self.told - log_end).max(0),
+            false => (self.leader_high_watermark - log_end).max(0),
         }
     }
 
-    /// The end that readers are told of. Until a leader knows how much of the log is settled that it began with, that is the end
-    /// of that: with less a reader would take its place for the last one, and with an error it could not wait there.
+    /// The high watermark to report to consumers. A new leader reports at least the start of its
+    /// epoch. With a lower value a consumer would wrongly conclude that it has reached the end, and
+    /// with an error it could not wait for records.
     #[must_use]
-    pub fn told_end(&self) -> i64 {
+    pub fn reported_high_watermark(&self) -> i64 {
         match self.role {
             Role::Leader { epoch_start } => self.high_watermark.max(epoch_start),
             _ => self.high_watermark,
         }
     }
 
-    /// How many replicas count.
+    /// The number of voters, or the size of the maximal ISR.
     #[must_use]
     pub fn in_sync(&self) -> usize {
         self.replicas.iter().filter(|r| r.counts).count()
     }
 
-    /// The replica set as the leader sees it.
+    /// All replicas, sorted by id. Empty unless this node is the leader.
     #[must_use]
     pub fn replicas(&self) -> &[Replica] {
         &self.replicas
     }
 
-    /// Whether each other replica that counts has sent a report under this epoch after `then`: none of them led a later one
-    /// then. One that is read after `then` may have waited since before it, where this node stood still. Where too few
-    /// count, one that does not may lead next.
+    /// Whether every other counted replica sent a fetch in this epoch after `then`, which proves
+    /// that none of them led a later epoch at that time.
+    ///
+    /// The send time matters: if this node stalled, a fetch processed after `then` may be much
+    /// older. The result is false below `min.insync.replicas`, because a replica outside the ISR
+    /// may be elected.
     #[must_use]
-    pub fn is_followed_since(&self, then: Instant) -> bool {
+    pub fn is_leadership_confirmed_since(&self, then: Instant) -> bool {
         let mut others = self.replicas.iter().filter(|r| r.counts && r.id != self.me);
-        !self.held && others.all(|r| r.durable_end.is_some() && r.followed > then)
+        !self.frozen && others.all(|r| r.durable_end.is_some() && r.fetch_sent_after > then)
     }
 
-    /// Makes this node leader of `epoch`. `members` are all replicas with whether each counts; this
-    /// node is added if it is missing. `durable_end` and `log_end` are of its own log.
+    /// Makes this node the leader of `epoch`. `members` lists all replicas, each with whether it
+    /// counts towards the high watermark; this node is added if missing. `durable_end` and
+    /// `log_end` describe the local log.
     pub fn lead(
         &mut self,
         now: Instant,
@@ -221,7 +226,7 @@ impl Replication {
         durable_end: i64,
         log_end: i64,
     ) -> Result<(), TransitionError> {
-        self.enter(epoch, |role| {
+        self.check_transition(epoch, |role| {
             matches!(role, Role::Leader { .. } | Role::Unattached)
         })?;
         let known = if self.is_leader() && epoch == self.epoch {
@@ -238,7 +243,7 @@ impl Replication {
             .map(|&(id, counts)| match known.iter().find(|r| r.id == id) {
                 Some(&replica) => Replica {
                     counts,
-                    // Whoever does not count has to show that it is there.
+                    // A replica outside the ISR must fetch again to show that it is alive.
                     durable_end: replica.durable_end.filter(|_| counts),
                     ..replica
                 },
@@ -249,8 +254,8 @@ impl Replication {
                     broker_epoch: -1,
                     counts,
                     caught_up_at: now,
-                    seen: (now, i64::MAX),
-                    followed: Instant::default(),
+                    last_fetch: (now, i64::MAX),
+                    fetch_sent_after: Instant::default(),
                 },
             })
             .collect();
@@ -263,19 +268,19 @@ impl Replication {
                 broker_epoch: -1,
                 counts: true,
                 caught_up_at: now,
-                seen: (now, i64::MAX),
-                followed: Instant::default(),
+                last_fetch: (now, i64::MAX),
+                fetch_sent_after: Instant::default(),
             });
         }
         self.replicas.sort_by_key(|r| r.id);
         self.replicas.dedup_by_key(|r| r.id);
-        self.made_durable(now, me, durable_end, log_end);
+        self.on_durable_end(now, me, durable_end, log_end);
         Ok(())
     }
 
-    /// Makes this node a follower of `leader` under `epoch`.
+    /// Makes this node a follower of `leader` in `epoch`.
     pub fn follow(&mut self, epoch: i32, leader: i32) -> Result<(), TransitionError> {
-        self.enter(epoch, |role| match role {
+        self.check_transition(epoch, |role| match role {
             Role::Unattached => true,
             Role::Follower { leader: current } => current == leader,
             Role::Leader { .. } => false,
@@ -288,16 +293,16 @@ impl Replication {
 
     /// Forgets the leader: `epoch` has none yet, or this node resigned.
     pub fn detach(&mut self, epoch: i32) -> Result<(), TransitionError> {
-        self.enter(epoch, |role| !matches!(role, Role::Follower { .. }))?;
+        self.check_transition(epoch, |role| !matches!(role, Role::Follower { .. }))?;
         self.epoch = epoch;
         self.role = Role::Unattached;
         self.replicas.clear();
         Ok(())
     }
 
-    /// A replica has everything below `end` on disk; of a follower's own log that, too, may settle what its leader
-    /// has settled. Gives the high watermark if it moved.
-    pub fn made_durable(
+    /// Records that `replica` is durable below `end`. On a follower, its own progress raises the
+    /// high watermark towards the leader's. Returns the high watermark if it advanced.
+    pub fn on_durable_end(
         &mut self,
         now: Instant,
         replica: i32,
@@ -305,23 +310,24 @@ impl Replication {
         leader_log_end: i64,
     ) -> Option<i64> {
         if !self.is_leader() {
-            let settled = self.told.min(end);
-            return (replica == self.me).then(|| self.rise_to(settled))?;
+            let committed = self.leader_high_watermark.min(end);
+            return (replica == self.me).then(|| self.raise_high_watermark(committed))?;
         }
         let replica = self.replicas.iter_mut().find(|r| r.id == replica)?;
         replica.durable_end = Some(replica.durable_end.map_or(end, |known| known.max(end)));
         if end >= leader_log_end {
             replica.caught_up_at = now;
-        } else if end >= replica.seen.1 {
-            // Under load it never has all, but soon has what there was.
-            replica.caught_up_at = replica.caught_up_at.max(replica.seen.0);
+        } else if end >= replica.last_fetch.1 {
+            // Under load a follower never reaches the current log end, so compare with the log end
+            // at its previous fetch.
+            replica.caught_up_at = replica.caught_up_at.max(replica.last_fetch.0);
         }
-        replica.seen = (now, leader_log_end);
+        replica.last_fetch = (now, leader_log_end);
         self.advance()
     }
 
-    /// A replica's log starts at `log_start`; its broker has this epoch. It said so after the time `sent_after`.
-    pub fn reported(
+    /// Records the log start offset and broker epoch of a fetch that was sent after `sent_after`.
+    pub fn on_replica_fetch(
         &mut self,
         replica: i32,
         log_start: i64,
@@ -329,43 +335,45 @@ impl Replication {
         sent_after: Instant,
     ) {
         if let Some(replica) = self.replicas.iter_mut().find(|r| r.id == replica) {
-            replica.followed = replica.followed.max(sent_after);
+            replica.fetch_sent_after = replica.fetch_sent_after.max(sent_after);
             if broker_epoch > replica.broker_epoch {
-                // It was started anew, and may have lost what it held.
+                // The broker restarted and may have lost records.
                 replica.durable_end = None;
             }
             (replica.log_start, replica.broker_epoch) = (log_start, broker_epoch);
         }
     }
 
-    /// These count as well from now on.
-    pub fn count_also(&mut self, members: &[i32]) {
+    /// Adds `members` to the replicas that count towards the high watermark.
+    pub fn expand_maximal_isr(&mut self, members: &[i32]) {
         let joining = self.replicas.iter_mut().filter(|r| members.contains(&r.id));
         joining.for_each(|replica| replica.counts = true);
     }
 
-    /// These count, and no others. What is settled by it shows with the next [`Replication::hold`].
-    pub fn count_only(&mut self, members: &[i32]) {
+    /// Makes exactly `members` count towards the high watermark. The next
+    /// [`Replication::freeze_high_watermark`] recomputes it.
+    pub fn set_maximal_isr(&mut self, members: &[i32]) {
         for replica in &mut self.replicas {
             replica.counts = members.contains(&replica.id);
         }
     }
 
-    /// Those who do not count have to report anew before they may: one of them may be gone.
-    pub fn forget_outsiders(&mut self) {
+    /// Forgets the end offsets of replicas outside the ISR. One of them may be down, so each must
+    /// fetch again before it can join.
+    pub fn reset_out_of_sync_replicas(&mut self) {
         let outside = self.replicas.iter_mut().filter(|r| !r.counts);
         outside.for_each(|replica| replica.durable_end = None);
     }
 
-    /// Whether nothing is to be settled for now. Gives the high watermark if it moved.
-    pub fn hold(&mut self, held: bool) -> Option<i64> {
-        self.held = held;
+    /// Freezes or unfreezes the high watermark. Returns the high watermark if it advanced.
+    pub fn freeze_high_watermark(&mut self, frozen: bool) -> Option<i64> {
+        self.frozen = frozen;
         self.advance()
     }
 
-    /// When the next replica that counts will have lagged for too long, if it does not catch up.
+    /// When the next ISR follower will exceed `replica.lag.time.max.ms` unless it catches up.
     #[must_use]
-    pub fn lags_at(&self) -> Option<Instant> {
+    pub fn next_lag_deadline(&self) -> Option<Instant> {
         let Policy::InSyncSet { lag_max } = self.policy else {
             return None;
         };
@@ -373,25 +381,25 @@ impl Replication {
         others.map(|r| r.caught_up_at.after(lag_max)).min()
     }
 
-    /// Whether all replicas start where the leader's log does. Those of the metadata start where their own snapshots let them
-    /// (KIP-630).
+    /// Whether followers adopt the leader's log start offset. Metadata replicas do not: each trims
+    /// its log by its own snapshots (KIP-630).
     #[must_use]
     pub fn shares_log_start(&self) -> bool {
         self.policy != Policy::Majority
     }
 
-    /// Whether what was deleted below `log_start` here is deleted on all replicas that count: one of them may lead
-    /// next.
+    /// Whether every replica that could be the next leader has deleted the records below
+    /// `log_start`.
     #[must_use]
     pub fn all_start_at(&self, log_start: i64) -> bool {
         let mut others = self.replicas.iter().filter(|r| r.counts && r.id != self.me);
-        // Where too few are in sync, one that is not may lead next.
+        // Below `min.insync.replicas`, a replica outside the ISR may be elected.
         !self.shares_log_start()
-            || !self.held && others.all(|replica| replica.log_start >= log_start)
+            || !self.frozen && others.all(|replica| replica.log_start >= log_start)
     }
 
-    /// Whether a replica has all that is settled, and this epoch's first record, so that it may count from now on
-    /// (KIP-966); and nothing that was deleted from this log, which starts at `log_start`.
+    /// Whether a replica may join the ISR. It must have reached both the high watermark and the
+    /// start of this epoch (KIP-966), and have deleted the records below the leader's `log_start`.
     #[must_use]
     pub fn has_caught_up(&self, replica: i32, log_start: i64) -> bool {
         let Role::Leader { epoch_start } = self.role else {
@@ -402,22 +410,27 @@ impl Replication {
         found.any(|r| r.log_start >= log_start && r.durable_end.is_some_and(|end| end >= needed))
     }
 
-    /// The leader told its follower, whose log is the beginning of its own, where the high watermark is. Gives it
-    /// if it moved here: it never passes what this node has itself made durable.
-    pub fn leader_settled(&mut self, high_watermark: i64, durable_end: i64) -> Option<i64> {
+    /// Handles the leader's high watermark on a follower whose log is a prefix of the leader's. The
+    /// local high watermark never passes `durable_end`. Returns it if it advanced.
+    pub fn on_leader_high_watermark(
+        &mut self,
+        high_watermark: i64,
+        durable_end: i64,
+    ) -> Option<i64> {
         if self.is_leader() {
             return None;
         }
-        self.told = high_watermark;
-        self.rise_to(high_watermark.min(durable_end))
+        self.leader_high_watermark = high_watermark;
+        self.raise_high_watermark(high_watermark.min(durable_end))
     }
 
-    /// The log now starts at `log_start`: what lies before it is settled for good.
-    pub fn log_starts(&mut self, log_start: i64) {
+    /// Raises the high watermark to at least `log_start`, since everything below that is committed.
+    pub fn on_log_start(&mut self, log_start: i64) {
         self.high_watermark = self.high_watermark.max(log_start);
     }
 
-    /// This node's log was cut to `end`. What others hold beyond it is not in it any more.
+    /// Handles a truncation of the local log to `end`. Followers' records beyond `end` stop
+    /// counting.
     pub fn truncated(&mut self, end: i64) {
         if self.is_leader() && end < self.high_watermark {
             marks::HIGH_WATERMARK_FELL.reach();
@@ -431,14 +444,14 @@ impl Replication {
         }
     }
 
-    /// The counting replicas, other than this node, that have lagged for too long.
+    /// The ISR followers that exceed `replica.lag.time.max.ms`.
     pub fn lagging(&self, now: Instant) -> impl Iterator<Item = i32> + '_ {
         let counting = self.replicas.iter().filter(|r| r.counts);
         let counting = counting.map(|r| r.id);
         counting.filter(move |id| self.lags(now, *id))
     }
 
-    /// Whether a replica, other than this node, has lagged for too long.
+    /// Whether `replica` is a follower that exceeds `replica.lag.time.max.ms`.
     #[must_use]
     pub fn lags(&self, now: Instant, replica: i32) -> bool {
         let Policy::InSyncSet { lag_max } = self.policy else {
@@ -448,7 +461,7 @@ impl Replication {
         replica != self.me && found.any(|r| now.since(r.caught_up_at) >= lag_max)
     }
 
-    fn enter(
+    fn check_transition(
         &self,
         epoch: i32,
         same_epoch: impl FnOnce(Role) -> bool,
@@ -469,10 +482,10 @@ impl Replication {
         let Role::Leader { epoch_start } = self.role else {
             return None;
         };
-        if self.held {
+        if self.frozen {
             return None;
         }
-        // A replica that has not reported holds nothing for certain.
+        // A replica that has not fetched counts as empty.
         let mut ends: Vec<i64> = self
             .replicas
             .iter()
@@ -480,21 +493,21 @@ impl Replication {
             .map(|r| r.durable_end.unwrap_or(0))
             .collect();
         ends.sort_unstable();
-        let settled = match self.policy {
-            // With the ends in rising order, those from here on are a majority.
+        let committed = match self.policy {
+            // In ascending order, the offsets from this index on form a majority.
             Policy::Majority => {
-                let settled = *ends.get(ends.len().saturating_sub(1) / 2)?;
-                (settled > epoch_start).then_some(settled)?
+                let committed = *ends.get(ends.len().saturating_sub(1) / 2)?;
+                (committed > epoch_start).then_some(committed)?
             }
             Policy::InSyncSet { .. } => *ends.first()?,
         };
-        self.rise_to(settled)
+        self.raise_high_watermark(committed)
     }
 
-    fn rise_to(&mut self, settled: i64) -> Option<i64> {
-        (settled > self.high_watermark).then(|| {
-            self.high_watermark = settled;
-            settled
+    fn raise_high_watermark(&mut self, committed: i64) -> Option<i64> {
+        (committed > self.high_watermark).then(|| {
+            self.high_watermark = committed;
+            committed
         })
     }
 }

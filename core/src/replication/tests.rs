@@ -11,130 +11,139 @@ const IN_SYNC: Policy = Policy::InSyncSet {
 };
 
 #[test]
-fn alone_the_high_watermark_is_what_is_durable() {
+fn single_replica_high_watermark_is_its_durable_end() {
     let mut log = Replication::new(1, IN_SYNC, -1, 0);
     log.lead(NOW, 0, &[(1, true)], 10, 12).unwrap();
     assert_eq!(log.high_watermark(), 10);
-    assert_eq!(log.made_durable(NOW, 1, 12, 12), Some(12));
-    assert_eq!(log.made_durable(NOW, 1, 12, 12), None);
+    assert_eq!(log.on_durable_end(NOW, 1, 12, 12), Some(12));
+    assert_eq!(log.on_durable_end(NOW, 1, 12, 12), None);
 }
 
 #[test]
-fn in_sync_set_waits_for_its_slowest_and_not_for_those_outside() {
+fn high_watermark_follows_the_slowest_isr_member_only() {
     let mut log = Replication::new(1, IN_SYNC, 4, 0);
     log.lead(NOW, 5, &[(1, true), (2, true), (3, false)], 10, 10)
         .unwrap();
     assert_eq!(log.high_watermark(), 0);
-    assert_eq!(log.made_durable(NOW, 2, 7, 10), Some(7));
+    assert_eq!(log.on_durable_end(NOW, 2, 7, 10), Some(7));
     log.lead(NOW, 5, &[(1, true), (2, false), (3, false)], 10, 10)
         .unwrap();
     assert_eq!(log.high_watermark(), 10);
 }
 
 #[test]
-fn a_follower_lags_by_what_its_leader_has_settled_and_it_has_not_got() {
+fn follower_lag_is_measured_from_the_leader_high_watermark() {
     let mut log = Replication::new(1, IN_SYNC, 4, 0);
     log.follow(5, 2).unwrap();
-    log.leader_settled(12, 7);
+    log.on_leader_high_watermark(12, 7);
     assert_eq!((log.lag(7), log.lag(12), log.lag(15)), (5, 0, 0));
     log.lead(NOW, 6, &[(1, true), (2, true)], 7, 7).unwrap();
     assert_eq!(log.lag(7), 0);
 }
 
 #[test]
-fn what_a_replica_held_in_its_brokers_earlier_life_settles_nothing() {
+fn new_broker_epoch_resets_the_follower_end_offset() {
     let mut log = Replication::new(1, IN_SYNC, 4, 0);
     log.lead(NOW, 5, &[(1, true), (2, true)], 10, 20).unwrap();
-    log.reported(2, 0, 7, NOW);
-    assert_eq!(log.made_durable(NOW, 2, 20, 20), Some(10));
-    // It was started anew, and has lost what it had not synced.
-    log.reported(2, 0, 8, NOW);
-    log.made_durable(NOW, 2, 12, 20);
-    assert_eq!(log.made_durable(NOW, 1, 20, 20), Some(12));
+    log.on_replica_fetch(2, 0, 7, NOW);
+    assert_eq!(log.on_durable_end(NOW, 2, 20, 20), Some(10));
+    // The broker restarted and lost its unsynced records.
+    log.on_replica_fetch(2, 0, 8, NOW);
+    log.on_durable_end(NOW, 2, 12, 20);
+    assert_eq!(log.on_durable_end(NOW, 1, 20, 20), Some(12));
 }
 
 #[test]
-fn who_lacks_what_the_leaders_predecessor_may_have_settled_has_not_caught_up() {
+fn replica_below_the_epoch_start_offset_has_not_caught_up() {
     let mut log = Replication::new(1, IN_SYNC, 4, 0);
     let members = [(1, true), (2, true), (3, false)];
     log.lead(NOW, 5, &members, 10, 10).unwrap();
-    log.made_durable(NOW, 2, 4, 10);
-    log.made_durable(NOW, 3, 7, 10);
+    log.on_durable_end(NOW, 2, 4, 10);
+    log.on_durable_end(NOW, 3, 7, 10);
     assert_eq!(log.high_watermark(), 4);
     assert!(!log.has_caught_up(3, 0));
-    log.made_durable(NOW, 3, 10, 10);
+    log.on_durable_end(NOW, 3, 10, 10);
     assert!(log.has_caught_up(3, 0));
 }
 
 #[test]
-fn who_was_taken_out_of_the_set_has_to_show_that_it_is_there_before_it_has_caught_up() {
+fn replica_removed_from_the_isr_must_fetch_again_to_catch_up() {
     let mut log = Replication::new(1, IN_SYNC, 4, 0);
     log.lead(NOW, 5, &[(1, true), (2, true)], 10, 10).unwrap();
-    log.made_durable(NOW, 2, 10, 10);
+    log.on_durable_end(NOW, 2, 10, 10);
     log.lead(NOW, 5, &[(1, true), (2, false)], 10, 10).unwrap();
-    assert!(!log.has_caught_up(2, 0), "it may be gone");
-    log.made_durable(NOW, 2, 10, 10);
+    assert!(!log.has_caught_up(2, 0), "the replica may be down");
+    log.on_durable_end(NOW, 2, 10, 10);
     assert!(log.has_caught_up(2, 0));
 }
 
 #[test]
-fn who_still_has_what_was_deleted_has_not_caught_up() {
+fn replica_below_the_leader_log_start_has_not_caught_up() {
     let mut log = Replication::new(1, IN_SYNC, 4, 0);
     log.lead(NOW, 5, &[(1, true), (2, false)], 10, 10).unwrap();
-    log.reported(2, 0, 7, NOW);
-    log.made_durable(NOW, 2, 10, 10);
+    log.on_replica_fetch(2, 0, 7, NOW);
+    log.on_durable_end(NOW, 2, 10, 10);
     assert!(!log.has_caught_up(2, 6));
-    log.reported(2, 6, 7, NOW);
+    log.on_replica_fetch(2, 6, 7, NOW);
     assert!(log.has_caught_up(2, 6));
 }
 
 #[test]
-fn a_leader_is_followed_while_all_that_could_replace_it_send_reports() {
+fn leadership_is_confirmed_when_all_eligible_replicas_have_fetched() {
     let at = |seconds| NOW.after(Duration::from_secs(seconds));
     let mut log = Replication::new(1, IN_SYNC, 4, 0);
     log.lead(at(1), 5, &[(1, true), (2, true), (3, false)], 10, 10)
         .unwrap();
-    assert!(!log.is_followed_since(at(0)), "2 has yet to report");
+    assert!(
+        !log.is_leadership_confirmed_since(at(0)),
+        "2 has not fetched yet"
+    );
     let report = |log: &mut Replication, replica, sent_after, read| {
-        log.reported(replica, 0, 7, sent_after);
-        log.made_durable(read, replica, 7, 10);
+        log.on_replica_fetch(replica, 0, 7, sent_after);
+        log.on_durable_end(read, replica, 7, 10);
     };
     report(&mut log, 2, at(2), at(9));
-    assert!(log.is_followed_since(at(1)));
+    assert!(log.is_leadership_confirmed_since(at(1)));
     assert!(
-        !log.is_followed_since(at(2)),
-        "2 may lead since, whenever this was read"
+        !log.is_leadership_confirmed_since(at(2)),
+        "2 may have been elected after sending the fetch"
     );
     report(&mut log, 3, at(3), at(9));
-    assert!(!log.is_followed_since(at(2)), "3 may not lead");
+    assert!(
+        !log.is_leadership_confirmed_since(at(2)),
+        "3 is not eligible"
+    );
     log.lead(at(3), 5, &[(1, true), (2, false), (3, false)], 10, 10)
         .unwrap();
-    assert!(log.is_followed_since(at(9)), "no other may lead");
+    assert!(
+        log.is_leadership_confirmed_since(at(9)),
+        "no other replica is eligible"
+    );
 }
 
 #[test]
-fn majority_counts_half_and_one_and_only_with_a_record_of_its_own_epoch() {
+fn majority_commits_only_with_a_record_of_the_current_epoch() {
     let mut log = Replication::new(1, Policy::Majority, 4, 3);
     log.lead(NOW, 5, &[(1, true), (2, true), (3, true)], 10, 10)
         .unwrap();
     assert_eq!(
-        log.made_durable(NOW, 2, 10, 10),
+        log.on_durable_end(NOW, 2, 10, 10),
         None,
         "offset 9 is of an older epoch"
     );
-    log.made_durable(NOW, 1, 11, 11);
-    assert_eq!(log.made_durable(NOW, 2, 11, 11), Some(11));
-    assert_eq!(log.made_durable(NOW, 3, 4, 11), None);
+    log.on_durable_end(NOW, 1, 11, 11);
+    assert_eq!(log.on_durable_end(NOW, 2, 11, 11), Some(11));
+    assert_eq!(log.on_durable_end(NOW, 3, 4, 11), None);
 }
 
 #[test]
-fn of_four_that_vote_two_settle_nothing() {
+fn two_of_four_voters_do_not_commit() {
     let mut log = Replication::new(1, Policy::Majority, 4, 3);
     let members = [(1, true), (2, true), (3, true), (4, true)];
     log.lead(NOW, 5, &members, 10, 10).unwrap();
-    log.made_durable(NOW, 1, 11, 11);
-    assert_eq!(log.made_durable(NOW, 2, 11, 11), None);
-    assert_eq!(log.made_durable(NOW, 3, 11, 11), Some(11));
+    log.on_durable_end(NOW, 1, 11, 11);
+    assert_eq!(log.on_durable_end(NOW, 2, 11, 11), None);
+    assert_eq!(log.on_durable_end(NOW, 3, 11, 11), Some(11));
 }
 
 #[test]
@@ -164,41 +173,41 @@ fn epochs_only_grow_and_have_one_leader() {
 }
 
 #[test]
-fn a_follower_trusts_its_own_disk_first() {
+fn follower_high_watermark_never_passes_its_durable_end() {
     let mut log = Replication::new(1, IN_SYNC, 7, 0);
     log.follow(7, 2).unwrap();
-    assert_eq!(log.leader_settled(20, 15), Some(15));
-    assert_eq!(log.made_durable(NOW, 1, 18, 18), Some(18));
-    assert_eq!(log.made_durable(NOW, 1, 25, 25), Some(20));
+    assert_eq!(log.on_leader_high_watermark(20, 15), Some(15));
+    assert_eq!(log.on_durable_end(NOW, 1, 18, 18), Some(18));
+    assert_eq!(log.on_durable_end(NOW, 1, 25, 25), Some(20));
     log.truncated(12);
     assert_eq!(log.high_watermark(), 12);
 }
 
 #[test]
-fn the_one_that_lags_is_named() {
+fn lagging_lists_followers_past_the_lag_limit() {
     let mut log = Replication::new(1, IN_SYNC, 0, 0);
     log.lead(NOW, 1, &[(1, true), (2, true), (3, true)], 5, 5)
         .unwrap();
     let later = NOW.after(Duration::from_secs(31));
-    log.made_durable(later, 2, 5, 5);
+    log.on_durable_end(later, 2, 5, 5);
     assert_eq!(log.lagging(later).collect::<Vec<_>>(), vec![3]);
 }
 
 #[test]
-fn one_that_is_always_a_moment_behind_does_not_lag() {
+fn follower_one_fetch_behind_is_not_lagging() {
     let mut log = Replication::new(1, IN_SYNC, 0, 0);
     log.lead(NOW, 1, &[(1, true), (2, true)], 0, 0).unwrap();
     let mut now = NOW;
     for second in 1..100 {
         now = now.after(Duration::from_secs(1));
-        log.made_durable(now, 2, second - 1, second);
+        log.on_durable_end(now, 2, second - 1, second);
     }
     assert_eq!(log.lagging(now).count(), 0);
 }
 
 proptest! {
     #[test]
-    fn what_is_settled_is_durable_on_enough_and_never_goes_back(
+    fn high_watermark_is_monotonic_and_durable_on_enough_replicas(
         majority in any::<bool>(),
         reports in proptest::collection::vec((1..=5_i32, 0..50_i64), 1..60),
     ) {
@@ -208,12 +217,12 @@ proptest! {
         log.lead(NOW, 1, &members, 0, 0).unwrap();
         let mut before = 0;
         for (id, end) in reports {
-            log.made_durable(NOW, id, end, 50);
-            let settled = log.high_watermark();
-            prop_assert!(settled >= before);
-            before = settled;
+            log.on_durable_end(NOW, id, end, 50);
+            let high_watermark = log.high_watermark();
+            prop_assert!(high_watermark >= before);
+            before = high_watermark;
             let holding =
-                log.replicas().iter().filter(|r| r.durable_end.unwrap_or(0) >= settled).count();
+                log.replicas().iter().filter(|r| r.durable_end.unwrap_or(0) >= high_watermark).count();
             let needed = if majority { 3 } else { 5 };
             prop_assert!(holding >= needed);
         }

@@ -1,37 +1,38 @@
-//! A rate that replication keeps to (KIP-73).
+//! Replication throttling (KIP-73).
 
 use core::time::Duration;
 
 use crate::time::Instant;
 
-/// Bytes that were moved ahead of their time. Whoever owes some waits until the rate has made up for them: so an answer of
-/// any size may be given, and the mean is the rate.
+/// A rate limiter that tracks bytes transferred in excess of the rate. The caller waits until that
+/// debt is paid off, so a response may have any size and the average still matches the rate.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Throttle {
-    owed: u64,
+    debt: u64,
     at: Instant,
 }
 
 impl Throttle {
-    /// So many bytes were moved.
+    /// Records a transfer of `bytes`.
     pub fn moved(&mut self, bytes: u64) {
-        self.owed = self.owed.saturating_add(bytes);
+        self.debt = self.debt.saturating_add(bytes);
     }
 
-    /// How long nothing is to be moved, at a rate of so many bytes a second. The rate may be another one each time.
+    /// The delay before the next transfer, at `rate` bytes per second. The rate may differ between
+    /// calls.
     pub fn wait(&mut self, now: Instant, rate: u64) -> Duration {
         let rate = u128::from(rate.max(1));
         let paid = now.since(self.at).as_nanos().saturating_mul(rate) / NANOS;
         let paid = u64::try_from(paid).unwrap_or(u64::MAX);
-        if paid >= self.owed {
-            (self.owed, self.at) = (0, now);
+        if paid >= self.debt {
+            (self.debt, self.at) = (0, now);
         } else {
-            // The part of a byte that is left counts the next time.
-            self.owed -= paid;
+            // Carry the fraction of a byte over to the next call.
+            self.debt -= paid;
             let nanos = u64::try_from(u128::from(paid) * NANOS / rate).unwrap_or(u64::MAX);
             self.at = self.at.after(Duration::from_nanos(nanos));
         }
-        let nanos = (u128::from(self.owed) * NANOS).div_ceil(rate);
+        let nanos = (u128::from(self.debt) * NANOS).div_ceil(rate);
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 }
@@ -43,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_moved_ahead_of_its_time_is_waited_for_at_the_rate_of_the_moment() {
+    fn delay_is_the_debt_divided_by_the_current_rate() {
         let mut throttle = Throttle::default();
         let at = |ms: u64| Instant(ms * 1_000_000);
         assert_eq!(throttle.wait(at(0), 1000), Duration::ZERO);
@@ -56,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mean_is_the_rate_however_often_one_looks() {
+    fn average_matches_the_rate_under_frequent_polling() {
         let mut throttle = Throttle::default();
         let (mut moved, mut now) = (0, 0);
         while now < 10_000_000_000 {

@@ -1,7 +1,7 @@
-//! The sparse indexes of a segment, in Kafka's formats.
+//! The sparse indexes of a segment, in Kafka's formats. All numbers are big-endian.
 //!
-//! A [`Search`] tells the driver which blocks of an index file to read; the entries of the segment being
-//! written are held in memory (`tail`) until they are written and a while longer. All numbers are big-endian.
+//! A [`Search`] selects the blocks of an index file that the driver reads. The newest entries of
+//! the active segment are also cached in memory (`tail`).
 
 pub mod offset;
 mod search;
@@ -12,44 +12,45 @@ pub mod txn;
 pub use search::Search;
 #[cfg(test)]
 pub(super) use search::tests::run as run_search;
-pub(super) use tail::{Looked, Tail};
+pub(super) use tail::{Lookup, Tail};
 
-/// An entry that can be searched for.
+/// An entry of a sorted index.
 pub trait Entry: Copy {
-    /// Bytes of one in its file.
+    /// The encoded size in bytes.
     const SIZE: u64;
 
-    /// Reads the one that `bytes` begin with (zeros if they are too few), in an index of the segment at `base`.
+    /// Decodes the entry at the start of `bytes` for the segment at `base`. Short input decodes as
+    /// zeros.
     fn decode(bytes: &[u8], base: i64) -> Self;
 
-    /// What entries are sorted by.
+    /// The sort key.
     fn key(self) -> i64;
 
-    /// The last offset of the batch it stands for.
+    /// The last offset of the indexed batch.
     fn offset(self) -> i64;
 }
 
-/// What is wrong with an index file. It is rebuilt from its log.
+/// Why an index file is invalid. Recovery rebuilds it from the segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IndexError {
-    /// The length is no multiple of an entry's.
-    #[error("{len} bytes are no multiple of {entry}")]
+    /// The file length is not a multiple of the entry size.
+    #[error("length {len} is not a multiple of the entry size {entry}")]
     Length {
         /// The file's length.
         len: u64,
-        /// An entry's.
+        /// The entry size in bytes.
         entry: usize,
     },
-    /// An entry does not rise above the one before it.
-    #[error("entry {entry} does not rise above the one before it")]
+    /// The entries are not strictly increasing.
+    #[error("entry {entry} is not greater than the previous entry")]
     NotRising {
-        /// Which entry.
+        /// The position of the offending entry, from 0.
         entry: usize,
     },
     /// An entry of an unknown version.
     #[error("entry {entry} has version {got}, expected {expected}")]
     Version {
-        /// Which entry.
+        /// The position of the offending entry, from 0.
         entry: usize,
         /// The version this code writes.
         expected: i16,

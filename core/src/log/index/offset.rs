@@ -1,25 +1,25 @@
-//! `NAME.index`: from offset to position. Eight bytes an entry: the last offset of a batch, relative
-//! to the segment's base, and the position at which that batch begins, both `i32`.
+//! `NAME.index`: maps offsets to positions. An entry has eight bytes: a batch's last offset
+//! relative to the segment's base offset, and the batch's start position, both `i32`.
 //!
-//! An entry names a batch's last offset, so the largest entry at or below a wanted offset never
-//! lies behind it: a scan from there finds the batch that holds the offset.
+//! Because an entry holds a batch's last offset, the largest entry at or below a target offset
+//! never points past the target. A scan from there finds the batch that contains it.
 
 use alloc::vec::Vec;
 
 use super::{Entry, IndexError};
 use crate::limits::OFFSET_INDEX_ENTRY_BYTES as SIZE;
 
-/// A batch in a segment.
+/// The location of a batch in a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct OffsetEntry {
-    /// Its last offset.
+    /// The batch's last offset.
     pub offset: i64,
-    /// Where it begins.
+    /// The batch's start position in the log file.
     pub position: u32,
 }
 
 impl OffsetEntry {
-    /// As it stands in the file of the segment at `base`.
+    /// Encodes the entry for the segment at `base`.
     #[must_use]
     pub fn encode(self, base: i64) -> [u8; SIZE] {
         let mut bytes = [0; SIZE];
@@ -53,7 +53,7 @@ impl Entry for OffsetEntry {
     }
 }
 
-/// The entries of the index of the segment at `base`; a rest shorter than an entry is left out.
+/// Decodes the index of the segment at `base`. A trailing partial entry is ignored.
 pub fn entries(
     index: &[u8],
     base: i64,
@@ -65,11 +65,12 @@ pub fn entries(
         .map(move |entry| OffsetEntry::decode(entry, base))
 }
 
-/// The last entry of a file's tail (at least its last eight bytes), checked as Kafka does on opening: the
-/// length is whole and the last entry lies above the base.
+/// Runs Kafka's sanity check and returns the last entry. `len` must be a multiple of the entry
+/// size, and the last entry must be above the base offset. `tail` holds at least the last eight
+/// bytes.
 ///
 /// # Errors
-/// Says what is wrong; the index must then be rebuilt.
+/// If the index is invalid and must be rebuilt.
 pub fn check_tail(len: u64, tail: &[u8], base: i64) -> Result<Option<OffsetEntry>, IndexError> {
     if !len.is_multiple_of(SIZE as u64) {
         return Err(IndexError::Length { len, entry: SIZE });
@@ -78,7 +79,8 @@ pub fn check_tail(len: u64, tail: &[u8], base: i64) -> Result<Option<OffsetEntry
         return Ok(None);
     };
     let last = OffsetEntry::decode(last, base);
-    // A first batch at position 0 has an entry only if index.interval.bytes is 0; a preallocated tail is all zeros.
+    // A first batch at position 0 has an entry only if index.interval.bytes is 0; a preallocated
+    // tail is all zeros.
     if last.offset < base || (last.offset == base && last.position == 0 && len > SIZE as u64) {
         return Err(IndexError::NotRising {
             entry: (len / SIZE as u64) as usize - 1,
@@ -87,7 +89,7 @@ pub fn check_tail(len: u64, tail: &[u8], base: i64) -> Result<Option<OffsetEntry
     Ok(Some(last))
 }
 
-/// A whole file.
+/// Encodes a complete index file.
 #[must_use]
 pub fn encode_all(base: i64, entries: &[OffsetEntry]) -> Vec<u8> {
     entries
@@ -112,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tail_of_zeros_or_of_odd_length_is_not_sane() {
+    fn zeroed_or_misaligned_tail_fails_the_sanity_check() {
         let file = encode_all(
             BASE,
             &[OffsetEntry {

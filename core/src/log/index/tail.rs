@@ -1,19 +1,18 @@
-//! The end of an index that is being written: the entries in memory, and how many lie before them
-//! in the file only.
+//! The in-memory tail of an index, with a count of the earlier entries that are only in the file.
 
 use alloc::collections::VecDeque;
 
 use super::Entry;
 use crate::limits::INDEX_TAIL_ENTRIES_MAX;
 
-/// What a look-up gave.
+/// The result of an in-memory lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::log) enum Looked<E> {
-    /// The largest entry at or below.
+pub(in crate::log) enum Lookup<E> {
+    /// The largest entry at or below the key.
     Entry(E),
-    /// There is none.
+    /// All entries are above the key.
     None,
-    /// It is among the first `len` bytes of the file.
+    /// The first `len` bytes of the file must be searched.
     InFile { len: u64 },
 }
 
@@ -60,7 +59,7 @@ impl<E: Entry> Tail<E> {
         self.entries.push_back(entry);
     }
 
-    /// Takes back entries that were pushed since the index had `count`; they are still in memory.
+    /// Rolls the index back to `count` entries. The dropped entries must still be in memory.
     pub(in crate::log) fn undo_to(&mut self, count: u64) {
         self.entries
             .truncate(count.saturating_sub(self.in_file) as usize);
@@ -74,7 +73,7 @@ impl<E: Entry> Tail<E> {
             .copied()
     }
 
-    /// Whether entries that reach `offset` may be among those that are in the file only.
+    /// Whether entries at or after `offset` may exist only in the file.
     pub(in crate::log) fn reaches_into_file(&self, offset: i64) -> bool {
         self.in_file > 0
             && self
@@ -88,7 +87,7 @@ impl<E: Entry> Tail<E> {
         self.in_file * E::SIZE
     }
 
-    /// Drops entries that reach `offset`, all of which are in memory.
+    /// Drops entries at or after `offset`. They must all be in memory.
     pub(in crate::log) fn truncate(&mut self, offset: i64) {
         let kept = self
             .entries
@@ -96,25 +95,25 @@ impl<E: Entry> Tail<E> {
         self.entries.truncate(kept);
     }
 
-    pub(in crate::log) fn lookup(&self, key: i64) -> Looked<E> {
+    pub(in crate::log) fn lookup(&self, key: i64) -> Lookup<E> {
         match self
             .entries
             .partition_point(|entry| entry.key() <= key)
             .checked_sub(1)
         {
-            Some(at) => Looked::Entry(self.entries[at]),
-            None if self.in_file > 0 => Looked::InFile {
+            Some(at) => Lookup::Entry(self.entries[at]),
+            None if self.in_file > 0 => Lookup::InFile {
                 len: self.in_file * E::SIZE,
             },
-            None => Looked::None,
+            None => Lookup::None,
         }
     }
 
-    /// All entries of batches below `upto` are in the file: forgets those that are not worth keeping
-    /// (`keep`: the segment is still written to), and none behind the first `count`.
+    /// Evicts written entries, which are those below `upto`, but only among the first `count`. With
+    /// `keep` (the active segment), the newest stay cached.
     pub(in crate::log) fn written(&mut self, upto: i64, keep: bool, count: u64) {
-        let most = if keep { INDEX_TAIL_ENTRIES_MAX } else { 0 };
-        while self.entries.len() > most
+        let max_cached = if keep { INDEX_TAIL_ENTRIES_MAX } else { 0 };
+        while self.entries.len() > max_cached
             && self.in_file < count
             && self
                 .entries
@@ -145,15 +144,15 @@ mod tests {
         for offset in [3, 6, 9] {
             tail.push(entry(offset));
         }
-        assert_eq!(tail.lookup(2), Looked::None);
-        assert_eq!(tail.lookup(8), Looked::Entry(entry(6)));
+        assert_eq!(tail.lookup(2), Lookup::None);
+        assert_eq!(tail.lookup(8), Lookup::Entry(entry(6)));
         tail.written(7, true, 3);
-        assert_eq!(tail.lookup(8), Looked::Entry(entry(6)));
+        assert_eq!(tail.lookup(8), Lookup::Entry(entry(6)));
         tail.written(7, false, 1);
-        assert_eq!(tail.lookup(8), Looked::Entry(entry(6)));
+        assert_eq!(tail.lookup(8), Lookup::Entry(entry(6)));
         tail.written(7, false, 3);
-        assert_eq!(tail.lookup(8), Looked::InFile { len: 16 });
-        assert_eq!(tail.lookup(9), Looked::Entry(entry(9)));
+        assert_eq!(tail.lookup(8), Lookup::InFile { len: 16 });
+        assert_eq!(tail.lookup(9), Lookup::Entry(entry(9)));
         assert_eq!(
             (tail.count(), tail.len(), tail.last()),
             (3, 24, Some(entry(9)))

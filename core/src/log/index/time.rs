@@ -1,8 +1,9 @@
-//! `NAME.timeindex`: from timestamp to offset. Twelve bytes an entry: the largest timestamp so far
-//! (`i64`) and the last offset of the batch that holds it, relative to the segment's base (`i32`).
+//! `NAME.timeindex`: maps timestamps to offsets. An entry has twelve bytes: the largest timestamp
+//! so far (`i64`), and the last offset of the batch that has it, relative to the base offset
+//! (`i32`).
 //!
-//! Both rise strictly. When a segment is rolled or closed a last entry is added with the largest
-//! timestamp of all, which is how a sealed segment's largest timestamp is known without reading it.
+//! Both increase strictly. A roll or close appends an entry for the segment's largest timestamp, so
+//! that it is known without reading the segment.
 
 use alloc::vec::Vec;
 
@@ -12,14 +13,14 @@ use crate::limits::TIME_INDEX_ENTRY_BYTES as SIZE;
 /// The largest timestamp of a segment up to some point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TimeEntry {
-    /// The timestamp.
+    /// Milliseconds since the Unix epoch.
     pub timestamp: i64,
     /// The last offset of the batch that has it.
     pub offset: i64,
 }
 
 impl TimeEntry {
-    /// As it stands in the file of the segment at `base`.
+    /// Encodes the entry for the segment at `base`.
     #[must_use]
     pub fn encode(self, base: i64) -> [u8; SIZE] {
         let mut bytes = [0; SIZE];
@@ -53,7 +54,7 @@ impl Entry for TimeEntry {
     }
 }
 
-/// The entries of the index of the segment at `base`; a rest shorter than an entry is left out.
+/// Decodes the index of the segment at `base`. A trailing partial entry is ignored.
 pub fn entries(
     index: &[u8],
     base: i64,
@@ -65,10 +66,11 @@ pub fn entries(
         .map(move |entry| TimeEntry::decode(entry, base))
 }
 
-/// The last entry of a file's tail (at least its last twelve bytes), checked as Kafka does.
+/// Runs Kafka's sanity check and returns the last entry. `tail` holds at least the last twelve
+/// bytes.
 ///
 /// # Errors
-/// Says what is wrong; the index must then be rebuilt.
+/// If the index is invalid and must be rebuilt.
 pub fn check_tail(len: u64, tail: &[u8], base: i64) -> Result<Option<TimeEntry>, IndexError> {
     if !len.is_multiple_of(SIZE as u64) {
         return Err(IndexError::Length { len, entry: SIZE });
@@ -85,7 +87,7 @@ pub fn check_tail(len: u64, tail: &[u8], base: i64) -> Result<Option<TimeEntry>,
     Ok(Some(last))
 }
 
-/// A whole file.
+/// Encodes a complete index file.
 #[must_use]
 pub fn encode_all(base: i64, entries: &[TimeEntry]) -> Vec<u8> {
     entries
@@ -110,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tail_of_zeros_or_of_odd_length_is_not_sane() {
+    fn zeroed_or_misaligned_tail_fails_the_sanity_check() {
         let file = encode_all(
             BASE,
             &[TimeEntry {

@@ -1,10 +1,9 @@
-//! `NAME.txnindex`: the transactions that were aborted, in the order of their markers (KIP-98).
-//! 34 bytes an entry: version (`i16`, 0), producer id, first and last offset, and the last stable
-//! offset when it was written (`i64` each).
+//! `NAME.txnindex`: aborted transactions in marker order (KIP-98). An entry has 34 bytes: the
+//! version (`i16`, 0), then producer id, first offset, last offset and last stable offset (`i64`
+//! each).
 //!
-//! A reader of committed records needs those that overlap what it fetches. An entry's last stable
-//! offset says that no transaction with a later marker begins before it, which is where a search
-//! may stop.
+//! A `read_committed` fetch needs the entries that overlap its range. No transaction with a later
+//! marker starts below an entry's last stable offset, so a search can stop there.
 
 use alloc::vec::Vec;
 
@@ -16,18 +15,18 @@ const VERSION: i16 = 0;
 /// An aborted transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AbortedTxn {
-    /// Whose it was.
+    /// The transaction's producer.
     pub producer_id: i64,
-    /// Its first record.
+    /// The offset of its first record.
     pub first_offset: i64,
-    /// Its abort marker.
+    /// The offset of its abort marker.
     pub last_offset: i64,
-    /// The last stable offset as the marker was written.
+    /// The last stable offset when the marker was written.
     pub last_stable_offset: i64,
 }
 
 impl AbortedTxn {
-    /// As it stands in the file.
+    /// Encodes the entry in the file format.
     #[must_use]
     pub fn encode(self) -> [u8; SIZE] {
         let mut bytes = [0; SIZE];
@@ -62,10 +61,10 @@ impl AbortedTxn {
     }
 }
 
-/// All entries of a file.
+/// Decodes a complete index file.
 ///
 /// # Errors
-/// Says what is wrong; the index must then be rebuilt.
+/// If the index is invalid and must be rebuilt.
 pub fn decode_all(index: &[u8]) -> Result<Vec<AbortedTxn>, IndexError> {
     let (chunks, rest) = index.as_chunks();
     if !rest.is_empty() {
@@ -95,8 +94,8 @@ pub fn decode_all(index: &[u8]) -> Result<Vec<AbortedTxn>, IndexError> {
     Ok(entries)
 }
 
-/// Adds to `found` those of `entries` that overlap offsets `from..upto`. Says whether the search is
-/// complete; otherwise it goes on in the next segment.
+/// Adds the entries that overlap `from..upto` to `found`. Returns false if the search must continue
+/// in the next segment.
 pub fn collect(
     entries: impl IntoIterator<Item = AbortedTxn>,
     from: i64,
@@ -135,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_survive_the_file() {
+    fn entries_round_trip_and_invalid_files_are_rejected() {
         let list = [txn(1, 0, 10, 5), txn(2, 5, 20, 21)];
         let mut file: Vec<u8> = list.iter().flat_map(|entry| entry.encode()).collect();
         assert_eq!(file.len(), 68);
@@ -163,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_gives_what_overlaps_and_stops_when_nothing_later_can() {
+    fn collect_returns_overlapping_entries_and_stops_at_the_last_stable_offset() {
         let list = [
             txn(1, 0, 10, 11),
             txn(2, 12, 20, 15),

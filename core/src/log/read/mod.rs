@@ -1,10 +1,9 @@
-//! Reading: where to begin, and which of the bytes read a reader gets.
+//! Read planning, and trimming of the bytes read to whole batches.
 //!
-//! A plan costs a search among the segments and, for the segment that is written to, among its index entries in
-//! memory. In a sealed segment the driver searches the index file for the position ([`super::index::Search`]).
-//! Then it reads from there, and [`trim`] gives the whole batches from the one that holds the wanted
-//! offset on: bytes as they lie in the log. A batch that cannot be one is damage, reported with its
-//! place; nothing is skipped silently.
+//! Planning searches the segment list and, for the active segment, the cached index entries. For a
+//! sealed segment the driver searches the index file ([`super::index::Search`]). It reads from the
+//! resulting position, and [`trim`] returns the unmodified batches from the requested offset on.
+//! Corruption is reported with its position and never skipped.
 
 use alloc::vec::Vec;
 
@@ -18,17 +17,17 @@ use crate::{
     marks,
 };
 
-/// Where in a segment's log file a scan begins: at a batch at or before the wanted one.
+/// The start of a scan in a log file: a batch at or before the requested one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
     /// At this position.
     At(u64),
-    /// At the position of the entry that a search for `offset` finds in an index file, in its first `len` bytes,
-    /// which change no more; at 0 if it finds none.
+    /// At the position that a search for `offset` finds in the index file, or at 0 if it finds
+    /// none.
     Lookup {
         /// The offset index.
         index: FileName,
-        /// How much of it to search.
+        /// The length of the index prefix to search. That prefix is immutable.
         len: u64,
         /// The segment's base offset.
         base: i64,
@@ -37,36 +36,37 @@ pub enum Start {
     },
 }
 
-/// What to read for a reader.
+/// A read from one segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadPlan {
     /// The segment, by base offset; its file is `FileName::Log(segment)`.
     pub segment: i64,
-    /// Where to begin.
+    /// How to find the start position.
     pub start: Start,
     /// Do not read at or past this position.
     pub end: u64,
-    /// The wanted offset.
+    /// The requested offset.
     pub from: i64,
-    /// Give nothing at or past this offset.
+    /// The exclusive upper bound on the offsets returned.
     pub upto: i64,
-    /// No batch of the segment ends at or past this offset.
+    /// The exclusive upper bound on the offsets in this segment.
     pub bound: i64,
-    /// Give at most so many bytes,
+    /// The limit on the bytes returned.
     pub max_bytes: usize,
-    /// but at least one batch, however large.
+    /// Whether to return the first batch even if it exceeds `max_bytes`.
     pub min_one: bool,
-    /// The base offset of the next segment: where to go on if this one has nothing at or past `from`.
+    /// The base offset of the next segment, where the read continues if this one has nothing at or
+    /// after `from`.
     pub next_segment: Option<i64>,
-    /// Whether offsets may be missing below `upto`: compaction takes records out.
+    /// Whether offsets below `upto` may be missing because of compaction.
     pub holes: bool,
 }
 
 impl ReadPlan {
-    /// How many bytes to read at first, given the position from which.
+    /// The length of the first read from `position`.
     #[must_use]
     pub fn read_len(&self, position: u64, index_interval_bytes: u32) -> usize {
-        // The wanted batch may begin an index interval behind the position.
+        // The requested batch may start up to one index interval after the position.
         let slack = index_interval_bytes as usize + BATCH_HEADER_BYTES;
         let left = usize::try_from(self.end.saturating_sub(position)).unwrap_or(usize::MAX);
         self.max_bytes.saturating_add(slack).min(left)
@@ -77,15 +77,15 @@ impl ReadPlan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("offset {offset} is not between {log_start} and {log_end}")]
 pub struct OffsetOutOfRange {
-    /// The offset asked for.
+    /// The requested offset.
     pub offset: i64,
-    /// The first that can be read.
+    /// The log start offset.
     pub log_start: i64,
-    /// The log's end.
+    /// The log end offset.
     pub log_end: i64,
 }
 
-/// Where a batch near the log's end begins.
+/// The cached position of a batch near the log end.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RecentBatch {
     pub(super) segment: i64,
@@ -93,25 +93,25 @@ pub(super) struct RecentBatch {
     pub(super) position: u64,
 }
 
-/// Where aborted transactions of a stretch of the log are found.
+/// Where to find one segment's aborted transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AbortedPlan {
-    /// Here they are.
+    /// The entries are in memory.
     Memory(Vec<AbortedTxn>),
     /// In the first `len` bytes of this file.
     File {
         /// The transaction index.
         file: FileName,
-        /// Its length.
+        /// The number of valid bytes.
         len: u64,
     },
 }
 
 impl Log {
-    /// Plans a read of offsets `from..upto`; none if that is empty.
+    /// Plans a read of offsets `from..upto`. `None` if the range is empty.
     ///
     /// # Errors
-    /// If `from` lies outside the log.
+    /// If `from` is outside the log.
     pub fn plan_read(
         &self,
         from: i64,
@@ -153,8 +153,8 @@ impl Log {
         }))
     }
 
-    /// Plans the look-up of transactions that were aborted and overlap offsets `from..upto`: search these
-    /// in order with [`super::index::txn::collect`] until it is complete.
+    /// Plans the lookup of aborted transactions from offset `from` on. Pass each result in order to
+    /// [`super::index::txn::collect`] until it reports completion.
     #[must_use]
     pub fn plan_aborted(&self, from: i64) -> Vec<AbortedPlan> {
         let segments = self
@@ -172,90 +172,90 @@ impl Log {
             .collect()
     }
 
-    /// The exact place of a batch near the end.
+    /// The exact position of the batch, if it is cached.
     fn recent_start(&self, segment: i64, from: i64) -> Option<Start> {
         let at = self.recent.partition_point(|batch| batch.last < from);
         let batch = self.recent.get(at)?;
-        // The first one remembered is the right one only if the one before it was remembered too.
+        // The oldest cached batch is the right one only if it is the first of its segment.
         let known = at > 0 || batch.position == 0;
         (known && batch.segment == segment).then_some(Start::At(batch.position))
     }
 }
 
-/// What [`trim`] found.
+/// The result of [`trim`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trimmed {
-    /// Whole batches; none if nothing fits or the wanted one is not below `upto`.
+    /// Whole batches. Empty if none fits or the requested batch is not below `upto`.
     Batches {
-        /// As they lie in the log.
+        /// The batches as stored in the log.
         bytes: Bytes,
-        /// The offset behind them (the wanted one, if there are none).
+        /// The offset after the last batch, or the requested offset if there is none.
         next_offset: i64,
-        /// Where they end: whoever reads on begins there.
+        /// The position after the last batch, where a subsequent read starts.
         end: u64,
     },
-    /// Read again: at least `len` bytes from this position.
+    /// More bytes are needed.
     More {
-        /// From where.
+        /// The position to read from.
         at: u64,
-        /// How much.
+        /// The minimum number of bytes to read.
         len: usize,
     },
-    /// The segment holds nothing at or past the wanted offset: go on in the next one.
+    /// The segment has nothing at or after the requested offset. Continue in the next one.
     End,
 }
 
-/// Bytes in a log that are no batch, where there must be one.
+/// Corruption in a log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no batch at position {position} of the segment at {segment}: {reason}")]
+#[error("invalid batch at position {position} of segment {segment}: {reason}")]
 pub struct Damaged {
     /// The segment's base offset.
     pub segment: i64,
-    /// Where.
+    /// The byte position in the log file.
     pub position: u64,
-    /// What is wrong.
+    /// The check that failed.
     pub reason: Damage,
 }
 
-/// What is wrong with bytes that should be a batch.
+/// Why bytes are not a valid batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
-    /// They end before the batch does.
+    /// The batch is incomplete.
     #[error("{needed} bytes are needed, {left} are left")]
     Torn {
         /// The batch's size, or a header's.
         needed: u64,
-        /// What there is.
+        /// The bytes available.
         left: u64,
     },
-    /// A length field that no batch has.
+    /// The length field is out of range.
     #[error("length field {0}")]
     Length(i32),
-    /// Neither that of a batch, nor that of an old message on what can be one.
+    /// The magic byte is not 2, and the bytes are not a plausible legacy message.
     #[error("magic {0}")]
     Magic(i8),
     /// The checksum does not match.
     #[error("the checksum does not match")]
     Crc,
-    /// Its offsets go on where those of the next segment begin, or the log has ended.
+    /// The batch extends into the next segment's offsets, or past the log end offset.
     #[error("last offset {last}, less than {bound} was expected")]
     Last {
-        /// The first offset that is not the segment's.
+        /// The exclusive upper bound on the segment's offsets.
         bound: i64,
-        /// The batch's last.
+        /// The batch's last offset.
         last: i64,
     },
-    /// Its offsets do not follow those before.
+    /// The base offset does not follow the previous batch.
     #[error("first offset {got}, at least {expected} was expected")]
     Offset {
-        /// The end of what is before.
+        /// The offset after the previous batch.
         expected: i64,
-        /// The batch's first.
+        /// The batch's base offset.
         got: i64,
     },
 }
 
-/// Looks at the batch header at the start of `rest`: header and size, if it can be one.
+/// Parses and sanity-checks the header at the start of `rest`. Returns it with the batch size.
 pub(super) fn header_at(rest: &[u8]) -> Result<(BatchHeader, usize), Damage> {
     let torn = Damage::Torn {
         needed: BATCH_HEADER_BYTES as u64,
@@ -281,14 +281,18 @@ pub(super) fn header_at(rest: &[u8]) -> Result<(BatchHeader, usize), Damage> {
     Ok((header, size))
 }
 
-/// How much must be there for a header to be looked at: only a message of before Kafka 0.11 is shorter.
+/// The bytes needed to parse a header. Only a legacy message can be shorter than a batch header.
 pub(super) fn header_bytes(left: u64) -> usize {
     left.min(BATCH_HEADER_BYTES as u64) as usize
 }
 
-/// Whether enough of what `rest` begins with is there to be believed: a batch's header, or all of an old message. The magic of a
-/// batch may have rotted to theirs, and what it holds would be passed over.
-pub(super) fn is_enough(rest: &[u8], header: &BatchHeader, size: usize) -> Result<bool, Damage> {
+/// Whether `rest` holds enough to trust the header. A legacy message must be complete and pass its
+/// checksum: it could be a batch with a corrupt magic byte, whose records would be skipped.
+pub(super) fn is_header_trusted(
+    rest: &[u8],
+    header: &BatchHeader,
+    size: usize,
+) -> Result<bool, Damage> {
     if batch::magic_of(rest) == MAGIC {
         return Ok(true);
     }
@@ -298,15 +302,15 @@ pub(super) fn is_enough(rest: &[u8], header: &BatchHeader, size: usize) -> Resul
     }
 }
 
-/// Gives the whole batches of `bytes`, which were read at `position`, that `plan` asks for. `bytes`
+/// Returns the whole batches that `plan` selects from `bytes`, which were read at `position` and
 /// may end anywhere.
 ///
 /// # Errors
-/// If there is something else than a batch where one must be.
+/// If the bytes are not valid batches.
 pub fn trim(bytes: &Bytes, position: u64, plan: &ReadPlan) -> Result<Trimmed, Damaged> {
     let mut found: Option<(usize, i64)> = None;
     let mut at = 0;
-    let mut least = plan.segment;
+    let mut min = plan.segment;
     loop {
         let here = position + at as u64;
         let rest = &bytes[at..];
@@ -319,20 +323,20 @@ pub fn trim(bytes: &Bytes, position: u64, plan: &ReadPlan) -> Result<Trimmed, Da
             break;
         }
         let left = plan.end - here;
-        let least_len = header_bytes(left);
-        if rest.len() < least_len {
+        let min_len = header_bytes(left);
+        if rest.len() < min_len {
             if found.is_some() {
                 break;
             }
             return Ok(Trimmed::More {
                 at: here,
-                len: want(plan, least_len, left),
+                len: next_read_len(plan, min_len, left),
             });
         }
         let (header, size) = header_at(rest).map_err(damaged)?;
-        if header.base_offset < least {
+        if header.base_offset < min {
             return Err(damaged(Damage::Offset {
-                expected: least,
+                expected: min,
                 got: header.base_offset,
             }));
         }
@@ -342,27 +346,27 @@ pub fn trim(bytes: &Bytes, position: u64, plan: &ReadPlan) -> Result<Trimmed, Da
                 left,
             }));
         }
-        if !is_enough(rest, &header, size).map_err(damaged)? {
+        if !is_header_trusted(rest, &header, size).map_err(damaged)? {
             if found.is_some() {
                 break;
             }
             return Ok(Trimmed::More {
                 at: here,
-                len: want(plan, size, left),
+                len: next_read_len(plan, size, left),
             });
         }
         let last = header.last_offset();
-        least = last + 1;
+        min = last + 1;
         if last < plan.from {
             if size > rest.len() {
-                // The wanted batch lies behind what was read.
+                // The requested batch is after the bytes read.
                 let next = here + size as u64;
                 if next >= plan.end {
-                    return end(plan, least);
+                    return end(plan, min);
                 }
                 return Ok(Trimmed::More {
                     at: next,
-                    len: want(plan, BATCH_HEADER_BYTES, plan.end - next),
+                    len: next_read_len(plan, BATCH_HEADER_BYTES, plan.end - next),
                 });
             }
             at += size;
@@ -377,10 +381,10 @@ pub fn trim(bytes: &Bytes, position: u64, plan: &ReadPlan) -> Result<Trimmed, Da
         }
         if last >= plan.bound {
             if found.is_some() {
-                // The next segment says what is there.
+                // The next segment is authoritative for these offsets.
                 break;
             }
-            // A reader would be told that there is nothing for it yet, again and again.
+            // Without an error, the consumer would get empty responses forever.
             let bound = plan.bound;
             return Err(damaged(Damage::Last { bound, last }));
         }
@@ -396,12 +400,12 @@ pub fn trim(bytes: &Bytes, position: u64, plan: &ReadPlan) -> Result<Trimmed, Da
             }
             return Ok(Trimmed::More {
                 at: here,
-                len: want(plan, size, left),
+                len: next_read_len(plan, size, left),
             });
         }
         found = Some((first, last + 1));
         at += size;
-        // What lies behind may be a write under way: it is not looked at.
+        // Later bytes may belong to a write in flight, so do not parse them.
         if last + 1 >= plan.upto {
             break;
         }
@@ -412,12 +416,12 @@ pub fn trim(bytes: &Bytes, position: u64, plan: &ReadPlan) -> Result<Trimmed, Da
             next_offset,
             end: position + at as u64,
         },
-        None => end(plan, least)?,
+        None => end(plan, min)?,
     })
 }
 
-/// The segment has nothing at or past the wanted offset. A log's last one ends with its last record, so
-/// there the offset of one that was passed over is not what was written.
+/// Handles a segment with nothing at or after the requested offset. The last segment must contain
+/// that offset, so there a skipped batch must have a corrupt offset.
 fn end(plan: &ReadPlan, next_offset: i64) -> Result<Trimmed, Damaged> {
     if plan.next_segment.is_some() || plan.end == 0 {
         return Ok(Trimmed::End);
@@ -432,9 +436,9 @@ fn end(plan: &ReadPlan, next_offset: i64) -> Result<Trimmed, Damaged> {
     })
 }
 
-fn want(plan: &ReadPlan, least: usize, left: u64) -> usize {
+fn next_read_len(plan: &ReadPlan, min: usize, left: u64) -> usize {
     let left = usize::try_from(left).unwrap_or(usize::MAX);
-    plan.max_bytes.max(least).min(left)
+    plan.max_bytes.max(min).min(left)
 }
 
 const _: () = assert!(RECENT_BATCHES_MAX > 1 && INDEX_TAIL_ENTRIES_MAX > 1);

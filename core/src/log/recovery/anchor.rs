@@ -1,21 +1,25 @@
-//! Where a scan after a crash may begin within the segment that holds the recovery point.
+//! Finds the anchor: the offset at which crash recovery can start inside the segment that contains
+//! the recovery point.
 //!
-//! The producers are written to a snapshot every so often within a segment, and the segment's indexes are
-//! made durable before it ([`Log::append`](crate::log::Log::append)); closing does the same. So below the newest
-//! snapshot at or below the recovery point everything is on the disk: batches, indexes and producers.
-//! That snapshot's offset is the anchor. The indexes are read (a small fraction of the segment), their entries
-//! below the anchor are kept, and the scan begins at the batch of the last of them.
+//! The log periodically writes a producer snapshot inside a segment, after syncing the segment's
+//! indexes ([`Log::append`](crate::log::Log::append)). A close does the same. The anchor is the
+//! offset of the newest snapshot at or below the recovery point. Batches, indexes and producer
+//! state are durable below it. Recovery reads the indexes (a small fraction of the segment), keeps
+//! their entries below the anchor, and scans from the batch of the last one.
 //!
-//! Nothing is taken on trust that can be checked at no cost: entries must rise and lie within the
-//! file, the first batch of the scan must be the one the index names, and a batch must begin at the
-//! anchor. Entries above it may be torn, and a torn one may pass for one below: so the last that is kept
-//! of each index is looked up in the log (of the offset index it is where the scan begins). If anything is otherwise, the segment is read whole, as any later one is.
+//! All cheap checks are made:
+//! - entries must increase and point inside the file;
+//! - the first batch scanned must match its index entry, and a batch must start at the anchor;
+//! - the last retained entry of each index must match the log, because a torn entry above the
+//!   anchor may look like one below it.
+//!
+//! If a check fails, recovery reads the whole segment, like any later one.
 
 use alloc::{boxed::Box, vec::Vec};
 
 use bytes::Bytes;
 
-use super::{Directory, Found, RecoveryError, whole};
+use super::{Directory, RecoveringSegment, RecoveryError, read_whole_file};
 use crate::{
     batch::BatchHeader,
     limits::{
@@ -30,63 +34,63 @@ use crate::{
     time::Timestamp,
 };
 
-/// The place in a segment below which nothing is read.
+/// The point in a segment below which recovery does not scan.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Anchor {
     /// The snapshot's offset; indexes and producers are complete below it.
     pub(super) offset: i64,
     /// The last offset of the batch at which the scan begins, if an index entry named it.
     pub(super) first_last_offset: Option<i64>,
-    /// Which index files have nothing above the anchor: of offsets, times and aborted transactions.
+    /// Whether the offset, time and transaction index files have no entries above the anchor.
     pub(super) ended: [bool; 3],
 }
 
-/// What reading below an anchor came to.
+/// The result of one step of the anchor search.
 #[derive(Debug)]
-pub(super) enum Anchored {
-    /// Bytes are wanted first.
+pub(super) enum AnchorStep {
+    /// The driver must read these bytes first.
     Read(Request),
-    /// The segment at this place, as it is below the anchor.
+    /// The state below the anchor of the segment with index `at`.
     At {
         at: usize,
         segment: Box<Segment>,
         anchor: Anchor,
     },
-    /// It cannot be relied on.
-    Nowhere,
+    /// A check failed, so the anchor cannot be used.
+    Unusable,
 }
 
-/// Reads what there is below an anchor.
+/// Loads and verifies a segment's indexes below the anchor.
 #[derive(Debug)]
-pub(super) struct Anchoring {
+pub(super) struct AnchorSearch {
     at: usize,
     anchor: Anchor,
     segment: Segment,
     part: Part,
-    /// Entries to be looked up in the log.
-    witnesses: Vec<Witness>,
+    /// Index entries still to be verified against the log.
+    checks: Vec<EntryCheck>,
     scan: Option<Scan>,
 }
 
-/// What the batch that ends at an offset must be.
+/// An expectation about the batch whose last offset is `offset`.
 #[derive(Clone, Copy, Debug)]
-struct Witness {
+struct EntryCheck {
     offset: i64,
-    says: Says,
+    expected: Expected,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Says {
+enum Expected {
     MaxTimestamp(i64),
     MarkerOf(i64),
 }
 
-impl Witness {
-    fn agrees(self, header: &BatchHeader) -> bool {
+impl EntryCheck {
+    fn matches(self, header: &BatchHeader) -> bool {
         header.last_offset() == self.offset
-            && match self.says {
-                Says::MaxTimestamp(timestamp) => header.max_timestamp == timestamp,
-                Says::MarkerOf(producer_id) => {
+            && match self.expected {
+                Expected::MaxTimestamp(timestamp) => header.max_timestamp == timestamp,
+                Expected::MarkerOf(producer_id) => {
                     header.attributes.is_control() && header.producer_id == producer_id
                 }
             }
@@ -101,10 +105,10 @@ enum Part {
     FirstHeader,
 }
 
-impl Anchoring {
-    /// Begins, if there is an anchor for the segment that holds the recovery point.
+impl AnchorSearch {
+    /// `None` if the segment that contains the recovery point has no anchor.
     pub(super) fn new(
-        segments: &[Found],
+        segments: &[RecoveringSegment],
         directory: &Directory,
         recovery_point: i64,
         now: Timestamp,
@@ -124,7 +128,7 @@ impl Anchoring {
             },
             segment: Segment::new(base, now),
             part: Part::Offsets,
-            witnesses: Vec::new(),
+            checks: Vec::new(),
             scan: None,
         })
     }
@@ -134,13 +138,13 @@ impl Anchoring {
         self.segment.base
     }
 
-    /// Goes on, with what was read. Asks for bytes, or is finished.
+    /// Continues with the bytes that the previous step requested.
     pub(super) fn step(
         &mut self,
         mut read: Option<Bytes>,
         directory: &Directory,
         log_len: u64,
-    ) -> Result<Anchored, RecoveryError> {
+    ) -> Result<AnchorStep, RecoveryError> {
         while self.scan.is_none() {
             let base = self.segment.base;
             let file = match self.part {
@@ -154,39 +158,44 @@ impl Anchoring {
                 _ => directory.len(file).unwrap_or(0),
             };
             let bytes = match read.take() {
-                None if len > INDEX_FILE_BYTES_MAX => return Ok(Anchored::Nowhere),
+                None if len > INDEX_FILE_BYTES_MAX => return Ok(AnchorStep::Unusable),
                 None if len > 0 => {
-                    return Ok(Anchored::Read(whole(file, len, INDEX_FILE_BYTES_MAX)?));
+                    return Ok(AnchorStep::Read(read_whole_file(
+                        file,
+                        len,
+                        INDEX_FILE_BYTES_MAX,
+                    )?));
                 }
                 None => Bytes::new(),
                 Some(bytes) => bytes,
             };
-            let Some(next) = self.take(&bytes, len, log_len) else {
-                return Ok(Anchored::Nowhere);
+            let Some(next) = self.load(&bytes, len, log_len) else {
+                return Ok(AnchorStep::Unusable);
             };
             match next {
                 Some(part) => self.part = part,
                 None => break,
             }
         }
-        match self.look_up(read, log_len) {
-            Some(Some(request)) => Ok(Anchored::Read(request)),
-            Some(None) => Ok(Anchored::At {
+        match self.verify_entries(read, log_len) {
+            Some(Some(request)) => Ok(AnchorStep::Read(request)),
+            Some(None) => Ok(AnchorStep::At {
                 at: self.at,
                 segment: Box::new(self.segment.clone()),
                 anchor: self.anchor,
             }),
-            None => Ok(Anchored::Nowhere),
+            None => Ok(AnchorStep::Unusable),
         }
     }
 
-    /// Looks up each witness; none if one disagrees. Asks for bytes, or is finished.
-    #[expect(clippy::option_option, reason = "unsound, or finished, or a read")]
-    fn look_up(&mut self, mut read: Option<Bytes>, log_len: u64) -> Option<Option<Request>> {
-        while let Some(&witness) = self.witnesses.last() {
+    /// Verifies the index entries against the log. `None` on a mismatch; otherwise the next read,
+    /// if any.
+    #[expect(clippy::option_option, reason = "invalid, finished, or the next read")]
+    fn verify_entries(&mut self, mut read: Option<Bytes>, log_len: u64) -> Option<Option<Request>> {
+        while let Some(&check) = self.checks.last() {
             let segment = &self.segment;
             let scan = self.scan.get_or_insert_with(|| {
-                let (from, upto) = stretch(segment, witness.offset);
+                let (from, upto) = position_range(segment, check.offset);
                 let upto = upto.unwrap_or(log_len).min(log_len);
                 Scan::new(segment.base, None, from, upto, segment.base)
             });
@@ -195,10 +204,10 @@ impl Anchoring {
             }
             match scan.next() {
                 Scanned::Need(request) => return Some(Some(request)),
-                Scanned::Batch { header, .. } if header.last_offset() < witness.offset => {}
-                Scanned::Batch { header, .. } if witness.agrees(&header) => {
+                Scanned::Batch { header, .. } if header.last_offset() < check.offset => {}
+                Scanned::Batch { header, .. } if check.matches(&header) => {
                     self.scan = None;
-                    self.witnesses.pop();
+                    self.checks.pop();
                 }
                 Scanned::Batch { .. } | Scanned::End | Scanned::Damaged { .. } => return None,
             }
@@ -206,9 +215,9 @@ impl Anchoring {
         Some(None)
     }
 
-    /// Takes one file's bytes; none if they cannot be right. Gives the next file to read, if there is one.
-    #[expect(clippy::option_option, reason = "unsound, or finished, or a next one")]
-    fn take(&mut self, bytes: &[u8], len: u64, log_len: u64) -> Option<Option<Part>> {
+    /// Loads one file's bytes. `None` if they are invalid; otherwise the next file to read, if any.
+    #[expect(clippy::option_option, reason = "invalid, finished, or the next file")]
+    fn load(&mut self, bytes: &[u8], len: u64, log_len: u64) -> Option<Option<Part>> {
         let (segment, below) = (&mut self.segment, self.anchor.offset);
         if bytes.len() as u64 != len {
             return None;
@@ -228,9 +237,9 @@ impl Anchoring {
                 self.anchor.ended[1] = segment.encode_times_from(0).len() as u64 == len;
                 if let Some(last) = segment.times.last() {
                     segment.largest = last;
-                    self.witnesses.push(Witness {
+                    self.checks.push(EntryCheck {
                         offset: last.offset,
-                        says: Says::MaxTimestamp(last.timestamp),
+                        expected: Expected::MaxTimestamp(last.timestamp),
                     });
                 }
                 Some(Some(Part::Aborted))
@@ -240,10 +249,10 @@ impl Anchoring {
                 segment.aborted.retain(|entry| entry.last_offset < below);
                 segment.aborted_count = segment.aborted.len() as u64;
                 self.anchor.ended[2] = segment.encode_aborted_from(0).len() as u64 == len;
-                self.witnesses
-                    .extend(segment.aborted.last().map(|last| Witness {
+                self.checks
+                    .extend(segment.aborted.last().map(|last| EntryCheck {
                         offset: last.last_offset,
-                        says: Says::MarkerOf(last.producer_id),
+                        expected: Expected::MarkerOf(last.producer_id),
                     }));
                 Some(Some(Part::FirstHeader))
             }
@@ -256,8 +265,8 @@ impl Anchoring {
     }
 }
 
-/// Where the batch that ends at `offset` lies: from the last index entry at or below it to the next one.
-fn stretch(segment: &Segment, offset: i64) -> (u64, Option<u64>) {
+/// The byte range that contains the batch ending at `offset`, between two offset index entries.
+fn position_range(segment: &Segment, offset: i64) -> (u64, Option<u64>) {
     let (mut from, mut upto) = (0, None);
     for entry in segment.offsets.from(0) {
         if entry.offset > offset {
@@ -269,24 +278,24 @@ fn stretch(segment: &Segment, offset: i64) -> (u64, Option<u64>) {
     (from, upto)
 }
 
-/// The entries of an offset index below an offset; none if they do not rise, the rest of the file included.
+/// The offset index entries below `below`. `None` unless the whole file is strictly increasing.
 fn offsets_below(bytes: &[u8], base: i64, below: i64) -> Option<Tail<offset::OffsetEntry>> {
-    let sound = bytes.len().is_multiple_of(OFFSET_INDEX_ENTRY_BYTES);
+    let aligned = bytes.len().is_multiple_of(OFFSET_INDEX_ENTRY_BYTES);
     let entries: Vec<_> = offset::entries(bytes, base).collect();
-    let rising = entries.is_sorted_by(|a, b| a.offset < b.offset && a.position < b.position);
+    let increasing = entries.is_sorted_by(|a, b| a.offset < b.offset && a.position < b.position);
     let first = entries.first().is_none_or(|first| first.offset >= base);
     let mut tail = Tail::new();
     for entry in entries.into_iter().take_while(|entry| entry.offset < below) {
         tail.push(entry);
     }
-    (sound && rising && first).then_some(tail)
+    (aligned && increasing && first).then_some(tail)
 }
 
-/// The entries of a time index below an offset; none if they do not rise, the rest of the file included.
+/// The time index entries below `below`. `None` unless the whole file is strictly increasing.
 fn times_below(bytes: &[u8], base: i64, below: i64) -> Option<Tail<time::TimeEntry>> {
-    let sound = bytes.len().is_multiple_of(TIME_INDEX_ENTRY_BYTES);
+    let aligned = bytes.len().is_multiple_of(TIME_INDEX_ENTRY_BYTES);
     let entries: Vec<_> = time::entries(bytes, base).collect();
-    let rising = entries.is_sorted_by(|a, b| a.offset < b.offset && a.timestamp < b.timestamp);
+    let increasing = entries.is_sorted_by(|a, b| a.offset < b.offset && a.timestamp < b.timestamp);
     let first = entries
         .first()
         .is_none_or(|first| first.offset >= base && first.timestamp >= 0);
@@ -294,5 +303,5 @@ fn times_below(bytes: &[u8], base: i64, below: i64) -> Option<Tail<time::TimeEnt
     for entry in entries.into_iter().take_while(|entry| entry.offset < below) {
         tail.push(entry);
     }
-    (sound && rising && first).then_some(tail)
+    (aligned && increasing && first).then_some(tail)
 }

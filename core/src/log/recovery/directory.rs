@@ -1,4 +1,4 @@
-//! The files of a directory as recovery found them, and the leftovers among them.
+//! The directory listing during recovery, and the cleanup of leftover files.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -10,19 +10,19 @@ use bytes::Bytes;
 
 use super::Listed;
 use crate::log::{
-    Effect, FileName, Mark,
+    Effect, FileName, FileSuffix,
     read::Damaged,
     scan::{Request, Scan, Scanned},
 };
 
-/// The files of a directory.
+/// A partition directory's files and their lengths.
 #[derive(Debug)]
 pub(super) struct Directory {
     files: BTreeMap<FileName, u64>,
     swaps: BTreeMap<FileName, u64>,
-    leftovers: Vec<(FileName, Mark)>,
+    leftovers: Vec<(FileName, FileSuffix)>,
     replaced: Vec<FileName>,
-    /// The log's end, once it is known.
+    /// The log end offset, once known.
     pub(super) log_end: Option<i64>,
 }
 
@@ -32,14 +32,17 @@ impl Directory {
         for Listed { name, len } in listed {
             match FileName::parse(&name) {
                 Some((file, None)) => _ = files.insert(file, len),
-                Some((file, Some(Mark::Swap))) => _ = swaps.insert(file, len),
+                Some((file, Some(FileSuffix::Swap))) => _ = swaps.insert(file, len),
                 Some((file, Some(mark))) => leftovers.push((file, mark)),
-                // Not a log's: another component's, or Kafka's for a feature we do not have.
+                // Not a log file: it belongs to another component or to an unsupported Kafka
+                // feature.
                 None => {}
             }
         }
-        // A cleaning that split a segment was cut short: its swap files are not complete (KAFKA-6264).
-        let cleaned = leftovers.iter().filter(|(_, mark)| *mark == Mark::Cleaned);
+        // A segment split was interrupted, so its swap files are incomplete (KAFKA-6264).
+        let cleaned = leftovers
+            .iter()
+            .filter(|(_, mark)| *mark == FileSuffix::Cleaned);
         if let Some(first) = cleaned.filter_map(|(file, _)| file.base_offset()).min() {
             let incomplete = |file: &FileName| file.base_offset().is_some_and(|base| base >= first);
             leftovers.extend(
@@ -47,7 +50,7 @@ impl Directory {
                     .keys()
                     .copied()
                     .filter(incomplete)
-                    .map(|file| (file, Mark::Swap)),
+                    .map(|file| (file, FileSuffix::Swap)),
             );
             swaps.retain(|file, _| !incomplete(file));
         }
@@ -64,7 +67,7 @@ impl Directory {
         self.files.get(&file).copied()
     }
 
-    /// Base offsets of the log files, rising.
+    /// Base offsets of the log files, ascending.
     pub(super) fn logs(&self) -> impl Iterator<Item = i64> + '_ {
         self.files.keys().filter_map(|file| {
             if let FileName::Log(base) = file {
@@ -91,9 +94,9 @@ impl Directory {
         self.files.keys().filter_map(offset).collect()
     }
 
-    /// The newest snapshot at or below an offset.
+    /// The offset and length of the newest snapshot at or below `below`.
     pub(super) fn newest_snapshot(&self, below: i64) -> Option<(i64, u64)> {
-        // One from before the first segment is of a log that was here before.
+        // A snapshot below the first segment belongs to an earlier incarnation of the log.
         let first = self.logs().next().unwrap_or(i64::MIN).min(below);
         let offset = self.snapshots().range(first..=below).next_back().copied()?;
         Some((offset, self.len(FileName::ProducerSnapshot(offset))?))
@@ -104,7 +107,7 @@ impl Directory {
         out.push(Effect::Remove(alloc::vec![file.to_string()]));
     }
 
-    /// A scan of all `.swap` logs, which gives the offsets they span.
+    /// Starts a scan of all `.swap` logs to find the offsets that they span.
     pub(super) fn swap_scan(&self) -> SwapScan {
         let logs = self.swaps.iter().filter_map(|(file, len)| match file {
             FileName::Log(base) => Some((*base, *len)),
@@ -118,7 +121,7 @@ impl Directory {
         }
     }
 
-    /// The segments of these offsets were replaced by the `.swap` files.
+    /// Marks the segments in this offset range as replaced by the `.swap` files.
     pub(super) fn replace_span(&mut self, (from, upto): (i64, i64)) {
         let is_segment = |file: &FileName| !matches!(file, FileName::ProducerSnapshot(_));
         let inside = |file: &FileName| {
@@ -135,22 +138,22 @@ impl Directory {
             .retain(|file, _| !(is_segment(file) && inside(file)));
     }
 
-    /// Puts `.swap` files in place, removes leftovers and indexes without a log.
+    /// Renames `.swap` files into place, and removes leftovers and orphaned indexes.
     pub(super) fn finish(&mut self, out: &mut Vec<Effect>) {
         let first = out.len();
-        let mut gone: Vec<_> = self
+        let mut to_remove: Vec<_> = self
             .leftovers
             .drain(..)
-            .map(|(file, mark)| file.marked(mark))
+            .map(|(file, mark)| file.with_suffix(mark))
             .collect();
-        gone.extend(self.replaced.drain(..).map(|file| file.to_string()));
+        to_remove.extend(self.replaced.drain(..).map(|file| file.to_string()));
         for (file, len) in core::mem::take(&mut self.swaps) {
             self.files.insert(file, len);
             out.push(Effect::Unmark {
                 file,
-                mark: Mark::Swap,
+                mark: FileSuffix::Swap,
             });
-            gone.retain(|name| *name != file.to_string());
+            to_remove.retain(|name| *name != file.to_string());
         }
         let logs: BTreeSet<i64> = self.logs().collect();
         let orphan = |file: &FileName| match file {
@@ -159,15 +162,15 @@ impl Directory {
             }
             _ => false,
         };
-        gone.extend(
+        to_remove.extend(
             self.files
                 .keys()
                 .filter(|file| orphan(file))
                 .map(ToString::to_string),
         );
         self.files.retain(|file, _| !orphan(file));
-        if !gone.is_empty() {
-            out.insert(first, Effect::Remove(gone));
+        if !to_remove.is_empty() {
+            out.insert(first, Effect::Remove(to_remove));
         }
         if out.len() > first {
             out.push(Effect::SyncDir);
@@ -185,7 +188,7 @@ pub(super) struct SwapScan {
 }
 
 impl SwapScan {
-    /// Goes on; asks for bytes, or is finished.
+    /// Continues the scan. Returns the next read, or `None` when finished.
     pub(super) fn step(&mut self, read: Option<Bytes>) -> Result<Option<Request>, Damaged> {
         if let (Some(bytes), Some(scan)) = (read, &mut self.scan) {
             scan.supply(bytes);
@@ -193,7 +196,7 @@ impl SwapScan {
         while let Some(&(base, len)) = self.logs.get(self.at) {
             let scan = self
                 .scan
-                .get_or_insert_with(|| Scan::new(base, Some(Mark::Swap), 0, len, base));
+                .get_or_insert_with(|| Scan::new(base, Some(FileSuffix::Swap), 0, len, base));
             match scan.next() {
                 Scanned::Need(request) => return Ok(Some(request)),
                 Scanned::Batch { .. } => {}
@@ -202,7 +205,8 @@ impl SwapScan {
                     self.scan = None;
                     self.at += 1;
                 }
-                // A swap file was complete and synced before it got its name.
+                // A swap file is complete and synced before it is renamed, so this is not a torn
+                // tail.
                 Scanned::Damaged { position, reason } => {
                     return Err(Damaged {
                         segment: base,

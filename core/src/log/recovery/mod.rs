@@ -1,31 +1,33 @@
-//! Opening a partition's directory after a clean stop or a crash (Kafka's `LogLoader`).
+//! Opens a partition directory after a clean shutdown or a crash (Kafka's `LogLoader`).
 //!
-//! After a clean stop the ends of the indexes, the newest producer snapshot and the stretch behind
-//! the last index entry are read, nothing more. After a crash what lies above the recovery point is
-//! read: checksums, lengths and offsets are checked, and indexes are built anew. In the segment that
-//! holds the recovery point that begins at the newest snapshot of the producers below it
-//! ([`anchor`]); if there is none, or if what lies below cannot be relied on, at the segment's start.
-//! A torn end, where writes were under way that nobody had synced, is cut, once, and reported as a
-//! [`Cut`]. What is kept above the recovery point is written once more before it is synced: a sync that
-//! failed before the crash leaves pages that look written, are not, and that no later sync writes
-//! (fsyncgate). What lies below the recovery point was durable: damage there is an error
-//! ([`RecoveryError::Damaged`], [`RecoveryError::EndsBelow`]), never a shorter log.
+//! After a clean shutdown, recovery reads only the index tails, the newest producer snapshot and
+//! the batches after the last index entry.
 //!
-//! Producers are built from the newest usable snapshot and the batches behind it. A missing or
-//! unsound index is built anew from its segment. Leftovers are handled as Kafka does: `.deleted` and
-//! `.cleaned` files go; `.swap` files, which are a complete replacement for the segments they span, take
-//! their places.
+//! After a crash, it scans everything above the recovery point, verifies checksums, lengths and
+//! offsets, and rebuilds the indexes. In the segment that contains the recovery point, the scan
+//! starts at the newest producer snapshot below it ([`anchor`]), or at the segment's start if there
+//! is no usable one.
+//! - A torn tail from unsynced writes is truncated once and reported as a [`Cut`].
+//! - Batches retained above the recovery point are rewritten before they are synced. A sync that
+//!   failed before the crash leaves unwritten pages marked clean, which later syncs skip
+//!   (fsyncgate).
+//! - Everything below the recovery point was durable, so corruption there is an error
+//!   ([`RecoveryError::Damaged`], [`RecoveryError::EndsBelow`]) and never causes truncation.
 //!
-//! | phase | reads | then |
+//! Producer state is rebuilt from the newest usable snapshot and the batches after it. A missing or
+//! invalid index is rebuilt from its segment. As in Kafka, `.deleted` and `.cleaned` files are
+//! removed, and `.swap` files replace the segments that they span.
+//!
+//! | phase | reads | next phase |
 //! | --- | --- | --- |
-//! | `Swaps` | each `.swap` log whole | `Epochs` |
+//! | `Swaps` | each `.swap` log in full | `Epochs` |
 //! | `Epochs` | `leader-epoch-checkpoint` | `Summaries` |
-//! | `Summaries` | `ottla-segments`: how the indexes of sealed segments end | `Tails` |
-//! | `Tails` | the last entries of the indexes of segments without a summary | `Anchor` or `End` |
-//! | `Anchor` | the indexes of the segment that holds the recovery point | `End` |
-//! | `End` | the last segment's first batch header, its transaction index, and the stretch behind its last index entry (if it is sound) | `Snapshots` |
-//! | `Snapshots` | producer snapshots, newest first, until one is sound | `Pass` |
-//! | `Pass` | segments to be checked, indexed or replayed | done |
+//! | `Summaries` | `ottla-segments`: the index tails of sealed segments | `Tails` |
+//! | `Tails` | the last index entries of segments without a summary | `Anchor` or `End` |
+//! | `Anchor` | the indexes of the segment that contains the recovery point | `End` |
+//! | `End` | of the last segment, unless it is rebuilt: first batch header, transaction index, batches after the last index entry | `Snapshots` |
+//! | `Snapshots` | producer snapshots, newest first, until one is valid | `Pass` |
+//! | `Pass` | segments to verify, index or replay | done |
 
 mod anchor;
 mod directory;
@@ -44,7 +46,7 @@ use alloc::{
 use bytes::Bytes;
 
 use self::{
-    anchor::{Anchor, Anchored, Anchoring},
+    anchor::{Anchor, AnchorSearch, AnchorStep},
     directory::{Directory, SwapScan},
     pass::Pass,
 };
@@ -66,122 +68,123 @@ use crate::{
     time::Timestamp,
 };
 
-/// A file of the directory.
+/// One entry of a directory listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Its name.
+    /// The file name, without a path.
     pub name: String,
     /// Its length in bytes.
     pub len: u64,
 }
 
-/// What is known before a directory is opened.
+/// The inputs for opening a partition directory.
 #[derive(Clone, Debug)]
 pub struct RecoveryInput {
-    /// The configuration the log will work by.
+    /// The configuration of the opened log.
     pub config: LogConfig,
     /// The directory's files.
     pub files: Vec<Listed>,
-    /// Below this everything was durable (`recovery-point-offset-checkpoint`). A log that ends below
-    /// it is refused.
+    /// The offset below which the log was durable (`recovery-point-offset-checkpoint`). Recovery
+    /// fails if the log ends below it.
     pub recovery_point: i64,
-    /// The log's start (`log-start-offset-checkpoint`); 0 if there is none.
+    /// The log start offset (`log-start-offset-checkpoint`), or 0 if none was checkpointed.
     pub log_start: i64,
     /// Whether the node was stopped cleanly.
     pub clean: bool,
-    /// The time.
+    /// The wall-clock time, for producer expiry and segment age.
     pub now: Timestamp,
-    /// For `segment.jitter.ms`.
+    /// The seed for `segment.jitter.ms`.
     pub seed: u64,
 }
 
-/// What the driver does next. First it performs what was pushed.
+/// The driver's next action, after it has executed the pushed effects.
 #[derive(Debug)]
 pub enum Step {
-    /// Read this, and give the bytes to the next step.
+    /// Read these bytes and pass them to the next step.
     Read(Request),
     /// The log is open.
     Done(Box<Recovered>),
 }
 
-/// An open log, and what opening it took.
+/// An opened log, with recovery statistics.
 #[derive(Debug)]
 pub struct Recovered {
-    /// The log. All of it is durable once what was pushed is performed.
+    /// The log. It is fully durable once the pushed effects are complete.
     pub log: Log,
-    /// The torn end that was cut.
+    /// The torn tail that was truncated, if any.
     pub cut: Option<Cut>,
     /// Bytes of log that were read and checked.
     pub bytes_checked: u64,
-    /// Segments whose indexes were built anew.
+    /// The number of segments whose indexes were rebuilt.
     pub indexes_rebuilt: usize,
-    /// Where the log ended, if all of it lies below the log's start: it begins anew there.
+    /// The previous log end offset, if the whole log was below the log start offset and was
+    /// discarded.
     pub discarded: Option<i64>,
 }
 
-/// A torn end that was cut.
+/// The truncation of a torn tail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cut {
     /// The log file.
     pub file: FileName,
-    /// Where it was cut.
+    /// The new length of that file.
     pub position: u64,
-    /// What is wrong there.
+    /// Why the bytes at that position were invalid.
     pub reason: Damage,
-    /// The log's end now.
+    /// The new log end offset.
     pub offset: i64,
-    /// Bytes of log that went, later segments included.
+    /// The log bytes removed, including later segments.
     pub bytes: u64,
 }
 
 /// Why a directory cannot be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecoveryError {
-    /// What was durable is damaged.
+    /// Durable data is corrupt.
     #[error("{damaged}; everything below offset {recovery_point} was durable")]
     Damaged {
-        /// Where and what.
+        /// The position and kind of corruption.
         damaged: Damaged,
-        /// Below this everything was durable.
+        /// The offset below which the log was durable.
         recovery_point: i64,
     },
-    /// The log ends below its recovery point although nothing is damaged: somebody cut or removed a
-    /// file.
+    /// The log is intact but ends below its recovery point: a file was truncated or removed
+    /// externally.
     #[error(
         "the log ends at offset {log_end}; everything below offset {recovery_point} was durable"
     )]
     EndsBelow {
-        /// Where it ends.
+        /// The log end offset found.
         log_end: i64,
-        /// Below this everything was durable.
+        /// The offset below which the log was durable.
         recovery_point: i64,
     },
-    /// The epochs' file does not parse.
+    /// The leader epoch checkpoint is malformed.
     #[error("leader-epoch-checkpoint: {0}")]
     Epochs(checkpoint::ParseError),
-    /// A file is larger than any such file may be.
-    #[error("{file} has {got} bytes, at most {max} are read")]
+    /// A file exceeds the size limit for its type.
+    #[error("{file} has {got} bytes, which exceeds the limit of {max}")]
     TooLarge {
-        /// The file.
+        /// The oversized file.
         file: FileName,
-        /// Its length.
+        /// Its length in bytes.
         got: u64,
-        /// The limit.
+        /// The limit in bytes.
         max: u64,
     },
-    /// `step` was called without the bytes that it asked for.
+    /// `step` was called without the bytes that it requested.
     #[error("no bytes were given for a read of {file}")]
     NothingRead {
-        /// The file.
+        /// The file of the requested read.
         file: FileName,
     },
 }
 
-/// Opens a directory.
+/// The state machine that opens a partition directory.
 ///
-/// Call contract: call [`Recovery::step`] with no bytes; perform what it pushed; if it asks for a read, call
-/// it again with what was read (fewer bytes only if the file ends); until it is done or fails.
-/// Nothing else may touch the directory meanwhile.
+/// Call contract: call [`Recovery::step`] without bytes and execute the pushed effects. While it
+/// requests a read, call it again with the bytes, which may be short only at the end of the file.
+/// Nothing else may modify the directory during recovery.
 #[derive(Debug)]
 pub struct Recovery {
     config: LogConfig,
@@ -191,28 +194,29 @@ pub struct Recovery {
     now: Timestamp,
     seed: u64,
     directory: Directory,
-    segments: Vec<Found>,
+    segments: Vec<RecoveringSegment>,
     epochs: LeaderEpochs,
     epochs_on_file: usize,
     epochs_changed: bool,
-    /// What the file of summaries says.
+    /// The entries of the summary file.
     summaries: Vec<Summary>,
-    asked: Option<Request>,
+    pending_read: Option<Request>,
     phase: Phase,
     bytes_checked: u64,
 }
 
-/// A segment as found.
+/// A segment and the recovery work that it needs.
 #[derive(Debug)]
-struct Found {
+struct RecoveringSegment {
     segment: Segment,
-    /// Its indexes are to be built anew, its batches to be checked.
+    /// Verify its batches and rebuild its indexes.
     rebuild: bool,
-    /// That is so at every start until the recovery point is written anew.
+    /// It is at or above the recovery point, so every restart rebuilds it until that advances.
     checked: bool,
-    /// If it is rebuilt only from there on; `segment` is then as it is below.
+    /// If set, it is rebuilt only from the anchor on, and `segment` holds the state below the
+    /// anchor.
     anchor: Option<Anchor>,
-    /// Its summary says how its indexes end.
+    /// Its index tails came from the summary file.
     summarised: bool,
 }
 
@@ -222,7 +226,7 @@ enum Phase {
     Epochs,
     Summaries,
     Tails { at: usize, part: Part },
-    Anchor(Box<Anchoring>),
+    Anchor(Box<AnchorSearch>),
     End(End),
     Snapshots,
     Pass(Box<Pass>),
@@ -236,7 +240,7 @@ enum Part {
     Times,
 }
 
-/// What is read of the last segment.
+/// The next read from the last segment.
 #[derive(Debug)]
 enum End {
     FirstHeader,
@@ -244,15 +248,15 @@ enum End {
     Scan(Box<Scan>),
 }
 
-/// Whether a phase goes on at once or needs bytes first.
-enum Turn {
+/// The outcome of one step of a phase.
+enum PhaseOutcome {
     Again,
     Read(Request),
     Done(Box<Recovered>),
 }
 
 impl Recovery {
-    /// Begins.
+    /// Prepares recovery. No effect is pushed before the first [`Recovery::step`].
     #[must_use]
     pub fn new(input: RecoveryInput) -> Self {
         let RecoveryInput {
@@ -279,28 +283,28 @@ impl Recovery {
             epochs_on_file: 0,
             epochs_changed: false,
             summaries: Vec::new(),
-            asked: None,
+            pending_read: None,
             phase: Phase::Swaps(swaps),
             bytes_checked: 0,
         }
     }
 
-    /// Goes on, with the bytes that the last step asked for.
+    /// Continues with the bytes that the previous step requested.
     ///
     /// # Errors
-    /// If the directory cannot be opened. What was pushed before is safe to have been performed.
+    /// If the directory cannot be opened. Effects pushed earlier were safe to execute.
     pub fn step(
         &mut self,
         read: Option<Bytes>,
         out: &mut Vec<Effect>,
     ) -> Result<Step, RecoveryError> {
-        let mut read = match (self.asked.take(), read) {
+        let mut read = match (self.pending_read.take(), read) {
             (Some(request), None) => return Err(RecoveryError::NothingRead { file: request.file }),
             (Some(_), read) => read,
             (None, _) => None,
         };
         loop {
-            let turn = match &mut self.phase {
+            let outcome = match &mut self.phase {
                 Phase::Swaps(_) => self.swaps(read.take(), out)?,
                 Phase::Epochs => self.epochs(read.take())?,
                 Phase::Summaries => self.summaries(read.take()),
@@ -309,15 +313,15 @@ impl Recovery {
                 Phase::End(_) => self.end(read.take())?,
                 Phase::Snapshots => self.snapshots(read.take(), out)?,
                 Phase::Pass(_) => self.pass(read.take(), out)?,
-                Phase::Done => Turn::Again,
+                Phase::Done => PhaseOutcome::Again,
             };
-            match turn {
-                Turn::Again => {}
-                Turn::Read(request) => {
-                    self.asked = Some(request);
+            match outcome {
+                PhaseOutcome::Again => {}
+                PhaseOutcome::Read(request) => {
+                    self.pending_read = Some(request);
                     return Ok(Step::Read(request));
                 }
-                Turn::Done(recovered) => {
+                PhaseOutcome::Done(recovered) => {
                     self.phase = Phase::Done;
                     return Ok(Step::Done(recovered));
                 }
@@ -325,13 +329,17 @@ impl Recovery {
         }
     }
 
-    fn swaps(&mut self, read: Option<Bytes>, out: &mut Vec<Effect>) -> Result<Turn, RecoveryError> {
+    fn swaps(
+        &mut self,
+        read: Option<Bytes>,
+        out: &mut Vec<Effect>,
+    ) -> Result<PhaseOutcome, RecoveryError> {
         let Phase::Swaps(swaps) = &mut self.phase else {
-            return Ok(Turn::Again);
+            return Ok(PhaseOutcome::Again);
         };
         let recovery_point = self.recovery_point;
         match swaps.step(read) {
-            Ok(Some(request)) => return Ok(Turn::Read(request)),
+            Ok(Some(request)) => return Ok(PhaseOutcome::Read(request)),
             Ok(None) => {}
             Err(damaged) => {
                 return Err(RecoveryError::Damaged {
@@ -345,10 +353,10 @@ impl Recovery {
         }
         self.directory.finish(out);
         self.phase = Phase::Epochs;
-        Ok(Turn::Again)
+        Ok(PhaseOutcome::Again)
     }
 
-    fn epochs(&mut self, read: Option<Bytes>) -> Result<Turn, RecoveryError> {
+    fn epochs(&mut self, read: Option<Bytes>) -> Result<PhaseOutcome, RecoveryError> {
         let file = FileName::LeaderEpochCheckpoint;
         if let Some(bytes) = read {
             let entries = checkpoint::parse_epochs(&bytes).map_err(RecoveryError::Epochs)?;
@@ -356,11 +364,15 @@ impl Recovery {
             self.epochs = LeaderEpochs::new(entries);
             self.epochs_changed = self.epochs.entries().len() != self.epochs_on_file;
         } else if let Some(len) = self.directory.len(file) {
-            return Ok(Turn::Read(whole(file, len, CHECKPOINT_BYTES_MAX as u64)?));
+            return Ok(PhaseOutcome::Read(read_whole_file(
+                file,
+                len,
+                CHECKPOINT_BYTES_MAX as u64,
+            )?));
         }
         self.find_segments();
         self.phase = Phase::Summaries;
-        Ok(Turn::Again)
+        Ok(PhaseOutcome::Again)
     }
 
     /// Lists the segments. After a crash those from the recovery point on are rebuilt.
@@ -376,7 +388,7 @@ impl Recovery {
                 / TXN_INDEX_ENTRY_BYTES as u64;
             let missing = segment.size > 0 && !self.directory.has_indexes(base);
             let checked = !self.clean && at >= first_checked;
-            self.segments.push(Found {
+            self.segments.push(RecoveringSegment {
                 segment,
                 rebuild: missing || checked,
                 checked,
@@ -386,23 +398,23 @@ impl Recovery {
         }
     }
 
-    /// Reads the last entry of each index; one that cannot be right is built anew.
-    fn tails(&mut self, read: Option<Bytes>) -> Turn {
+    /// Reads the last entry of each index, and marks invalid indexes for rebuilding.
+    fn tails(&mut self, read: Option<Bytes>) -> PhaseOutcome {
         let Phase::Tails { at, part } = self.phase else {
-            return Turn::Again;
+            return PhaseOutcome::Again;
         };
         let Some(found) = self.segments.get_mut(at) else {
-            let anchoring = Anchoring::new(
+            let search = AnchorSearch::new(
                 &self.segments,
                 &self.directory,
                 self.recovery_point,
                 self.now,
             );
-            self.phase = match anchoring.filter(|_| !self.clean && self.epochs_on_file > 0) {
-                Some(anchoring) => Phase::Anchor(Box::new(anchoring)),
+            self.phase = match search.filter(|_| !self.clean && self.epochs_on_file > 0) {
+                Some(search) => Phase::Anchor(Box::new(search)),
                 None => Phase::End(End::FirstHeader),
             };
-            return Turn::Again;
+            return PhaseOutcome::Again;
         };
         let (base, next_part, next_at) = match part {
             Part::Offsets => (found.segment.base, Part::Times, at),
@@ -415,32 +427,32 @@ impl Recovery {
         let len = self.directory.len(file).unwrap_or(0);
         if !found.rebuild && !found.summarised {
             if read.is_none() && len >= entry as u64 {
-                return Turn::Read(Request {
+                return PhaseOutcome::Read(Request {
                     file,
                     mark: None,
                     at: len - entry as u64,
                     len: entry,
                 });
             }
-            found.take_tail(part, len, &read.unwrap_or_default());
+            found.load_index_tail(part, len, &read.unwrap_or_default());
         }
         self.phase = Phase::Tails {
             at: next_at,
             part: next_part,
         };
-        Turn::Again
+        PhaseOutcome::Again
     }
 
     /// Reads the indexes of the segment that holds the recovery point, up to the anchor.
-    fn anchor(&mut self, read: Option<Bytes>) -> Result<Turn, RecoveryError> {
-        let Phase::Anchor(anchoring) = &mut self.phase else {
-            return Ok(Turn::Again);
+    fn anchor(&mut self, read: Option<Bytes>) -> Result<PhaseOutcome, RecoveryError> {
+        let Phase::Anchor(search) = &mut self.phase else {
+            return Ok(PhaseOutcome::Again);
         };
-        let log_len = self.directory.len(FileName::Log(anchoring.base()));
-        match anchoring.step(read, &self.directory, log_len.unwrap_or(0))? {
-            Anchored::Read(request) => return Ok(Turn::Read(request)),
-            Anchored::Nowhere => {}
-            Anchored::At {
+        let log_len = self.directory.len(FileName::Log(search.base()));
+        match search.step(read, &self.directory, log_len.unwrap_or(0))? {
+            AnchorStep::Read(request) => return Ok(PhaseOutcome::Read(request)),
+            AnchorStep::Unusable => {}
+            AnchorStep::At {
                 at,
                 segment,
                 anchor,
@@ -450,12 +462,12 @@ impl Recovery {
             }
         }
         self.phase = Phase::End(End::FirstHeader);
-        Ok(Turn::Again)
+        Ok(PhaseOutcome::Again)
     }
 
-    fn end(&mut self, read: Option<Bytes>) -> Result<Turn, RecoveryError> {
+    fn end(&mut self, read: Option<Bytes>) -> Result<PhaseOutcome, RecoveryError> {
         let Phase::End(end) = &mut self.phase else {
-            return Ok(Turn::Again);
+            return Ok(PhaseOutcome::Again);
         };
         let Some(found) = self
             .segments
@@ -466,14 +478,14 @@ impl Recovery {
                 self.directory.log_end = Some(found.segment.base);
             }
             self.phase = Phase::Snapshots;
-            return Ok(Turn::Again);
+            return Ok(PhaseOutcome::Again);
         };
         let segment = &mut found.segment;
         match end {
             End::FirstHeader => {
                 let Some(bytes) = read else {
                     let len = BATCH_HEADER_BYTES;
-                    return Ok(Turn::Read(Request {
+                    return Ok(PhaseOutcome::Read(Request {
                         file: FileName::Log(segment.base),
                         mark: None,
                         at: 0,
@@ -490,7 +502,11 @@ impl Recovery {
                 let len = self.directory.len(file).unwrap_or(0);
                 let bytes = match read {
                     None if len > 0 => {
-                        return Ok(Turn::Read(whole(file, len, PRODUCER_SNAPSHOT_BYTES_MAX)?));
+                        return Ok(PhaseOutcome::Read(read_whole_file(
+                            file,
+                            len,
+                            PRODUCER_SNAPSHOT_BYTES_MAX,
+                        )?));
                     }
                     None => Bytes::new(),
                     Some(bytes) => bytes,
@@ -520,13 +536,16 @@ impl Recovery {
                 }
                 loop {
                     match scan.next() {
-                        Scanned::Need(request) => return Ok(Turn::Read(request)),
+                        Scanned::Need(request) => return Ok(PhaseOutcome::Read(request)),
                         Scanned::Batch { header, bytes, .. } => {
                             self.bytes_checked += bytes.len() as u64;
-                            segment.note_timestamp(header.max_timestamp, header.last_offset());
+                            segment.update_largest_timestamp(
+                                header.max_timestamp,
+                                header.last_offset(),
+                            );
                         }
                         Scanned::Damaged { .. } => {
-                            // Whether this is a torn end or worse, the pass decides.
+                            // The main pass decides whether this is a torn tail or corruption.
                             found.rebuild = true;
                             break;
                         }
@@ -540,15 +559,15 @@ impl Recovery {
                 self.phase = Phase::Snapshots;
             }
         }
-        Ok(Turn::Again)
+        Ok(PhaseOutcome::Again)
     }
 
-    /// Finds the newest sound snapshot that the pass can begin with.
+    /// Finds the newest valid producer snapshot from which the main pass can replay.
     fn snapshots(
         &mut self,
         read: Option<Bytes>,
         out: &mut Vec<Effect>,
-    ) -> Result<Turn, RecoveryError> {
+    ) -> Result<PhaseOutcome, RecoveryError> {
         let first_rebuilt = self.segments.iter().find(|found| found.rebuild);
         let first_rebuilt = first_rebuilt.map(|found| {
             let anchor = found.anchor.map(|anchor| anchor.offset);
@@ -559,7 +578,7 @@ impl Recovery {
         let (from, producers) = match (newest, read) {
             (None, _) => (None, Producers::default()),
             (Some((offset, len)), None) if len <= PRODUCER_SNAPSHOT_BYTES_MAX => {
-                return Ok(Turn::Read(whole(
+                return Ok(PhaseOutcome::Read(read_whole_file(
                     FileName::ProducerSnapshot(offset),
                     len,
                     PRODUCER_SNAPSHOT_BYTES_MAX,
@@ -577,23 +596,23 @@ impl Recovery {
                     marks::PRODUCER_SNAPSHOT_BROKEN.reach();
                     self.directory
                         .remove(FileName::ProducerSnapshot(offset), out);
-                    // An anchor is worth nothing without its snapshot.
+                    // An anchor is unusable without its snapshot.
                     self.segments
                         .iter_mut()
                         .for_each(|found| found.anchor = None);
-                    return Ok(Turn::Again);
+                    return Ok(PhaseOutcome::Again);
                 }
             },
         };
         let first = self.segments.first().map_or(0, |found| found.segment.base);
         let from = from.unwrap_or(first);
         self.phase = Phase::Pass(Box::new(Pass::new(from, producers)));
-        Ok(Turn::Again)
+        Ok(PhaseOutcome::Again)
     }
 }
 
-impl Found {
-    fn take_tail(&mut self, part: Part, len: u64, tail: &[u8]) {
+impl RecoveringSegment {
+    fn load_index_tail(&mut self, part: Part, len: u64, tail: &[u8]) {
         let segment = &mut self.segment;
         match part {
             Part::Offsets => match index::offset::check_tail(len, tail, segment.base) {
@@ -616,7 +635,7 @@ impl Found {
 }
 
 /// A read of a whole small file.
-fn whole(file: FileName, len: u64, max: u64) -> Result<Request, RecoveryError> {
+fn read_whole_file(file: FileName, len: u64, max: u64) -> Result<Request, RecoveryError> {
     match usize::try_from(len) {
         Ok(small) if len <= max => Ok(Request {
             file,
@@ -632,7 +651,8 @@ fn whole(file: FileName, len: u64, max: u64) -> Result<Request, RecoveryError> {
     }
 }
 
-/// Which snapshots are kept: one for each segment, and the newest (Kafka's `removeStraySnapshots`).
+/// The snapshots to delete: all except the newest and those at a segment's base offset (Kafka's
+/// `removeStraySnapshots`).
 fn stray_snapshots(snapshots: &BTreeSet<i64>, segments: &VecDeque<Segment>) -> Vec<i64> {
     let newest = snapshots.last().copied();
     let is_base = |offset| {

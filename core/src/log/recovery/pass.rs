@@ -1,10 +1,12 @@
-//! The pass over segments that are to be checked, indexed or replayed, and what is made of it.
+//! The main recovery pass: verifies, indexes and replays segments, then builds the log.
 
 use alloc::{boxed::Box, collections::VecDeque, string::ToString as _, vec::Vec};
 
 use bytes::Bytes;
 
-use super::{Anchor, Cut, Phase, Recovered, Recovery, RecoveryError, Turn, stray_snapshots};
+use super::{
+    Anchor, Cut, Phase, PhaseOutcome, Recovered, Recovery, RecoveryError, stray_snapshots,
+};
 use crate::{
     batch::{BatchHeader, EndTxnMarker, Origin},
     log::{
@@ -20,13 +22,13 @@ use crate::{
     time::Timestamp,
 };
 
-/// What a disk writes as one: the smallest of those in use.
+/// The smallest atomic write unit of disks in use.
 const SECTOR_BYTES: u64 = 512;
 
-/// How far the pass is.
+/// The progress of the pass.
 #[derive(Debug)]
 pub(super) struct Pass {
-    /// Batches from here on are replayed into the producers.
+    /// Batches from this offset on are replayed into the producer state.
     from: i64,
     producers: Producers,
     at: usize,
@@ -34,10 +36,10 @@ pub(super) struct Pass {
     next_offset: i64,
     rebuilt: usize,
     cut: Option<Cut>,
-    /// Taken and thrown away: a replay is never undone.
+    /// Scratch space. A replay is never rolled back.
     undo: Vec<ProducerUndo>,
-    /// Whether a batch of this segment was met.
-    any: bool,
+    /// Whether the scan has seen a batch in the current segment.
+    seen_batch: bool,
 }
 
 impl Pass {
@@ -51,11 +53,12 @@ impl Pass {
             rebuilt: 0,
             cut: None,
             undo: Vec::new(),
-            any: false,
+            seen_batch: false,
         }
     }
 
-    /// Folds a batch into the producers. Gives the transaction it aborts.
+    /// Replays a batch unless the snapshot covers it. Returns the transaction that it aborts, if
+    /// any.
     fn replay(
         &mut self,
         now: Timestamp,
@@ -69,7 +72,7 @@ impl Pass {
     }
 }
 
-/// Folds a batch that lies in the log into `producers`. Gives the transaction it aborts.
+/// Applies a stored batch to `producers`. Returns the transaction that it aborts, if any.
 pub(in crate::log) fn replay(
     producers: &mut Producers,
     now: Timestamp,
@@ -88,7 +91,7 @@ pub(in crate::log) fn replay(
         undo,
     );
     undo.clear();
-    // A replica's batches are never refused.
+    // Replicated batches are never rejected.
     let ended = ended.ok().flatten().filter(|ended| ended.aborted)?;
     Some(AbortedTxn {
         producer_id: ended.producer_id,
@@ -98,8 +101,8 @@ pub(in crate::log) fn replay(
     })
 }
 
-/// Whether a base offset at `position` is `expected` without the bytes of a sector that was never
-/// written: those before the sector's end are zeros, and what follows of the batch may be whole.
+/// Whether the base offset `got` is `expected` torn by an unwritten sector: its bytes up to the
+/// sector boundary are zero. The rest of the batch may be intact.
 fn is_torn(position: u64, expected: i64, got: i64) -> bool {
     let here = SECTOR_BYTES - position % SECTOR_BYTES;
     let left = match u32::try_from(here) {
@@ -109,15 +112,16 @@ fn is_torn(position: u64, expected: i64, got: i64) -> bool {
     expected > got && got == expected & left.cast_signed()
 }
 
-/// Whether what a scan from an anchored place met is as it should be up to the anchor.
-fn holds(anchor: Anchor, scanned: &Scanned, any: bool, next_offset: i64) -> bool {
+/// Whether a scan result is consistent with the anchor.
+fn matches_anchor(anchor: Anchor, scanned: &Scanned, seen_batch: bool, next_offset: i64) -> bool {
     match scanned {
         Scanned::Batch { header, .. } => {
-            let named = any
+            let matches_index = seen_batch
                 || anchor
                     .first_last_offset
                     .is_none_or(|last| last == header.last_offset());
-            named && (header.base_offset >= anchor.offset || header.last_offset() < anchor.offset)
+            matches_index
+                && (header.base_offset >= anchor.offset || header.last_offset() < anchor.offset)
         }
         Scanned::Need(_) => true,
         Scanned::End | Scanned::Damaged { .. } => next_offset >= anchor.offset,
@@ -129,9 +133,9 @@ impl Recovery {
         &mut self,
         read: Option<Bytes>,
         out: &mut Vec<Effect>,
-    ) -> Result<Turn, RecoveryError> {
+    ) -> Result<PhaseOutcome, RecoveryError> {
         let Phase::Pass(mut pass) = core::mem::replace(&mut self.phase, Phase::Done) else {
-            return Ok(Turn::Again);
+            return Ok(PhaseOutcome::Again);
         };
         if let (Some(bytes), Some(scan)) = (read, &mut pass.scan) {
             scan.supply(bytes);
@@ -163,17 +167,17 @@ impl Recovery {
             });
             let scanned = scan.next();
             if let Some(anchor) = found.anchor
-                && !holds(anchor, &scanned, pass.any, scan.next_offset)
+                && !matches_anchor(anchor, &scanned, pass.seen_batch, scan.next_offset)
             {
-                // It is read whole, and the producers with it.
+                // Fall back to scanning the whole segment, from an earlier producer snapshot.
                 found.anchor = None;
                 self.phase = Phase::Snapshots;
-                return Ok(Turn::Again);
+                return Ok(PhaseOutcome::Again);
             }
             match scanned {
                 Scanned::Need(request) => {
                     self.phase = Phase::Pass(pass);
-                    return Ok(Turn::Read(request));
+                    return Ok(PhaseOutcome::Read(request));
                 }
                 Scanned::Batch {
                     header,
@@ -183,8 +187,8 @@ impl Recovery {
                     pass.next_offset = scan.next_offset;
                     if found.rebuild && header.base_offset >= self.recovery_point {
                         marks::WRITTEN_AGAIN.reach();
-                        // A sync that failed before the stop may have left these bytes in the page
-                        // cache alone, marked as clean: no sync writes them unless they are written.
+                        // A sync that failed before the crash may have left these bytes only in the
+                        // page cache, marked clean. A sync persists them only after a rewrite.
                         out.push(Effect::Write {
                             file: FileName::Log(found.segment.base),
                             at: position,
@@ -192,14 +196,16 @@ impl Recovery {
                         });
                     }
                     self.bytes_checked += bytes.len() as u64;
-                    pass.any = true;
+                    pass.seen_batch = true;
                     let aborted = pass.replay(self.now, &header, &bytes);
                     let indexed = found
                         .anchor
                         .is_some_and(|anchor| header.base_offset < anchor.offset);
                     if indexed {
                         let (last, size) = (header.last_offset(), bytes.len() as u64);
-                        found.segment.pass_batch(last, header.max_timestamp, size);
+                        found
+                            .segment
+                            .push_indexed_batch(last, header.max_timestamp, size);
                     } else if found.rebuild {
                         let interval = u64::from(self.config.index_interval_bytes);
                         let last = header.last_offset();
@@ -212,7 +218,7 @@ impl Recovery {
                         aborted
                             .into_iter()
                             .for_each(|aborted| found.segment.push_aborted(aborted));
-                        self.note_epoch(&header);
+                        self.assign_epoch_of(&header);
                     }
                 }
                 Scanned::End => self.end_segment(&mut pass, out),
@@ -221,12 +227,12 @@ impl Recovery {
                 }
             }
         }
-        Ok(Turn::Done(Box::new(self.finish(*pass, out)?)))
+        Ok(PhaseOutcome::Done(Box::new(self.finish(*pass, out)?)))
     }
 
-    fn note_epoch(&mut self, header: &BatchHeader) {
+    fn assign_epoch_of(&mut self, header: &BatchHeader) {
         let epoch = header.partition_leader_epoch;
-        // An old message has none.
+        // Legacy messages have no leader epoch.
         if epoch >= 0
             && self
                 .epochs
@@ -240,13 +246,13 @@ impl Recovery {
         }
     }
 
-    /// A segment was read to its end: its indexes are written anew if they are to be.
+    /// Finishes a scanned segment, and writes its indexes if they were rebuilt.
     fn end_segment(&mut self, pass: &mut Pass, out: &mut Vec<Effect>) {
         let following = self.segments.get(pass.at + 1).map(|next| next.segment.base);
         let last = following.is_none();
         let found = &mut self.segments[pass.at];
         pass.scan = None;
-        pass.any = false;
+        pass.seen_batch = false;
         pass.at += 1;
         pass.next_offset = pass.next_offset.max(found.segment.base);
         if !found.rebuild {
@@ -256,20 +262,21 @@ impl Recovery {
         pass.rebuilt += 1;
         let segment = &mut found.segment;
         if !last {
-            // One that is written to gets it when it is sealed.
+            // The active segment gets this entry when it rolls.
             segment.push_time_entry();
         }
         let [log, offsets, times, aborted] = segment.files();
-        // The file may have been listed longer than it is; its length is durable with its bytes. The
-        // last one may have been cut before, with a sync behind it that failed.
+        // The file may be shorter than listed, and the sync below persists its length. The last
+        // segment may also have an earlier truncation whose sync failed.
         let len = segment.size;
         out.push(match last {
             true => Effect::Recut { file: log, len },
             false => Effect::Truncate { file: log, len },
         });
         let ended = found.anchor.map_or([false; 3], |anchor| anchor.ended);
-        // Until this is done the next recovery reads the segment again. It would go by what it finds of the indexes
-        // below a snapshot alone, and a part of an index looks as good as all of it.
+        // If this is interrupted, the next recovery rebuilds the segment again. But it trusts the
+        // indexes below a snapshot, and a partial index looks valid. So write in place only if the
+        // segment has no snapshot.
         let end = following.unwrap_or(i64::MAX);
         let newest = self.directory.newest_snapshot(end - 1);
         let in_place = found.checked && newest.is_none_or(|(offset, _)| offset <= segment.base);
@@ -282,25 +289,25 @@ impl Recovery {
         .into_iter()
         .zip(ended)
         {
-            // Nothing of what a segment without transactions has no file for, and an empty file of the others.
+            // An empty transaction index has no file. The other indexes have an empty file.
             let empty = (file != aborted).then_some(0);
-            let there = self.directory.len(file);
-            // What lies below an anchor is durable; nothing was above it, and nothing was added.
-            let known = ended && there == Some(contents.len() as u64);
-            if contents.is_empty() && there == empty || !contents.is_empty() && known {
+            let file_len = self.directory.len(file);
+            // The entries below the anchor are durable, and there are none above it.
+            let known = ended && file_len == Some(contents.len() as u64);
+            if contents.is_empty() && file_len == empty || !contents.is_empty() && known {
                 continue;
             }
             let contents = Bytes::from(contents);
             if file == aborted && contents.is_empty() {
                 out.push(Effect::Remove(alloc::vec![file.to_string()]));
-            } else if in_place && there.is_some() {
+            } else if in_place && file_len.is_some() {
                 let (len, pieces) = (contents.len() as u64, alloc::vec![contents]);
                 out.push(Effect::Write {
                     file,
                     at: 0,
                     pieces,
                 });
-                // Its end may have been cut before, with a sync behind it that failed.
+                // The file may have an earlier truncation whose sync failed.
                 out.push(Effect::Recut { file, len });
                 syncs.push(Effect::Sync(file));
             } else {
@@ -309,10 +316,10 @@ impl Recovery {
         }
         out.append(&mut syncs);
         out.push(Effect::Sync(log));
-        segment.shed(i64::MAX, last, u64::MAX);
+        segment.evict_cached_entries(i64::MAX, last, u64::MAX);
     }
 
-    /// Something is no batch: the torn end of a crash is cut; damage to what was durable is an error.
+    /// Handles an invalid batch: truncates a torn tail, or fails if the data was durable.
     fn damaged(
         &mut self,
         pass: &mut Pass,
@@ -322,8 +329,8 @@ impl Recovery {
     ) -> Result<(), RecoveryError> {
         let segment = self.segments[pass.at].segment.base;
         let offset = pass.next_offset.max(segment);
-        // If offsets go back, the batch before may be the damaged one: no checksum covers its base
-        // offset. Unless it is this batch that says what it cannot mean.
+        // If offsets decrease, the previous batch may be the corrupt one, since no checksum covers
+        // its base offset. The exception is a base offset that is recognisably torn.
         let lowest = match reason {
             Damage::Offset { expected, got } if !is_torn(position, expected, got) => {
                 offset.min(got)
@@ -349,14 +356,15 @@ impl Recovery {
         let later = self.segments.split_off(pass.at + 1);
         let bytes = self.directory.len(file).unwrap_or(position) - position;
         let bytes = bytes + later.iter().map(|found| found.segment.size).sum::<u64>();
-        let gone = later
+        let to_remove = later
             .iter()
             .flat_map(|found| found.segment.files())
             .map(|file| file.to_string());
-        let gone: Vec<_> = gone.collect();
-        if !gone.is_empty() {
-            // Those go before the cut: a crash in between leaves the damage to be found again.
-            out.extend([Effect::Remove(gone), Effect::SyncDir]);
+        let to_remove: Vec<_> = to_remove.collect();
+        if !to_remove.is_empty() {
+            // Remove later segments before truncating. After a crash in between, the next recovery
+            // finds the same torn tail.
+            out.extend([Effect::Remove(to_remove), Effect::SyncDir]);
         }
         pass.cut = Some(Cut {
             file,
@@ -388,7 +396,7 @@ impl Recovery {
         let log_start = self
             .log_start
             .max(segments.front().map_or(0, Segment::base_offset));
-        // What lay before the log's start is nobody's loss.
+        // Records missing below the log start offset are not a loss.
         if log_end < self.recovery_point && log_start < self.recovery_point {
             return Err(RecoveryError::EndsBelow {
                 log_end,
@@ -398,16 +406,16 @@ impl Recovery {
         let mut producers = producers;
         let mut discarded = None;
         if segments.is_empty() || log_end < log_start {
-            // Nothing is left that may be read: begin anew at the log's start, as Kafka does.
-            let gone: Vec<_> = segments
+            // No readable record is left. Restart the log at its start offset, as Kafka does.
+            let to_remove: Vec<_> = segments
                 .iter()
                 .flat_map(Segment::files)
                 .map(|file| file.to_string())
                 .collect();
-            if !gone.is_empty() {
-                // A replica that is to begin there had nothing yet.
+            if !to_remove.is_empty() {
+                // An empty replica that restarts here has discarded nothing.
                 discarded = segments.iter().any(|one| one.size() > 0).then_some(log_end);
-                out.extend([Effect::Remove(gone), Effect::SyncDir]);
+                out.extend([Effect::Remove(to_remove), Effect::SyncDir]);
             }
             let segment = Segment::new(log_start, self.now);
             out.extend(roll::create_files(&segment));
@@ -417,13 +425,13 @@ impl Recovery {
             producers = Producers::default();
         }
         let mut snapshots = self.directory.snapshots();
-        let mut gone: Vec<i64> = snapshots.split_off(&(log_end + 1)).into_iter().collect();
-        gone.extend(stray_snapshots(&snapshots, &segments));
+        let mut to_remove: Vec<i64> = snapshots.split_off(&(log_end + 1)).into_iter().collect();
+        to_remove.extend(stray_snapshots(&snapshots, &segments));
         let first = segments.front().map_or(log_start, |first| first.base);
-        gone.extend(snapshots.range(..first));
-        snapshots.retain(|offset| !gone.contains(offset));
-        if !gone.is_empty() {
-            let names = gone
+        to_remove.extend(snapshots.range(..first));
+        snapshots.retain(|offset| !to_remove.contains(offset));
+        if !to_remove.is_empty() {
+            let names = to_remove
                 .into_iter()
                 .map(|offset| FileName::ProducerSnapshot(offset).to_string());
             out.push(Effect::Remove(names.collect()));
@@ -431,8 +439,8 @@ impl Recovery {
         let mut epochs = core::mem::take(&mut self.epochs);
         let cut_epochs = epochs.truncate_from_end(log_end) | epochs.truncate_from_start(log_start);
         let sealed_bytes = segments.iter().rev().skip(1).map(Segment::size).sum();
-        let (true_summaries, summaries_missing) = self.true_summaries(&segments);
-        let doubtful = segments
+        let (valid_summaries, summaries_missing) = self.valid_summaries(&segments);
+        let unclean_segment = segments
             .back()
             .filter(|_| !self.clean)
             .map(|last| last.base);
@@ -448,13 +456,13 @@ impl Recovery {
             undo: VecDeque::new(),
             recent: VecDeque::new(),
             opened_at: log_end,
-            doubtful,
+            unclean_segment,
             seed: self.seed,
             sealed_bytes,
             summaries: self.summaries.len() as u64,
             summaries_missing,
         };
-        log.keep_summaries(true_summaries, out);
+        log.truncate_summaries(valid_summaries, out);
         if self.epochs_changed || cut_epochs {
             out.push(log.epochs_effect());
         }
@@ -485,7 +493,7 @@ mod tests {
         assert!(is_torn(505, expected, 4) && is_torn(506, expected, 0x0304));
         assert!(is_torn(507, expected, 0x02_0304));
         assert!(!is_torn(505, expected, 5) && !is_torn(506, expected, 0x0404));
-        // What comes after is no sign of it: nothing was lost of it.
+        // An equal or larger offset has lost no bytes, so it is not torn.
         assert!(!is_torn(508, expected, expected) && !is_torn(508, expected, expected + 1));
     }
 }

@@ -1,4 +1,4 @@
-//! Where a recovery may begin within a segment, and what of its indexes it may rely on.
+//! Recovery from an anchor inside a segment, and which index entries it may trust.
 
 use alloc::{string::ToString as _, vec::Vec};
 
@@ -12,7 +12,7 @@ use crate::{
     log::{Effect, FileName, LogConfig, RecoveryError, Request, index},
 };
 
-/// One large segment with a snapshot of the producers every thousand bytes.
+/// One large segment with a producer snapshot every 1,000 bytes.
 fn large(batches: i32) -> Fixture {
     let mut fixture = Fixture::new(LogConfig {
         segment_bytes: 1 << 20,
@@ -36,38 +36,39 @@ fn bytes_of_log_read(fixture: &Fixture) -> usize {
 }
 
 #[test]
-fn after_a_crash_what_is_read_of_the_log_lies_above_the_last_snapshot_below_the_recovery_point() {
+fn crash_recovery_reads_the_log_only_above_the_anchor() {
     for unsynced in [0, 1, 20] {
         let mut fixture = large(300);
         let (durable, size) = (fixture.log.log_end(), fixture.log.size());
         append(&mut fixture, unsynced);
         let above = (fixture.log.size() - size) as usize;
-        let sound = fixture
+        let intact = fixture
             .disk
             .bytes(&FileName::OffsetIndex(0).to_string())
             .to_vec();
-        // The indexes are not synced with the log: above the snapshot anything may be in them.
+        // The indexes are not synced with the log, so their contents above the snapshot are
+        // arbitrary.
         fixture
             .disk
             .bytes_mut(&FileName::OffsetIndex(0).to_string())
-            .truncate(sound.len() - 16);
+            .truncate(intact.len() - 16);
         let opened = reopen(&mut fixture, durable, false);
         assert_eq!(opened.cut, None);
         let (read, batch) = (bytes_of_log_read(&fixture), 190);
-        // A header, and the stretch between two index entries, once more to look up a time entry.
+        // The extra reads are one header, and one index interval to verify a time index entry.
         assert!(
             size > 40_000 && read <= 2 * (above + 1000) + 61 + 4 * batch,
             "{read} of {size}"
         );
         assert_eq!(
             fixture.disk.bytes(&FileName::OffsetIndex(0).to_string()),
-            sound
+            intact
         );
     }
 }
 
 #[test]
-fn after_a_clean_stop_and_a_crash_without_a_write_the_indexes_are_left_alone() {
+fn crash_without_writes_after_a_clean_shutdown_keeps_the_index_files() {
     let mut fixture = large(60);
     let mut effects = Vec::new();
     fixture.log.close(&mut effects);
@@ -87,22 +88,22 @@ fn after_a_clean_stop_and_a_crash_without_a_write_the_indexes_are_left_alone() {
 }
 
 #[test]
-fn an_index_of_the_right_length_whose_end_was_lost_is_built_anew_after_a_crash() {
+fn crash_recovery_rebuilds_an_index_with_a_zeroed_tail() {
     let mut fixture = large(300);
     let durable = fixture.log.log_end();
     append(&mut fixture, 9);
     for file in [FileName::OffsetIndex(0), FileName::TimeIndex(0)].map(|file| file.to_string()) {
-        let sound = fixture.disk.bytes(&file).to_vec();
+        let intact = fixture.disk.bytes(&file).to_vec();
         // The file's new length reached the disk, its last bytes did not.
-        let from = sound.len() - 12;
+        let from = intact.len() - 12;
         fixture.disk.bytes_mut(&file)[from..].fill(0);
         reopen(&mut fixture, durable, false);
-        assert!(fixture.disk.bytes(&file) == sound, "{file}");
+        assert!(fixture.disk.bytes(&file) == intact, "{file}");
     }
 }
 
-/// Each entry of the time index says that no earlier record is younger.
-fn time_index_is_true(fixture: &Fixture) -> bool {
+/// Whether no record has a later timestamp than a time index entry at or after it.
+fn time_index_is_valid(fixture: &Fixture) -> bool {
     let file = fixture.disk.bytes(&FileName::TimeIndex(0).to_string());
     index::time::entries(file, 0).all(|entry| {
         let earlier = fixture.model.iter().map(|batch| header(batch));
@@ -112,23 +113,23 @@ fn time_index_is_true(fixture: &Fixture) -> bool {
 }
 
 #[test]
-fn an_index_is_never_found_empty_however_far_the_recovery_before_came() {
+fn interrupted_recovery_never_leaves_a_partial_index() {
     for effects in 0..40 {
         let mut fixture = large(60);
-        // The youngest record comes first, and the snapshot above it.
+        // The record with the largest timestamp is below the snapshot.
         fixture.now.0 += 1_000_000;
         append(&mut fixture, 1);
         fixture.now.0 -= 1_000_000;
         append(&mut fixture, 30);
         fixture.sync();
         let durable = fixture.log.log_end();
-        // Something for the indexes to be written anew for.
+        // These appends force recovery to rewrite the indexes.
         append(&mut fixture, 3);
-        assert!(time_index_is_true(&fixture));
+        assert!(time_index_is_valid(&fixture));
         let ended = fixture.recover_until(durable, 0, false, effects).unwrap();
         reopen(&mut fixture, durable, false);
         append(&mut fixture, 30);
-        assert!(time_index_is_true(&fixture), "after {effects} effects");
+        assert!(time_index_is_valid(&fixture), "after {effects} effects");
         if ended.is_some() {
             assert!(effects > 5);
             return;
@@ -138,23 +139,23 @@ fn an_index_is_never_found_empty_however_far_the_recovery_before_came() {
 }
 
 #[test]
-fn an_entry_for_a_time_below_the_snapshot_that_a_failed_sync_lost_is_not_relied_on() {
-    for (before, behind) in (0..8).flat_map(|before| (1..8).map(move |behind| (before, behind))) {
+fn time_index_entry_lost_by_a_failed_sync_is_not_trusted() {
+    for (before, after) in (0..8).flat_map(|before| (1..8).map(move |after| (before, after))) {
         let mut fixture = large(0);
         let mut config = fixture.log.config().clone();
         config.index_interval_bytes = 600;
         fixture.log.set_config(config);
         append(&mut fixture, before);
-        // The youngest record has its entry when the next one is due, a snapshot may be in between.
+        // The largest timestamp is indexed only at the next interval, possibly after a snapshot.
         fixture.now.0 += 1_000_000;
         append(&mut fixture, 1);
         fixture.now.0 -= 1_000_000;
-        append(&mut fixture, behind);
+        append(&mut fixture, after);
         fixture.sync();
         fixture.disk.fail_syncs();
         let end = fixture.log.log_end();
         reopen(&mut fixture, end, false);
-        // Entries behind it hide it from who looks at an index's end.
+        // Later entries hide the lost one from a check of the index tail.
         fixture.now.0 += 1_000_000;
         append(&mut fixture, 8);
         fixture.log.close(&mut fixture.pending);
@@ -176,12 +177,12 @@ fn damage_above_the_snapshot_and_below_the_recovery_point_is_still_an_error() {
 }
 
 #[test]
-fn an_index_that_cannot_be_relied_on_below_the_snapshot_is_rebuilt_from_the_whole_segment() {
-    let spoil: [fn(&mut Vec<u8>); 4] = [
+fn invalid_index_below_the_anchor_is_rebuilt_from_the_whole_segment() {
+    let corrupt: [fn(&mut Vec<u8>); 4] = [
         |file| file[80..88].fill(0),
         |file| file.resize(4096, 0),
         |file| file.truncate(41),
-        // The entry at which the scan would begin names another batch.
+        // The entry at which the scan would start points to a different batch.
         |file| {
             file.as_chunks_mut::<8>()
                 .0
@@ -189,20 +190,20 @@ fn an_index_that_cannot_be_relied_on_below_the_snapshot_is_rebuilt_from_the_whol
                 .for_each(|entry| entry[3] ^= 1)
         },
     ];
-    for spoil in spoil {
+    for corrupt in corrupt {
         let mut fixture = large(300);
         let end = fixture.log.log_end();
         let name = FileName::OffsetIndex(0).to_string();
-        let sound = fixture.disk.bytes(&name).to_vec();
-        spoil(fixture.disk.bytes_mut(&name));
+        let intact = fixture.disk.bytes(&name).to_vec();
+        corrupt(fixture.disk.bytes_mut(&name));
         reopen(&mut fixture, end, false);
-        assert_eq!(fixture.disk.bytes(&name), sound);
+        assert_eq!(fixture.disk.bytes(&name), intact);
         assert!(bytes_of_log_read(&fixture) as u64 >= fixture.log.size());
     }
 }
 
 #[test]
-fn a_corrupt_snapshot_within_the_segment_costs_a_whole_read_and_nothing_else() {
+fn corrupt_anchor_snapshot_still_recovers_the_producer_state() {
     let mut fixture = large(300);
     let end = fixture.log.log_end();
     let names = fixture.disk.list().into_iter().map(|file| file.name);
@@ -216,7 +217,7 @@ fn a_corrupt_snapshot_within_the_segment_costs_a_whole_read_and_nothing_else() {
 }
 
 #[test]
-fn a_snapshot_above_what_a_loss_of_power_left_of_the_log_is_gone_before_the_log_grows_past_it() {
+fn recovery_deletes_a_snapshot_above_the_log_end() {
     let mut fixture = large(60);
     let (durable, size) = (fixture.log.log_end(), fixture.log.size());
     append(&mut fixture, 20);
@@ -232,7 +233,7 @@ fn a_snapshot_above_what_a_loss_of_power_left_of_the_log_is_gone_before_the_log_
 }
 
 #[test]
-fn after_a_clean_stop_nothing_of_sealed_segments_logs_is_read() {
+fn clean_start_does_not_read_sealed_log_files() {
     let mut fixture = filled(11);
     fixture.log.close(&mut fixture.pending);
     fixture.write();
@@ -250,8 +251,8 @@ fn after_a_clean_stop_nothing_of_sealed_segments_logs_is_read() {
 }
 
 #[test]
-fn what_was_cut_off_an_index_stays_away_though_the_sync_of_the_cut_failed() {
-    // With a clean stop on the way the next start finds nothing to be doubted.
+fn truncated_index_entries_do_not_reappear_after_a_failed_sync() {
+    // After an intervening clean shutdown, the next start does not suspect the indexes.
     for (kept, stops) in (1..50).flat_map(|kept| [(kept, false), (kept, true)]) {
         let mut fixture = Fixture::new(LogConfig {
             segment_bytes: 12_000,
@@ -269,14 +270,14 @@ fn what_was_cut_off_an_index_stays_away_though_the_sync_of_the_cut_failed() {
         fixture.truncate(end);
         fixture.disk.fail_syncs();
         fixture.disk.fails = false;
-        // The page cache shows the cut.
+        // The truncation is visible in the page cache.
         reopen(&mut fixture, end, false);
         if stops {
             fixture.log.close(&mut fixture.pending);
             fixture.write();
             reopen(&mut fixture, end, true);
         }
-        // Few entries follow before the segment is sealed.
+        // Only a few index entries follow before the segment rolls.
         for filler in [11_000, 11_000] {
             fixture.now.0 += 10;
             let large = TestBatch {

@@ -1,4 +1,4 @@
-//! A directory in memory, with what of it would survive a power loss.
+//! An in-memory directory that models which data survives a power loss.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -15,19 +15,19 @@ use crate::log::{Effect, Listed, Request};
 struct Inode {
     data: Vec<u8>,
     synced: Vec<u8>,
-    /// Bytes that a failed sync has left in the page cache alone, marked as clean.
+    /// Bytes that a failed sync left only in the page cache, marked clean.
     lost: BTreeSet<usize>,
-    /// So has it left a cut: to ask for the length that the file shows changes nothing.
-    keeps_its_end: bool,
+    /// A failed sync lost a truncation. Truncating to the visible length again has no effect.
+    truncation_lost: bool,
 }
 
-/// The directory. Names and bytes each have a durable and a current state.
+/// Directory entries and file contents each have a current and a durable state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Disk {
     inodes: Vec<Inode>,
     names: BTreeMap<String, usize>,
     durable: BTreeMap<String, usize>,
-    /// Whether no sync works.
+    /// Makes every file sync a no-op.
     pub(super) fails: bool,
 }
 
@@ -41,7 +41,7 @@ impl Disk {
         &mut self.inodes[at]
     }
 
-    /// Which file has this name: another one does after it was replaced.
+    /// The inode number, which changes when the file is replaced.
     pub(super) fn number(&self, name: &str) -> Option<usize> {
         self.names.get(name).copied()
     }
@@ -75,7 +75,7 @@ impl Disk {
                         .synced
                         .split_off(inode.data.len().min(inode.synced.len()));
                     inode.synced = inode.data.clone();
-                    if inode.keeps_its_end {
+                    if inode.truncation_lost {
                         inode.synced.extend(end);
                     }
                     let len = inode.data.len();
@@ -87,11 +87,11 @@ impl Disk {
             Effect::SyncDir => self.durable = self.names.clone(),
             Effect::Truncate { file, len } | Effect::Recut { file, len } => {
                 if let Some(&at) = self.names.get(&file.to_string()) {
-                    let is_cut_anew = matches!(effect, Effect::Recut { .. });
-                    if is_cut_anew || self.inodes[at].data.len() as u64 != *len {
-                        self.inodes[at].keeps_its_end = false;
+                    let is_forced = matches!(effect, Effect::Recut { .. });
+                    if is_forced || self.inodes[at].data.len() as u64 != *len {
+                        self.inodes[at].truncation_lost = false;
                     }
-                    // A file that is shorter gets zeros, as any file system gives it.
+                    // A shorter file is extended with zeros, as on a real file system.
                     self.inodes[at].data.resize(*len as usize, 0);
                 }
             }
@@ -110,18 +110,18 @@ impl Disk {
                 .for_each(|file| _ = self.names.remove(&file.to_string())),
             Effect::Remove(names) => names.iter().for_each(|name| _ = self.names.remove(name)),
             Effect::Unmark { file, mark } => {
-                if let Some(inode) = self.names.remove(&file.marked(*mark)) {
+                if let Some(inode) = self.names.remove(&file.with_suffix(*mark)) {
                     self.names.insert(file.to_string(), inode);
                 }
             }
         }
     }
 
-    /// Syncs of everything fail: what was not durable is taken for clean, and no later sync writes it.
+    /// Fails a sync of every file: dirty pages are marked clean, and later syncs skip them.
     pub(super) fn fail_syncs(&mut self) {
         for inode in &mut self.inodes {
             inode.lost.extend(inode.synced.len()..inode.data.len());
-            inode.keeps_its_end |= inode.data.len() < inode.synced.len();
+            inode.truncation_lost |= inode.data.len() < inode.synced.len();
         }
     }
 
@@ -150,15 +150,15 @@ impl Disk {
     pub(super) fn read(&self, request: &Request) -> Bytes {
         let name = request.mark.map_or_else(
             || request.file.to_string(),
-            |mark| request.file.marked(mark),
+            |mark| request.file.with_suffix(mark),
         );
         let data = self.bytes(&name);
         let from = (request.at as usize).min(data.len());
         Bytes::copy_from_slice(&data[from..data.len().min(from + request.len)])
     }
 
-    /// All power is lost: what was not synced is lost or torn as `chance` (a number below its argument)
-    /// has it, each name and each file by itself.
+    /// Simulates a power loss. Each unsynced directory entry and file is independently kept, lost
+    /// or torn. `chance(n)` returns a number below `n`.
     pub(super) fn lose_power(&mut self, mut chance: impl FnMut(usize) -> usize) {
         let mut names: Vec<_> = self
             .names
@@ -190,7 +190,7 @@ impl Disk {
             *data = match chance(4) {
                 0 => synced.clone(),
                 1 => data.clone(),
-                // The length made it, not all of the bytes.
+                // The length was persisted, but only some of the bytes.
                 2 => [&data[..kept], &vec![0; data.len() - kept]].concat(),
                 _ if kept >= synced.len() => data[..kept].to_vec(),
                 _ => [&data[..kept], &synced[kept..]].concat(),

@@ -1,4 +1,4 @@
-//! What a loss of power leaves of a directory, at whatever moment it comes.
+//! The directory contents after a power loss at any point.
 
 use alloc::{string::ToString as _, vec::Vec};
 
@@ -18,7 +18,7 @@ use crate::{
     time::Timestamp,
 };
 
-/// The base offsets of the log files that are there.
+/// The base offsets of the existing log files.
 fn logs(disk: &Disk) -> Vec<i64> {
     let parsed = disk.list().into_iter();
     let parsed = parsed.filter_map(|listed| FileName::parse(&listed.name));
@@ -29,56 +29,56 @@ fn logs(disk: &Disk) -> Vec<i64> {
     logs.collect()
 }
 
-/// What there is after a loss of power at any moment of `effects`.
-fn left(whole: &Disk, effects: &[Effect]) -> impl Iterator<Item = Disk> {
+/// Samples the disk states after a power loss at each point in `effects`.
+fn after_power_loss(original: &Disk, effects: &[Effect]) -> impl Iterator<Item = Disk> {
     (0..=effects.len()).flat_map(move |performed| {
-        (0..64).map(move |drawn| {
-            let mut disk = whole.clone();
+        (0..64).map(move |seed| {
+            let mut disk = original.clone();
             effects[..performed]
                 .iter()
                 .for_each(|effect| disk.perform(effect));
-            let mut turn = 0;
+            let mut draw = 0;
             disk.lose_power(|n| {
-                turn += 1;
-                (SplitMix(drawn * 100 + turn).next_u64() % n as u64) as usize
+                draw += 1;
+                (SplitMix(seed * 100 + draw).next_u64() % n as u64) as usize
             });
             disk
         })
     })
 }
 
-/// So many segments, all of it durable.
+/// A fully durable log with this many segments.
 fn durable(segments: usize) -> Fixture {
-    let mut whole = filled(segments);
-    whole.sync();
-    whole.disk.perform(&Effect::SyncDir);
-    whole
+    let mut original = filled(segments);
+    original.sync();
+    original.disk.perform(&Effect::SyncDir);
+    original
 }
 
 #[test]
-fn segments_that_retention_takes_leave_no_gap_whenever_the_power_is_lost() {
-    let mut whole = durable(6);
-    let starts = logs(&whole.disk);
+fn power_loss_during_retention_leaves_no_segment_gap() {
+    let mut original = durable(6);
+    let starts = logs(&original.disk);
     let mut config = small_config();
     config.retention_bytes = Some(1);
-    whole.log.set_config(config);
-    let (now, end) = (whole.now, whole.log.log_end());
+    original.log.set_config(config);
+    let (now, end) = (original.now, original.log.log_end());
     let mut effects = Vec::new();
-    let retained = whole.log.retain(now, end, &mut effects);
+    let retained = original.log.retain(now, end, &mut effects);
     assert!(retained.segments > 3);
-    for left in left(&whole.disk, &effects).map(|disk| logs(&disk)) {
+    for left in after_power_loss(&original.disk, &effects).map(|disk| logs(&disk)) {
         assert!(starts.ends_with(&left), "{left:?} of {starts:?}");
     }
 }
 
 #[test]
-fn segments_that_a_cut_takes_leave_no_gap_whenever_the_power_is_lost() {
-    let mut whole = durable(6);
-    let starts = logs(&whole.disk);
-    let before = whole.disk.clone();
-    let effects = whole.truncate(starts[1] + 1);
-    assert_eq!(logs(&whole.disk), starts[..2]);
-    for left in left(&before, &effects).map(|disk| logs(&disk)) {
+fn power_loss_during_truncation_leaves_no_segment_gap() {
+    let mut original = durable(6);
+    let starts = logs(&original.disk);
+    let before = original.disk.clone();
+    let effects = original.truncate(starts[1] + 1);
+    assert_eq!(logs(&original.disk), starts[..2]);
+    for left in after_power_loss(&before, &effects).map(|disk| logs(&disk)) {
         assert!(starts.starts_with(&left), "{left:?} of {starts:?}");
     }
 }
@@ -100,8 +100,8 @@ fn abort(fixture: &mut Fixture, sequence: i32) {
     fixture.write();
 }
 
-/// Whether some files have something, and the same as in `before`.
-fn are_whole(files: &[FileName], disk: &Disk, before: &Disk) -> bool {
+/// Whether each file is non-empty and unchanged from `before`.
+fn are_intact(files: &[FileName], disk: &Disk, before: &Disk) -> bool {
     files.iter().all(|file| {
         let name = file.to_string();
         assert!(!before.bytes(&name).is_empty(), "{name}");
@@ -110,7 +110,7 @@ fn are_whole(files: &[FileName], disk: &Disk, before: &Disk) -> bool {
 }
 
 #[test]
-fn all_files_of_a_sealed_segment_outlive_a_loss_of_power() {
+fn all_files_of_a_sealed_segment_survive_a_power_loss() {
     let mut fixture = Fixture::new(small_config());
     let mut sequence = 0;
     while fixture.log.segments().len() < 2 {
@@ -120,11 +120,11 @@ fn all_files_of_a_sealed_segment_outlive_a_loss_of_power() {
     let sealed = fixture.log.segments().next().map(Segment::files);
     let before = fixture.disk.clone();
     fixture.disk.lose_power(|_| 0);
-    assert!(are_whole(&sealed.unwrap(), &fixture.disk, &before));
+    assert!(are_intact(&sealed.unwrap(), &fixture.disk, &before));
 }
 
 #[test]
-fn where_a_snapshot_within_a_segment_outlives_a_loss_of_power_the_indexes_below_it_do() {
+fn indexes_survive_a_power_loss_whenever_a_mid_segment_snapshot_does() {
     let mut config = small_config();
     (config.segment_bytes, config.segment_index_bytes) = (100_000, 10_000);
     (config.index_interval_bytes, config.snapshot_interval_bytes) = (0, u64::MAX);
@@ -137,18 +137,18 @@ fn where_a_snapshot_within_a_segment_outlives_a_loss_of_power_the_indexes_below_
     let snapshot = FileName::ProducerSnapshot(made.unwrap()).to_string();
     let files = fixture.log.segments().next().map(Segment::files);
     let mut survived = 0;
-    for disk in left(&fixture.disk, &effects) {
-        // One that is cut short is known by its checksum.
+    for disk in after_power_loss(&fixture.disk, &effects) {
+        // A partial snapshot is detected by its checksum.
         if disk.number(&snapshot).is_some() {
             survived += 1;
-            assert!(are_whole(&files.unwrap()[1..], &disk, &fixture.disk));
+            assert!(are_intact(&files.unwrap()[1..], &disk, &fixture.disk));
         }
     }
     assert!(survived > 64);
 }
 
 #[test]
-fn the_last_time_of_a_segment_whose_sealing_failed_is_taken_back_though_its_records_are_written() {
+fn failed_roll_reverts_the_time_index_entry_of_written_records() {
     let mut fixture = filled(2);
     let mut config = small_config();
     // The last batch has no entry until its segment is sealed.
@@ -156,7 +156,7 @@ fn the_last_time_of_a_segment_whose_sealing_failed_is_taken_back_though_its_reco
     fixture.log.set_config(config);
     let sealed = |fixture: &Fixture| fixture.log.segments().len() > 2;
     loop {
-        // The one before is under way when the next one is taken.
+        // The previous append is still in flight when the next one is accepted.
         let (begun, end) = (fixture.pending.len(), fixture.log.log_end());
         fixture.append_later();
         for effect in fixture.pending.drain(..begun) {
@@ -178,7 +178,7 @@ fn the_last_time_of_a_segment_whose_sealing_failed_is_taken_back_though_its_reco
 }
 
 #[test]
-fn a_segment_that_a_full_disk_had_taken_back_does_not_return_over_what_was_written_since() {
+fn rolled_back_segment_does_not_reappear_after_a_power_loss() {
     let mut fixture = Fixture::new(LogConfig {
         snapshot_interval_bytes: u64::MAX,
         ..small_config()
@@ -197,7 +197,7 @@ fn a_segment_that_a_full_disk_had_taken_back_does_not_return_over_what_was_writt
     };
     fixture.append(large, 0, Origin::Client).unwrap();
     fixture.model.pop();
-    // The next segment is there, with its name, and there is no room for what was to go into it.
+    // The next segment exists durably, and the disk is full for its first write.
     let fails = |effect: &Effect| matches!(effect, Effect::Write { file, .. } if *file == FileName::Log(end));
     let performed = fixture.pending.iter().position(fails).unwrap();
     for effect in &fixture.pending[..performed] {
@@ -206,7 +206,7 @@ fn a_segment_that_a_full_disk_had_taken_back_does_not_return_over_what_was_writt
     fixture.pending.clear();
     let mut out = Vec::new();
     fixture.log.undo_unwritten(&mut out);
-    // The next write waits for all that is no sync, and for the syncs before that alone.
+    // The next write waits for all earlier changes, but only for the syncs that precede them.
     let is_change = |effect: &Effect| !matches!(effect, Effect::Sync(_) | Effect::SyncDir);
     let last = out.iter().rposition(is_change).unwrap();
     for effect in &out[..=last] {
@@ -223,7 +223,7 @@ fn a_segment_that_a_full_disk_had_taken_back_does_not_return_over_what_was_writt
 }
 
 #[test]
-fn an_empty_segment_that_made_way_does_not_return_beside_the_one_it_made_way_for() {
+fn replaced_empty_segment_never_coexists_with_its_replacement() {
     let (mut disk, mut out) = (Disk::default(), Vec::new());
     let mut log = Log::create(small_config(), 10, Timestamp(0), 7, &mut out);
     out.drain(..).for_each(|effect| disk.perform(&effect));
@@ -235,13 +235,13 @@ fn an_empty_segment_that_made_way_does_not_return_beside_the_one_it_made_way_for
     let batches = Batches::from_leader(across.build()).unwrap();
     log.append(Timestamp(0), &batches, Append::Follower, &mut out)
         .unwrap();
-    for left in left(&disk, &out).map(|disk| logs(&disk)) {
+    for left in after_power_loss(&disk, &out).map(|disk| logs(&disk)) {
         assert!(left.len() < 2, "{left:?}");
     }
 }
 
 #[test]
-fn a_reader_is_given_nothing_of_a_segment_that_the_next_one_holds_too() {
+fn read_stops_at_offsets_that_belong_to_the_next_segment() {
     let fixture = filled(2);
     let plan = fixture
         .log
@@ -251,7 +251,7 @@ fn a_reader_is_given_nothing_of_a_segment_that_the_next_one_holds_too() {
     let log = FileName::Log(0).to_string();
     let bytes = fixture.disk.bytes(&log).to_vec().into();
     let Ok(Trimmed::Batches { next_offset, .. }) = trim(&bytes, 0, &plan) else {
-        panic!("there is something before it");
+        panic!("expected the batches below the bound");
     };
     assert_eq!(next_offset, plan.bound);
 }

@@ -1,4 +1,4 @@
-//! A log with its directory, and a plain list of what should be in it.
+//! A log, its in-memory directory, and a model of the expected batches.
 
 use alloc::{string::ToString as _, vec, vec::Vec};
 
@@ -22,11 +22,11 @@ pub(super) struct Fixture {
     pub(super) disk: Disk,
     pub(super) pending: Vec<Effect>,
     pub(super) now: Timestamp,
-    /// The batches that should be in the log, as they should lie there.
+    /// The expected batches, as stored.
     pub(super) model: Vec<Bytes>,
-    /// Batches that retention took; they still count for producers.
+    /// Batches deleted by retention. They still contribute to producer state.
     pub(super) gone: Vec<Bytes>,
-    /// What the last opening read.
+    /// The reads of the last recovery.
     pub(super) reads: Vec<Request>,
 }
 
@@ -41,7 +41,7 @@ pub(super) fn small_config() -> LogConfig {
     }
 }
 
-/// So many small segments, the last of them begun.
+/// A log with this many small segments. The last has just been started.
 pub(super) fn filled(segments: usize) -> Fixture {
     let mut fixture = Fixture::new(small_config());
     while fixture.log.segments().len() < segments {
@@ -71,7 +71,7 @@ impl Fixture {
         }
     }
 
-    /// Appends as leader of `epoch`, and as it should lie in the log into the model.
+    /// Appends as the leader of `epoch`, and adds the expected batch to the model.
     pub(super) fn append(
         &mut self,
         batch: TestBatch,
@@ -88,10 +88,10 @@ impl Fixture {
             Origin::Client => Batches::from_client(bytes, usize::MAX),
             origin => Batches::from_node(bytes, origin, usize::MAX),
         };
-        let how = Append::Leader { epoch };
+        let mode = Append::Leader { epoch };
         let appended = self
             .log
-            .append(self.now, &batches.unwrap(), how, &mut self.pending)?;
+            .append(self.now, &batches.unwrap(), mode, &mut self.pending)?;
         if !appended.duplicate {
             self.model.push(
                 TestBatch {
@@ -105,7 +105,7 @@ impl Fixture {
         Ok(appended)
     }
 
-    /// Appends a batch of which some fill a small segment, with a later time than any before.
+    /// Appends a batch with a new largest timestamp. A few of these fill a small segment.
     pub(super) fn append_later(&mut self) {
         self.now.0 += 10;
         let batch = TestBatch {
@@ -137,7 +137,7 @@ impl Fixture {
         recovered.map(|recovered| recovered.unwrap())
     }
 
-    /// As [`Self::recover`], ended when so many effects were performed: then nothing is given.
+    /// Like [`Self::recover`], but returns `None` if interrupted after `effects` effects.
     pub(super) fn recover_until(
         &mut self,
         recovery_point: i64,
@@ -176,7 +176,7 @@ impl Fixture {
         }
     }
 
-    /// Cuts the log, and says what that took.
+    /// Truncates the log and returns the executed effects.
     pub(super) fn truncate(&mut self, offset: i64) -> Vec<Effect> {
         let mut performed = Vec::new();
         let Some(mut truncation) = self.log.truncate_to(offset, self.now) else {
@@ -218,7 +218,7 @@ impl Fixture {
         }
     }
 
-    /// Reads as a driver does, one batch at least.
+    /// Reads like the driver, returning at least one batch.
     pub(super) fn read(&self, from: i64, upto: i64, max_bytes: usize) -> Bytes {
         let mut from_plan = from;
         loop {
@@ -248,7 +248,7 @@ impl Fixture {
         }
     }
 
-    /// The producers as a replay of all batches gives them.
+    /// The producer state from a replay of all batches.
     pub(super) fn replayed(&self) -> Producers {
         let (mut producers, mut undo) = (Producers::default(), Vec::new());
         for batch in self.gone.iter().chain(&self.model) {
@@ -257,7 +257,7 @@ impl Fixture {
         producers
     }
 
-    /// What must hold of a log whose effects are all performed.
+    /// Checks the log against the model. All effects must be complete.
     pub(super) fn check(&self) {
         let end = self.model.last().map_or(self.log.log_start(), |batch| {
             header(batch).last_offset() + 1
@@ -265,14 +265,14 @@ impl Fixture {
         assert!(self.log.log_end() >= end);
         let size: u64 = self.log.segments().map(|segment| segment.size()).sum();
         assert_eq!(self.log.size(), size);
-        let mut lying = Vec::new();
+        let mut stored = Vec::new();
         for segment in self.log.segments() {
             let [log, offsets, times, _] = segment
                 .files()
                 .map(|file| self.disk.bytes(&file.to_string()));
             assert_eq!(log.len() as u64, segment.size());
             let starts: Vec<_> = crate::batch::Split::new(log).map(Result::unwrap).collect();
-            // What `kafka-dump-log --index-sanity-check` asks.
+            // The checks of `kafka-dump-log --index-sanity-check`.
             let mut last = -1;
             for entry in index::offset::entries(offsets, segment.base_offset()) {
                 let (_, found, _) = starts
@@ -306,12 +306,12 @@ impl Fixture {
                 .max()
                 .unwrap_or(-1);
             assert_eq!(segment.largest_timestamp(), largest);
-            lying.push(Bytes::copy_from_slice(log));
+            stored.push(Bytes::copy_from_slice(log));
         }
         assert_eq!(
-            lying.concat(),
+            stored.concat(),
             self.model.concat(),
-            "the log is not what the model says"
+            "the log differs from the model"
         );
         assert_eq!(view(self.log.producers()), view(&self.replayed()));
         let readable = |batch: &&Bytes| header(batch).last_offset() >= self.log.log_start();
@@ -332,29 +332,30 @@ impl Fixture {
     pub(super) fn check_reads(&self, from: i64, max_bytes: usize) {
         let end = self.log.log_end();
         let from = from.clamp(self.log.log_start(), end);
-        let wanted: Vec<_> = self
+        let remaining: Vec<_> = self
             .model
             .iter()
             .filter(|batch| header(batch).last_offset() >= from)
             .collect();
         let mut expected = vec![];
-        for batch in wanted {
+        for batch in remaining {
             if !expected.is_empty() && expected.len() + batch.len() > max_bytes {
                 break;
             }
             expected.extend_from_slice(batch);
         }
         let got = self.read(from, end, max_bytes);
-        // A read may end before `max_bytes`, with its segment or with the bytes that were read.
+        // A read may stop short of `max_bytes` at the end of a segment or of the chunk read.
         assert!(expected.starts_with(&got), "from {from}");
         assert_eq!(got.is_empty(), expected.is_empty());
     }
 }
 
-/// Id, epoch, last sequence number, coordinator's epoch, last offset, and where a transaction is open.
+/// Producer id, epoch, last sequence, coordinator epoch, last offset, open transaction's first
+/// offset.
 type View = (i64, i16, i32, i32, Option<i64>, Option<i64>);
 
-/// What a snapshot keeps of producers.
+/// The parts of the producer state that a snapshot preserves.
 pub(super) fn view(producers: &Producers) -> Vec<View> {
     let view = |(id, entry): (i64, &crate::log::ProducerEntry)| {
         let offset = entry.last_batch().map(|batch| batch.last_offset);

@@ -1,4 +1,4 @@
-//! A follower's log that begins where its leader's does.
+//! A follower's log that starts at the leader's log start offset.
 
 use alloc::vec::Vec;
 
@@ -9,13 +9,13 @@ use crate::{
     time::Timestamp,
 };
 
-/// A batch of ten records, as it lies in the log of a leader.
+/// A batch of ten records, as stored by a leader.
 fn batch(base: i64) -> Batches {
     Batches::from_node(batch_of(base, 10, 1), Origin::Replication, usize::MAX).unwrap()
 }
 
 #[test]
-fn a_log_that_starts_within_a_batch_takes_all_of_that_batch_if_it_has_nothing() {
+fn empty_log_accepts_a_batch_that_spans_its_start_offset() {
     let (mut disk, mut out, now) = (Disk::default(), Vec::new(), Timestamp(1_000_000));
     let mut log = Log::create(small_config(), 788, now, 7, &mut out);
     let too_early = log.append(now, &batch(778), Append::Follower, &mut out);
@@ -32,7 +32,7 @@ fn a_log_that_starts_within_a_batch_takes_all_of_that_batch_if_it_has_nothing() 
     let files = disk.list();
     let logs = files.iter().filter(|file| file.name.ends_with(".log"));
     assert_eq!(logs.count(), 1);
-    // The write failed: the log is as it was.
+    // Rolling back a failed write restores the original log.
     let mut log = Log::create(small_config(), 788, now, 7, &mut out);
     log.append(now, &batch(785), Append::Follower, &mut out)
         .unwrap();

@@ -5,9 +5,9 @@ mod disk;
 mod durability;
 mod fixture;
 mod follower;
+mod legacy_messages;
 mod model;
 mod moving;
-mod old_messages;
 mod producers;
 mod recovery;
 mod retention;
@@ -15,7 +15,7 @@ mod summaries;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-/// A plain batch of `count` records of no particular content.
+/// A non-idempotent batch of `count` filler records.
 pub(super) fn batch_of(base: i64, count: i32, timestamp: i64) -> Bytes {
     TestBatch {
         base,
@@ -26,7 +26,7 @@ pub(super) fn batch_of(base: i64, count: i32, timestamp: i64) -> Bytes {
     .build()
 }
 
-/// A batch in the making.
+/// A builder for test batches.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TestBatch {
     pub(super) base: i64,
@@ -35,9 +35,9 @@ pub(super) struct TestBatch {
     pub(super) timestamp: i64,
     pub(super) attributes: i16,
     pub(super) producer: (i64, i16, i32),
-    /// Filler behind the records, so that sizes differ.
+    /// The size of each record's value.
     pub(super) filler: usize,
-    /// Whether it ends a transaction, with which coordinator epoch.
+    /// Makes the batch a transaction marker: `(commit, coordinator epoch)`.
     pub(super) marker: Option<(bool, i32)>,
 }
 

@@ -1,4 +1,4 @@
-//! Random histories against a plain list of batches.
+//! Model-based test: random operations, checked against a list of batches.
 
 use alloc::{format, vec, vec::Vec};
 
@@ -73,9 +73,9 @@ pub(super) fn op() -> impl Strategy<Value = Op> {
 pub(super) struct Run {
     pub(super) fixture: Fixture,
     epoch: i32,
-    /// The next sequence number and whether a transaction is open, as the producers know.
+    /// The offset below which the log is durable.
     recovery_point: i64,
-    /// Bytes and producers before what is not yet written.
+    /// The batch count, the log's `Debug` output and the disk when everything was last written.
     written: (usize, alloc::string::String, super::disk::Disk),
 }
 
@@ -232,7 +232,7 @@ impl Run {
                 fixture.pending.clear();
                 let mut out = Vec::new();
                 if fixture.log.undo_unwritten(&mut out) {
-                    // The owner writes them with what comes next.
+                    // The partition writes the epoch checkpoint with the next append.
                     out.push(fixture.log.epochs_effect());
                 }
                 out.iter().for_each(|effect| fixture.disk.perform(effect));
@@ -246,8 +246,8 @@ impl Run {
             }
             Op::Truncate { back } => {
                 self.mark_written();
-                // Replicas part where a batch ends.
-                let (start, wanted) = (
+                // Replicas diverge only at batch boundaries.
+                let (start, target) = (
                     self.fixture.log.log_start(),
                     self.fixture.log.log_end() - back,
                 );
@@ -256,7 +256,7 @@ impl Run {
                     .model
                     .iter()
                     .map(|batch| header(batch).base_offset);
-                let Some(offset) = bases.find(|&base| base >= wanted && base >= start) else {
+                let Some(offset) = bases.find(|&base| base >= target && base >= start) else {
                     return;
                 };
                 self.recovery_point = self.recovery_point.min(offset);
@@ -285,7 +285,7 @@ impl Run {
             }
             Op::DeleteRecords { share } => {
                 self.mark_written();
-                // Only what lies below the high watermark goes, and that is durable.
+                // Only records below the high watermark are deleted, and those are durable.
                 self.fixture.sync();
                 self.recovery_point = self.fixture.log.log_end();
                 let fixture = &mut self.fixture;
@@ -323,7 +323,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_log_is_what_was_appended_through_rolls_failures_truncations_and_crashes(ops in prop::collection::vec(op(), 1..60)) {
+    fn log_matches_the_model_through_rolls_failures_truncations_and_crashes(ops in prop::collection::vec(op(), 1..60)) {
         let mut run = Run::new();
         for op in ops {
             run.step(op);

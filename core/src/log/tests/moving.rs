@@ -1,4 +1,4 @@
-//! A copy of a log's folder that is made while the log works.
+//! Copying a partition directory while the log is in use.
 
 use alloc::{
     collections::BTreeMap,
@@ -14,10 +14,10 @@ use super::{
 };
 use crate::log::{
     FileName, Listed, Request, Segment,
-    moving::{Copied, gone},
+    moving::{Copied, obsolete_files},
 };
 
-/// The copy.
+/// The destination directory and the copy progress.
 #[derive(Default)]
 struct Copying {
     copied: Copied,
@@ -25,19 +25,19 @@ struct Copying {
 }
 
 impl Copying {
-    /// Copies one piece, if there is one that does not change any more.
-    fn go_on(&mut self, from: &Fixture, rest: u64) -> bool {
-        let Some(piece) = self.copied.next_piece(&from.log.steady(), rest) else {
+    /// Copies one immutable chunk. Returns false if there is none.
+    fn copy_chunk(&mut self, from: &Fixture, rest: u64) -> bool {
+        let Some(chunk) = self.copied.next_chunk(&from.log.stable_ranges(), rest) else {
             return false;
         };
         let bytes = from.disk.read(&Request {
-            file: piece.file,
+            file: chunk.file,
             mark: None,
-            at: piece.at,
-            len: piece.len as usize,
+            at: chunk.at,
+            len: chunk.len as usize,
         });
-        self.put(piece.file, piece.at, &bytes);
-        self.copied.has_copied(piece, bytes.len() as u64);
+        self.put(chunk.file, chunk.at, &bytes);
+        self.copied.has_copied(chunk, bytes.len() as u64);
         true
     }
 
@@ -48,7 +48,7 @@ impl Copying {
         copy.extend_from_slice(bytes);
     }
 
-    /// Copies the rest. Gives how many bytes that were.
+    /// Copies the remainder and returns its size in bytes.
     fn finish(&mut self, from: &Fixture) -> usize {
         let listed = from.disk.list();
         let mut copied = 0;
@@ -57,14 +57,14 @@ impl Copying {
             self.put(file, at, bytes);
             copied += bytes.len();
         }
-        for file in gone(&self.list(), &listed) {
+        for file in obsolete_files(&self.list(), &listed) {
             self.files.remove(&file.to_string());
         }
         copied
     }
 
-    /// The rest was copied, and appends did not wait for that.
-    fn be_late(&mut self, from: &Fixture) {
+    /// Simulates a final copy that timed out, after which appends resumed.
+    fn time_out_final_copy(&mut self, from: &Fixture) {
         self.finish(from);
         let listed = self.list();
         for file in self.copied.keep_whole(&listed) {
@@ -80,7 +80,7 @@ impl Copying {
         listed.collect()
     }
 
-    /// The copy and the folder are the same.
+    /// Asserts that the copy equals the source.
     fn check(&self, from: &Fixture) {
         let listed = from.disk.list().into_iter().map(|listed| listed.name);
         let names: Vec<String> = listed.collect();
@@ -93,11 +93,11 @@ impl Copying {
 }
 
 #[test]
-fn little_is_left_for_the_moment_in_which_nothing_is_written() {
+fn little_remains_to_copy_while_writes_are_paused() {
     let mut fixture = filled(9);
     let mut copying = Copying::default();
     let written = fixture.log.size();
-    while copying.go_on(&fixture, 0) {}
+    while copying.copy_chunk(&fixture, 0) {}
     let (bytes, upto) = copying.copied.progress(&fixture.log);
     assert_eq!((bytes, upto), (written, fixture.log.log_end()));
     fixture.append_later();
@@ -110,10 +110,10 @@ fn little_is_left_for_the_moment_in_which_nothing_is_written() {
 }
 
 #[test]
-fn what_was_begun_to_be_copied_of_a_file_that_is_gone_since_is_not_left_in_the_copy() {
+fn partial_copy_of_a_deleted_file_is_removed() {
     let mut fixture = filled(3);
     let mut copying = Copying::default();
-    // The disk failed behind these bytes, and retention came before the next attempt.
+    // The copy failed after these bytes, and retention deleted the file before the retry.
     copying.put(FileName::Log(0), 0, b"the first");
     fixture.disk.remove(&FileName::Log(0).to_string());
     copying.finish(&fixture);
@@ -124,7 +124,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_copy_made_beside_appends_failures_and_retention_is_the_logs_folder(
+    fn copy_equals_the_source_despite_appends_failures_and_retention(
         ops in prop::collection::vec(
             (op(), 0..4usize, 0..600u64, prop::bool::weighted(0.1)),
             1..60,
@@ -132,17 +132,17 @@ proptest! {
     ) {
         let mut run = Run::new();
         let mut copying = Copying::default();
-        for (op, pieces, rest, is_late) in ops {
-            // Who cuts a log or opens it anew gives its files up: the copy begins anew, too.
+        for (op, chunks, rest, is_late) in ops {
+            // A truncation or reopen releases the files, so the copy restarts.
             if matches!(op, Op::Truncate { .. } | Op::Restart | Op::LosePower { .. }) {
                 copying = Copying::default();
             }
             run.step(op);
-            for _ in 0..pieces {
-                copying.go_on(&run.fixture, rest);
+            for _ in 0..chunks {
+                copying.copy_chunk(&run.fixture, rest);
             }
             if is_late {
-                copying.be_late(&run.fixture);
+                copying.time_out_final_copy(&run.fixture);
             }
         }
         run.mark_written();

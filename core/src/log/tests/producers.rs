@@ -1,4 +1,4 @@
-//! Idempotent producers: sequence numbers, epochs, and batches that are sent again.
+//! Idempotent producers: sequence numbers, epochs and duplicates.
 
 use alloc::vec::Vec;
 
@@ -28,7 +28,7 @@ fn send(fixture: &mut Fixture, batch: TestBatch) -> Result<Appended, AppendError
     appended
 }
 
-fn refused(fixture: &mut Fixture, batch: TestBatch) -> ProducerError {
+fn rejected(fixture: &mut Fixture, batch: TestBatch) -> ProducerError {
     match send(fixture, batch) {
         Err(AppendError::Producer(error)) => error,
         other => panic!("{other:?}"),
@@ -36,7 +36,7 @@ fn refused(fixture: &mut Fixture, batch: TestBatch) -> ProducerError {
 }
 
 #[test]
-fn sequence_numbers_go_round_within_a_batch_and_between_batches() {
+fn sequence_numbers_wrap_within_and_between_batches() {
     for (first, count, next) in [
         (i32::MAX - 1, 4, 2),
         (i32::MAX - 1, 2, 0),
@@ -52,7 +52,7 @@ fn sequence_numbers_go_round_within_a_batch_and_between_batches() {
         assert!(again.duplicate && again.last_offset == i64::from(count) - 1);
         let gap = next.wrapping_add(1) & i32::MAX;
         assert!(matches!(
-            refused(&mut fixture, of(0, gap, 1)),
+            rejected(&mut fixture, of(0, gap, 1)),
             ProducerError::OutOfOrderSequence { got, .. } if got == gap
         ));
         let appended = send(&mut fixture, of(0, next, 2)).unwrap();
@@ -65,7 +65,7 @@ fn sequence_numbers_go_round_within_a_batch_and_between_batches() {
 }
 
 #[test]
-fn each_of_the_last_five_batches_is_answered_again_and_the_sixth_is_out_of_order() {
+fn last_five_batches_are_duplicates_and_the_sixth_is_out_of_order() {
     let mut fixture = Fixture::new(small_config());
     for at in 0..6 {
         send(&mut fixture, of(0, at * 2, 2)).unwrap();
@@ -80,16 +80,16 @@ fn each_of_the_last_five_batches_is_answered_again_and_the_sixth_is_out_of_order
         );
     }
     assert!(matches!(
-        refused(&mut fixture, of(0, 0, 2)),
+        rejected(&mut fixture, of(0, 0, 2)),
         ProducerError::OutOfOrderSequence {
             last: 11,
             got: 0,
             ..
         }
     ));
-    // The same beginning with another end is no repeat.
+    // The same base sequence with a different last sequence is not a duplicate.
     assert!(matches!(
-        refused(&mut fixture, of(0, 10, 1)),
+        rejected(&mut fixture, of(0, 10, 1)),
         ProducerError::OutOfOrderSequence { .. }
     ));
     assert_eq!(fixture.log.log_end(), end);
@@ -97,7 +97,7 @@ fn each_of_the_last_five_batches_is_answered_again_and_the_sixth_is_out_of_order
 }
 
 #[test]
-fn after_a_clean_restart_each_of_the_last_five_batches_is_known_as_a_repeat_and_no_older_one() {
+fn last_five_batches_are_duplicates_after_a_clean_restart() {
     let mut fixture = Fixture::new(small_config());
     for at in 0..6 {
         send(&mut fixture, of(0, at, 1)).unwrap();
@@ -109,7 +109,7 @@ fn after_a_clean_restart_each_of_the_last_five_batches_is_known_as_a_repeat_and_
         assert!(send(&mut fixture, of(0, at, 1)).unwrap().duplicate, "{at}");
     }
     assert!(matches!(
-        refused(&mut fixture, of(0, 0, 1)),
+        rejected(&mut fixture, of(0, 0, 1)),
         ProducerError::OutOfOrderSequence { .. }
     ));
     assert!(!send(&mut fixture, of(0, 6, 1)).unwrap().duplicate);
@@ -120,7 +120,7 @@ fn a_new_producer_epoch_begins_at_zero_and_fences_the_old_one() {
     let mut fixture = Fixture::new(small_config());
     send(&mut fixture, of(0, 0, 3)).unwrap();
     assert!(matches!(
-        refused(&mut fixture, of(1, 3, 1)),
+        rejected(&mut fixture, of(1, 3, 1)),
         ProducerError::OutOfOrderSequence {
             last: 2,
             got: 3,
@@ -129,16 +129,16 @@ fn a_new_producer_epoch_begins_at_zero_and_fences_the_old_one() {
     ));
     send(&mut fixture, of(1, 0, 2)).unwrap();
     assert!(matches!(
-        refused(&mut fixture, of(0, 3, 1)),
+        rejected(&mut fixture, of(0, 3, 1)),
         ProducerError::InvalidProducerEpoch {
             current: 1,
             got: 0,
             ..
         }
     ));
-    // A repeat of the old epoch's is fenced too.
+    // A duplicate from the old epoch is fenced too.
     assert!(matches!(
-        refused(&mut fixture, of(0, 0, 3)),
+        rejected(&mut fixture, of(0, 0, 3)),
         ProducerError::InvalidProducerEpoch { .. }
     ));
     assert!(send(&mut fixture, of(1, 0, 2)).unwrap().duplicate);
@@ -146,7 +146,7 @@ fn a_new_producer_epoch_begins_at_zero_and_fences_the_old_one() {
     fixture.check();
 }
 
-/// What a follower fetched, at these offsets and leader epochs.
+/// Fetched batches, each given as `(base offset, record count, leader epoch)`.
 fn fetched(list: &[(i64, i32, i32)]) -> (Batches, Vec<Bytes>) {
     let built: Vec<Bytes> = list
         .iter()
@@ -167,7 +167,7 @@ fn fetched(list: &[(i64, i32, i32)]) -> (Batches, Vec<Bytes>) {
 }
 
 #[test]
-fn several_batches_in_one_append_of_a_follower_roll_and_bump_epochs_where_they_should() {
+fn multi_batch_follower_append_rolls_segments_and_assigns_epochs() {
     let mut fixture = Fixture::new(small_config());
     let list = [
         (0, 2, 0),
@@ -205,13 +205,13 @@ fn several_batches_in_one_append_of_a_follower_roll_and_bump_epochs_where_they_s
 }
 
 #[test]
-fn a_followers_append_whose_third_batch_goes_back_changes_nothing() {
+fn follower_append_with_decreasing_offsets_changes_nothing() {
     let mut fixture = Fixture::new(small_config());
     let (batches, built) = fetched(&[(0, 2, 0)]);
-    let how = Append::Follower;
+    let mode = Append::Follower;
     fixture
         .log
-        .append(fixture.now, &batches, how, &mut fixture.pending)
+        .append(fixture.now, &batches, mode, &mut fixture.pending)
         .unwrap();
     fixture.model = built;
     fixture.write();
@@ -219,7 +219,7 @@ fn a_followers_append_whose_third_batch_goes_back_changes_nothing() {
     let (batches, _) = fetched(&[(2, 2, 1), (4, 2, 1), (3, 1, 1)]);
     let error = fixture
         .log
-        .append(fixture.now, &batches, how, &mut fixture.pending);
+        .append(fixture.now, &batches, mode, &mut fixture.pending);
     assert!(matches!(
         error,
         Err(AppendError::OffsetNotRising { log_end: 6, got: 3 })
@@ -233,7 +233,7 @@ fn a_followers_append_whose_third_batch_goes_back_changes_nothing() {
 }
 
 #[test]
-fn a_producer_that_writes_times_of_long_ago_is_remembered_for_as_long_as_any_other() {
+fn producer_with_old_timestamps_does_not_expire_early() {
     let mut fixture = Fixture::new(small_config());
     fixture.now = Timestamp(1_000_000_000);
     let old = TestBatch {
@@ -243,7 +243,7 @@ fn a_producer_that_writes_times_of_long_ago_is_remembered_for_as_long_as_any_oth
     send(&mut fixture, old).unwrap();
     fixture.log.expire_producers(fixture.now);
     assert!(send(&mut fixture, old).unwrap().duplicate);
-    // With the producers from the log, and from a snapshot.
+    // Producer state is recovered first by replay, then from a snapshot.
     for clean in [false, true] {
         if clean {
             fixture.log.close(&mut fixture.pending);

@@ -1,4 +1,4 @@
-//! What opening a directory does with each kind of damage.
+//! Recovery from each kind of corruption.
 
 use alloc::{format, string::ToString as _, vec, vec::Vec};
 
@@ -11,12 +11,12 @@ use super::{
 use crate::{
     batch::Origin,
     log::{
-        Cut, FileName, LogConfig, Mark, Recovered, RecoveryError,
+        Cut, FileName, FileSuffix, LogConfig, Recovered, RecoveryError,
         read::{Damage, trim},
     },
 };
 
-/// A log of plain and idempotent batches in several segments, all of it written and synced.
+/// A synced log of idempotent batches in several segments.
 pub(super) fn filled(batches: i32) -> Fixture {
     let mut fixture = Fixture::new(LogConfig {
         snapshot_interval_bytes: u64::MAX,
@@ -44,7 +44,7 @@ pub(super) fn append(fixture: &mut Fixture, batches: i32) {
     }
 }
 
-/// Opens after a crash, and makes the model agree with the end it gives.
+/// Recovers the log, trims the model to the recovered end offset, and checks both.
 pub(super) fn reopen(fixture: &mut Fixture, recovery_point: i64, clean: bool) -> Opened {
     let start = fixture.log.log_start();
     let recovered = fixture.recover(recovery_point, start, clean).unwrap();
@@ -66,7 +66,7 @@ pub(super) fn reopen(fixture: &mut Fixture, recovery_point: i64, clean: bool) ->
     }
 }
 
-/// What opening reported.
+/// The statistics of a recovery.
 pub(super) struct Opened {
     pub(super) cut: Option<Cut>,
     pub(super) indexes_rebuilt: usize,
@@ -77,7 +77,7 @@ pub(super) fn active_name(fixture: &Fixture) -> alloc::string::String {
 }
 
 #[test]
-fn damage_below_the_recovery_point_refuses_the_partition_wherever_it_lies() {
+fn corruption_anywhere_below_the_recovery_point_fails_recovery() {
     let whole = filled(11);
     let (name, end) = (active_name(&whole), whole.log.log_end());
     let (segment, len) = (whole.log.active().base, whole.disk.bytes(&name).len());
@@ -91,12 +91,12 @@ fn damage_below_the_recovery_point_refuses_the_partition_wherever_it_lies() {
             recovery_point,
         }) = fixture.recover(end, 0, false)
         else {
-            panic!("byte {at} was flipped, nothing was noticed");
+            panic!("byte {at} was flipped, but recovery did not report it");
         };
         assert_eq!((damaged.segment, recovery_point), (segment, end));
-        // No checksum covers a base offset: that shows at the next batch.
+        // No checksum covers a base offset, so its corruption is detected at the next batch.
         assert!(damaged.position <= at as u64 + 190);
-        assert_eq!(fixture.disk.bytes(&name), before, "nothing was cut");
+        assert_eq!(fixture.disk.bytes(&name), before, "nothing is truncated");
     }
     let mut fixture = filled(11);
     fixture.disk.bytes_mut(&name).truncate(len - 20);
@@ -108,7 +108,7 @@ fn damage_below_the_recovery_point_refuses_the_partition_wherever_it_lies() {
 }
 
 #[test]
-fn a_last_offset_that_rotted_beyond_its_segment_is_damage_to_a_reader_and_no_silence() {
+fn read_reports_a_last_offset_corrupted_beyond_its_segment() {
     for active in [true, false] {
         let mut fixture = filled(11);
         let base = match active {
@@ -122,7 +122,7 @@ fn a_last_offset_that_rotted_beyond_its_segment_is_damage_to_a_reader_and_no_sil
             .unwrap()
             .unwrap();
         let name = FileName::Log(base).to_string();
-        // The first of the four bytes of the last offset's distance to the first one.
+        // The first byte of `lastOffsetDelta`.
         fixture.disk.bytes_mut(&name)[23] ^= 0x40;
         let bytes = Bytes::copy_from_slice(fixture.disk.bytes(&name));
         let damaged = trim(&bytes, 0, &plan).unwrap_err();
@@ -131,7 +131,7 @@ fn a_last_offset_that_rotted_beyond_its_segment_is_damage_to_a_reader_and_no_sil
 }
 
 #[test]
-fn a_log_cut_between_batches_or_without_its_last_segment_below_the_recovery_point_is_refused() {
+fn log_that_ends_below_the_recovery_point_fails_recovery() {
     for clean in [true, false] {
         for segment_lost in [true, false] {
             let mut fixture = filled(11);
@@ -153,10 +153,10 @@ fn a_log_cut_between_batches_or_without_its_last_segment_below_the_recovery_poin
                 recovery_point,
             }) = fixture.recover(end, 0, clean)
             else {
-                panic!("clean {clean}, segment lost {segment_lost}: nothing was noticed");
+                panic!("clean {clean}, segment lost {segment_lost}: not detected");
             };
             assert_eq!((log_end, recovery_point), (ends, end));
-            // What is left is untouched, and is served when it is asked for as it is.
+            // The remaining files are untouched, and open with a lower recovery point.
             let recovered = fixture.recover(ends, 0, false).unwrap();
             assert_eq!(recovered.log.log_end(), ends);
         }
@@ -164,7 +164,7 @@ fn a_log_cut_between_batches_or_without_its_last_segment_below_the_recovery_poin
 }
 
 #[test]
-fn a_log_that_ends_below_its_start_begins_anew_there_and_says_what_it_lost() {
+fn log_that_ends_below_its_start_offset_restarts_and_reports_the_loss() {
     for (batches, loses) in [(11, true), (0, false)] {
         let mut fixture = filled(batches);
         let end = fixture.log.log_end();
@@ -176,7 +176,7 @@ fn a_log_that_ends_below_its_start_begins_anew_there_and_says_what_it_lost() {
 }
 
 #[test]
-fn a_torn_tail_is_cut_once_with_one_report() {
+fn torn_tail_is_truncated_and_reported_once() {
     for torn in [1, 12, 30, 60, 61, 100] {
         let mut fixture = filled(9);
         let durable = fixture.log.log_end();
@@ -199,7 +199,7 @@ fn a_torn_tail_is_cut_once_with_one_report() {
 }
 
 #[test]
-fn what_a_failed_sync_left_in_the_page_cache_alone_is_durable_once_it_is_recovered() {
+fn recovery_persists_pages_that_a_failed_sync_skipped() {
     for batches in [1, 3, 9] {
         let mut fixture = filled(5);
         let durable = fixture.log.log_end();
@@ -215,10 +215,10 @@ fn what_a_failed_sync_left_in_the_page_cache_alone_is_durable_once_it_is_recover
 }
 
 #[test]
-fn the_indexes_that_recovery_builds_outlive_a_loss_of_power_right_behind_it() {
+fn rebuilt_indexes_survive_an_immediate_power_loss() {
     let mut fixture = filled(2);
     let durable = fixture.log.log_end();
-    // The segments are sealed, and their indexes are in the page cache alone.
+    // The sealed segments' indexes exist only in the page cache.
     fixture.disk.fails = true;
     append(&mut fixture, 12);
     fixture.disk.fails = false;
@@ -236,13 +236,13 @@ fn the_indexes_that_recovery_builds_outlive_a_loss_of_power_right_behind_it() {
     let built = contents(&fixture);
     assert!(built.iter().filter(|index| !index.is_empty()).count() > 2);
     fixture.disk.lose_power(|_| 0);
-    // The recovery point lies behind the sealed segments now: nobody reads them again.
+    // The recovery point is now after the sealed segments, so recovery does not scan them again.
     assert!(reopen(&mut fixture, end, false).cut.is_none());
     assert!(contents(&fixture) == built);
 }
 
 #[test]
-fn a_batch_above_the_recovery_point_of_which_only_the_base_offset_is_torn_is_cut() {
+fn batch_with_a_torn_base_offset_above_the_recovery_point_is_truncated() {
     let mut fixture = filled(9);
     let durable = fixture.log.log_end();
     append(&mut fixture, 1);
@@ -257,7 +257,7 @@ fn a_batch_above_the_recovery_point_of_which_only_the_base_offset_is_torn_is_cut
 }
 
 #[test]
-fn a_flipped_bit_above_the_recovery_point_cuts_there_and_takes_later_segments() {
+fn flipped_bit_above_the_recovery_point_truncates_and_drops_later_segments() {
     let mut fixture = filled(2);
     let durable = fixture.log.log_end();
     append(&mut fixture, 12);
@@ -287,10 +287,10 @@ fn a_flipped_bit_above_the_recovery_point_cuts_there_and_takes_later_segments() 
     );
 }
 
-/// Breaks an index file: what it is called, how, and whether that can be seen on a clean open.
-type Break = (&'static str, fn(&mut Vec<u8>));
+/// A description and a function that corrupts an index file.
+type Corruption = (&'static str, fn(&mut Vec<u8>));
 
-const BREAKS: [Break; 3] = [
+const CORRUPTIONS: [Corruption; 3] = [
     ("odd length", |file| file.push(7)),
     ("a preallocated tail of zeros", |file| file.resize(1200, 0)),
     ("only zeros", |file| {
@@ -300,9 +300,9 @@ const BREAKS: [Break; 3] = [
 ];
 
 #[test]
-fn an_unsound_index_of_any_segment_is_rebuilt_after_a_crash_and_after_a_clean_stop() {
+fn invalid_index_is_rebuilt_after_a_crash_or_a_clean_shutdown() {
     for clean in [true, false] {
-        for (what, spoil) in BREAKS {
+        for (what, corrupt) in CORRUPTIONS {
             for at in 0..3 {
                 for kind in [FileName::OffsetIndex, FileName::TimeIndex] {
                     let mut fixture = filled(11);
@@ -311,15 +311,15 @@ fn an_unsound_index_of_any_segment_is_rebuilt_after_a_crash_and_after_a_clean_st
                     fixture.write();
                     let base = fixture.log.segments().nth(at).unwrap().base;
                     let name = kind(base).to_string();
-                    let sound = fixture.disk.bytes(&name).to_vec();
-                    assert!(!sound.is_empty(), "{name}");
-                    spoil(fixture.disk.bytes_mut(&name));
+                    let intact = fixture.disk.bytes(&name).to_vec();
+                    assert!(!intact.is_empty(), "{name}");
+                    corrupt(fixture.disk.bytes_mut(&name));
                     let end = fixture.log.log_end();
                     let recovered = reopen(&mut fixture, end, clean);
                     assert_eq!(fixture.log.log_end(), end);
                     assert_eq!(
                         fixture.disk.bytes(&name),
-                        sound,
+                        intact,
                         "{what} in {name}, {clean}"
                     );
                     assert!(recovered.indexes_rebuilt >= 1 && recovered.cut.is_none());
@@ -339,30 +339,30 @@ fn a_missing_index_of_any_segment_is_rebuilt() {
                 fixture.write();
                 let base = fixture.log.segments().nth(at).unwrap().base;
                 let name = kind(base).to_string();
-                let sound = fixture.disk.bytes(&name).to_vec();
+                let intact = fixture.disk.bytes(&name).to_vec();
                 fixture.disk.remove(&name);
                 let end = fixture.log.log_end();
                 reopen(&mut fixture, end, clean);
-                assert_eq!(fixture.disk.bytes(&name), sound, "{name} {clean}");
+                assert_eq!(fixture.disk.bytes(&name), intact, "{name} {clean}");
             }
         }
     }
 }
 
 #[test]
-fn a_truncated_offset_index_of_the_active_segment_is_whole_after_a_crash() {
+fn crash_recovery_restores_a_truncated_active_offset_index() {
     let mut fixture = filled(11);
     let end = fixture.log.log_end();
     let name = FileName::OffsetIndex(fixture.log.active().base).to_string();
-    let sound = fixture.disk.bytes(&name).to_vec();
-    assert!(sound.len() >= 8);
-    fixture.disk.bytes_mut(&name).truncate(sound.len() - 8);
+    let intact = fixture.disk.bytes(&name).to_vec();
+    assert!(intact.len() >= 8);
+    fixture.disk.bytes_mut(&name).truncate(intact.len() - 8);
     reopen(&mut fixture, end, false);
-    assert_eq!(fixture.disk.bytes(&name), sound);
+    assert_eq!(fixture.disk.bytes(&name), intact);
 }
 
 #[test]
-fn the_indexes_of_a_segment_that_lost_its_records_with_the_power_are_emptied() {
+fn indexes_are_emptied_when_a_power_loss_empties_their_segment() {
     let mut fixture = filled(11);
     let base = fixture.log.active().base;
     let indexes = [FileName::OffsetIndex(base), FileName::TimeIndex(base)].map(|it| it.to_string());
@@ -391,7 +391,7 @@ fn a_bad_index_over_a_damaged_segment_below_the_recovery_point_is_an_error() {
 #[test]
 fn corrupt_and_missing_producer_snapshots_fall_back_to_older_ones_and_to_the_log() {
     for clean in [true, false] {
-        for spoiled in 0..4 {
+        for corrupted in 0..4 {
             for remove in [true, false] {
                 let mut fixture = filled(11);
                 fixture.log.close(&mut fixture.pending);
@@ -399,7 +399,7 @@ fn corrupt_and_missing_producer_snapshots_fall_back_to_older_ones_and_to_the_log
                 let names = fixture.disk.list().into_iter().map(|file| file.name);
                 let snapshots: Vec<_> = names.filter(|name| name.ends_with(".snapshot")).collect();
                 assert_eq!(snapshots.len(), 3, "{snapshots:?}");
-                for name in snapshots.iter().rev().take(spoiled) {
+                for name in snapshots.iter().rev().take(corrupted) {
                     if remove {
                         fixture.disk.remove(name);
                     } else {
@@ -419,19 +419,19 @@ fn corrupt_and_missing_producer_snapshots_fall_back_to_older_ones_and_to_the_log
 fn deleted_cleaned_and_unfinished_files_and_indexes_without_a_log_are_removed() {
     let mut fixture = filled(11);
     let junk = [
-        FileName::Log(0).marked(Mark::Deleted),
-        FileName::OffsetIndex(4).marked(Mark::Deleted),
-        FileName::ProducerSnapshot(4).marked(Mark::Deleted),
-        FileName::Log(0).marked(Mark::Cleaned),
-        FileName::TimeIndex(0).marked(Mark::Cleaned),
-        FileName::OffsetIndex(0).marked(Mark::Unfinished),
+        FileName::Log(0).with_suffix(FileSuffix::Deleted),
+        FileName::OffsetIndex(4).with_suffix(FileSuffix::Deleted),
+        FileName::ProducerSnapshot(4).with_suffix(FileSuffix::Deleted),
+        FileName::Log(0).with_suffix(FileSuffix::Cleaned),
+        FileName::TimeIndex(0).with_suffix(FileSuffix::Cleaned),
+        FileName::OffsetIndex(0).with_suffix(FileSuffix::Unfinished),
         FileName::OffsetIndex(777).to_string(),
         FileName::TxnIndex(777).to_string(),
     ];
     for name in &junk {
         *fixture.disk.bytes_mut(name) = vec![1, 2, 3];
     }
-    *fixture.disk.bytes_mut("somebody.else") = vec![9];
+    *fixture.disk.bytes_mut("foreign.file") = vec![9];
     let end = fixture.log.log_end();
     reopen(&mut fixture, end, false);
     let left: Vec<_> = fixture
@@ -441,11 +441,15 @@ fn deleted_cleaned_and_unfinished_files_and_indexes_without_a_log_are_removed() 
         .map(|file| file.name)
         .collect();
     assert!(junk.iter().all(|name| !left.contains(name)), "{left:?}");
-    assert!(left.iter().any(|name| name == "somebody.else"));
+    assert!(left.iter().any(|name| name == "foreign.file"));
 }
 
-/// Copies a segment's files under a mark.
-fn mark_copy(fixture: &mut Fixture, base: i64, mark: Mark) -> Vec<alloc::string::String> {
+/// Copies a segment's files to names with the suffix `mark`.
+fn copy_with_suffix(
+    fixture: &mut Fixture,
+    base: i64,
+    mark: FileSuffix,
+) -> Vec<alloc::string::String> {
     let files = [
         FileName::Log(base),
         FileName::OffsetIndex(base),
@@ -455,24 +459,24 @@ fn mark_copy(fixture: &mut Fixture, base: i64, mark: Mark) -> Vec<alloc::string:
         .into_iter()
         .map(|file| {
             let contents = fixture.disk.bytes(&file.to_string()).to_vec();
-            *fixture.disk.bytes_mut(&file.marked(mark)) = contents;
-            file.marked(mark)
+            *fixture.disk.bytes_mut(&file.with_suffix(mark)) = contents;
+            file.with_suffix(mark)
         })
         .collect()
 }
 
 #[test]
-fn swap_files_take_the_place_of_the_segments_they_span() {
+fn swap_files_replace_the_segments_they_span() {
     let mut fixture = filled(11);
     let bases: Vec<_> = fixture.log.segments().map(|segment| segment.base).collect();
-    // A cleaning joined the first two segments into one, and stopped before any was renamed.
+    // The cleaner merged the first two segments, and crashed before the final renames.
     let second = fixture
         .disk
         .bytes(&FileName::Log(bases[1]).to_string())
         .to_vec();
-    let swaps = mark_copy(&mut fixture, 0, Mark::Swap);
+    let swaps = copy_with_suffix(&mut fixture, 0, FileSuffix::Swap);
     fixture.disk.bytes_mut(&swaps[0]).extend(second);
-    // Its indexes did not make it: they are built anew.
+    // The swap file's indexes were lost, so recovery rebuilds them.
     fixture.disk.remove(&swaps[1]);
     fixture.disk.remove(&swaps[2]);
     let end = fixture.log.log_end();
@@ -492,8 +496,8 @@ fn swap_files_take_the_place_of_the_segments_they_span() {
 #[test]
 fn swap_files_above_a_cleaned_file_are_not_complete_and_are_removed() {
     let mut fixture = filled(11);
-    mark_copy(&mut fixture, 0, Mark::Cleaned);
-    let swaps = mark_copy(&mut fixture, 0, Mark::Swap);
+    copy_with_suffix(&mut fixture, 0, FileSuffix::Cleaned);
+    let swaps = copy_with_suffix(&mut fixture, 0, FileSuffix::Swap);
     fixture.disk.bytes_mut(&swaps[0]).truncate(10);
     let end = fixture.log.log_end();
     reopen(&mut fixture, end, true);
@@ -504,15 +508,15 @@ fn swap_files_above_a_cleaned_file_are_not_complete_and_are_removed() {
         .into_iter()
         .map(|file| file.name)
         .collect();
-    let marked =
+    let has_suffix =
         |name: &&alloc::string::String| name.ends_with(".swap") || name.ends_with(".cleaned");
-    assert_eq!(left.iter().filter(marked).count(), 0, "{left:?}");
+    assert_eq!(left.iter().filter(has_suffix).count(), 0, "{left:?}");
 }
 
 #[test]
-fn a_damaged_swap_file_refuses_the_partition_and_changes_nothing() {
+fn corrupt_swap_file_fails_recovery_and_changes_nothing() {
     let mut fixture = filled(11);
-    let swaps = mark_copy(&mut fixture, 0, Mark::Swap);
+    let swaps = copy_with_suffix(&mut fixture, 0, FileSuffix::Swap);
     fixture.disk.bytes_mut(&swaps[0])[90] ^= 1;
     let before = fixture.disk.clone();
     let end = fixture.log.log_end();
@@ -553,7 +557,7 @@ fn a_log_start_within_a_batch_survives_reads_and_restarts() {
 }
 
 #[test]
-fn a_log_that_begins_anew_has_no_producers_of_the_one_before() {
+fn restarted_log_has_no_producer_state() {
     let mut fixture = filled(11);
     let start = fixture.log.log_end() + 100;
     for _ in 0..2 {

@@ -1,4 +1,4 @@
-//! What retention lets go of.
+//! Which segments retention deletes.
 
 use alloc::{string::ToString as _, vec::Vec};
 
@@ -6,7 +6,7 @@ use super::fixture::{filled, small_config};
 use crate::{log::Segment, time::Duration};
 
 #[test]
-fn what_lies_above_the_high_watermark_takes_nobodys_place() {
+fn size_retention_ignores_bytes_above_the_high_watermark() {
     let mut fixture = filled(6);
     let starts: Vec<i64> = fixture.log.segments().map(Segment::base_offset).collect();
     let sizes: Vec<u64> = fixture.log.segments().map(Segment::size).collect();
@@ -17,7 +17,7 @@ fn what_lies_above_the_high_watermark_takes_nobodys_place() {
         let retained = fixture.log.retain(fixture.now, upto, &mut fixture.pending);
         (retained.segments, fixture.log.log_start())
     };
-    // A kill may take all that lies there.
+    // A crash may lose everything above the high watermark.
     assert_eq!(retain(starts[3]), (0, 0));
     assert_eq!(retain(starts[4] - 1), (0, 0));
     assert_eq!(retain(starts[4]), (1, starts[1]));
@@ -25,14 +25,14 @@ fn what_lies_above_the_high_watermark_takes_nobodys_place() {
 }
 
 #[test]
-fn a_segment_that_goes_for_its_age_counts_against_the_excess_of_size() {
+fn segment_deleted_by_age_reduces_the_excess_size() {
     let mut fixture = filled(4);
     let sizes: Vec<u64> = fixture.log.segments().map(Segment::size).collect();
     let oldest = fixture.log.segments().next().unwrap().largest_timestamp();
     let mut config = small_config();
     let age = (fixture.now.0 - oldest - 1).cast_unsigned();
     config.retention_ms = Some(Duration::from_millis(age));
-    // Without the oldest one the log is as large as it may be.
+    // Without the oldest segment, the log is exactly at the size limit.
     config.retention_bytes = Some(sizes[1..].iter().sum());
     fixture.log.set_config(config);
     let end = fixture.log.log_end();
@@ -42,11 +42,11 @@ fn a_segment_that_goes_for_its_age_counts_against_the_excess_of_size() {
 }
 
 #[test]
-fn an_empty_segment_before_others_keeps_none_of_them() {
+fn empty_first_segment_does_not_block_retention() {
     let mut fixture = filled(5);
     fixture.log.close(&mut fixture.pending);
     fixture.write();
-    // Kafka's cleaner leaves such.
+    // Kafka's cleaner leaves empty segments like this one.
     let files = fixture.log.segments().next().map(Segment::files).unwrap();
     for file in &files[..3] {
         fixture.disk.bytes_mut(&file.to_string()).clear();

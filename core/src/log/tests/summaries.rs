@@ -1,4 +1,4 @@
-//! What the file of summaries saves, and that nothing false in it is believed.
+//! The summary file avoids index reads, and stale entries are never used.
 
 use alloc::{string::ToString as _, vec::Vec};
 
@@ -11,7 +11,7 @@ use crate::{
     log::{Effect, FileName, Segment, summary},
 };
 
-/// A log with so many batches of one size in small segments, each a millisecond after the other.
+/// A log of small segments with equal-sized batches, one millisecond apart.
 fn filled(batches: i64) -> Fixture {
     let mut fixture = Fixture::new(small_config());
     append(&mut fixture, batches, 1);
@@ -36,7 +36,7 @@ fn stop(fixture: &mut Fixture) {
     fixture.write();
 }
 
-/// Starts anew after a clean stop; says how many reads that took.
+/// Reopens the log after a clean shutdown and returns the number of reads.
 fn start(fixture: &mut Fixture) -> usize {
     let end = fixture.log.log_end();
     let recovered = fixture.recover(end, 0, true).unwrap();
@@ -56,7 +56,7 @@ fn entries(fixture: &Fixture) -> usize {
 }
 
 #[test]
-fn a_start_reads_no_more_of_a_hundred_segments_than_of_five() {
+fn number_of_startup_reads_is_independent_of_the_segment_count() {
     for batches in [20, 400] {
         let mut fixture = filled(batches);
         let before = largest(&fixture);
@@ -69,7 +69,7 @@ fn a_start_reads_no_more_of_a_hundred_segments_than_of_five() {
 }
 
 #[test]
-fn without_the_file_the_indexes_are_read_and_the_next_clean_stop_writes_it_anew() {
+fn missing_summary_file_falls_back_to_indexes_and_is_rewritten_on_close() {
     let mut fixture = filled(60);
     let (before, sealed) = (largest(&fixture), fixture.log.segments().len() - 1);
     stop(&mut fixture);
@@ -85,13 +85,13 @@ fn without_the_file_the_indexes_are_read_and_the_next_clean_stop_writes_it_anew(
 }
 
 #[test]
-fn a_segment_that_is_cut_and_grows_to_the_same_length_has_nothing_of_its_old_summary() {
+fn truncated_segment_that_regrows_to_the_same_length_drops_its_old_summary() {
     for power_fails in [false, true] {
         let mut fixture = filled(60);
         let lengths =
             |fixture: &Fixture| -> Vec<_> { fixture.log.segments().map(Segment::size).collect() };
         let before = lengths(&fixture);
-        // What the file says by now is there for good, unless it is taken back for good.
+        // Make the current entries durable, so that only a synced truncation removes them.
         fixture.disk.perform(&Effect::Sync(FileName::Summaries));
         fixture.truncate(20);
         append(&mut fixture, 40, 1000);
@@ -99,7 +99,7 @@ fn a_segment_that_is_cut_and_grows_to_the_same_length_has_nothing_of_its_old_sum
         let late = largest(&fixture);
         if power_fails {
             fixture.sync();
-            // The new entries are gone with the power, as all that was not synced.
+            // The power loss drops the new entries, which were not synced.
             fixture.disk.lose_power(|_| 0);
             let recovered = fixture.recover(fixture.log.log_end(), 0, false).unwrap();
             fixture.log = recovered.log;

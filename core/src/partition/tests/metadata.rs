@@ -1,16 +1,16 @@
-//! The log of the metadata: a majority settles it, and a snapshot holds what lies before it (KIP-630).
+//! The metadata log: majority commit, and snapshots below the log start offset (KIP-630).
 
 use super::{
     super::*,
-    world::{Told, World},
+    world::{AssignedRole, World},
 };
 use crate::replication::Policy;
 
-fn node(me: i32, told: Told, epoch: i32) -> World {
+fn node(me: i32, role: AssignedRole, epoch: i32) -> World {
     let mut node = World::empty(me, FlushPolicy::Synced);
     node.config.policy = Policy::Majority;
-    (node.told, node.epoch) = (told, epoch - 1);
-    // Opens it anew, under its policy.
+    (node.role, node.epoch) = (role, epoch - 1);
+    // Reopen the partition so that the policy applies.
     node.crash(0);
     node
 }
@@ -21,8 +21,8 @@ fn write(node: &mut World, records: usize) {
 }
 
 #[test]
-fn whose_log_parted_before_the_leaders_begins_needs_the_snapshot_although_its_end_lies_in_it() {
-    let mut leader = node(1, Told::Alone, 3);
+fn follower_that_diverged_below_the_log_start_needs_a_snapshot() {
+    let mut leader = node(1, AssignedRole::Alone, 3);
     write(&mut leader, 5);
     let fetch = |leader: &World, offset, epoch| {
         leader.partition.fetch(&FetchQuery {
@@ -35,16 +35,16 @@ fn whose_log_parted_before_the_leaders_begins_needs_the_snapshot_although_its_en
             anywhere: false,
         })
     };
-    let parted = fetch(&leader, 4, 2).unwrap().diverging.unwrap();
-    assert_eq!(parted.end_offset, 0, "the log has it all");
+    let diverging = fetch(&leader, 4, 2).unwrap().diverging.unwrap();
+    assert_eq!(diverging.end_offset, 0, "the log still starts at 0");
 
     let from = leader.ticket();
     leader.step(Input::DeleteRecords { from, before: 2 });
     leader.run_until_idle();
     for (offset, epoch) in [(2, 2), (4, 2), (1, 3)] {
         let needs_snapshot = fetch(&leader, offset, epoch);
-        let is_told = matches!(needs_snapshot, Err(QueryError::OffsetOutOfRange { .. }));
-        assert!(is_told, "{offset} of {epoch}: {needs_snapshot:?}");
+        let is_out_of_range = matches!(needs_snapshot, Err(QueryError::OffsetOutOfRange { .. }));
+        assert!(is_out_of_range, "{offset} of {epoch}: {needs_snapshot:?}");
         assert!(leader.partition.needs_snapshot(offset, Some(epoch)));
     }
     assert!(fetch(&leader, 2, 3).unwrap().plan.is_some());
@@ -52,11 +52,11 @@ fn whose_log_parted_before_the_leaders_begins_needs_the_snapshot_although_its_en
 }
 
 #[test]
-fn a_log_that_is_longer_than_the_snapshot_begins_anew_where_that_ends() {
-    let mut follower = node(2, Told::Alone, 1);
+fn log_longer_than_the_snapshot_restarts_at_the_snapshot_end() {
+    let mut follower = node(2, AssignedRole::Alone, 1);
     write(&mut follower, 5);
     let (epoch, leader) = (3, 1);
-    follower.told = Told::Follow { epoch, leader };
+    follower.role = AssignedRole::Follow { epoch, leader };
     follower.step(Input::Follow { epoch, leader });
     follower.run_until_idle();
     let to = follower.fetch.take().unwrap();
@@ -74,11 +74,11 @@ fn a_log_that_is_longer_than_the_snapshot_begins_anew_where_that_ends() {
 }
 
 #[test]
-fn a_leader_that_lacks_what_was_settled_has_nobody_cut_it() {
-    let mut follower = node(2, Told::Alone, 1);
+fn follower_never_truncates_committed_metadata() {
+    let mut follower = node(2, AssignedRole::Alone, 1);
     write(&mut follower, 5);
     let (epoch, leader) = (3, 1);
-    follower.told = Told::Follow { epoch, leader };
+    follower.role = AssignedRole::Follow { epoch, leader };
     follower.step(Input::Follow { epoch, leader });
     follower.run_until_idle();
     let to = follower.fetch.take().unwrap();
@@ -92,17 +92,17 @@ fn a_leader_that_lacks_what_was_settled_has_nobody_cut_it() {
     };
     follower.step(Input::LeaderAnswered { to, leader });
     follower.run_until_idle();
-    assert_eq!(follower.reopen, None, "nothing is cut");
+    assert_eq!(follower.reopen, None, "nothing is truncated");
     follower.check();
     assert_eq!(follower.partition.offsets().log_end, 5);
-    assert!(follower.fetch.is_none(), "it rests before it asks again");
+    assert!(follower.fetch.is_none(), "the follower backs off");
 }
 
 #[test]
-fn a_leader_that_is_no_voter_any_more_does_not_count_itself_in_again() {
-    let mut leader = node(1, Told::Nothing, 1);
+fn leader_removed_from_the_voters_does_not_count_itself() {
+    let mut leader = node(1, AssignedRole::Nothing, 1);
     let epoch = 3;
-    leader.told = Told::Lead;
+    leader.role = AssignedRole::Lead;
     leader.step(Input::Lead {
         epoch,
         version: 1,
@@ -119,6 +119,6 @@ fn a_leader_that_is_no_voter_any_more_does_not_count_itself_in_again() {
     });
     leader.run_until_idle();
     assert!(leader.proposal.is_none(), "{:?}", leader.proposal);
-    // One of the two that vote has it.
+    // Only one of the two voters has the records.
     assert_eq!(leader.partition.offsets().high_watermark, 0);
 }

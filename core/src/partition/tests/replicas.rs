@@ -1,8 +1,10 @@
-//! Three replicas of a partition, a controller that says who leads, and a network that delays and repeats.
+//! Three replicas, a model controller, and a network that delays and duplicates responses.
 //!
-//! Invariants: what was acknowledged with acks=all is in the log of every later leader, whatever power was lost, disk
-//! was full, sync failed or replica replaced by an empty one; what was deleted stays deleted; and once nothing
-//! fails any more, all logs are the same and all replicas in sync.
+//! Invariants:
+//! * every later leader has all records acknowledged with acks=all, despite power losses, full
+//!   disks, failed syncs and replaced disks;
+//! * deleted records stay deleted;
+//! * once faults stop, all logs converge and all replicas rejoin the ISR.
 
 use alloc::{boxed::Box, collections::BTreeMap, vec};
 
@@ -11,44 +13,44 @@ use proptest::prelude::*;
 
 use super::{
     super::*,
-    world::{Told, World},
+    world::{AssignedRole, World},
 };
 use crate::{
     controller::leadership::Target, log::FileName, metadata::PartitionImage, time::Duration,
 };
 
-mod answers;
 mod in_sync;
+mod responses;
 
 const COUNT: usize = 3;
 
 #[derive(Clone, Debug)]
 enum Action {
-    /// Whoever leads, or thinks so, takes a record.
+    /// A node receives a record, and appends it if it considers itself the leader.
     Append(usize, Acks),
-    /// The driver performs the next change, or ends a sync.
+    /// The driver executes the next change. `EndSync` completes a sync.
     Change(usize),
     EndSync(usize),
     DiskFull(usize),
     SyncFails(usize),
-    /// The controller takes it for gone until it returns.
+    /// The node crashes, and the controller fences it until `Return`.
     PowerLoss(usize, usize),
     Return(usize),
     Checkpoint(usize),
-    /// A node's request reaches its leader.
+    /// A follower's fetch reaches its leader.
     Serve(usize),
-    /// One of the answers on their way arrives, and perhaps stays to arrive again.
+    /// An in-flight fetch response arrives. With `true` it will arrive again.
     Deliver(usize, bool),
-    /// What a leader proposes reaches the controller; the answer may be lost.
+    /// A leader's ISR change reaches the controller. With `true` the response is lost.
     Propose(usize, bool),
-    /// One is to lead, if it may.
+    /// The controller elects this node if it is eligible.
     Elect(usize),
-    /// A node hears who leads.
-    Tell(usize),
-    /// One gets a new disk.
+    /// A node receives the current partition metadata.
+    SendMetadata(usize),
+    /// A node's disk is replaced with an empty one.
     Replace(usize),
     DeleteRecords,
-    /// So many seconds go by.
+    /// The clock advances by this many seconds.
     Pass(u64),
 }
 
@@ -63,7 +65,7 @@ fn action() -> impl Strategy<Value = Action> {
         12 => node().prop_map(Action::Serve),
         12 => (0..4_usize, prop::bool::weighted(0.1)).prop_map(|(at, again)| Action::Deliver(at, again)),
         6 => (node(), prop::bool::weighted(0.2)).prop_map(|(at, lost)| Action::Propose(at, lost)),
-        5 => node().prop_map(Action::Tell),
+        5 => node().prop_map(Action::SendMetadata),
         2 => node().prop_map(Action::Elect),
         1 => node().prop_map(Action::DiskFull),
         1 => node().prop_map(Action::SyncFails),
@@ -78,13 +80,13 @@ fn action() -> impl Strategy<Value = Action> {
 
 struct Replicas {
     nodes: Vec<World>,
-    /// What the controller says of the partition, and which brokers it takes for live.
+    /// The controller's view of the partition, and of which brokers are live.
     image: PartitionImage,
     up: [bool; COUNT],
     min_isr: usize,
-    /// The epoch that its leader has taken up.
-    taken_up: i32,
-    answers: Vec<(usize, ReplicaFetch, LeaderLog)>,
+    /// The last leader epoch in which a node became leader.
+    last_led_epoch: i32,
+    responses: Vec<(usize, ReplicaFetch, LeaderLog)>,
     acknowledged: BTreeMap<i64, i64>,
     deleted: i64,
 }
@@ -98,67 +100,69 @@ impl Replicas {
             image: PartitionImage::held_by(&ids),
             up: [true; COUNT],
             min_isr,
-            taken_up: -1,
-            answers: Vec::new(),
+            last_led_epoch: -1,
+            responses: Vec::new(),
             acknowledged: BTreeMap::new(),
             deleted: 0,
         };
-        (0..COUNT).for_each(|node| replicas.tell(node));
+        (0..COUNT).for_each(|node| replicas.send_metadata(node));
         replicas
     }
 
-    /// An empty replica. No two records are the same: they are numbered from `next` on.
+    /// An empty replica. Its record values start at `next`, so that all records are distinct.
     fn node(me: usize, min_isr: usize, next: u64) -> World {
         let mut node = World::empty(me as i32, FlushPolicy::Synced);
-        node.told = Told::Nothing;
+        node.role = AssignedRole::Nothing;
         node.next = next;
         node.config.min_insync_replicas = min_isr;
         node.step(Input::Configure(Box::new(node.config.clone())));
         node
     }
 
-    fn knows(&self, node: usize) -> bool {
+    fn has_current_epoch(&self, node: usize) -> bool {
         self.nodes[node].partition.replication().epoch() == self.image.leader_epoch
-            && self.nodes[node].told != Told::Nothing
+            && self.nodes[node].role != AssignedRole::Nothing
     }
 
-    /// The leader, if it knows that it is.
+    /// The leader, if it has received its current epoch.
     fn leader(&self) -> Option<usize> {
         let leader = usize::try_from(self.image.leader).ok();
-        leader.filter(|leader| self.knows(*leader))
+        leader.filter(|leader| self.has_current_epoch(*leader))
     }
 
-    fn tell(&mut self, at: usize) {
+    fn send_metadata(&mut self, at: usize) {
         if !self.up[at] {
             return;
         }
         let (epoch, leader) = (self.image.leader_epoch, self.image.leader);
         let members = self.image.replicas.iter();
         let members = members.map(|id| (*id, self.image.is_in_sync(*id)));
-        let first = !self.knows(at);
+        let first = !self.has_current_epoch(at);
         let node = &mut self.nodes[at];
         if leader == at as i32 {
-            if first && self.taken_up == epoch {
-                // It led under this epoch, and has lost what the others may have copied.
+            if first && self.last_led_epoch == epoch {
+                // The node already led in this epoch, and may have lost records that followers
+                // have.
                 return self.change(Target::of(&self.image.clone()), |id| id == leader);
             }
-            self.taken_up = epoch;
-            node.told = Told::Lead;
+            self.last_led_epoch = epoch;
+            node.role = AssignedRole::Lead;
             node.step(Input::Lead {
                 epoch,
                 version: self.image.partition_epoch,
                 members: members.collect(),
             });
         } else if first && leader < 0 {
-            node.told = Told::Nothing;
+            node.role = AssignedRole::Nothing;
             node.step(Input::Detach { epoch });
         } else if first {
-            node.told = Told::Follow { epoch, leader };
+            node.role = AssignedRole::Follow { epoch, leader };
             node.step(Input::Follow { epoch, leader });
         }
     }
 
-    /// The controller makes the partition what it is to be. Whoever is up may lead, but for those of whom it is said.
+    /// Applies `target` as the controller would. Any live node may be elected unless `may_not`
+    /// excludes it.
     fn change(&mut self, target: Target<'_>, may_not: impl Fn(i32) -> bool) {
         let up = self.up;
         let may_lead = |id: i32| up[id as usize] && !may_not(id);
@@ -167,7 +171,7 @@ impl Replicas {
             self.image.merge(&change);
         }
         if self.image.leader < 0 {
-            // Somebody may come back who may.
+            // Retry without the exclusion, in case an eligible replica is live.
             let image = self.image.clone();
             let change = Target::of(&image).change(
                 Some(self.min_isr),
@@ -183,9 +187,10 @@ impl Replicas {
             return;
         };
         let image = self.image.clone();
-        let is_news = (change.epoch, change.version) == (image.leader_epoch, image.partition_epoch);
+        let is_current =
+            (change.epoch, change.version) == (image.leader_epoch, image.partition_epoch);
         let all_up = change.isr.iter().all(|(id, _)| self.up[*id as usize]);
-        let answer = if !is_news || image.leader != at as i32 {
+        let answer = if !is_current || image.leader != at as i32 {
             IsrAnswer::Outdated
         } else if !all_up {
             IsrAnswer::Refused
@@ -235,7 +240,7 @@ impl Replicas {
                 Found::Records(leader.disk.batches(fetch.offset, upto, 2))
             }
             Err(QueryError::OffsetOutOfRange { log_end, .. }) => Found::OutOfRange { log_end },
-            // It is asked again.
+            // The follower will retry.
             Err(_) => return,
         };
         let offsets = leader.partition.offsets();
@@ -244,17 +249,17 @@ impl Replicas {
             high_watermark: offsets.high_watermark,
             found,
         };
-        self.answers.push((from, fetch, answer));
+        self.responses.push((from, fetch, answer));
     }
 
     fn deliver(&mut self, at: usize, again: bool) {
-        if at < self.answers.len() {
+        if at < self.responses.len() {
             let (to, fetch, leader) = match again {
-                true => self.answers[at].clone(),
-                false => self.answers.remove(at),
+                true => self.responses[at].clone(),
+                false => self.responses.remove(at),
             };
             let node = &mut self.nodes[to];
-            node.fetch = node.fetch.filter(|asked| *asked != fetch);
+            node.fetch = node.fetch.filter(|pending| *pending != fetch);
             node.step(Input::LeaderAnswered { to: fetch, leader });
         }
     }
@@ -268,7 +273,7 @@ impl Replicas {
             Action::SyncFails(at) => self.nodes[at].end_sync(false),
             Action::PowerLoss(at, torn) => {
                 self.nodes[at].crash(torn);
-                self.nodes[at].told = Told::Nothing;
+                self.nodes[at].role = AssignedRole::Nothing;
                 self.up[at] = false;
                 let image = self.image.clone();
                 self.change(Target::of(&image).without(at as i32), |_| false);
@@ -292,15 +297,16 @@ impl Replicas {
                     self.change(Target::of(&image), |id| id != at as i32);
                 }
             }
-            Action::Tell(at) => self.tell(at),
+            Action::SendMetadata(at) => self.send_metadata(at),
             Action::Replace(at) => {
-                // More disks at once than min.insync.replicas allows, and all may be gone.
+                // Losing more disks at once than `min.insync.replicas` tolerates may lose all
+                // copies.
                 if self.up.contains(&false) || self.image.isr.len() < COUNT || self.min_isr < 2 {
                     return;
                 }
                 let image = self.image.clone();
                 let mut target = Target::of(&image).without(at as i32);
-                target.unsound = Some(at as i32);
+                target.unclean_broker = Some(at as i32);
                 self.change(target, |id| id == at as i32);
                 self.nodes[at] = Self::node(at, self.min_isr, self.nodes[at].next);
             }
@@ -327,17 +333,17 @@ impl Replicas {
         }
         if let Some(leader) = self.leader() {
             let leader = &self.nodes[leader];
-            let there = leader.disk.cached_records();
+            let records = leader.disk.cached_records();
             let start = leader.partition.log().log_start();
-            assert!(start >= self.deleted, "what was deleted is back");
+            assert!(start >= self.deleted, "deleted records reappeared");
             for (offset, value) in self.acknowledged.range(start..) {
-                assert_eq!(there.get(offset), Some(value), "acknowledged at {offset}");
+                assert_eq!(records.get(offset), Some(value), "acknowledged at {offset}");
             }
         }
     }
 
-    /// Whether all that the leader has is settled everywhere.
-    fn is_settled(&self) -> bool {
+    /// Whether every replica is in the ISR and has committed the leader's whole log.
+    fn has_converged(&self) -> bool {
         let Some(leader) = self.leader() else {
             return false;
         };
@@ -349,21 +355,21 @@ impl Replicas {
         self.nodes.iter().all(has_all) && self.image.isr.len() == COUNT
     }
 
-    /// Nothing fails any more, and all hear of one another.
-    fn settle_down(&mut self) {
+    /// Runs without faults until the replicas converge.
+    fn run_until_converged(&mut self) {
         for _ in 0..200 {
             for at in 0..COUNT {
                 self.act(Action::Return(at));
-                self.tell(at);
+                self.send_metadata(at);
                 self.nodes[at].run_until_idle();
                 self.check();
                 self.serve(at);
                 self.propose(at, false);
             }
-            while !self.answers.is_empty() {
+            while !self.responses.is_empty() {
                 self.deliver(0, false);
             }
-            if self.is_settled() {
+            if self.has_converged() {
                 return;
             }
             self.act(Action::Pass(1));
@@ -375,7 +381,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1000))]
 
     #[test]
-    fn replicas_keep_what_was_acknowledged_and_end_up_the_same(
+    fn replicas_keep_acknowledged_records_and_converge(
         actions in proptest::collection::vec(action(), 1..400),
         min_isr in 1..=3_usize,
     ) {
@@ -384,11 +390,11 @@ proptest! {
             replicas.act(action);
             replicas.check();
         }
-        replicas.settle_down();
-        prop_assert!(replicas.is_settled());
+        replicas.run_until_converged();
+        prop_assert!(replicas.has_converged());
         let leader = &replicas.nodes[replicas.image.leader as usize];
         let end = leader.partition.log().log_end();
-        // A deletion that nobody was told of may have reached some.
+        // An unacknowledged `DeleteRecords` may have reached only some replicas.
         let starts = replicas.nodes.iter().map(|node| node.partition.log().log_start());
         let start = starts.max().unwrap_or_default();
         let all = |node: &World| {
@@ -406,23 +412,23 @@ proptest! {
 }
 
 #[test]
-fn a_follower_cuts_what_its_new_leader_does_not_have() {
+fn follower_truncates_records_that_the_new_leader_lacks() {
     let mut replicas = Replicas::new(2);
     replicas.act(Action::Append(0, Acks::None));
     replicas.nodes[0].run_until_idle();
     replicas.act(Action::Elect(1));
-    replicas.tell(1);
+    replicas.send_metadata(1);
     replicas.act(Action::Append(1, Acks::None));
     let values = vec![replicas.nodes[1].next as i64];
-    replicas.settle_down();
+    replicas.run_until_converged();
     for node in &replicas.nodes {
-        let there = node.disk.cached_records();
-        assert_eq!(there.into_values().collect::<Vec<_>>(), values);
+        let records = node.disk.cached_records();
+        assert_eq!(records.into_values().collect::<Vec<_>>(), values);
     }
 }
 
 #[test]
-fn readers_are_sent_to_no_replica_that_is_not_in_sync() {
+fn consumers_are_redirected_only_to_isr_members() {
     let mut leader = World::empty(1, FlushPolicy::Synced);
     leader.step(Input::Lead {
         epoch: 1,
@@ -443,18 +449,18 @@ fn readers_are_sent_to_no_replica_that_is_not_in_sync() {
             sent_after: Instant::default(),
         });
     }
-    assert_eq!(leader.partition.others_with(0), [(2, 2)]);
+    assert_eq!(leader.partition.read_replica_candidates(0), [(2, 2)]);
 }
 
 #[test]
-fn a_leader_that_takes_back_what_it_copied_before_still_knows_its_own_epoch() {
+fn leader_keeps_its_epoch_entry_after_rolling_back_replicated_records() {
     let mut replicas = Replicas::new(2);
     replicas.act(Action::Append(0, Acks::None));
     replicas.nodes[0].run_until_idle();
     replicas.serve(1);
     replicas.deliver(0, false);
     replicas.act(Action::Elect(1));
-    replicas.tell(1);
+    replicas.send_metadata(1);
     replicas.act(Action::DiskFull(1));
     let partition = &replicas.nodes[1].partition;
     let end = EpochEnd {
@@ -465,18 +471,18 @@ fn a_leader_that_takes_back_what_it_copied_before_still_knows_its_own_epoch() {
 }
 
 #[test]
-fn what_a_leader_takes_back_no_replica_holds_any_more() {
+fn follower_copies_of_rolled_back_records_do_not_advance_the_high_watermark() {
     let mut replicas = Replicas::new(2);
     replicas.act(Action::Append(0, Acks::None));
     replicas.nodes[0].run_until_idle();
-    // One has copied it and not written it, the other has it for good.
+    // Replica 1 has fetched the record but not written it. Replica 2 has synced it.
     for node in [1, 2] {
         replicas.serve(node);
         replicas.deliver(0, false);
     }
     replicas.nodes[2].run_until_idle();
     replicas.act(Action::Elect(1));
-    (0..COUNT).for_each(|node| replicas.tell(node));
+    (0..COUNT).for_each(|node| replicas.send_metadata(node));
     for node in [0, 2] {
         replicas.nodes[node].run_until_idle();
         replicas.serve(node);
@@ -486,23 +492,23 @@ fn what_a_leader_takes_back_no_replica_holds_any_more() {
     replicas.nodes[1].run_until_idle();
     replicas.check();
     replicas.act(Action::Elect(2));
-    replicas.tell(2);
+    replicas.send_metadata(2);
     replicas.check();
     assert!(
         replicas.acknowledged.is_empty(),
-        "nobody else has copied it"
+        "no follower has replicated the record"
     );
 }
 
 #[test]
-fn one_that_the_controller_may_have_taken_in_counts_until_there_is_news() {
+fn proposed_replica_stays_in_the_maximal_isr_until_the_metadata_update() {
     let mut replicas = Replicas::new(1);
     for at in [1, 2] {
         replicas.act(Action::PowerLoss(at, 0));
     }
-    replicas.tell(0);
+    replicas.send_metadata(0);
     replicas.act(Action::Return(1));
-    replicas.tell(1);
+    replicas.send_metadata(1);
     replicas.serve(1);
     replicas.propose(0, true);
     assert!(replicas.image.is_in_sync(1));
@@ -510,15 +516,18 @@ fn one_that_the_controller_may_have_taken_in_counts_until_there_is_news() {
     replicas.nodes[0].run_until_idle();
     replicas.propose(0, false);
     replicas.check();
-    assert!(replicas.acknowledged.is_empty(), "it has not been copied");
-    replicas.tell(0);
+    assert!(
+        replicas.acknowledged.is_empty(),
+        "the record is not replicated"
+    );
+    replicas.send_metadata(0);
     replicas.deliver(0, false);
-    replicas.settle_down();
+    replicas.run_until_converged();
     assert_eq!(replicas.acknowledged.len(), 1);
 }
 
 #[test]
-fn a_follower_begins_at_its_leaders_start_again_whatever_befell_a_batch_that_lies_across_it() {
+fn follower_restarts_at_the_leader_log_start_after_losing_a_batch_that_spans_it() {
     let mut records = BatchBuilder::new();
     (0..10).for_each(|at| records.push(at, None, Some(b"value")).unwrap());
     let mut records = records.build().to_vec();
@@ -535,7 +544,7 @@ fn a_follower_begins_at_its_leaders_start_again_whatever_befell_a_batch_that_lie
     };
     for is_full in [false, true] {
         let mut node = World::empty(1, FlushPolicy::Synced);
-        node.told = Told::Follow {
+        node.role = AssignedRole::Follow {
             epoch: 1,
             leader: 0,
         };
@@ -571,8 +580,9 @@ fn a_follower_begins_at_its_leaders_start_again_whatever_befell_a_batch_that_lie
     }
 }
 
-/// A node with seven records of its own is sent fifteen in one batch by a leader whose log starts there.
-fn parted_within_a_batch(log_start: i64) -> Replicas {
+/// A follower with seven records receives one batch of fifteen from a leader whose log starts at
+/// `log_start`.
+fn diverged_inside_a_batch(log_start: i64) -> Replicas {
     let mut replicas = Replicas::new(1);
     for _ in 0..7 {
         replicas.act(Action::Append(0, Acks::None));
@@ -581,11 +591,11 @@ fn parted_within_a_batch(log_start: i64) -> Replicas {
     let mut records = BatchBuilder::new();
     (0..15).for_each(|at| records.push(at, None, Some(b"value")).unwrap());
     let mut records = records.build().to_vec();
-    // Of the leader's epoch.
+    // Set the batch's leader epoch.
     records[12..16].copy_from_slice(&5_i32.to_be_bytes());
     let node = &mut replicas.nodes[0];
     let (epoch, leader) = (5, 1);
-    node.told = Told::Follow { epoch, leader };
+    node.role = AssignedRole::Follow { epoch, leader };
     node.step(Input::Follow { epoch, leader });
     node.run_until_idle();
     let to = node.fetch.take().unwrap();
@@ -601,8 +611,8 @@ fn parted_within_a_batch(log_start: i64) -> Replicas {
 }
 
 #[test]
-fn a_follower_whose_own_records_end_within_a_batch_across_the_leaders_start_begins_anew() {
-    let node = &mut parted_within_a_batch(7).nodes[0];
+fn follower_ending_inside_a_batch_that_spans_the_leader_log_start_restarts() {
+    let node = &mut diverged_inside_a_batch(7).nodes[0];
     let log = node.partition.log();
     assert_eq!((log.log_start(), log.log_end()), (7, 15));
     node.crash(0);
@@ -611,9 +621,9 @@ fn a_follower_whose_own_records_end_within_a_batch_across_the_leaders_start_begi
 }
 
 #[test]
-fn a_follower_whose_own_records_end_within_a_batch_of_a_leader_that_has_more_copies_all_of_it() {
-    let node = &mut parted_within_a_batch(3).nodes[0];
-    // It is opened anew.
+fn follower_ending_inside_a_batch_refetches_from_the_leader_log_start() {
+    let node = &mut diverged_inside_a_batch(3).nodes[0];
+    // This reopens the log.
     node.check();
     let log = node.partition.log();
     assert_eq!((log.log_start(), log.log_end()), (3, 3));
@@ -621,16 +631,20 @@ fn a_follower_whose_own_records_end_within_a_batch_of_a_leader_that_has_more_cop
 }
 
 #[test]
-fn a_leader_hears_what_retention_deleted_on_a_follower_although_nothing_new_is_written() {
+fn idle_follower_reports_its_new_log_start_offset_after_retention() {
     let mut replicas = Replicas::new(2);
     replicas.act(Action::Append(0, Acks::All));
-    replicas.settle_down();
-    assert_eq!(replicas.nodes[0].partition.others_with(0).len(), 2);
+    replicas.run_until_converged();
+    assert_eq!(
+        replicas.nodes[0].partition.read_replica_candidates(0).len(),
+        2
+    );
     super::run_retention(&mut replicas.nodes[1], 0);
     replicas.nodes[1].run_until_idle();
     assert_eq!(replicas.nodes[1].partition.log().log_start(), 1);
     replicas.serve(1);
-    // Or readers of what is deleted there would be sent there again and again (KIP-392).
-    let others = replicas.nodes[0].partition.others_with(0);
+    // Otherwise the leader would keep redirecting consumers to a follower without the records
+    // (KIP-392).
+    let others = replicas.nodes[0].partition.read_replica_candidates(0);
     assert_eq!(others, [(2, 1)]);
 }

@@ -1,4 +1,4 @@
-//! The fixture: a disk with a page cache, and a partition driven on it as the storage drives it.
+//! Test fixture: a disk with a page cache, and a driver for one partition.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ use crate::{
 pub(super) struct Contents {
     cached: Vec<u8>,
     durable: Option<Vec<u8>>,
-    /// After a failed sync: bytes that no later sync makes durable, unless they are written again.
+    /// The byte range of a failed sync. Later syncs skip it unless it is rewritten.
     poisoned: Option<(usize, usize)>,
 }
 
@@ -101,7 +101,7 @@ impl Disk {
         }
     }
 
-    /// Power is lost: each file keeps what was synced, and `torn` bytes of what follows.
+    /// Simulates a power loss. Each file keeps its synced bytes and `torn` further bytes.
     fn lose_power(&mut self, torn: usize) {
         for contents in self.files.values_mut() {
             let mut left = contents.durable.clone().unwrap_or_default();
@@ -126,7 +126,7 @@ impl Disk {
         Bytes::copy_from_slice(&bytes[from..bytes.len().min(from + request.len)])
     }
 
-    /// Offset and value of every record that is on the disk for good.
+    /// Offset and value of every synced record.
     fn durable_records(&self) -> BTreeMap<i64, i64> {
         let logs = self
             .files
@@ -135,7 +135,7 @@ impl Disk {
         records(logs.filter_map(|(_, contents)| contents.durable.as_deref()))
     }
 
-    /// Up to `count` batches from `offset` on, of those below `upto`.
+    /// Up to `count` batches with base offsets in `offset..upto`.
     pub(super) fn batches(&self, offset: i64, upto: i64, count: usize) -> Bytes {
         let logs = self.files.iter();
         let logs = logs.filter(|(name, _)| matches!(name, FileName::Log(_)));
@@ -174,10 +174,10 @@ fn records<'a>(logs: impl Iterator<Item = &'a [u8]>) -> BTreeMap<i64, i64> {
         .collect()
 }
 
-/// Whom a partition follows when it is opened anew.
+/// The role that the partition resumes after a reopen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Told {
-    /// It leads alone, each time under another epoch.
+pub(super) enum AssignedRole {
+    /// The only replica. It leads in a new epoch after each reopen.
     Alone,
     Nothing,
     Lead,
@@ -187,20 +187,20 @@ pub(super) enum Told {
     },
 }
 
-/// A partition, its disk, and what its clients know.
+/// A partition, its disk, and the replies that its clients have received.
 pub(super) struct World {
     pub(super) me: i32,
-    pub(super) told: Told,
-    /// What it wants of its leader.
+    pub(super) role: AssignedRole,
+    /// The pending fetch from the leader.
     pub(super) fetch: Option<ReplicaFetch>,
-    /// What it asks the controller for.
+    /// The pending ISR change.
     pub(super) proposal: Option<IsrChange>,
     pub(super) disk: Disk,
     pub(super) partition: Partition,
     pub(super) config: PartitionConfig,
-    /// Asked for and not begun.
+    /// Effects that have not started.
     pub(super) queue: VecDeque<(EffectId, Effect)>,
-    /// The running sync: what the files had when it began.
+    /// The sync in flight, with the file contents at its start.
     pub(super) syncing: Option<(EffectId, Vec<(FileName, Contents)>)>,
     pub(super) checkpointed: i64,
     pub(super) next: u64,
@@ -208,11 +208,11 @@ pub(super) struct World {
     pub(super) open: BTreeSet<Ticket>,
     pub(super) values: BTreeMap<Ticket, i64>,
     pub(super) acknowledged: BTreeMap<i64, i64>,
-    /// The same of acks = 1: what a failed sync or a loss of power may take.
+    /// Like `values` and `acknowledged`, for acks=1. A failed sync or a power loss may drop these.
     pub(super) leader_values: BTreeMap<Ticket, i64>,
     pub(super) written: BTreeMap<i64, i64>,
-    pub(super) settled: i64,
-    /// Below it somebody was told that the records are deleted.
+    pub(super) high_watermark: i64,
+    /// The highest log start offset acknowledged to a `DeleteRecords` request.
     pub(super) deleted: i64,
     pub(super) reopen: Option<i64>,
     pub(super) now: Now,
@@ -256,7 +256,7 @@ impl World {
         }
         Self {
             me,
-            told: Told::Alone,
+            role: AssignedRole::Alone,
             fetch: None,
             proposal: None,
             partition: Partition::open(me, log, config.clone(), 0),
@@ -272,7 +272,7 @@ impl World {
             acknowledged: BTreeMap::new(),
             leader_values: BTreeMap::new(),
             written: BTreeMap::new(),
-            settled: 0,
+            high_watermark: 0,
             deleted: 0,
             reopen: None,
             now,
@@ -339,7 +339,7 @@ impl World {
         });
     }
 
-    /// One turn of the driver. `fault` befalls the next change.
+    /// Executes the next change. With `Some(full)` the change fails.
     pub(super) fn change(&mut self, fault: Option<bool>) {
         while let Some((_, Effect::Sync(_) | Effect::SyncDir)) = self.queue.front() {
             if self.syncing.is_some() {
@@ -361,7 +361,7 @@ impl World {
             }
             Some(full) => {
                 if let Effect::Write { file, at, pieces } = effect {
-                    // A part may have been written.
+                    // Simulate a partial write.
                     let bytes = pieces.concat();
                     let part = Bytes::copy_from_slice(&bytes[..bytes.len() / 2]);
                     self.disk.perform(Effect::Write {
@@ -379,7 +379,7 @@ impl World {
         }
     }
 
-    /// Takes the syncs at the front of the queue, as many as there are.
+    /// Starts all syncs at the front of the queue.
     pub(super) fn begin_sync(&mut self) {
         let mut begun = Vec::new();
         let mut last = EffectId(0);
@@ -406,7 +406,7 @@ impl World {
                 self.disk.fail_sync(name);
                 continue;
             }
-            // Only what was there when it began is certain.
+            // A sync covers only the bytes written before it started.
             let mut only = Disk {
                 files: BTreeMap::from([(name, before)]),
             };
@@ -473,8 +473,8 @@ impl World {
         self.partition = Partition::open(self.me, log, config, high_watermark);
         self.reopen = None;
         (self.fetch, self.proposal) = (None, None);
-        match self.told {
-            Told::Alone => {
+        match self.role {
+            AssignedRole::Alone => {
                 self.epoch += 1;
                 self.step(Input::Lead {
                     epoch: self.epoch,
@@ -482,9 +482,9 @@ impl World {
                     members: vec![],
                 });
             }
-            // What the others copied may be gone here.
-            Told::Lead | Told::Nothing => self.told = Told::Nothing,
-            Told::Follow { epoch, leader } => self.step(Input::Follow { epoch, leader }),
+            // Followers may have records that this node lost, so it cannot resume leading.
+            AssignedRole::Lead | AssignedRole::Nothing => self.role = AssignedRole::Nothing,
+            AssignedRole::Follow { epoch, leader } => self.step(Input::Follow { epoch, leader }),
         }
     }
 
@@ -499,7 +499,7 @@ impl World {
         if self.config.flush != FlushPolicy::Synced {
             let point = self.checkpointed;
             self.acknowledged.retain(|offset, _| *offset < point);
-            self.settled = 0;
+            self.high_watermark = 0;
         }
         self.open(self.checkpointed, None);
     }
@@ -511,20 +511,20 @@ impl World {
         }
     }
 
-    /// So much time goes by.
+    /// Advances the clock, fires the timer and runs all effects.
     pub(super) fn pass(&mut self, time: Duration) {
         self.now.monotonic = self.now.monotonic.after(time);
         self.step(Input::Timer);
         self.run_until_idle();
     }
 
-    /// Nothing is to be synced when nothing is unsynced: the driver would ask for ever.
+    /// A flush timer without unsynced records would fire forever.
     pub(super) fn check_timer(&self) {
         if let Some((_, TimerReason::Flush)) = self.partition.next_timer() {
             let synced = self.partition.recovery_point();
             assert!(
                 synced < self.partition.log().written_end(),
-                "a timer for a sync of nothing"
+                "flush timer without unsynced records"
             );
         }
     }
@@ -535,26 +535,26 @@ impl World {
             self.syncing = None;
             self.open(point, Some(cut_to));
         }
-        let settled = self.partition.offsets().high_watermark;
+        let high_watermark = self.partition.offsets().high_watermark;
         assert!(
-            settled >= self.settled,
-            "the high watermark went back to {settled}"
+            high_watermark >= self.high_watermark,
+            "the high watermark decreased to {high_watermark}"
         );
-        self.settled = settled;
+        self.high_watermark = high_watermark;
         self.check_timer();
         if self.config.flush == FlushPolicy::Synced {
             let durable = self.disk.durable_records();
-            for offset in self.partition.log().log_start()..settled {
+            for offset in self.partition.log().log_start()..high_watermark {
                 assert!(
                     durable.contains_key(&offset),
-                    "DurableHighWatermark: {offset} of {settled}"
+                    "DurableHighWatermark: {offset} of {high_watermark}"
                 );
             }
         }
-        let there = self.disk.cached_records();
+        let cached_records = self.disk.cached_records();
         for (offset, value) in self.acknowledged.iter().chain(&self.written) {
             assert_eq!(
-                there.get(offset),
+                cached_records.get(offset),
                 Some(value),
                 "AcknowledgedStays: offset {offset}"
             );

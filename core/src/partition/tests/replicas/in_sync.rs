@@ -1,9 +1,9 @@
-//! Who is taken in among the replicas in sync, who leaves them, and what is settled meanwhile.
+//! ISR expansion and shrinking, and their effect on the high watermark.
 
 use super::*;
 
-/// The leader of two replicas in sync, which has a record that is not settled.
-fn with_a_record_that_another_lacks() -> World {
+/// A leader with an ISR of two and one uncommitted record.
+fn leader_with_uncommitted_record() -> World {
     let mut leader = World::empty(1, FlushPolicy::Synced);
     leader.step(Input::Lead {
         epoch: 1,
@@ -16,43 +16,43 @@ fn with_a_record_that_another_lacks() -> World {
 }
 
 #[test]
-fn a_replica_that_returns_with_a_backlog_is_taken_in_when_it_has_caught_up_and_not_before() {
+fn returning_replica_joins_the_isr_only_after_catching_up() {
     let mut replicas = Replicas::new(2);
     for at in [1, 2] {
         replicas.act(Action::PowerLoss(at, 0));
     }
-    replicas.tell(0);
-    // Too few are in sync: none of it is settled.
+    replicas.send_metadata(0);
+    // The ISR is below `min.insync.replicas`, so none of these records is committed.
     (0..5).for_each(|_| replicas.act(Action::Append(0, Acks::None)));
     replicas.nodes[0].run_until_idle();
     replicas.act(Action::Pass(31));
     replicas.act(Action::Return(1));
-    replicas.tell(1);
+    replicas.send_metadata(1);
     replicas.serve(1);
-    // It would be left out again at once, and taken in with its next fetch.
+    // Otherwise it would be removed immediately, and added again on its next fetch.
     assert_eq!(replicas.nodes[0].proposal, None);
-    replicas.settle_down();
-    assert!(replicas.is_settled());
+    replicas.run_until_converged();
+    assert!(replicas.has_converged());
 }
 
 #[test]
-fn a_replica_that_does_not_fetch_from_a_quiet_partition_is_left_out_once() {
+fn replica_that_stops_fetching_an_idle_partition_leaves_the_isr_once() {
     let mut replicas = Replicas::new(1);
     (1..COUNT).for_each(|node| replicas.serve(node));
     replicas.act(Action::Pass(31));
     replicas.propose(0, false);
     assert_eq!(*replicas.image.isr, [0]);
     assert_eq!(replicas.nodes[0].proposal, None);
-    replicas.tell(0);
+    replicas.send_metadata(0);
     replicas.act(Action::Pass(31));
     assert_eq!(replicas.nodes[0].proposal, None);
 }
 
 #[test]
-fn a_leader_settles_nothing_alone_before_it_knows_the_configuration_by_which_others_left() {
+fn leader_keeps_the_maximal_isr_after_a_shrink_until_it_has_the_new_min_isr() {
     let mut replicas = Replicas::new(1);
     replicas.act(Action::Pass(31));
-    // The others may lead next, since two are to have a record: of that the leader has not heard.
+    // With a minimum ISR of 2 the removed replicas stay eligible. The leader lacks that update.
     replicas.min_isr = 2;
     replicas.propose(0, false);
     assert_eq!(*replicas.image.isr, [0]);
@@ -60,32 +60,32 @@ fn a_leader_settles_nothing_alone_before_it_knows_the_configuration_by_which_oth
     replicas.nodes[0].run_until_idle();
     replicas.check();
     replicas.act(Action::PowerLoss(0, 0));
-    replicas.tell(1);
+    replicas.send_metadata(1);
     assert_eq!(replicas.leader(), Some(1));
     replicas.check();
 }
 
 #[test]
-fn a_leader_that_proposes_whom_a_move_waits_for_may_have_handed_over_until_there_is_news() {
+fn isr_change_that_completes_a_reassignment_is_pending_until_the_metadata_update() {
     let mut replicas = Replicas::new(1);
     replicas.act(Action::PowerLoss(2, 0));
-    replicas.tell(0);
+    replicas.send_metadata(0);
     replicas.image.adding_replicas = Box::new([2]);
     replicas.image.removing_replicas = Box::new([0]);
     replicas.act(Action::Return(2));
-    replicas.tell(2);
-    assert!(!replicas.nodes[0].partition.may_have_handed_over());
+    replicas.send_metadata(2);
+    assert!(!replicas.nodes[0].partition.has_pending_isr_change());
     replicas.serve(2);
     for is_lost in [true, false] {
         replicas.propose(0, is_lost);
         assert_eq!(replicas.image.leader, 1);
-        assert!(replicas.nodes[0].partition.may_have_handed_over());
+        assert!(replicas.nodes[0].partition.has_pending_isr_change());
     }
 }
 
 #[test]
-fn a_replica_that_claims_what_its_leader_does_not_have_settles_nothing() {
-    let mut leader = with_a_record_that_another_lacks();
+fn fetch_from_a_diverged_follower_does_not_advance_the_high_watermark() {
+    let mut leader = leader_with_uncommitted_record();
     let claims = |leader: &mut World, durable_end, last_epoch| {
         leader.step(Input::ReplicaFetched {
             replica: 2,
@@ -97,7 +97,7 @@ fn a_replica_that_claims_what_its_leader_does_not_have_settles_nothing() {
         });
         leader.partition.offsets().high_watermark
     };
-    // More than there is, and as much of an epoch that never was, or was over before.
+    // Offsets beyond the log end, then a valid offset with an unknown or an earlier epoch.
     for (end, epoch) in [(2, 1), (i64::MAX, 1), (1, 2), (1, 0)] {
         assert_eq!(claims(&mut leader, end, Some(epoch)), 0, "{end} of {epoch}");
     }
@@ -107,7 +107,7 @@ fn a_replica_that_claims_what_its_leader_does_not_have_settles_nothing() {
 }
 
 #[test]
-fn an_answer_to_what_was_proposed_before_says_nothing_of_what_is_proposed_now() {
+fn stale_alter_partition_response_is_ignored() {
     let mut replicas = Replicas::new(1);
     (1..COUNT).for_each(|node| replicas.serve(node));
     replicas.act(Action::Pass(31));
@@ -119,15 +119,15 @@ fn an_answer_to_what_was_proposed_before_says_nothing_of_what_is_proposed_now() 
     };
     let answer = IsrAnswer::Refused;
     leader.step(Input::IsrAnswered { to, answer });
-    assert!(leader.partition.may_have_handed_over());
+    assert!(leader.partition.has_pending_isr_change());
     let to = proposed;
     leader.step(Input::IsrAnswered { to, answer });
-    assert!(!leader.partition.may_have_handed_over());
+    assert!(!leader.partition.has_pending_isr_change());
 }
 
 #[test]
-fn records_that_are_not_settled_cannot_be_deleted() {
-    let mut leader = with_a_record_that_another_lacks();
+fn delete_records_above_the_high_watermark_is_rejected() {
+    let mut leader = leader_with_uncommitted_record();
     let mut out = Vec::new();
     let (now, from) = (leader.now, leader.ticket());
     let input = Input::DeleteRecords { from, before: 1 };
@@ -137,7 +137,7 @@ fn records_that_are_not_settled_cannot_be_deleted() {
         log_start: 0,
         log_end: 0,
     };
-    let refused = Answer::RecordsDeleted(Err(out_of_range));
-    assert!(matches!(&out[..], [Output::Reply { answer, .. }] if *answer == refused));
+    let rejected = Answer::RecordsDeleted(Err(out_of_range));
+    assert!(matches!(&out[..], [Output::Reply { answer, .. }] if *answer == rejected));
     assert_eq!(leader.partition.offsets().log_start, 0);
 }

@@ -1,14 +1,14 @@
-//! What a replica tells clients while the others catch up.
+//! Responses to clients while replicas catch up.
 
 use super::*;
 
 #[test]
-fn a_follower_shows_consumers_what_is_settled_and_leaves_the_rest_to_the_leader() {
+fn follower_serves_committed_records_and_redirects_other_fetches() {
     let mut replicas = Replicas::new(2);
     replicas.act(Action::Append(0, Acks::All));
-    replicas.settle_down();
+    replicas.run_until_converged();
     replicas.act(Action::Append(0, Acks::None));
-    let shown = |node: &World| {
+    let visible_end = |node: &World| {
         let all = FetchQuery {
             offset: 1,
             max_bytes: 1000,
@@ -20,10 +20,10 @@ fn a_follower_shows_consumers_what_is_settled_and_leaves_the_rest_to_the_leader(
         };
         node.partition.fetch(&all).unwrap().end
     };
-    // Whoever waits for more than that hears when it is written.
-    assert_eq!(shown(&replicas.nodes[0]), 1);
+    // The record becomes visible only once it is written.
+    assert_eq!(visible_end(&replicas.nodes[0]), 1);
     replicas.nodes[0].run_until_idle();
-    assert_eq!(shown(&replicas.nodes[0]), 2);
+    assert_eq!(visible_end(&replicas.nodes[0]), 2);
     replicas.serve(1);
     replicas.deliver(0, false);
     replicas.nodes[1].run_until_idle();
@@ -38,13 +38,14 @@ fn a_follower_shows_consumers_what_is_settled_and_leaves_the_rest_to_the_leader(
     };
     let follower = &replicas.nodes[1].partition;
     assert_eq!(follower.offsets().log_end, 2);
-    let settled = follower.fetch(&query(0, true)).unwrap();
-    assert_eq!(settled.plan.map(|plan| plan.upto), Some(1));
-    assert!(!settled.by_leader && follower.fetch(&query(1, true)).unwrap().plan.is_none());
-    let elsewhere = follower.fetch(&query(0, false));
-    assert!(matches!(elsewhere, Err(QueryError::NotLeader { .. })));
-    // It may only lag: that the logs have parted, or that an offset is not there, is for the leader to say.
-    let parted = FetchQuery {
+    let committed = follower.fetch(&query(0, true)).unwrap();
+    assert_eq!(committed.plan.map(|plan| plan.upto), Some(1));
+    assert!(!committed.by_leader && follower.fetch(&query(1, true)).unwrap().plan.is_none());
+    let redirected = follower.fetch(&query(0, false));
+    assert!(matches!(redirected, Err(QueryError::NotLeader { .. })));
+    // A follower may just be lagging, so only the leader reports divergence or an out-of-range
+    // offset.
+    let diverged = FetchQuery {
         last_fetched_epoch: Some(7),
         ..query(1, true)
     };
@@ -52,25 +53,28 @@ fn a_follower_shows_consumers_what_is_settled_and_leaves_the_rest_to_the_leader(
         last_fetched_epoch: None,
         ..query(9, true)
     };
-    for query in [parted, beyond] {
-        let elsewhere = follower.fetch(&query);
-        assert!(matches!(elsewhere, Err(QueryError::NotLeader { .. })));
+    for query in [diverged, beyond] {
+        let redirected = follower.fetch(&query);
+        assert!(matches!(redirected, Err(QueryError::NotLeader { .. })));
     }
-    assert_eq!(replicas.nodes[0].partition.others_with(1), [(1, 1), (2, 1)]);
-    assert_eq!(replicas.nodes[0].partition.others_with(2), []);
-    assert_eq!(follower.others_with(0), []);
+    assert_eq!(
+        replicas.nodes[0].partition.read_replica_candidates(1),
+        [(1, 1), (2, 1)]
+    );
+    assert_eq!(replicas.nodes[0].partition.read_replica_candidates(2), []);
+    assert_eq!(follower.read_replica_candidates(0), []);
 }
 
 #[test]
-fn a_leader_that_does_not_know_its_end_yet_says_nothing_about_offsets_beyond_its_log() {
+fn new_leader_returns_offset_not_available_beyond_its_log_end() {
     let mut replicas = Replicas::new(2);
     replicas.act(Action::Append(0, Acks::All));
     replicas.nodes[0].run_until_idle();
     replicas.serve(1);
     replicas.deliver(0, false);
     replicas.act(Action::Elect(1));
-    replicas.tell(1);
-    // Read under a leader after this one, of whom it may not have heard yet.
+    replicas.send_metadata(1);
+    // The consumer has read from a later leader, which this one may not know about yet.
     let query = FetchQuery {
         offset: 7,
         max_bytes: 1000,
@@ -86,7 +90,7 @@ fn a_leader_that_does_not_know_its_end_yet_says_nothing_about_offsets_beyond_its
         matches!(unknown, Err(QueryError::EndUnknown)),
         "{unknown:?}"
     );
-    // One who has read all that there is waits for more.
+    // A consumer at the log end waits for more records.
     let end = replicas.nodes[1].partition.offsets().log_end;
     let at_end = FetchQuery {
         offset: end,
@@ -97,9 +101,9 @@ fn a_leader_that_does_not_know_its_end_yet_says_nothing_about_offsets_beyond_its
     assert!(waits.plan.is_none() && waits.diverging.is_none() && waits.end < end);
     assert_eq!(
         waits.offsets.high_watermark, end,
-        "what lies before may be settled"
+        "earlier records may be committed"
     );
-    replicas.settle_down();
+    replicas.run_until_converged();
     let known = fetch(&replicas);
     assert!(
         matches!(known, Err(QueryError::OffsetOutOfRange { .. })),
@@ -108,10 +112,10 @@ fn a_leader_that_does_not_know_its_end_yet_says_nothing_about_offsets_beyond_its
 }
 
 #[test]
-fn who_reads_under_another_epoch_of_the_leader_is_told_which_of_the_two_is_behind() {
+fn leader_epoch_mismatch_returns_fenced_or_unknown_leader_epoch() {
     let mut replicas = Replicas::new(2);
     replicas.act(Action::Elect(1));
-    replicas.settle_down();
+    replicas.run_until_converged();
     let leader = &replicas.nodes[1].partition;
     let current = leader.offsets().leader_epoch;
     assert!(current > 0);

@@ -1,4 +1,4 @@
-//! Messages of before Kafka 0.11, which a cluster's oldest topics still hold (KIP-724).
+//! Legacy messages (before Kafka 0.11), which old topics may still contain (KIP-724).
 
 use alloc::{string::ToString as _, vec::Vec};
 
@@ -20,7 +20,7 @@ fn crc32(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(!0, byte)
 }
 
-/// A message without a key, as the log of an old broker has it.
+/// A message without a key, as stored by an old broker.
 fn message(offset: i64, magic: i8, value: &[u8]) -> Bytes {
     let mut body = BytesMut::new();
     body.put_i8(magic);
@@ -39,7 +39,7 @@ fn message(offset: i64, magic: i8, value: &[u8]) -> Bytes {
     message.freeze()
 }
 
-/// Messages of both formats before and behind a batch; the last is shorter than a batch's header.
+/// Messages of both legacy formats around a batch. The last is shorter than a batch header.
 fn messages() -> Vec<Bytes> {
     assert_eq!(crc32(b"123456789"), 0xcbf4_3926);
     let batch = TestBatch {
@@ -51,7 +51,7 @@ fn messages() -> Vec<Bytes> {
     [first, second, batch.build(), message(4, 1, b"last")].into()
 }
 
-/// Whether each of them is read at its offsets.
+/// Asserts that each message is readable at its offsets.
 fn check_reads(fixture: &Fixture, messages: &[Bytes]) {
     for (offset, at) in [(0, 0), (1, 1), (2, 2), (3, 2), (4, 3)] {
         assert_eq!(fixture.read(offset, 5, 1), messages[at], "{offset}");
@@ -60,7 +60,7 @@ fn check_reads(fixture: &Fixture, messages: &[Bytes]) {
 }
 
 #[test]
-fn a_log_with_old_messages_is_whole_after_a_crash_and_after_a_clean_stop() {
+fn legacy_messages_survive_clean_and_crash_recovery() {
     let messages = messages();
     for clean in [false, true] {
         let mut fixture = Fixture::new(small_config());
@@ -77,10 +77,10 @@ fn a_log_with_old_messages_is_whole_after_a_crash_and_after_a_clean_stop() {
 }
 
 #[test]
-fn a_follower_copies_old_messages() {
+fn follower_replicates_legacy_messages() {
     let messages = messages();
     let mut fixture = Fixture::new(small_config());
-    // An answer may end within one.
+    // A Fetch response may end with a partial message.
     let part = &message(5, 1, &[7; 300])[..100];
     let batches = Batches::from_leader([&messages.concat(), part].concat().into()).unwrap();
     let (now, pending) = (fixture.now, &mut fixture.pending);
@@ -92,7 +92,7 @@ fn a_follower_copies_old_messages() {
 }
 
 #[test]
-fn a_batch_whose_magic_rotted_to_an_old_one_is_damage() {
+fn batch_with_magic_corrupted_to_a_legacy_value_is_detected() {
     let mut fixture = Fixture::new(small_config());
     fixture.append_later();
     fixture.append_later();

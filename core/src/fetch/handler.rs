@@ -1,0 +1,80 @@
+//! Incremental fetch sessions (KIP-227), client side.
+
+use alloc::{collections::BTreeMap, vec::Vec};
+
+use super::{INITIAL_EPOCH, INVALID_SESSION_ID, PartitionRequest, next_epoch};
+
+/// A fetcher's session with one broker. `K` identifies a partition.
+///
+/// Only one request may be in flight. Requests omit partitions that the broker has already cached,
+/// and responses omit unchanged partitions.
+#[derive(Clone, Debug)]
+pub struct FetchSessionHandler<K> {
+    id: i32,
+    epoch: i32,
+    cached: BTreeMap<K, PartitionRequest>,
+}
+
+/// The session fields of the next Fetch request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SessionRequest<K> {
+    /// The session to continue, or [`INVALID_SESSION_ID`].
+    pub session_id: i32,
+    /// The session epoch. [`INITIAL_EPOCH`] requests a new session and lists every partition.
+    pub epoch: i32,
+    /// Partitions to add or update.
+    pub partitions: Vec<(K, PartitionRequest)>,
+    /// Partitions to remove from the session.
+    pub forgotten: Vec<K>,
+}
+
+impl<K> Default for FetchSessionHandler<K> {
+    fn default() -> Self {
+        Self {
+            id: INVALID_SESSION_ID,
+            epoch: INITIAL_EPOCH,
+            cached: BTreeMap::new(),
+        }
+    }
+}
+
+impl<K: Clone + Ord> FetchSessionHandler<K> {
+    /// Builds the next request from the full set of partitions to fetch.
+    pub fn build_request(&mut self, next: BTreeMap<K, PartitionRequest>) -> SessionRequest<K> {
+        let is_cached = |key: &K, next: &PartitionRequest| self.cached.get(key) == Some(next);
+        let changed = next.iter().filter(|(key, it)| !is_cached(key, it));
+        let removed = self.cached.keys().filter(|key| !next.contains_key(key));
+        let request = SessionRequest {
+            session_id: self.id,
+            epoch: self.epoch,
+            partitions: changed.map(|(key, it)| (key.clone(), *it)).collect(),
+            forgotten: removed.cloned().collect(),
+        };
+        self.cached = next;
+        request
+    }
+
+    /// Whether the response to the last request omits unchanged partitions.
+    #[must_use]
+    pub fn is_incremental(&self) -> bool {
+        self.epoch != INITIAL_EPOCH
+    }
+
+    /// Handles a successful response. `session_id` is the session to continue, or
+    /// [`INVALID_SESSION_ID`].
+    pub fn on_response(&mut self, session_id: i32) {
+        if session_id == INVALID_SESSION_ID {
+            *self = Self::default();
+            return;
+        }
+        self.id = session_id;
+        self.epoch = next_epoch(self.epoch);
+    }
+
+    /// Handles a lost response or a session error. The next request lists every partition, and
+    /// closes the old session if the broker still has it.
+    pub fn on_error(&mut self) {
+        self.epoch = INITIAL_EPOCH;
+        self.cached.clear();
+    }
+}
