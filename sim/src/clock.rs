@@ -1,9 +1,11 @@
-//! Virtual time: madsim's clock, with sleeps shorter than its own millisecond.
+//! Virtual time: madsim's clock, extended with sub-millisecond sleeps.
 //!
-//! madsim's `sleep` never takes less than a millisecond, too coarse for a disk or a network, but a
-//! sleep that is reset keeps the deadline it is given. It also adds a timer at every poll and leaves
-//! it when the sleep is dropped; here a sleep registers once, through a waker of its own, and a
-//! dropped one lets go of the task, so its timer fires into nothing.
+//! madsim's `sleep` takes at least a millisecond, which is too coarse for a disk or a network. A
+//! sleep that is reset keeps its exact deadline, so this module resets each one.
+//!
+//! madsim also adds a timer on every poll and leaves it in place when the sleep is dropped.
+//! [`Sleep`] registers only once, through its own waker. Dropping it releases the task, so the
+//! timer wakes no task.
 
 use std::{
     future::Future,
@@ -15,14 +17,14 @@ use std::{
 
 use madsim::time::{Sleep as MadsimSleep, TimeHandle};
 
-/// The world's clock: nanoseconds since the run began.
+/// The global simulated clock, in nanoseconds since the start of the run.
 #[derive(Clone)]
 pub struct SimClock {
     handle: TimeHandle,
 }
 
 impl SimClock {
-    /// The clock of the running world.
+    /// Returns the clock of the current madsim runtime.
     ///
     /// # Panics
     /// Outside of a madsim runtime.
@@ -39,7 +41,7 @@ impl SimClock {
         u64::try_from(self.handle.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// Completes once [`Self::now`] has reached `deadline`; at once if it has.
+    /// Completes when [`Self::now`] reaches `deadline`, or immediately if the deadline has passed.
     #[must_use]
     pub fn sleep_until(&self, deadline: u64) -> Sleep {
         Sleep {
@@ -49,7 +51,7 @@ impl SimClock {
         }
     }
 
-    /// Completes after `duration`.
+    /// Completes after `duration` of virtual time.
     #[must_use]
     pub fn sleep(&self, duration: Duration) -> Sleep {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
@@ -63,7 +65,7 @@ impl std::fmt::Debug for SimClock {
     }
 }
 
-/// See [`SimClock::sleep_until`].
+/// The future returned by [`SimClock::sleep_until`] and [`SimClock::sleep`].
 pub struct Sleep {
     clock: SimClock,
     deadline: u64,
@@ -71,21 +73,21 @@ pub struct Sleep {
 }
 
 struct Armed {
-    // Held so that madsim's timer stays described; it is polled once.
+    // Keeps madsim's sleep alive. It is polled only once.
     _inner: Pin<Box<MadsimSleep>>,
-    sleeper: Arc<Sleeper>,
+    slot: Arc<WakerSlot>,
 }
 
-/// Passes a timer's wake on to whoever waits now, if anyone still does.
-struct Sleeper(Mutex<Option<Waker>>);
+/// Forwards a timer's wake-up to the task that is currently waiting, if any.
+struct WakerSlot(Mutex<Option<Waker>>);
 
-impl Sleeper {
+impl WakerSlot {
     fn set(&self, waker: Option<Waker>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = waker;
     }
 }
 
-impl Wake for Sleeper {
+impl Wake for WakerSlot {
     fn wake(self: Arc<Self>) {
         let waker = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(waker) = waker {
@@ -103,22 +105,22 @@ impl Future for Sleep {
             return Poll::Ready(());
         }
         if let Some(armed) = &self.armed {
-            armed.sleeper.set(Some(cx.waker().clone()));
+            armed.slot.set(Some(cx.waker().clone()));
             return Poll::Pending;
         }
-        // A year is as good as for ever, and far from any overflow.
+        // Cap the wait at a year, which outlasts any run and cannot overflow.
         let wait = (self.deadline - now).min(365 * 24 * 3600 * 1_000_000_000);
         let deadline = self.clock.handle.now_instant() + Duration::from_nanos(wait);
         let mut inner = Box::pin(self.clock.handle.sleep_until(deadline));
         inner.as_mut().reset(deadline);
-        let sleeper = Arc::new(Sleeper(Mutex::new(Some(cx.waker().clone()))));
-        let waker = Waker::from(Arc::clone(&sleeper));
+        let slot = Arc::new(WakerSlot(Mutex::new(Some(cx.waker().clone()))));
+        let waker = Waker::from(Arc::clone(&slot));
         match inner.as_mut().poll(&mut Context::from_waker(&waker)) {
             Poll::Ready(()) => Poll::Ready(()),
             Poll::Pending => {
                 self.armed = Some(Armed {
                     _inner: inner,
-                    sleeper,
+                    slot,
                 });
                 Poll::Pending
             }
@@ -129,7 +131,7 @@ impl Future for Sleep {
 impl Drop for Sleep {
     fn drop(&mut self) {
         if let Some(armed) = &self.armed {
-            armed.sleeper.set(None);
+            armed.slot.set(None);
         }
     }
 }
@@ -147,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sleep_may_be_shorter_than_madsims_millisecond() {
+    fn sleep_can_be_shorter_than_one_millisecond() {
         Runtime::new().block_on(async {
             let clock = SimClock::current();
             let before = clock.now();

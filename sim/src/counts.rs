@@ -1,6 +1,7 @@
-//! What the broker asks of its disk for one thing that a client or an operator does: operations and
-//! bytes, counted at two sizes of the log. Nothing fails here and nobody else is there, so a count is
-//! the same every time; it may not grow with what is stored.
+//! Counts the broker's disk operations and bytes for single client and operator actions.
+//!
+//! Each action is measured at two log sizes. There are no faults and no other clients, so the
+//! counts are reproducible. They must not grow with the size of the log.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
@@ -12,6 +13,8 @@ use ottla_client::{
 use ottla_io::Clock as _;
 use serde::Serialize;
 
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::counts::*;
 use crate::{
     event::{TopicPartition, What},
     io::SimIo,
@@ -26,39 +29,39 @@ use crate::{
 
 const TOPIC: &str = "orders";
 const VALUE: [u8; 100] = [b'x'; 100];
-/// About a hundred batches in a segment.
+/// A segment holds about a hundred batches.
 const SEGMENT_BYTES: &str = "20000";
-/// Batches that are there when it is counted.
+/// The log sizes at which to measure, in batches.
 const SIZES: [u64; 2] = [500, 5_000];
-/// More of them than a segment holds, so that a roll is among them.
+/// More batches than fit in a segment, so that at least one produce request rolls the log.
 const PRODUCES: u64 = 150;
-/// How long what is done beside an answer takes at most.
-const SETTLED: Duration = Duration::from_millis(500);
-/// How long until retention has looked, and what it deletes is gone: every five minutes, and one more.
-const RETENTION_CHECKED: Duration = Duration::from_secs(400);
+/// Upper bound for the background work that follows a response.
+const BACKGROUND_WORK_TIME: Duration = Duration::from_millis(500);
+/// Time for retention to check the log (every five minutes) and delete the files (one minute more).
+const RETENTION_TIME: Duration = Duration::from_secs(400);
 
-/// What one thing took.
+/// The disk I/O caused by one action.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Took {
-    /// Reads, writes, syncs, cuts, and names that were made, changed or opened.
+pub struct IoCost {
+    /// Reads, writes, syncs, truncations, opens and directory changes.
     pub operations: u64,
     /// Bytes that were read or written.
     pub bytes: u64,
 }
 
-/// Counts everything, by name and by how many batches were there.
+/// Measures every action. The keys name the action and the number of stored batches.
 ///
 /// # Errors
-/// If the broker or a client does not do what it should.
-pub fn count() -> Result<BTreeMap<String, Took>, String> {
+/// If the broker did not start or a request fails.
+pub fn count() -> Result<BTreeMap<String, IoCost>, String> {
     let runtime = Runtime::with_seed_and_config(1, madsim::Config::default());
     runtime.block_on(async {
         let mut bench = Bench::start().await?;
         let mut counts = BTreeMap::new();
         for size in SIZES {
             bench.fill(size).await?;
-            for (name, took) in bench.count().await? {
-                counts.insert(format!("{name}, {size} batches stored"), took);
+            for (name, cost) in bench.count().await? {
+                counts.insert(format!("{name}, {size} batches stored"), cost);
             }
         }
         Ok(counts)
@@ -75,7 +78,7 @@ struct Bench {
     stored: u64,
 }
 
-fn told(error: impl std::fmt::Display) -> String {
+fn error_text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
@@ -87,14 +90,15 @@ impl Bench {
         until_ready(&world, &server).await?;
         let io = world.add_node("client", 1 << 20).start();
         let bootstrap = server.bootstrap();
-        let admin = consumer::admin(io.clone(), &bootstrap).ok_or("no client can be built")?;
+        let admin =
+            consumer::admin(io.clone(), &bootstrap).ok_or("cannot create the admin client")?;
         let topic = NewTopic::new(TOPIC, 1, 1).config("internal.segment.bytes", SEGMENT_BYTES);
-        admin.create_topic(topic).await.map_err(told)?;
+        admin.create_topic(topic).await.map_err(error_text)?;
         let producer = Producer::builder(io.clone(), [&*bootstrap])
             .acks(Acks::All)
             .linger(Duration::ZERO)
             .build()
-            .map_err(told)?;
+            .map_err(error_text)?;
         Ok(Self {
             raw: RawClient::new(io.clone(), bootstrap),
             partition: TopicPartition {
@@ -113,14 +117,14 @@ impl Bench {
         while self.stored < size {
             self.produce().await?;
         }
-        self.io.sleep(SETTLED).await;
+        self.io.sleep(BACKGROUND_WORK_TIME).await;
         Ok(())
     }
 
-    /// One batch of one record.
+    /// Produces a batch with one record.
     async fn produce(&mut self) -> Result<(), String> {
         let record = Record::to(TOPIC).partition(0).value(VALUE.to_vec());
-        self.producer.send(record).await.map_err(told)?;
+        self.producer.send(record).await.map_err(error_text)?;
         self.stored += 1;
         Ok(())
     }
@@ -131,80 +135,85 @@ impl Bench {
             .raw
             .fetch(&self.partition, offset, Duration::ZERO)
             .await
-            .map_err(told)?;
+            .map_err(error_text)?;
         match page.records.is_empty() {
             true => Err(format!(
-                "nothing is found at offset {offset} of {}",
+                "fetch at offset {offset} returned no records (log end offset {})",
                 self.stored
             )),
             false => Ok(page),
         }
     }
 
-    async fn count(&mut self) -> Result<Vec<(&'static str, Took)>, String> {
-        // Its connection does not outlive the broker.
+    async fn count(&mut self) -> Result<Vec<(&'static str, IoCost)>, String> {
+        // The previous connection was closed when the broker restarted.
         self.raw = RawClient::new(self.io.clone(), self.server.bootstrap());
         let (mut plain, mut rolls) = (Vec::new(), Vec::new());
         for _ in 0..PRODUCES {
-            let from = self.mark();
+            let from = self.event_count();
             self.produce().await?;
-            self.io.sleep(SETTLED).await;
-            let (took, rolled) = self.took(from);
-            if rolled { &mut rolls } else { &mut plain }.push(took);
+            self.io.sleep(BACKGROUND_WORK_TIME).await;
+            let (cost, rolled) = self.cost(from);
+            if rolled { &mut rolls } else { &mut plain }.push(cost);
         }
         let mut counts = vec![
-            ("produce", middle(plain)?),
-            ("produce that rolls", middle(rolls)?),
+            ("produce", median(plain)?),
+            ("produce that rolls", median(rolls)?),
         ];
-        let from = self.mark();
+        let from = self.event_count();
         self.fetch(self.stored - 1).await?;
-        counts.push(("fetch of the newest batch", self.took(from).0));
-        let from = self.mark();
+        counts.push(("fetch of the newest batch", self.cost(from).0));
+        let from = self.event_count();
         let old = self.fetch(self.stored / 2).await?.records[0];
-        counts.push(("fetch of an old batch", self.took(from).0));
-        let from = self.mark();
+        counts.push(("fetch of an old batch", self.cost(from).0));
+        let from = self.event_count();
         let found = self
             .raw
             .list_offset(&self.partition, old.timestamp)
             .await
-            .map_err(told)?;
+            .map_err(error_text)?;
         if found.0 != old.offset {
-            return Err(format!("{} is not at the time of {}", found.0, old.offset));
+            return Err(format!(
+                "ListOffsets returned offset {} for the timestamp of offset {}",
+                found.0, old.offset
+            ));
         }
-        counts.push(("look-up by time", self.took(from).0));
-        // Snapshots of the producers within sealed segments go now and then, and not with a stop or a start.
-        self.io.sleep(RETENTION_CHECKED).await;
-        let from = self.mark();
+        counts.push(("look-up by time", self.cost(from).0));
+        // Producer snapshots inside sealed segments are deleted periodically. Wait for that, so
+        // that it is not counted as part of the shutdown or startup.
+        self.io.sleep(RETENTION_TIME).await;
+        let from = self.event_count();
         self.server.stop().await;
-        counts.push(("clean stop", self.took(from).0));
-        counts.push(("start after a clean stop", self.start_again().await?));
+        counts.push(("clean stop", self.cost(from).0));
+        counts.push(("start after a clean stop", self.restart().await?));
         self.server.kill();
-        counts.push(("start after a kill", self.start_again().await?));
+        counts.push(("start after a kill", self.restart().await?));
         Ok(counts)
     }
 
-    async fn start_again(&self) -> Result<Took, String> {
-        let from = self.mark();
+    async fn restart(&self) -> Result<IoCost, String> {
+        let from = self.event_count();
         self.server.start();
         until_ready(&self.world, &self.server).await?;
-        self.io.sleep(SETTLED).await;
-        Ok(self.took(from).0)
+        self.io.sleep(BACKGROUND_WORK_TIME).await;
+        Ok(self.cost(from).0)
     }
 
-    fn mark(&self) -> usize {
+    fn event_count(&self) -> usize {
         self.world.recorder().lock().kept().len()
     }
 
-    /// What the broker's disk did since a mark, and whether a log file was made.
-    fn took(&self, from: usize) -> (Took, bool) {
+    /// Returns the broker's disk I/O since event number `from`, and whether it opened a log
+    /// segment.
+    fn cost(&self, from: usize) -> (IoCost, bool) {
         let recording = self.world.recorder().lock();
         let broker = self.server.node().id();
-        let (mut took, mut rolled) = (Took::default(), false);
+        let (mut cost, mut rolled) = (IoCost::default(), false);
         for event in recording.kept()[from..]
             .iter()
             .filter(|event| event.node == broker)
         {
-            took.bytes += match &event.what {
+            cost.bytes += match &event.what {
                 What::DiskWrite { len, .. } | What::DiskRead { len, .. } => *len,
                 What::DiskSync { .. } | What::DiskTruncate { .. } => 0,
                 What::DiskName { path, operation } => {
@@ -214,9 +223,9 @@ impl Bench {
                 }
                 _ => continue,
             };
-            took.operations += 1;
+            cost.operations += 1;
         }
-        (took, rolled)
+        (cost, rolled)
     }
 }
 
@@ -229,13 +238,13 @@ async fn until_ready(world: &World, server: &Server) -> Result<(), String> {
     }
     Err(server
         .failure()
-        .unwrap_or_else(|| "the broker does not start".to_owned()))
+        .unwrap_or_else(|| "the broker did not start".to_owned()))
 }
 
-/// The one in the middle: now and then something else is due meanwhile.
-fn middle(mut all: Vec<Took>) -> Result<Took, String> {
+/// The median ignores samples that coincide with a periodic task.
+fn median(mut all: Vec<IoCost>) -> Result<IoCost, String> {
     all.sort_unstable();
     all.get(all.len() / 2)
         .copied()
-        .ok_or_else(|| "nothing was counted".to_owned())
+        .ok_or_else(|| "no samples were collected".to_owned())
 }

@@ -1,8 +1,9 @@
-//! The hash over a run's events.
+//! The hash of a run's events.
 //!
-//! FNV-1a with 128 bits, written out here so that no change of a library can change a hash that
-//! somebody has noted down. It is fed through [`std::hash::Hash`], whose derived form visits every
-//! field in order; nothing that is fed holds a pointer, a wall time or the order of a random map.
+//! This is 128-bit FNV-1a, implemented here so that a library update cannot change recorded hashes.
+//! Values are added through [`std::hash::Hash`], whose derived implementation visits every field in
+//! order. Hashed values must not contain pointers, real timestamps or the iteration order of a
+//! randomized map.
 
 use std::{
     fmt,
@@ -12,7 +13,7 @@ use std::{
 const OFFSET_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
 const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
 
-/// An FNV-1a hash in the making.
+/// The running state of an FNV-1a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EventHash(u128);
 
@@ -23,7 +24,7 @@ impl Default for EventHash {
 }
 
 impl EventHash {
-    /// Adds one value.
+    /// Feeds a value into the hash.
     pub fn add(&mut self, value: &impl Hash) {
         value.hash(self);
     }
@@ -37,7 +38,7 @@ impl Hasher for EventHash {
     }
 
     fn finish(&self) -> u64 {
-        // Both halves folded: what a 64-bit user gets still depends on every bit.
+        // Fold both halves, so that the 64-bit result depends on every bit.
         (self.0 >> 64) as u64 ^ self.0 as u64
     }
 }
@@ -48,8 +49,8 @@ impl fmt::Display for EventHash {
     }
 }
 
-/// A short digest of bytes, for events that carry contents: eight bytes at a time, so that hashing
-/// what a run writes does not cost more than running it.
+/// A short digest for events that carry data. It processes eight bytes at a time, so that hashing a
+/// run's writes costs less than simulating them.
 #[must_use]
 pub fn digest(pieces: &[&[u8]]) -> u64 {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
@@ -86,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_depends_on_every_byte_and_its_place() {
+    fn digest_depends_on_every_byte_and_its_position() {
         let zero = digest(&[&[0; 24]]);
         for at in 0..24 {
             let mut bytes = [0; 24];

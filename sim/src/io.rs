@@ -1,8 +1,8 @@
-//! The simulated backend of `ottla-io`: what a process of the world acts through.
+//! The simulated backend of `ottla-io`.
 //!
-//! Tasks run on madsim's executor, on the process's node, so that they end with it. Clocks are the
-//! world's, each node with an offset of its own. Randomness is a stream of the node, drawn from the
-//! seed.
+//! Tasks run on madsim's executor, on the process's node, so they end with the process. All nodes
+//! share the virtual clock, and each node's wall clock has its own offset. Each process has its own
+//! random stream, derived from the seed.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -19,7 +19,7 @@ use crate::{
     random::SimRandom, wall::WallClock,
 };
 
-/// A process's access to the world.
+/// A simulated process's clock, randomness, executor, disk and network.
 #[derive(Clone)]
 pub struct SimIo {
     node: NodeHandle,
@@ -33,7 +33,7 @@ pub struct SimIo {
 }
 
 impl SimIo {
-    /// Access for `process`, whose tasks run on `node`.
+    /// Creates the backend for `process`, whose tasks run on `node`.
     #[must_use]
     pub fn new(
         node: NodeHandle,
@@ -56,7 +56,7 @@ impl SimIo {
         }
     }
 
-    /// The process.
+    /// The process that owns this backend.
     #[must_use]
     pub fn process(&self) -> &Process {
         &self.process
@@ -98,7 +98,7 @@ impl Random for SimIo {
 
 impl Spawn for SimIo {
     fn spawn_detached(&self, name: &'static str, future: BoxFuture<'static, ()>) {
-        // Started by a destructor of a dead process: it would never run.
+        // A destructor of a dead process may spawn a task, which must not run.
         if self.process.is_alive() {
             drop(
                 self.node

@@ -1,7 +1,8 @@
-//! Functions of the C library, for a simulator that has musl linked in (`cargo xtask dist`).
+//! C library functions for a simulator that is statically linked with musl (`cargo xtask dist`).
 //!
-//! madsim puts its own in the place of a few, and looks for the real ones with `dlsym` when it is asked outside of its world.
-//! Where no library is loaded there is nothing to be found: so here they are, by way of the kernel.
+//! madsim overrides a few libc functions. When they are called outside a simulation, it looks up
+//! the originals with `dlsym`. That lookup fails in a static binary, so this module implements them
+//! with system calls.
 
 use std::{
     ffi::{CStr, c_char, c_int, c_long, c_void},
@@ -9,13 +10,13 @@ use std::{
     ptr,
 };
 
-/// What musl gives a thread of which nothing is said: bytes of its stack, and of the guard below it.
+/// musl's default thread stack size and guard size, in bytes.
 const STACK: [usize; 2] = [128 << 10, 8 << 10];
 
-/// Takes the place of musl's, which finds nothing in a static program.
+/// Replaces musl's `dlsym`, which finds no symbols in a static binary.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn dlsym(_library: *mut c_void, name: *const c_char) -> *mut c_void {
-    // SAFETY: whoever calls gives a name as C has them.
+    // SAFETY: the caller passes a NUL-terminated string.
     let function: *const () = match unsafe { CStr::from_ptr(name) }.to_bytes() {
         b"clock_gettime" => clock_gettime as _,
         b"gettimeofday" => gettimeofday as _,
@@ -30,7 +31,7 @@ unsafe extern "C" fn dlsym(_library: *mut c_void, name: *const c_char) -> *mut c
 }
 
 unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
-    // SAFETY: the caller's pointer goes on as it is.
+    // SAFETY: the caller's pointer is passed to the kernel unchanged.
     unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) as c_int }
 }
 
@@ -49,7 +50,8 @@ unsafe extern "C" fn sched_getaffinity(
     len: usize,
     set: *mut libc::cpu_set_t,
 ) -> c_int {
-    // SAFETY: as above; the kernel says how many bytes it wrote, and the caller has `len` of them.
+    // SAFETY: as above. The kernel returns the number of bytes written, and the caller's buffer has
+    // `len` bytes.
     unsafe {
         let written = libc::syscall(libc::SYS_sched_getaffinity, process, len, set);
         let Ok(written) = usize::try_from(written) else {
@@ -60,14 +62,14 @@ unsafe extern "C" fn sched_getaffinity(
     0
 }
 
-/// As far as anybody asks; -1 is "no limit that could be told".
+/// Supports only the names in use. -1 means that the limit is indeterminate.
 unsafe extern "C" fn sysconf(name: c_int) -> c_long {
     match name {
-        // SAFETY: it reads a number.
+        // SAFETY: `getauxval` only reads a number.
         libc::_SC_PAGESIZE => unsafe { libc::getauxval(libc::AT_PAGESZ) as c_long },
         libc::_SC_NPROCESSORS_ONLN | libc::_SC_NPROCESSORS_CONF => {
             let mut set = MaybeUninit::<libc::cpu_set_t>::zeroed();
-            // SAFETY: the set is all zeros, which is an empty one, and its size is what is said.
+            // SAFETY: a zeroed set is a valid empty set, and the size passed is its size.
             unsafe {
                 sched_getaffinity(0, size_of::<libc::cpu_set_t>(), set.as_mut_ptr());
                 c_long::from(libc::CPU_COUNT(set.assume_init_ref()))
@@ -78,7 +80,7 @@ unsafe extern "C" fn sysconf(name: c_int) -> c_long {
 }
 
 unsafe extern "C" fn pthread_attr_init(attributes: *mut libc::pthread_attr_t) -> c_int {
-    // SAFETY: musl's attributes are words, zero but for the first two.
+    // SAFETY: musl's attributes are an array of words, all zero except the first two.
     unsafe {
         attributes.write_bytes(0, 1);
         attributes.cast::<[usize; 2]>().write(STACK);
@@ -88,7 +90,8 @@ unsafe extern "C" fn pthread_attr_init(attributes: *mut libc::pthread_attr_t) ->
 
 unsafe extern "C" fn gethostname(name: *mut c_char, len: usize) -> c_int {
     let mut system = MaybeUninit::<libc::utsname>::zeroed();
-    // SAFETY: the kernel fills the structure, whose names end with a zero; the caller has `len` bytes.
+    // SAFETY: the kernel fills the struct with NUL-terminated names, and the caller's buffer has
+    // `len` bytes.
     unsafe {
         if libc::uname(system.as_mut_ptr()) != 0 {
             return -1;

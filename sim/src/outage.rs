@@ -1,68 +1,70 @@
-//! How long writes stood still: availability as a producer sees it.
+//! Measures write availability from the producers' point of view.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::event::{Promise, TopicPartition, Work};
 
-/// A time in which records waited for a partition and none of them was acknowledged.
+/// A period in which a partition had pending records and acknowledged none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outage {
-    /// The partition.
+    /// The unavailable partition.
     pub partition: TopicPartition,
-    /// When it began, in nanoseconds on the clock of the events.
+    /// The start time, in virtual nanoseconds.
     pub since: u64,
-    /// How long it was.
+    /// The time until the next acknowledgement.
     pub lasted: Duration,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct PendingRecords {
     records: u64,
     since: u64,
 }
 
-/// The longest outage among events with their times. Records of producers that wait for nothing (acks=0), or for a
-/// leader alone, do not count. A wait without an end is none: that is another checker's.
+/// Finds the longest outage in a sequence of timestamped events.
+///
+/// Producers with `acks=0` or `acks=1` are ignored. An outage that never ends is ignored too,
+/// because a separate checker reports it.
 #[must_use]
 pub fn longest<'a>(events: impl IntoIterator<Item = (u64, &'a Work)>) -> Option<Outage> {
-    let mut waiting: BTreeMap<&TopicPartition, Waiting> = BTreeMap::new();
-    let mut others = Vec::new();
+    let mut pending: BTreeMap<&TopicPartition, PendingRecords> = BTreeMap::new();
+    let mut ignored = Vec::new();
     let mut longest: Option<Outage> = None;
     for (at, work) in events {
         match work {
             Work::ProducerBegan {
                 producer,
                 promise: Promise::Written | Promise::Nothing,
-            } => others.push(*producer),
+            } => ignored.push(*producer),
             Work::Sent {
                 record, partition, ..
-            } if !others.contains(&record.producer) => {
-                let waiting = waiting.entry(partition).or_default();
-                if waiting.records == 0 {
-                    waiting.since = at;
+            } if !ignored.contains(&record.producer) => {
+                let pending = pending.entry(partition).or_default();
+                if pending.records == 0 {
+                    pending.since = at;
                 }
-                waiting.records += 1;
+                pending.records += 1;
             }
             Work::GaveUp {
                 record, partition, ..
-            } if !others.contains(&record.producer) => {
-                let waiting = waiting.entry(partition).or_default();
-                waiting.records = waiting.records.saturating_sub(1);
+            } if !ignored.contains(&record.producer) => {
+                let pending = pending.entry(partition).or_default();
+                pending.records = pending.records.saturating_sub(1);
             }
             Work::Acknowledged {
                 record, partition, ..
-            } if !others.contains(&record.producer) => {
-                let waiting = waiting.entry(partition).or_default();
-                let lasted = Duration::from_nanos(at.saturating_sub(waiting.since));
+            } if !ignored.contains(&record.producer) => {
+                let pending = pending.entry(partition).or_default();
+                let lasted = Duration::from_nanos(at.saturating_sub(pending.since));
                 if longest.as_ref().is_none_or(|before| before.lasted < lasted) {
                     longest = Some(Outage {
                         partition: partition.clone(),
-                        since: waiting.since,
+                        since: pending.since,
                         lasted,
                     });
                 }
-                waiting.records = waiting.records.saturating_sub(1);
-                waiting.since = at;
+                pending.records = pending.records.saturating_sub(1);
+                pending.since = at;
             }
             _ => {}
         }
@@ -110,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_that_stands_still_while_others_go_on_is_an_outage() {
+    fn stalled_partition_is_an_outage_while_others_make_progress() {
         let events = [
             (0, sent(0)),
             (0, sent(1)),
@@ -123,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn time_in_which_nobody_waits_for_anything_is_no_outage() {
+    fn idle_time_is_not_an_outage() {
         let events = [
             (0, sent(0)),
             (2, acknowledged(0)),
@@ -135,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_need_no_replica_do_not_count() {
+    fn records_produced_with_acks_1_are_ignored() {
         let promise = Promise::Written;
         let producer = RECORD.producer;
         let began = Work::ProducerBegan { producer, promise };

@@ -1,8 +1,8 @@
-//! A process: one life of a node.
+//! Simulated processes. A node runs a new process after every restart.
 //!
-//! A killed process must never touch the world again, but its futures are dropped by the executor
-//! one after the other, and their destructors run. So everything that a process does, drops
-//! included, first asks whether it is still alive.
+//! A killed process must have no further effects. However, the executor drops its futures one by
+//! one, and their destructors run. Every operation, including drops, therefore first checks that
+//! the process is alive.
 
 use std::{
     future::pending,
@@ -14,7 +14,7 @@ use std::{
 
 use crate::event::NodeId;
 
-/// One life of a node. Clones are the same life.
+/// A handle to one process on a node. Clones refer to the same process.
 #[derive(Clone, Debug)]
 pub struct Process {
     inner: Arc<Inner>,
@@ -28,7 +28,7 @@ struct Inner {
 }
 
 impl Process {
-    /// The life of `node` with this number, alive.
+    /// Creates a live process. `number` counts the node's earlier processes.
     #[must_use]
     pub fn new(node: NodeId, number: u32) -> Self {
         Self {
@@ -40,7 +40,7 @@ impl Process {
         }
     }
 
-    /// The node.
+    /// The node on which the process runs.
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.inner.node
@@ -52,19 +52,19 @@ impl Process {
         self.inner.number
     }
 
-    /// Whether it may still act.
+    /// False once the process has been killed or has exited.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         self.inner.alive.load(Ordering::Relaxed)
     }
 
-    /// Ends it. Whoever calls this sees to its disk and connections.
+    /// Marks the process as dead. The caller must release its files and connections.
     pub fn end(&self) {
         self.inner.alive.store(false, Ordering::Relaxed);
     }
 
-    /// Goes on at once in a live process, never in a dead one.
-    pub async fn only_alive(&self) {
+    /// Returns immediately if the process is alive, and never returns otherwise.
+    pub async fn park_if_dead(&self) {
         if !self.is_alive() {
             pending::<()>().await;
         }

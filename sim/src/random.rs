@@ -1,22 +1,24 @@
-//! Streams of randomness drawn from the seed.
+//! Random streams derived from the seed.
 //!
-//! Every part of the world (each node's disk, each node's network, the faults, the workload) has a
-//! stream of its own, named by a label, so that one part drawing once more does not change what the
-//! others draw: a scenario stays close to itself while it is edited or shrunk. The generator is
-//! SplitMix64 (Steele, Lea and Flood, 2014), written out so that a seed means the same for ever.
+//! Each component (a node's disk, the network, the faults, a client) has its own labeled stream. An
+//! extra draw in one component does not affect the others, so a run changes little when its
+//! scenario is edited or shrunk.
+//!
+//! The generator is SplitMix64 (Steele, Lea and Flood, 2014). It is implemented here so that the
+//! meaning of a seed never changes.
 
 use std::{hash::Hasher, ops::RangeInclusive, time::Duration};
 
 use crate::hash::EventHash;
 
-/// A stream of random numbers.
+/// A deterministic stream of random numbers.
 #[derive(Clone, Debug)]
 pub struct SimRandom {
     state: u64,
 }
 
 impl SimRandom {
-    /// The stream of `seed` that is named `label`.
+    /// Creates the stream named `label` for `seed`. Changing a label changes the stream.
     #[must_use]
     pub fn new(seed: u64, label: &str) -> Self {
         let mut hash = EventHash::default();
@@ -27,13 +29,13 @@ impl SimRandom {
         }
     }
 
-    /// A stream of its own that begins here: what is drawn from it changes nothing of what this one gives.
+    /// Derives an independent stream from the current state, without advancing this one.
     #[must_use]
     pub fn branch(&self, label: &str) -> Self {
         Self::new(self.state, label)
     }
 
-    /// The next 64 bits.
+    /// Returns 64 uniformly distributed bits.
     pub fn next_u64(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut word = self.state;
@@ -42,7 +44,7 @@ impl SimRandom {
         word ^ (word >> 31)
     }
 
-    /// Fills `bytes`.
+    /// Fills `bytes` with random data.
     pub fn fill(&mut self, bytes: &mut [u8]) {
         for chunk in bytes.chunks_mut(8) {
             let word = self.next_u64().to_le_bytes();
@@ -50,30 +52,31 @@ impl SimRandom {
         }
     }
 
-    /// A number of `range`.
+    /// Returns a uniformly distributed number in `range`.
     pub fn within(&mut self, range: RangeInclusive<u64>) -> u64 {
         let (low, high) = (*range.start(), *range.end());
         let span = high.saturating_sub(low).saturating_add(1);
-        // The high half of a product: no modulo, and the bias is below 2^-32 for the spans in use.
+        // Take the high half of the product. This avoids a modulo, and the bias is below 2^-32 for
+        // the spans in use.
         low + ((u128::from(self.next_u64()) * u128::from(span)) >> 64) as u64
     }
 
-    /// An index below `len`, which must not be 0.
+    /// Returns an index below `len`, which must not be 0.
     pub fn index(&mut self, len: usize) -> usize {
         self.within(0..=len.saturating_sub(1) as u64) as usize
     }
 
-    /// True `numerator` times out of `denominator`.
+    /// Returns true with probability `numerator / denominator`.
     pub fn chance(&mut self, numerator: u64, denominator: u64) -> bool {
         self.within(1..=denominator) <= numerator
     }
 
-    /// A duration of `range`, in microseconds.
+    /// Returns a duration in `range`, which is in microseconds.
     pub fn micros(&mut self, range: RangeInclusive<u64>) -> Duration {
         Duration::from_micros(self.within(range))
     }
 
-    /// One of `choices`.
+    /// Returns a random element of `choices`, which must not be empty.
     pub fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.index(choices.len())]
     }
@@ -84,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_seed_and_label_give_one_stream_and_others_another() {
+    fn stream_is_determined_by_seed_and_label() {
         let draw = |seed, label| SimRandom::new(seed, label).next_u64();
         assert_eq!(draw(1, "disk"), draw(1, "disk"));
         assert_ne!(draw(1, "disk"), draw(1, "net"));
@@ -92,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_branch_is_another_stream_at_each_place_and_takes_nothing() {
+    fn branch_depends_on_parent_state_and_does_not_advance_it() {
         let mut random = SimRandom::new(1, "faults");
         let mut untouched = random.clone();
         let first = random.branch("peers").next_u64();
@@ -102,10 +105,10 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_kept_and_both_its_ends_are_drawn() {
+    fn within_stays_in_range_and_includes_both_bounds() {
         let mut random = SimRandom::new(3, "range");
-        let drawn: Vec<u64> = (0..1000).map(|_| random.within(5..=8)).collect();
-        assert!(drawn.iter().all(|number| (5..=8).contains(number)));
-        assert!(drawn.contains(&5) && drawn.contains(&8));
+        let samples: Vec<u64> = (0..1000).map(|_| random.within(5..=8)).collect();
+        assert!(samples.iter().all(|number| (5..=8).contains(number)));
+        assert!(samples.contains(&5) && samples.contains(&8));
     }
 }

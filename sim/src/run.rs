@@ -1,17 +1,21 @@
-//! One run: a scenario and a seed become a history and a verdict.
+//! Runs one scenario with one seed and checks the resulting history.
 //!
-//! The broker starts, topics are made, the workload goes on while faults come and go; then every
-//! fault is healed, the workload is told to end and has a stated time for it, and the logs and
-//! commits are read with nothing else going on. Last, the broker loses power (some stop or kill it
-//! first), and what was read must be there again. The checkers judge what was recorded.
+//! 1. The brokers start and the topics are created.
+//! 2. The workload runs while faults are injected.
+//! 3. All faults are healed, and the workload must finish within a timeout.
+//! 4. The logs and committed offsets are read from the idle cluster.
+//! 5. The brokers lose power, in some runs after a shutdown or a kill. The data read in step 4 must
+//!    still be there after the restart.
+//!
+//! The checkers then examine the recorded events.
 
 mod clients;
+mod convergence;
 mod faults;
-mod folders;
-mod reading;
-mod replicas;
-mod stage;
-mod trials;
+mod final_read;
+mod harness;
+mod liveness;
+mod orphaned_dirs;
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +29,9 @@ use std::{
 use madsim::runtime::Runtime;
 use ottla_core::marks;
 
-pub use self::stage::Stage;
+pub use self::harness::Harness;
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::run::*;
 use crate::{
     app::{Main, Mark},
     check::{self, History, Violation},
@@ -37,62 +43,62 @@ use crate::{
     world::World,
 };
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// The seed.
+    /// The seed that reproduces the run.
     pub seed: u64,
-    /// The hash over all events.
+    /// The hash of all events.
     pub hash: String,
-    /// How many events there were.
+    /// The number of events.
     pub events: u64,
-    /// Virtual time that passed.
+    /// The virtual time of the last event.
     pub virtual_time: Duration,
-    /// Faults by kind.
+    /// The number of injected faults, by kind.
     pub faults: BTreeMap<&'static str, u64>,
-    /// Records acknowledged and read.
+    /// The number of acknowledged records.
     pub acknowledged: u64,
-    /// Records read by consumers.
+    /// The number of records read by consumers.
     pub read: u64,
-    /// The longest time in which a partition had records waiting and acknowledged none.
+    /// The longest period in which a partition had pending records and acknowledged none.
     pub outage: Duration,
-    /// How often each mark was reached.
+    /// The hit count of each coverage mark.
     pub marks: BTreeMap<&'static str, u64>,
-    /// The marks of an application, each with its count.
+    /// The coverage marks defined by an application, with their hit counts.
     pub own_marks: &'static [&'static Mark],
-    /// What does not hold.
+    /// The violated invariants and expectations. Empty if the run passed.
     pub violations: Vec<Violation>,
-    /// All events as text, if they were kept.
+    /// One line of text per event. Empty unless all events were kept.
     pub timeline: Vec<String>,
-    /// Beside each of them what its text does not say.
-    pub trace: Vec<Traced>,
-    /// All events, if they were kept: what a picture is drawn from.
+    /// Further details for each line of `timeline`.
+    pub trace: Vec<TraceEntry>,
+    /// All events, if they were kept. The trace viewer is built from them.
     pub recording: Option<Recording>,
 }
 
-/// What two runs of one seed are compared by, event for event.
+/// The details of one event, used to find where two runs of a seed diverge.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Traced {
-    /// The hash over all events up to this one.
+pub struct TraceEntry {
+    /// The hash of all events up to and including this one.
     pub hash: String,
-    /// Every field of the event, and its cause by name.
+    /// Every field of the event, and the name of its cause.
     pub more: String,
 }
 
-/// The stack of a run: the world and every future in it are polled on it.
+/// The stack size of the thread that polls all futures of a run.
 const STACK_BYTES: usize = 64 << 20;
 
-/// Runs a scenario with a seed, in this process: one seed is one fresh process, or madsim does not
-/// replay.
+/// Runs a scenario with a seed in this process. Each seed needs a fresh process, or madsim is not
+/// deterministic.
 ///
-/// It has a thread of its own, too: madsim seeds what standard maps hash with a thread at a time, and
-/// can do so only where nothing has made one yet.
+/// The run also gets its own thread. madsim seeds the hasher of the standard maps per thread, and
+/// can do so only before the thread has created a map.
 #[must_use]
 pub fn run(scenario: &Scenario, seed: u64, keep_all: bool) -> Outcome {
     run_with(scenario, BTreeMap::new(), seed, keep_all)
 }
 
-/// Runs a scenario with processes of an application, by the names of their nodes.
+/// Runs a scenario together with an application's processes, keyed by node name.
 pub(crate) fn run_with(
     scenario: &Scenario,
     processes: BTreeMap<String, Main>,
@@ -102,15 +108,15 @@ pub(crate) fn run_with(
     let scenario = scenario.clone();
     let thread = thread::Builder::new()
         .stack_size(STACK_BYTES)
-        .spawn(move || run_here(&scenario, processes, seed, keep_all));
+        .spawn(move || run_on_this_thread(&scenario, processes, seed, keep_all));
     match thread.map(thread::JoinHandle::join) {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(panic)) => resume_unwind(panic),
-        Err(error) => panic!("no thread for the run: {error}"),
+        Err(error) => panic!("cannot spawn the simulation thread: {error}"),
     }
 }
 
-fn run_here(
+fn run_on_this_thread(
     scenario: &Scenario,
     processes: BTreeMap<String, Main>,
     seed: u64,
@@ -118,7 +124,7 @@ fn run_here(
 ) -> Outcome {
     let mut recorder = None;
     let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
-    // The process ends with the run: to take the world apart would be work for nothing.
+    // The process exits after the run, so skip the cost of dropping the runtime.
     let runtime = ManuallyDrop::new(runtime);
     let finished = catch_unwind(AssertUnwindSafe(|| {
         runtime.block_on(async {
@@ -128,19 +134,24 @@ fn run_here(
             world
                 .recorder()
                 .record(NodeId::WORLD, What::RunStarted { hash });
-            let stage = Stage::new(world, scenario.clone(), processes);
-            stage.play().await;
+            let harness = Harness::new(world, scenario.clone(), processes);
+            harness.run().await;
         });
     }));
     let Some(recorder) = recorder else {
-        unreachable!("the recorder is made before anything else");
+        unreachable!("the recorder is created first");
     };
     let recorder = ManuallyDrop::new(recorder);
     let panicked = finished.err().map(|panic| panic_text(&*panic));
-    judge(&recorder, scenario, seed, panicked)
+    check_run(&recorder, scenario, seed, panicked)
 }
 
-fn judge(recorder: &Recorder, scenario: &Scenario, seed: u64, panicked: Option<String>) -> Outcome {
+fn check_run(
+    recorder: &Recorder,
+    scenario: &Scenario,
+    seed: u64,
+    panicked: Option<String>,
+) -> Outcome {
     let mut recording = recorder.lock();
     let history = History::new(recording.work());
     let mut violations = check::check(&history);
@@ -151,11 +162,12 @@ fn judge(recorder: &Recorder, scenario: &Scenario, seed: u64, panicked: Option<S
         violations.push(Violation::new("run", mark.says));
     }
     let count =
-        |wanted: fn(&Work) -> bool| recording.work().filter(|work| wanted(work)).count() as u64;
+        |select: fn(&Work) -> bool| recording.work().filter(|work| select(work)).count() as u64;
     let acknowledged = count(|work| matches!(work, Work::Acknowledged { .. }));
     if acknowledged < scenario.expect.acknowledged_min {
-        let wanted = scenario.expect.acknowledged_min;
-        let detail = format!("{acknowledged} records were acknowledged, expected are {wanted}");
+        let minimum = scenario.expect.acknowledged_min;
+        let detail =
+            format!("{acknowledged} records were acknowledged, expected at least {minimum}");
         violations.push(Violation::new("expect", detail));
     }
     let outage = outage::longest(recording.timed_work());
@@ -164,7 +176,7 @@ fn judge(recorder: &Recorder, scenario: &Scenario, seed: u64, panicked: Option<S
     {
         let (partition, lasted) = (&outage.partition, outage.lasted);
         let detail = format!(
-            "{partition} acknowledged nothing for {lasted:.0?}, expected are at most {max:.0?}"
+            "{partition} acknowledged nothing for {lasted:.0?}, expected at most {max:.0?}"
         );
         violations.push(Violation::new("expect", detail));
     }
@@ -190,27 +202,27 @@ fn judge(recorder: &Recorder, scenario: &Scenario, seed: u64, panicked: Option<S
         acknowledged,
         read: count(|work| matches!(work, Work::Read { .. })),
         outage: outage.map(|outage| outage.lasted).unwrap_or_default(),
-        marks: reached(),
+        marks: coverage_counts(),
         own_marks: &[],
         violations,
         timeline: lines(recording.keeps_all()),
         trace: match recording.keeps_all() {
-            true => traced(&recording),
+            true => trace_entries(&recording),
             false => Vec::new(),
         },
-        // Nobody records any more.
+        // The run is over, so the recording can be moved out.
         recording: recording
             .keeps_all()
             .then(|| std::mem::take(&mut *recording)),
     }
 }
 
-fn traced(recording: &Recording) -> Vec<Traced> {
+fn trace_entries(recording: &Recording) -> Vec<TraceEntry> {
     let mut hash = EventHash::default();
     let events = recording.kept().iter().map(|event| {
         hash.add(event);
         let cause = recording.cause(event.cause);
-        Traced {
+        TraceEntry {
             hash: hash.to_string(),
             more: format!("by {cause}: {:?}", event.what),
         }
@@ -218,8 +230,8 @@ fn traced(recording: &Recording) -> Vec<Traced> {
     events.collect()
 }
 
-/// What this process has reached: a process runs one seed.
-fn reached() -> BTreeMap<&'static str, u64> {
+/// The coverage marks hit in this process, which runs only one seed.
+fn coverage_counts() -> BTreeMap<&'static str, u64> {
     let all = marks::ALL.iter();
     all.map(|mark| (mark.name, u64::from(mark.count())))
         .collect()

@@ -1,6 +1,7 @@
-//! The broker as a node: started, killed, out of power, stopped, and kept running.
+//! Runs a broker or controller on a simulated node: configuration, startup, shutdown, kills and
+//! power losses.
 
-mod sights;
+mod observer;
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +22,7 @@ use ottla_io::Spawn;
 use ottla_wire::Uuid;
 use tokio::sync::Mutex as AsyncMutex;
 
-use self::sights::{Sights, Watched};
+use self::observer::{ClusterObserver, ObservedNode};
 use crate::{
     event::{What, Work},
     io::SimIo,
@@ -29,14 +30,14 @@ use crate::{
     world::{Node, World},
 };
 
-/// The port that the broker listens on.
+/// The port of every broker's client listener.
 pub const PORT: u16 = 9092;
-/// Sends consumers to a replica in their rack.
-const BY_RACK: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
-/// The port that its controller listens on, where there are several.
+/// The replica selector that directs consumers to a replica in their rack.
+const RACK_AWARE_SELECTOR: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
+/// The port of the controller listener in a multi-node cluster.
 const CONTROLLER_PORT: u16 = 9093;
 
-/// What every simulated broker is set to, before a scenario says more.
+/// The base configuration of every simulated broker. A scenario can override it.
 fn settings(address: &str) -> BTreeMap<String, String> {
     let listener = format!("PLAINTEXT://{address}:{PORT}");
     let settings = [
@@ -52,30 +53,30 @@ fn settings(address: &str) -> BTreeMap<String, String> {
     settings.into_iter().collect()
 }
 
-/// A node of a cluster, and what the cluster knows it by.
-struct Place {
+/// A cluster member with its node id and simulated machine.
+struct ClusterNode {
     id: usize,
     member: Member,
     node: Node,
 }
 
-impl Place {
-    /// Where its controller is found: `id@host:port`.
+impl ClusterNode {
+    /// The controller endpoint as `id@host:port`.
     fn controller(&self) -> String {
         format!("{}@{}:{CONTROLLER_PORT}", self.id, self.node.address())
     }
 
-    /// Its place among those that a dynamic quorum begins with, and its directory.
+    /// The node's entry in the initial voter set of a dynamic quorum, with its directory id.
     fn first_voter(&self) -> Option<Voter> {
         let directory = Uuid::from_parts(1 << 60, self.id as u64);
         let text = format!("{}:{directory}", self.controller());
         parse_voter(&text, "CONTROLLER").filter(|_| self.member.is_controller)
     }
 
-    /// What it is set to beside others. Controllers are found by `voters`, each `id@host:port`.
+    /// The configuration for a multi-node cluster. Each of `voters` is `id@host:port`.
     fn settings(&self, cluster: &Cluster, voters: &[String]) -> BTreeMap<String, String> {
         let (address, member) = (self.node.address(), &self.member);
-        let only = |wanted: bool, text: String| wanted.then_some(text);
+        let only = |enabled: bool, text: String| enabled.then_some(text);
         let listed = |parts: [Option<String>; 2]| parts.into_iter().flatten().collect::<Vec<_>>();
         let roles = listed([
             only(member.is_broker, "broker".to_owned()),
@@ -90,7 +91,8 @@ impl Place {
         let replicas = cluster.brokers.min(3);
         let hosts = voters.iter().filter_map(|voter| voter.split('@').nth(1));
         let hosts = hosts.collect::<Vec<_>>().join(",");
-        // Configured voters may move into the log, and come and go from then on.
+        // A static quorum can be upgraded to a dynamic one, after which voters are removed and
+        // rejoin.
         let joins = member.is_controller.to_string();
         let quorum = match cluster.dynamic_quorum {
             true => ("controller.quorum.bootstrap.servers", hosts),
@@ -111,7 +113,7 @@ impl Place {
         let rack = member.rack.clone().into_iter().flat_map(|rack| {
             [
                 ("broker.rack", rack),
-                ("replica.selector.class", BY_RACK.to_owned()),
+                ("replica.selector.class", RACK_AWARE_SELECTOR.to_owned()),
             ]
         });
         let settings = settings.into_iter().chain(rack);
@@ -126,7 +128,7 @@ fn pairs(settings: &BTreeMap<String, String>) -> Vec<String> {
     pairs.collect()
 }
 
-/// Whether a broker takes these settings; what is wrong if not.
+/// Validates a broker configuration, and returns the broker's error message if it is invalid.
 pub fn check_settings(config: &BTreeMap<String, String>) -> Result<(), String> {
     let mut all = settings("10.0.0.1");
     all.extend(config.clone());
@@ -136,124 +138,127 @@ pub fn check_settings(config: &BTreeMap<String, String>) -> Result<(), String> {
     }
 }
 
-/// A fetch session yields to another after this: a run is too short for Kafka's two minutes.
+/// The idle time after which a fetch session can be evicted. Runs are too short for Kafka's two
+/// minutes.
 const FETCH_SESSION_IDLE_MIN: Duration = Duration::from_secs(1);
 
-fn in_a_hurry(config: &BrokerConfig) -> BrokerSettings {
+fn simulation_settings(config: &BrokerConfig) -> BrokerSettings {
     let mut settings = BrokerSettings::new(config);
     settings.fetch_session_idle_min = FETCH_SESSION_IDLE_MIN;
     if !config.entries.contains_key("ottla.reserve.bytes") {
-        // A run that does not ask for it is spared megabytes in each disk.
+        // Avoid megabytes of reserve on every disk unless the scenario requests it.
         settings.storage.reserve_bytes = 0;
     }
     settings
 }
 
-/// A node that runs the broker.
+/// A node that runs a broker, a controller or both. Clones share the same state.
 #[derive(Clone)]
 pub struct Server {
     world: World,
     node: Node,
     overrides: Arc<Mutex<BTreeMap<String, String>>>,
     state: Arc<Mutex<State>>,
-    faults: Arc<AsyncMutex<()>>,
+    lifecycle_lock: Arc<AsyncMutex<()>>,
     is_broker: bool,
-    /// What this node's directory is formatted for, once, where that is not as a node does it for itself.
-    beginning: Option<Beginning>,
-    /// What the nodes of its cluster go by. One that is alone can contradict nobody.
-    sights: Option<Sights>,
+    /// How to format the node's directory before its first start. `None` if the node formats
+    /// itself.
+    format_options: Option<Beginning>,
+    /// Compares the state of the cluster's nodes. `None` for a single node, which has no peer to
+    /// disagree with.
+    observer: Option<ClusterObserver>,
 }
 
 #[derive(Default)]
 struct State {
     running: Option<RunningBroker<SimIo>>,
-    watched: Option<Watched>,
+    observed: Option<ObservedNode>,
     failure: Option<String>,
-    /// Cuts in logs that were noted.
-    cuts: u32,
+    /// The number of recovery truncations recorded so far.
+    truncations: u32,
     is_formatted: bool,
 }
 
 impl Server {
-    /// The brokers of a cluster, each on a new node, with its settings. Not started yet.
+    /// Creates a node and its configuration for each cluster member, without starting them.
     #[must_use]
     pub fn all(world: &World, cluster: &Cluster) -> Vec<Self> {
         let members = cluster.members().into_iter().zip(1..);
-        let places: Vec<Place> = members
-            .map(|(member, id)| Place {
+        let nodes: Vec<ClusterNode> = members
+            .map(|(member, id)| ClusterNode {
                 id,
                 node: world.add_node(&member.name, cluster.disk_bytes),
                 member,
             })
             .collect();
-        for place in places.iter().filter(|_| cluster.syncs_alone) {
-            place.node.disk().sync_files_alone();
+        for entry in nodes.iter().filter(|_| cluster.syncs_alone) {
+            entry.node.disk().disable_syncfs();
         }
-        let controllers = places.iter().filter(|place| place.member.is_controller);
-        let voters: Vec<String> = controllers.map(Place::controller).collect();
-        let sights = (places.len() > 1).then(Sights::default);
-        let server = |place: &Place| {
-            let mut overrides = settings(&place.node.address().to_string());
-            if places.len() > 1 {
-                overrides.extend(place.settings(cluster, &voters));
+        let controllers = nodes.iter().filter(|entry| entry.member.is_controller);
+        let voters: Vec<String> = controllers.map(ClusterNode::controller).collect();
+        let observer = (nodes.len() > 1).then(ClusterObserver::default);
+        let server = |entry: &ClusterNode| {
+            let mut overrides = settings(&entry.node.address().to_string());
+            if nodes.len() > 1 {
+                overrides.extend(entry.settings(cluster, &voters));
             }
-            if !place.member.is_broker {
+            if !entry.member.is_broker {
                 overrides.remove("advertised.listeners");
             }
             overrides.extend(cluster.config.clone());
-            let beginning = Beginning {
-                voters: match place.member.is_controller && cluster.dynamic_quorum {
-                    true => {
-                        FirstVoters::Named(places.iter().filter_map(Place::first_voter).collect())
-                    }
+            let format_options = Beginning {
+                voters: match entry.member.is_controller && cluster.dynamic_quorum {
+                    true => FirstVoters::Named(
+                        nodes.iter().filter_map(ClusterNode::first_voter).collect(),
+                    ),
                     false => FirstVoters::Configured,
                 },
                 levels: cluster.levels().unwrap_or_default(),
                 credentials: Vec::new(),
             };
-            let is_usual = !cluster.dynamic_quorum && cluster.release.is_none();
+            let formats_itself = !cluster.dynamic_quorum && cluster.release.is_none();
             Self {
                 world: world.clone(),
-                node: place.node.clone(),
+                node: entry.node.clone(),
                 overrides: Arc::new(Mutex::new(overrides)),
                 state: Arc::new(Mutex::new(State::default())),
-                faults: Arc::default(),
-                is_broker: place.member.is_broker,
-                beginning: (!is_usual).then_some(beginning),
-                sights: sights.clone(),
+                lifecycle_lock: Arc::default(),
+                is_broker: entry.member.is_broker,
+                format_options: (!formats_itself).then_some(format_options),
+                observer: observer.clone(),
             }
         };
-        places.iter().map(server).collect()
+        nodes.iter().map(server).collect()
     }
 
-    /// Whether clients are served here.
+    /// Whether the node has the broker role and serves clients.
     #[must_use]
     pub fn is_broker(&self) -> bool {
         self.is_broker
     }
 
-    /// Held while something happens to its process: one thing at a time does.
+    /// The lock that serializes kills, shutdowns and restarts of this server.
     #[must_use]
-    pub fn faults(&self) -> &AsyncMutex<()> {
-        &self.faults
+    pub fn lifecycle_lock(&self) -> &AsyncMutex<()> {
+        &self.lifecycle_lock
     }
 
-    /// The node.
+    /// The simulated machine on which the server runs.
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.node
     }
 
-    /// Where clients connect.
+    /// The `host:port` of the client listener.
     #[must_use]
     pub fn bootstrap(&self) -> String {
         format!("{}:{PORT}", self.node.address())
     }
 
-    /// Starts a process with the broker in it. What comes of it is seen in [`Self::is_ready`] and
-    /// [`Self::failure`].
+    /// Starts a new server process in the background. Poll [`Self::is_ready`] and [`Self::failure`]
+    /// for the result.
     pub fn start(&self) {
-        self.forget();
+        self.clear_process_state();
         let io = self.node.start();
         let this = self.clone();
         let world_io = io.clone();
@@ -261,7 +266,10 @@ impl Server {
             "broker",
             Box::pin(async move {
                 let outcome = match BrokerConfig::single_node(&this.settings()) {
-                    Ok(config) => this.start_broker(world_io, in_a_hurry(&config)).await,
+                    Ok(config) => {
+                        this.start_broker(world_io, simulation_settings(&config))
+                            .await
+                    }
                     Err(error) => Err(error.to_string()),
                 };
                 let (what, failure, running) = match outcome {
@@ -270,15 +278,15 @@ impl Server {
                 };
                 this.world.recorder().record(this.node.id(), what);
                 if let Some(reason) = &failure {
-                    this.judge_end(reason);
+                    this.check_exit_reason(reason);
                 }
                 let failed = running.as_ref().map(RunningBroker::failed);
-                this.note_cuts();
-                let sights = this.sights.as_ref().zip(running.as_ref());
-                let watched =
-                    sights.map(|(sights, running)| sights.watch(&this.node, running.broker()));
+                this.record_truncations();
+                let observer = this.observer.as_ref().zip(running.as_ref());
+                let observed = observer
+                    .map(|(observer, running)| observer.watch(&this.node, running.broker()));
                 this.with(|state| {
-                    (state.running, state.failure, state.watched) = (running, failure, watched);
+                    (state.running, state.failure, state.observed) = (running, failure, observed);
                 });
                 if let Some(failed) = failed {
                     let reason = failed.await.to_string();
@@ -293,10 +301,10 @@ impl Server {
         io: SimIo,
         settings: BrokerSettings,
     ) -> Result<RunningBroker<SimIo>, String> {
-        if let Some(beginning) = &self.beginning
+        if let Some(format_options) = &self.format_options
             && !self.with(|state| state.is_formatted)
         {
-            let formatted = format::format(&io, &settings, "simulated", beginning, true).await;
+            let formatted = format::format(&io, &settings, "simulated", format_options, true).await;
             formatted.map_err(|error| error.to_string())?;
             self.with(|state| state.is_formatted = true);
         }
@@ -304,33 +312,33 @@ impl Server {
         started.map_err(|error| error.to_string())
     }
 
-    /// The broker cannot go on, so its process ends, as it does where the command line runs it.
+    /// Ends the process after a fatal error, as the real binary does.
     fn fail(&self, reason: String) {
         let what = What::ProcessFailed(reason.clone());
         self.world.recorder().record(self.node.id(), what);
         let Some(running) = self.with(|state| state.running.take()) else {
-            // It is being stopped, and goes on with that.
+            // A shutdown is in progress, so let it continue.
             return;
         };
-        self.judge_end(&reason);
+        self.check_exit_reason(&reason);
         self.with(|state| state.failure = Some(reason));
         self.node.finish();
         drop(running);
     }
 
-    /// Nothing but its disk gives a broker reason to end itself, or not to start. That somebody starts it again does not make it
-    /// right.
-    fn judge_end(&self, reason: &str) {
-        if self.node.disk().is_suspect() {
+    /// Records a violation unless a disk fault can explain why the server exited or failed to
+    /// start. A successful restart does not excuse the failure.
+    fn check_exit_reason(&self, reason: &str) {
+        if self.node.disk().may_have_failed() {
             return;
         }
         let name = self.node.name();
-        let text = format!("{name} gives up, though its disk has never failed: {reason}");
+        let text = format!("{name} exited although its disk never failed: {reason}");
         let recorder = self.world.recorder();
         recorder.record(self.node.id(), What::Violation(text));
     }
 
-    /// From its next start on it has these settings, too.
+    /// Adds configuration overrides, which apply from the next start.
     pub fn reconfigure(&self, config: &BTreeMap<String, String>) {
         let mut overrides = self
             .overrides
@@ -348,16 +356,16 @@ impl Server {
         )
     }
 
-    /// Tells of the logs that recoveries have cut since this was last called: each is in the broker's own
-    /// log, too.
-    pub fn note_cuts(&self) {
-        let cuts = marks::TORN_TAIL_CUT.count();
-        if self.with(|state| std::mem::replace(&mut state.cuts, cuts)) < cuts {
+    /// Records an event if recovery has truncated a log since the last call. The broker also logs
+    /// each truncation.
+    pub fn record_truncations(&self) {
+        let truncations = marks::TORN_TAIL_CUT.count();
+        if self.with(|state| std::mem::replace(&mut state.truncations, truncations)) < truncations {
             self.world.recorder().work(self.node.id(), Work::LogCut);
         }
     }
 
-    /// Whether it serves.
+    /// Whether the server is running and, if it is a broker, unfenced.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let serves = |running: &RunningBroker<SimIo>| {
@@ -367,56 +375,56 @@ impl Server {
             && self.node.process().is_some()
     }
 
-    /// Whether it serves without one of its log directories, which failed as it started.
+    /// Whether the broker is running with a log directory that failed during startup.
     #[must_use]
-    pub fn lacks_a_directory(&self) -> bool {
-        let lacks = |running: &RunningBroker<SimIo>| {
-            let lost = running.broker().storage.lost_directories();
+    pub fn has_offline_log_dir(&self) -> bool {
+        let has_offline = |running: &RunningBroker<SimIo>| {
+            let lost = running.broker().storage.offline_directories();
             !lost.is_empty()
         };
-        self.with(|state| state.running.as_ref().is_some_and(lacks))
+        self.with(|state| state.running.as_ref().is_some_and(has_offline))
     }
 
-    /// The offset of the last record of the metadata log that it goes by, if it runs.
+    /// The offset of the last applied metadata record, or `None` if the server is not running.
     #[must_use]
     pub fn applied_offset(&self) -> Option<i64> {
         let applied = |running: &RunningBroker<SimIo>| running.broker().metadata.applied_offset();
         self.with(|state| state.running.as_ref().map(applied))
     }
 
-    /// Why it could not start, if so.
+    /// The error with which the server exited or failed to start, if any.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         self.with(|state| state.failure.clone())
     }
 
-    /// Looks at what its process goes by, while that is there to be seen.
-    pub fn look(&self) {
-        if let Some(watched) = self.with(|state| state.watched.clone()) {
-            watched.look_at_metadata();
+    /// Records the metadata that the running process has applied since the last call.
+    pub fn observe_metadata(&self) {
+        if let Some(observed) = self.with(|state| state.observed.clone()) {
+            observed.observe_metadata();
         }
     }
 
-    /// Kills it at once.
+    /// Kills the process immediately. The page cache survives.
     pub fn kill(&self) {
-        self.look();
+        self.observe_metadata();
         self.node.kill();
-        self.forget();
+        self.clear_process_state();
     }
 
-    /// Takes its power away.
+    /// Cuts the node's power, which can lose unsynced data.
     pub fn lose_power(&self) {
-        self.look();
+        self.observe_metadata();
         self.node.lose_power();
         let recorder = self.world.recorder();
         recorder.work(self.node.id(), Work::UnsyncedLost);
-        self.forget();
+        self.clear_process_state();
     }
 
-    /// Stops it as an operator does, and waits for that; a broker that does not come to its end is
-    /// killed by whoever waits too long.
+    /// Shuts the server down cleanly and waits for it. The caller must kill the server if this
+    /// takes too long.
     pub async fn stop(&self) {
-        self.look();
+        self.observe_metadata();
         let running = self.with(|state| state.running.take());
         let (Some(running), Some(process)) = (running, self.node.process()) else {
             self.kill();
@@ -434,16 +442,16 @@ impl Server {
         }
     }
 
-    fn forget(&self) {
-        // Dropped outside of the lock: its destructors may run anything.
+    fn clear_process_state(&self) {
+        // Drop the broker outside the lock, because its destructors can run arbitrary code.
         let old = self.with(|state| {
-            (state.failure, state.watched) = (None, None);
+            (state.failure, state.observed) = (None, None);
             state.running.take()
         });
         drop(old);
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut State) -> T) -> T {
-        act(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<T>(&self, update: impl FnOnce(&mut State) -> T) -> T {
+        update(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

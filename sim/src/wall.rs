@@ -1,36 +1,36 @@
-//! A node's wall clock: what its hardware and its time service make of the time.
+//! A node's wall clock and its errors.
 //!
-//! A skew is an error that lasts and is then corrected, as a time service does; a drift grows for as
-//! long as it lasts and is then corrected; a jump is there to stay, as after an operator who set the
-//! clock. The monotonic clock knows nothing of all this.
+//! A skew is a constant offset that is later corrected, as by NTP. A drift grows until it is
+//! corrected. A jump is permanent, as when an operator sets the clock. None of them affects the
+//! monotonic clock.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// When a run begins, on every right wall clock: 2026-01-01 00:00 UTC.
+/// The correct wall time at the start of a run: 2026-01-01 00:00 UTC.
 const START_MS: i64 = 1_767_225_600_000;
 
-/// The wall clock of a node; it outlives the node's processes. Clones are the same clock.
+/// A node's wall clock, which outlives the node's processes. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct WallClock {
     state: Arc<Mutex<WallError>>,
 }
 
-/// How a wall clock is wrong, beside its jumps.
+/// The temporary errors of a wall clock. Jumps are set separately.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WallError {
-    /// Ahead by this much, in milliseconds; behind, where it is negative.
+    /// The constant offset in milliseconds. A negative value sets the clock back.
     pub skew_ms: i64,
-    /// Clocks that go too fast or too slowly, each for a time.
+    /// The active drifts. Their effects add up.
     pub drifts: Vec<Drift>,
     jumped_ms: i64,
 }
 
-/// A wall clock that goes too fast or too slowly.
+/// A period in which a wall clock runs fast or slow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Drift {
-    /// By so many microseconds a second.
+    /// The microseconds gained per second. Negative if the clock runs slow.
     pub ppm: i64,
-    /// Since when, in virtual nanoseconds.
+    /// The start of the drift, in virtual nanoseconds.
     pub since: u64,
 }
 
@@ -45,7 +45,7 @@ impl WallError {
 }
 
 impl WallClock {
-    /// What the clock shows at a virtual time, in milliseconds since 1970.
+    /// The clock's reading at virtual time `now`, in milliseconds since the Unix epoch.
     #[must_use]
     pub fn at(&self, now: u64) -> i64 {
         let millis = i64::try_from(now / 1_000_000).unwrap_or(i64::MAX);
@@ -54,14 +54,14 @@ impl WallClock {
             .saturating_add(self.lock().ms(now))
     }
 
-    /// Sets skew and drifts; what it jumped stays.
+    /// Replaces the skew and drifts. Earlier jumps remain.
     pub fn set_error(&self, error: WallError) {
         let mut state = self.lock();
         let jumped_ms = state.jumped_ms;
         *state = WallError { jumped_ms, ..error };
     }
 
-    /// The clock is set ahead, or back where it is negative, for good.
+    /// Permanently moves the clock forward, or back if `by_ms` is negative.
     pub fn jump(&self, by_ms: i64) {
         self.lock().jumped_ms += by_ms;
     }

@@ -1,8 +1,9 @@
-//! The world: nodes on one network, each with a disk, that are started, killed and restarted.
+//! The simulated world: nodes with disks on one network, which can be started, killed and
+//! restarted.
 //!
-//! A [`Node`] is a machine; what runs on it is one [`Process`] at a time, which acts through a
-//! [`SimIo`]. Ending a process is one step for the executor, the disk and the network together, so
-//! nothing can happen between a process's last write and its connections' end.
+//! A [`Node`] is a machine. It runs one [`Process`] at a time, which performs I/O through a
+//! [`SimIo`]. Ending a process is atomic across the executor, the disk and the network, so nothing
+//! happens between its last write and the closing of its connections.
 
 use std::{
     net::IpAddr,
@@ -22,7 +23,7 @@ use crate::{
     wall::WallClock,
 };
 
-/// The world of one run. Clones are the same world.
+/// The clock, network and event recorder of one run. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct World {
     seed: u64,
@@ -32,8 +33,8 @@ pub struct World {
 }
 
 impl World {
-    /// An empty world of the running madsim runtime; with `keep_all` every event is kept for a
-    /// timeline.
+    /// Creates an empty world in the current madsim runtime. With `keep_all`, every event is kept
+    /// for a timeline.
     #[must_use]
     pub fn new(seed: u64, keep_all: bool) -> Self {
         let clock = SimClock::current();
@@ -47,7 +48,7 @@ impl World {
         }
     }
 
-    /// Adds a node, without a process yet.
+    /// Adds a node without starting a process on it.
     #[must_use]
     pub fn add_node(&self, name: &str, disk_bytes: u64) -> Node {
         let id = self.recorder.add_node(name);
@@ -61,7 +62,7 @@ impl World {
                 madsim: Handle::current().create_node().name(name).build().id(),
                 disk: DiskDevice::new(id, disk_bytes, random, self.recorder.clone()),
                 wall: WallClock::default(),
-                life: Mutex::new(Life {
+                state: Mutex::new(NodeState {
                     processes: 0,
                     process: None,
                     powered: true,
@@ -70,32 +71,32 @@ impl World {
         }
     }
 
-    /// A stream of randomness of this run.
+    /// Returns this run's random stream named `label`, from its beginning.
     #[must_use]
     pub fn random(&self, label: &str) -> SimRandom {
         SimRandom::new(self.seed, label)
     }
 
-    /// The world's clock.
+    /// The virtual clock shared by all nodes.
     #[must_use]
     pub fn clock(&self) -> &SimClock {
         &self.clock
     }
 
-    /// Where events go.
+    /// The recorder that receives all events of the run.
     #[must_use]
     pub fn recorder(&self) -> &Recorder {
         &self.recorder
     }
 
-    /// The network.
+    /// The network that connects all nodes.
     #[must_use]
     pub fn network(&self) -> &Network {
         &self.network
     }
 }
 
-/// A machine of the world. Clones are the same machine.
+/// A simulated machine. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Node {
     inner: Arc<Inner>,
@@ -110,81 +111,81 @@ struct Inner {
     madsim: MadsimNode,
     disk: DiskDevice,
     wall: WallClock,
-    life: Mutex<Life>,
+    state: Mutex<NodeState>,
 }
 
 #[derive(Debug)]
-struct Life {
+struct NodeState {
     processes: u32,
     process: Option<Process>,
     powered: bool,
 }
 
 impl Node {
-    /// The node's number.
+    /// The id that identifies the node in events. It is not Kafka's `node.id`.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.inner.id
     }
 
-    /// The node's name, which its host has too.
+    /// The node's name, which is also its host name.
     #[must_use]
     pub fn name(&self) -> &Arc<str> {
         &self.inner.name
     }
 
-    /// The node's address.
+    /// The node's IP address on the simulated network.
     #[must_use]
     pub fn address(&self) -> IpAddr {
         self.inner.address
     }
 
-    /// The node's disk.
+    /// The node's disk, which outlives its processes.
     #[must_use]
     pub fn disk(&self) -> &DiskDevice {
         &self.inner.disk
     }
 
-    /// The node's wall clock.
+    /// The node's wall clock, which faults can offset.
     #[must_use]
     pub fn wall(&self) -> &WallClock {
         &self.inner.wall
     }
 
-    /// Where what happens to it is told.
+    /// The recorder that receives the node's events.
     #[must_use]
     pub fn recorder(&self) -> &Recorder {
         &self.inner.world.recorder
     }
 
-    /// Lets no task of the process run, while the world goes on: its kernel still accepts connections
-    /// and takes bytes. One that is started later is not paused.
+    /// Suspends the process's tasks while time advances. The kernel still accepts connections and
+    /// data. A process started later is not paused.
     pub fn pause(&self) {
         Handle::current().pause(self.inner.madsim);
     }
 
-    /// Lets a paused process go on.
+    /// Resumes a paused process.
     pub fn resume(&self) {
         Handle::current().resume(self.inner.madsim);
     }
 
-    /// The process that runs, if one does.
+    /// The running process, if any.
     #[must_use]
     pub fn process(&self) -> Option<Process> {
-        self.life().process.clone()
+        self.state().process.clone()
     }
 
-    /// Starts a process, after ending the one that runs, and turns the power on if it was off.
+    /// Starts a new process. First ends the running one, and restores power if necessary.
     #[must_use]
     pub fn start(&self) -> SimIo {
         let world = &self.inner.world;
         self.end(false);
         let (process, powered_on) = {
-            let mut life = self.life();
-            let process = Process::new(self.inner.id, life.processes);
-            life.processes += 1;
-            life.process = Some(process.clone());
-            (process, !std::mem::replace(&mut life.powered, true))
+            let mut state = self.state();
+            let process = Process::new(self.inner.id, state.processes);
+            state.processes += 1;
+            state.process = Some(process.clone());
+            (process, !std::mem::replace(&mut state.powered, true))
         };
         if powered_on {
             world.network.power_restored(self.inner.id);
@@ -195,7 +196,7 @@ impl Node {
         let handle = Handle::current();
         handle.restart(self.inner.madsim);
         let Some(tasks) = handle.get_node(self.inner.madsim) else {
-            unreachable!("madsim forgets no node");
+            unreachable!("madsim never removes a node");
         };
         let label = format!("process {} of {}", process.number(), self.inner.name);
         SimIo::new(
@@ -209,8 +210,8 @@ impl Node {
         )
     }
 
-    /// Kills the process at once: the page cache stays, connections are closed by the kernel.
-    /// False if none runs.
+    /// Kills the process immediately. The page cache survives, and the kernel closes the
+    /// connections. Returns false if no process was running.
     pub fn kill(&self) -> bool {
         let ended = self.end(false);
         if ended {
@@ -222,11 +223,11 @@ impl Node {
         ended
     }
 
-    /// Takes the power away: the process ends, the network hears nothing, and what was not synced is
-    /// kept, lost or torn.
+    /// Cuts the power. The process ends, peers are not notified, and unsynced data is kept, lost or
+    /// torn.
     pub fn lose_power(&self) {
         self.end(true);
-        self.life().powered = false;
+        self.state().powered = false;
         let world = &self.inner.world;
         world.network.power_lost(self.inner.id);
         let losses = self.inner.disk.power_lost();
@@ -235,17 +236,18 @@ impl Node {
         world.recorder.fault(self.inner.id, "power loss", what);
     }
 
-    /// Ends a process that has come to its own end.
+    /// Cleans up after a process that exited by itself.
     pub fn finish(&self) {
         self.end(false);
     }
 
     fn end(&self, silently: bool) -> bool {
-        let Some(process) = self.life().process.take() else {
+        let Some(process) = self.state().process.take() else {
             return false;
         };
         process.end();
-        // The tasks of a paused process wait with madsim, which would drop them with its nodes locked.
+        // Resume first. madsim holds the tasks of a paused process, and would drop them while its
+        // nodes are locked.
         self.resume();
         Handle::current().kill(self.inner.madsim);
         self.inner.disk.process_ended();
@@ -255,9 +257,9 @@ impl Node {
         true
     }
 
-    fn life(&self) -> MutexGuard<'_, Life> {
+    fn state(&self) -> MutexGuard<'_, NodeState> {
         self.inner
-            .life
+            .state
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,16 +1,16 @@
-//! The io conformance suite on the simulated backend: what the real one does, this one does.
+//! Runs the I/O conformance suite on the simulated backend, which must behave like the real one.
 #![cfg(madsim)]
 #![expect(clippy::unwrap_used, reason = "it is a test")]
 
 use std::{future::Future, path::Path};
 
 use madsim::runtime::Runtime;
-use ottla_io::{Disk, Io, conformance::Ground};
+use ottla_io::{Disk, Io, conformance::TestEnv};
 use ottla_sim::{io::SimIo, world::World};
 
 fn run<C, F>(case: C)
 where
-    C: Fn(Ground<SimIo>) -> F,
+    C: Fn(TestEnv<SimIo>) -> F,
     F: Future<Output = ()> + Send + 'static,
 {
     for seed in 0..20 {
@@ -20,7 +20,7 @@ where
             let (io, peer) = (node.start(), world.add_node("client", 0).start());
             let folder = Path::new("/folder").to_owned();
             io.disk().create_dir_all(&folder).await.unwrap();
-            case(Ground {
+            case(TestEnv {
                 io,
                 peer,
                 folder,

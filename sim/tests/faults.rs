@@ -1,6 +1,8 @@
-//! That faults which overlap do not heal each other, and that those of processes and clocks bite.
+//! Checks that overlapping faults do not heal each other, and that process and clock faults take
+//! effect.
 //!
-//! Not beside the faults: a stage has brokers, and the program of the crate's own tests is built without any.
+//! These are integration tests because the harness contains brokers, and the crate's unit test
+//! binary is built without them.
 #![cfg(madsim)]
 #![expect(clippy::unwrap_used, reason = "it is a test")]
 
@@ -35,7 +37,7 @@ use ottla_sim::{
     event::What,
     io::SimIo,
     net::{Link, LinkState},
-    run::Stage,
+    run::Harness,
     scenario::{Fault, Scenario},
     world::World,
 };
@@ -43,101 +45,106 @@ use ottla_sim::{
 const SCENARIO: &str = "[[topics]]\nname = 't'\npartitions = 1\n\
                         [workload]\nproducers = 1\nconsumers = 1\nduration = '5s'\n";
 
-fn staged<F: Future>(test: impl FnOnce(Stage) -> F) -> F::Output {
+fn with_harness<F: Future>(test: impl FnOnce(Harness) -> F) -> F::Output {
     Runtime::new().block_on(async {
         let scenario = Scenario::from_toml(SCENARIO).unwrap();
-        test(Stage::new(World::new(1, false), scenario, BTreeMap::new())).await
+        test(Harness::new(
+            World::new(1, false),
+            scenario,
+            BTreeMap::new(),
+        ))
+        .await
     })
 }
 
-fn fault(kind: &str, node: &str, lasts: &str, with: &str) -> Fault {
+fn fault(kind: &str, node: &str, duration: &str, with: &str) -> Fault {
     let text = format!(
-        "{SCENARIO}[[faults]]\nat = '0s'\nfault = '{kind}'\nnode = '{node}'\nlasts = '{lasts}'\nwith = {{{with}}}\n"
+        "{SCENARIO}[[faults]]\nat = '0s'\nfault = '{kind}'\nnode = '{node}'\nduration = '{duration}'\nwith = {{{with}}}\n"
     );
     Scenario::from_toml(&text).unwrap().faults.remove(0)
 }
 
-fn link(stage: &Stage, from: &str, to: &str) -> LinkState {
-    let (from, to) = (stage.node(from).id(), stage.node(to).id());
-    stage.world().network().link(Link { from, to })
+fn link(harness: &Harness, from: &str, to: &str) -> LinkState {
+    let (from, to) = (harness.node(from).id(), harness.node(to).id());
+    harness.world().network().link(Link { from, to })
 }
 
-async fn pass(stage: &Stage, time: Duration) {
-    stage.world().clock().sleep(time).await;
+async fn sleep(harness: &Harness, time: Duration) {
+    harness.world().clock().sleep(time).await;
 }
 
 #[test]
-fn the_end_of_a_cut_does_not_heal_another_that_lasts() {
-    staged(|stage| async move {
-        let long = stage.befall(fault("cut", "broker", "4s", ""));
-        let short = stage.befall(fault("cut-to", "broker", "1s", ""));
-        let slow = stage.befall(fault("slow-network", "producer1", "2s", ""));
-        let look = async {
-            pass(&stage, Duration::from_millis(500)).await;
-            assert!(link(&stage, "producer1", "broker").delay.mean_micros > 0);
-            pass(&stage, Duration::from_secs(1)).await;
+fn ending_one_network_partition_does_not_heal_another() {
+    with_harness(|harness| async move {
+        let long = harness.inject_fault(fault("partition", "broker", "4s", ""));
+        let short = harness.inject_fault(fault("partition-inbound", "broker", "1s", ""));
+        let slow = harness.inject_fault(fault("slow-network", "producer1", "2s", ""));
+        let observe = async {
+            sleep(&harness, Duration::from_millis(500)).await;
+            assert!(link(&harness, "producer1", "broker").delay.mean_micros > 0);
+            sleep(&harness, Duration::from_secs(1)).await;
             assert!(
-                link(&stage, "producer1", "broker").cut,
-                "the short one has ended"
+                link(&harness, "producer1", "broker").cut,
+                "the longer partition must outlast the shorter one"
             );
-            pass(&stage, Duration::from_secs(1)).await;
-            let now = link(&stage, "producer1", "broker");
+            sleep(&harness, Duration::from_secs(1)).await;
+            let now = link(&harness, "producer1", "broker");
             assert!(now.cut && now.delay.mean_micros == 0);
-            pass(&stage, Duration::from_secs(2)).await;
-            assert_eq!(link(&stage, "producer1", "broker"), LinkState::default());
+            sleep(&harness, Duration::from_secs(2)).await;
+            assert_eq!(link(&harness, "producer1", "broker"), LinkState::default());
         };
-        join(join(long, short), join(slow, look)).await;
+        join(join(long, short), join(slow, observe)).await;
     });
 }
 
 #[test]
-fn a_cut_from_some_leaves_the_links_to_others() {
-    staged(|stage| async move {
-        let cut = stage.befall(fault("cut", "broker", "2s", "peers = ['producer1']"));
-        let look = async {
-            pass(&stage, Duration::from_secs(1)).await;
-            assert!(link(&stage, "producer1", "broker").cut);
-            assert!(link(&stage, "broker", "producer1").cut);
-            assert!(!link(&stage, "consumer1", "broker").cut);
+fn partial_network_partition_affects_only_the_listed_peers() {
+    with_harness(|harness| async move {
+        let cut = harness.inject_fault(fault("partition", "broker", "2s", "peers = ['producer1']"));
+        let observe = async {
+            sleep(&harness, Duration::from_secs(1)).await;
+            assert!(link(&harness, "producer1", "broker").cut);
+            assert!(link(&harness, "broker", "producer1").cut);
+            assert!(!link(&harness, "consumer1", "broker").cut);
         };
-        join(cut, look).await;
+        join(cut, observe).await;
     });
 }
 
 #[test]
-fn the_end_of_a_slow_disk_does_not_make_room_on_a_full_one() {
-    staged(|stage| async move {
-        let full = stage.befall(fault("disk-full", "broker", "4s", "free_bytes = 7"));
-        let slow = stage.befall(fault("slow-disk", "broker", "1s", ""));
-        let look = async {
-            pass(&stage, Duration::from_secs(2)).await;
-            let faults = stage.servers()[0].node().disk().faults();
+fn ending_slow_disk_does_not_heal_disk_full() {
+    with_harness(|harness| async move {
+        let full = harness.inject_fault(fault("disk-full", "broker", "4s", "free_bytes = 7"));
+        let slow = harness.inject_fault(fault("slow-disk", "broker", "1s", ""));
+        let observe = async {
+            sleep(&harness, Duration::from_secs(2)).await;
+            let faults = harness.servers()[0].node().disk().faults();
             assert_eq!((faults.limit_bytes, faults.slow), (Some(7), 0));
-            pass(&stage, Duration::from_secs(3)).await;
+            sleep(&harness, Duration::from_secs(3)).await;
             assert_eq!(
-                stage.servers()[0].node().disk().faults(),
+                harness.servers()[0].node().disk().faults(),
                 Default::default()
             );
         };
-        join(join(full, slow), look).await;
+        join(join(full, slow), observe).await;
     });
 }
 
 #[test]
-fn a_broker_killed_on_a_full_disk_starts_there_refuses_writes_and_makes_room_by_deletions() {
-    staged(|stage| async move {
-        let server = &stage.servers()[0];
+fn broker_restarts_on_full_disk_rejects_writes_and_can_delete_topics() {
+    with_harness(|harness| async move {
+        let server = &harness.servers()[0];
         let reserve = ("ottla.reserve.bytes".to_owned(), "1000000".to_owned());
         server.reconfigure(&BTreeMap::from([reserve]));
         let ready = async || {
             while !server.is_ready() {
                 assert_eq!(server.failure(), None);
-                pass(&stage, Duration::from_millis(10)).await;
+                sleep(&harness, Duration::from_millis(10)).await;
             }
         };
         server.start();
         ready().await;
-        let io = stage.node("producer1").start();
+        let io = harness.node("producer1").start();
         let admin = Admin::new(io.clone(), [server.bootstrap()]).unwrap();
         let config = ProducerConfig {
             idempotent: false,
@@ -152,8 +159,8 @@ fn a_broker_killed_on_a_full_disk_starts_there_refuses_writes_and_makes_room_by_
         };
         admin.create_topic(NewTopic::new("t", 1, 1)).await.unwrap();
         assert!(send("t").await);
-        // Until the reserve is there.
-        pass(&stage, Duration::from_secs(5)).await;
+        // Wait until the broker has allocated the disk reserve.
+        sleep(&harness, Duration::from_secs(5)).await;
         let disk = server.node().disk();
         disk.set_faults(DiskFaults {
             limit_bytes: Some(disk.used_bytes()),
@@ -171,18 +178,18 @@ fn a_broker_killed_on_a_full_disk_starts_there_refuses_writes_and_makes_room_by_
 }
 
 #[test]
-fn a_broker_that_gives_up_is_a_violation_unless_its_disk_may_be_why() {
+fn broker_exit_is_a_violation_unless_its_disk_had_faults() {
     let violations = |faults: DiskFaults| {
-        staged(|stage| async move {
-            let server = &stage.servers()[0];
+        with_harness(|harness| async move {
+            let server = &harness.servers()[0];
             server.node().disk().set_faults(faults);
-            let refused = ("log.segment.bytes".to_owned(), "many".to_owned());
-            server.reconfigure(&BTreeMap::from([refused]));
+            let invalid = ("log.segment.bytes".to_owned(), "many".to_owned());
+            server.reconfigure(&BTreeMap::from([invalid]));
             server.start();
             while server.failure().is_none() {
-                pass(&stage, Duration::from_millis(10)).await;
+                sleep(&harness, Duration::from_millis(10)).await;
             }
-            let recording = stage.world().recorder().lock();
+            let recording = harness.world().recorder().lock();
             let events = recording.kept().iter();
             let found = events.filter(|event| matches!(event.what, What::Violation(_)));
             found.count()
@@ -196,8 +203,9 @@ fn a_broker_that_gives_up_is_a_violation_unless_its_disk_may_be_why() {
     assert_eq!(violations(full), 0);
 }
 
-/// A fetch of all there is of the topic `t`, answered after a second, and the beginning of a large write behind it.
-fn fetch_and_half_a_write() -> Vec<u8> {
+/// A fetch of all of topic `t` that completes after a second, followed by the start of a large
+/// request.
+fn fetch_and_partial_request() -> Vec<u8> {
     let header = RequestHeader {
         request_api_key: ApiKey::Fetch.code(),
         request_api_version: 4,
@@ -226,14 +234,14 @@ fn fetch_and_half_a_write() -> Vec<u8> {
 }
 
 #[test]
-fn a_client_that_reads_no_answers_soon_gives_up_the_memory_of_the_request_that_it_has_begun() {
-    staged(|stage| async move {
-        let server = &stage.servers()[0];
+fn client_with_partial_request_and_unread_responses_is_disconnected() {
+    with_harness(|harness| async move {
+        let server = &harness.servers()[0];
         server.start();
         while !server.is_ready() {
-            pass(&stage, Duration::from_millis(10)).await;
+            sleep(&harness, Duration::from_millis(10)).await;
         }
-        let io = stage.node("producer1").start();
+        let io = harness.node("producer1").start();
         let admin = Admin::new(io.clone(), [server.bootstrap()]).unwrap();
         admin.create_topic(NewTopic::new("t", 1, 1)).await.unwrap();
         let producer = Producer::builder(io.clone(), [server.bootstrap()]);
@@ -244,13 +252,20 @@ fn a_client_that_reads_no_answers_soon_gives_up_the_memory_of_the_request_that_i
         }
         let address = server.bootstrap().parse().unwrap();
         let mut stream = io.net().connect(address).await.unwrap();
-        stream.write_all(&fetch_and_half_a_write()).await.unwrap();
-        pass(&stage, Duration::from_secs(40)).await;
-        // What is on its way, and then the end.
+        stream
+            .write_all(&fetch_and_partial_request())
+            .await
+            .unwrap();
+        sleep(&harness, Duration::from_secs(40)).await;
+        // Expect the data in flight, followed by the close.
         let mut rest = Vec::new();
         let reading = stream.read_to_end(&mut rest);
         let ended = io.timeout(Duration::from_secs(5), reading).await;
-        assert!(ended.is_some(), "{} bytes, and no end", rest.len());
+        assert!(
+            ended.is_some(),
+            "connection still open after {} bytes",
+            rest.len()
+        );
     });
 }
 
@@ -268,36 +283,36 @@ fn count(io: &SimIo) -> Arc<AtomicU32> {
 }
 
 #[test]
-fn a_paused_process_does_not_run_and_goes_on_when_every_pause_is_over() {
-    staged(|stage| async move {
-        let counted = count(&stage.node("producer1").start());
-        pass(&stage, Duration::from_millis(105)).await;
-        let long = stage.befall(fault("pause", "producer1", "3s", ""));
-        let short = stage.befall(fault("pause", "producer1", "1s", ""));
-        let look = async {
+fn paused_process_resumes_only_after_all_pauses_end() {
+    with_harness(|harness| async move {
+        let counted = count(&harness.node("producer1").start());
+        sleep(&harness, Duration::from_millis(105)).await;
+        let long = harness.inject_fault(fault("pause", "producer1", "3s", ""));
+        let short = harness.inject_fault(fault("pause", "producer1", "1s", ""));
+        let observe = async {
             let before = counted.load(Ordering::Relaxed);
             assert!(before >= 9, "{before}");
-            pass(&stage, Duration::from_secs(2)).await;
+            sleep(&harness, Duration::from_secs(2)).await;
             assert_eq!(counted.load(Ordering::Relaxed), before);
-            pass(&stage, Duration::from_secs(2)).await;
+            sleep(&harness, Duration::from_secs(2)).await;
             assert!(counted.load(Ordering::Relaxed) > before + 50);
         };
-        join(join(long, short), look).await;
+        join(join(long, short), observe).await;
     });
 }
 
 #[test]
-fn a_process_killed_while_it_is_paused_is_gone_and_the_next_one_runs() {
-    staged(|stage| async move {
-        let node = stage.node("producer1");
+fn killing_a_paused_process_lets_the_next_one_run() {
+    with_harness(|harness| async move {
+        let node = harness.node("producer1");
         let old = count(&node.start());
-        pass(&stage, Duration::from_millis(105)).await;
+        sleep(&harness, Duration::from_millis(105)).await;
         node.pause();
-        pass(&stage, Duration::from_millis(100)).await;
+        sleep(&harness, Duration::from_millis(100)).await;
         let before = old.load(Ordering::Relaxed);
         node.kill();
         let new = count(&node.start());
-        pass(&stage, Duration::from_secs(1)).await;
+        sleep(&harness, Duration::from_secs(1)).await;
         assert_eq!(old.load(Ordering::Relaxed), before);
         assert!(new.load(Ordering::Relaxed) > 50);
     });
@@ -305,25 +320,25 @@ fn a_process_killed_while_it_is_paused_is_gone_and_the_next_one_runs() {
 
 #[test]
 fn skews_and_drifts_add_up_and_are_corrected_while_a_jump_stays() {
-    staged(|stage| async move {
-        let io = stage.node("producer1").start();
-        let right = stage.node("consumer1").start();
-        let ahead = || io.now().wall.0 - right.now().wall.0;
-        stage
-            .befall(fault("clock-jump", "producer1", "1s", "ahead_ms = -500"))
+    with_harness(|harness| async move {
+        let io = harness.node("producer1").start();
+        let reference = harness.node("consumer1").start();
+        let ahead = || io.now().wall.0 - reference.now().wall.0;
+        harness
+            .inject_fault(fault("clock-jump", "producer1", "1s", "ahead_ms = -500"))
             .await;
-        let skew = stage.befall(fault("clock-skew", "producer1", "3s", "ahead_ms = 2000"));
-        let drift = stage.befall(fault("clock-drift", "producer1", "2s", "ppm = 100000"));
-        let look = async {
+        let skew = harness.inject_fault(fault("clock-skew", "producer1", "3s", "ahead_ms = 2000"));
+        let drift = harness.inject_fault(fault("clock-drift", "producer1", "2s", "ppm = 100000"));
+        let observe = async {
             let monotonic = io.now().monotonic.0;
-            pass(&stage, Duration::from_secs(1)).await;
+            sleep(&harness, Duration::from_secs(1)).await;
             assert!((1_599..=1_601).contains(&ahead()), "{}", ahead());
             assert!((1_000..1_001).contains(&((io.now().monotonic.0 - monotonic) / 1_000_000)));
-            pass(&stage, Duration::from_millis(1_500)).await;
+            sleep(&harness, Duration::from_millis(1_500)).await;
             assert_eq!(ahead(), 1_500);
-            pass(&stage, Duration::from_secs(1)).await;
+            sleep(&harness, Duration::from_secs(1)).await;
             assert_eq!(ahead(), -500);
         };
-        join(join(skew, drift), look).await;
+        join(join(skew, drift), observe).await;
     });
 }

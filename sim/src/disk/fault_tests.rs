@@ -1,4 +1,4 @@
-//! Every fault of a disk, biting.
+//! Checks that each disk fault has its intended effect.
 
 use std::{io::ErrorKind, path::Path, time::Duration};
 
@@ -8,20 +8,20 @@ use ottla_io::{Disk, File, OpenMode};
 
 use super::{
     DiskFaults, SimFile,
-    tests::{Bench, put, run, seeded},
+    tests::{TestDisk, put, run, seeded},
 };
 use crate::clock::SimClock;
 
 const EIO: i32 = 5;
 
-fn failing(set: fn(&mut DiskFaults)) -> DiskFaults {
+fn faults_with(set: fn(&mut DiskFaults)) -> DiskFaults {
     let mut faults = DiskFaults::default();
     set(&mut faults);
     faults
 }
 
-async fn synced(bench: &mut Bench, contents: Vec<u8>) -> (super::SimDisk, SimFile) {
-    let (disk, _process) = bench.start();
+async fn synced_file(fixture: &mut TestDisk, contents: Vec<u8>) -> (super::SimDisk, SimFile) {
+    let (disk, _process) = fixture.start();
     let file = disk
         .open(Path::new("/f.log"), OpenMode::Create)
         .await
@@ -33,28 +33,28 @@ async fn synced(bench: &mut Bench, contents: Vec<u8>) -> (super::SimDisk, SimFil
 }
 
 #[test]
-fn reads_fail_while_the_device_fails_them() {
-    run(|mut bench| async move {
-        let (_disk, file) = synced(&mut bench, vec![7; 10]).await;
-        bench
+fn reads_fail_only_while_read_errors_are_injected() {
+    run(|mut fixture| async move {
+        let (_disk, file) = synced_file(&mut fixture, vec![7; 10]).await;
+        fixture
             .device
-            .set_faults(failing(|faults| faults.read_errors = 10_000));
+            .set_faults(faults_with(|faults| faults.read_errors = 10_000));
         let error = file.read_at(0, 10).await.unwrap_err();
         assert_eq!(error.raw_os_error(), Some(EIO));
-        bench.device.set_faults(DiskFaults::default());
+        fixture.device.set_faults(DiskFaults::default());
         assert_eq!(file.read_at(0, 10).await.unwrap(), vec![7; 10]);
     });
 }
 
 #[test]
-fn a_failed_write_was_done_not_at_all_or_in_part() {
+fn failed_write_stores_nothing_or_a_prefix() {
     let mut lens = std::collections::BTreeSet::new();
     for seed in 0..40 {
-        lens.insert(seeded(seed, |mut bench| async move {
-            let (_disk, file) = synced(&mut bench, Vec::new()).await;
-            bench
+        lens.insert(seeded(seed, |mut fixture| async move {
+            let (_disk, file) = synced_file(&mut fixture, Vec::new()).await;
+            fixture
                 .device
-                .set_faults(failing(|faults| faults.write_errors = 10_000));
+                .set_faults(faults_with(|faults| faults.write_errors = 10_000));
             let error = file.write_at(0, vec![Bytes::from(vec![1; 100])]).await;
             assert_eq!(error.unwrap_err().raw_os_error(), Some(EIO));
             file.len().await.unwrap()
@@ -64,12 +64,12 @@ fn a_failed_write_was_done_not_at_all_or_in_part() {
 }
 
 #[test]
-fn errors_come_at_about_their_rate() {
-    run(|mut bench| async move {
-        let (_disk, file) = synced(&mut bench, vec![7; 10]).await;
-        bench
+fn errors_occur_at_about_the_configured_rate() {
+    run(|mut fixture| async move {
+        let (_disk, file) = synced_file(&mut fixture, vec![7; 10]).await;
+        fixture
             .device
-            .set_faults(failing(|faults| faults.read_errors = 2_500));
+            .set_faults(faults_with(|faults| faults.read_errors = 2_500));
         let mut failed = 0;
         for _ in 0..400 {
             failed += u32::from(file.read_at(0, 10).await.is_err());
@@ -79,12 +79,12 @@ fn errors_come_at_about_their_rate() {
 }
 
 #[test]
-fn a_stalled_device_answers_nothing_until_it_goes_on_while_the_cache_takes_writes() {
-    run(|mut bench| async move {
-        let (_disk, file) = synced(&mut bench, vec![7; 10]).await;
-        bench
+fn stalled_device_blocks_syncs_but_accepts_cached_writes() {
+    run(|mut fixture| async move {
+        let (_disk, file) = synced_file(&mut fixture, vec![7; 10]).await;
+        fixture
             .device
-            .set_faults(failing(|faults| faults.stalled = true));
+            .set_faults(faults_with(|faults| faults.stalled = true));
         file.write_at(10, vec![Bytes::from_static(b"cached")])
             .await
             .unwrap();
@@ -92,44 +92,44 @@ fn a_stalled_device_answers_nothing_until_it_goes_on_while_the_cache_takes_write
         let sync = Box::pin(file.sync_data());
         let Either::Right(((), sync)) = select(sync, clock.sleep(Duration::from_secs(60))).await
         else {
-            panic!("the sync came back from a stalled device");
+            panic!("the sync completed on a stalled device");
         };
-        bench.device.set_faults(DiskFaults::default());
+        fixture.device.set_faults(DiskFaults::default());
         let Either::Left((result, _)) = select(sync, clock.sleep(Duration::from_secs(1))).await
         else {
-            panic!("the sync did not come back");
+            panic!("the sync did not complete");
         };
         result.unwrap();
     });
 }
 
 #[test]
-fn a_slow_device_takes_many_times_as_long() {
-    run(|mut bench| async move {
-        let (_disk, file) = synced(&mut bench, vec![7; 10]).await;
+fn slow_device_multiplies_latency() {
+    run(|mut fixture| async move {
+        let (_disk, file) = synced_file(&mut fixture, vec![7; 10]).await;
         let clock = SimClock::current();
-        bench
+        fixture
             .device
-            .set_faults(failing(|faults| faults.slow = 1_000));
-        let begun = clock.now();
+            .set_faults(faults_with(|faults| faults.slow = 1_000));
+        let start_time = clock.now();
         file.sync_data().await.unwrap();
-        assert!(clock.now() - begun >= 100_000_000);
+        assert!(clock.now() - start_time >= 100_000_000);
     });
 }
 
 #[test]
-fn bits_rot_in_what_is_durable_and_at_rest_and_nowhere_else() {
+fn bit_rot_affects_only_durable_unmodified_bytes() {
     for seed in 0..50 {
-        seeded(seed, |mut bench| async move {
-            let (disk, file) = synced(&mut bench, vec![0; 64]).await;
+        seeded(seed, |mut fixture| async move {
+            let (disk, file) = synced_file(&mut fixture, vec![0; 64]).await;
             put(&disk, "/unsynced.log", b"never").await;
             put(&disk, "/other", b"never").await;
             file.write_at(60, vec![Bytes::from(vec![0; 10])])
                 .await
                 .unwrap();
-            let rotten = bench.device.rot(".log", 1);
-            let [(path, bit)] = &rotten[..] else {
-                panic!("{rotten:?}");
+            let flipped = fixture.device.rot(".log", 1);
+            let [(path, bit)] = &flipped[..] else {
+                panic!("{flipped:?}");
             };
             assert_eq!(path, "/f.log");
             assert!(*bit < 60 * 8, "{bit}");
@@ -143,9 +143,9 @@ fn bits_rot_in_what_is_durable_and_at_rest_and_nowhere_else() {
 }
 
 #[test]
-fn a_misdirected_write_hits_another_place_and_is_missing_in_its_own_after_a_power_loss() {
-    run(|mut bench| async move {
-        let (disk, process) = bench.start();
+fn misdirected_write_is_at_the_wrong_position_after_power_loss() {
+    run(|mut fixture| async move {
+        let (disk, process) = fixture.start();
         for name in ["/a.log", "/b.log"] {
             let file = disk.open(Path::new(name), OpenMode::Create).await.unwrap();
             file.write_at(0, vec![Bytes::from(vec![1; 2_000])])
@@ -154,7 +154,7 @@ fn a_misdirected_write_hits_another_place_and_is_missing_in_its_own_after_a_powe
             file.sync_data().await.unwrap();
         }
         disk.sync_dir(Path::new("/")).await.unwrap();
-        bench.device.misdirect_next(".log");
+        fixture.device.misdirect_next(".log");
         let file = disk
             .open(Path::new("/a.log"), OpenMode::ReadWrite)
             .await
@@ -164,60 +164,60 @@ fn a_misdirected_write_hits_another_place_and_is_missing_in_its_own_after_a_powe
             .unwrap();
         assert_eq!(file.read_at(2_000, 100).await.unwrap(), vec![9; 100]);
         file.sync_data().await.unwrap();
-        let disk = bench.lose_power(&process);
+        let disk = fixture.lose_power(&process);
         let (a, b) = (
             disk.read(Path::new("/a.log")),
             disk.read(Path::new("/b.log")),
         );
         let (a, b) = (a.await.unwrap(), b.await.unwrap());
         assert_eq!((a.len(), b.len()), (2_000, 2_000));
-        let strayed = a.iter().chain(b.iter()).filter(|byte| **byte == 9).count();
-        assert_eq!(strayed, 100);
+        let misplaced = a.iter().chain(b.iter()).filter(|byte| **byte == 9).count();
+        assert_eq!(misplaced, 100);
     });
 }
 
 #[test]
-fn a_late_read_finds_what_was_written_while_it_was_under_way() {
-    run(|mut bench| async move {
-        let (_disk, file) = synced(&mut bench, vec![7; 10]).await;
-        let late = failing(|faults| faults.reads_late = Duration::from_secs(2));
-        bench.device.set_faults(late);
+fn delayed_read_sees_concurrent_write() {
+    run(|mut fixture| async move {
+        let (_disk, file) = synced_file(&mut fixture, vec![7; 10]).await;
+        let late = faults_with(|faults| faults.reads_late = Duration::from_secs(2));
+        fixture.device.set_faults(late);
         let clock = SimClock::current();
-        let began = clock.now();
+        let start_time = clock.now();
         let write = async {
             let others = vec![Bytes::from(vec![8; 10])];
             file.write_at(0, others).await.unwrap();
-            Duration::from_nanos(clock.now() - began)
+            Duration::from_nanos(clock.now() - start_time)
         };
         let (read, wrote_after) = join(file.read_at(0, 10), write).await;
         assert_eq!(read.unwrap(), vec![8; 10]);
         assert!(wrote_after < Duration::from_secs(1), "{wrote_after:?}");
-        assert!(clock.now() - began >= 2_000_000_000);
+        assert!(clock.now() - start_time >= 2_000_000_000);
     });
 }
 
 #[test]
-fn a_replaced_disk_is_empty_and_takes_writes() {
-    run(|mut bench| async move {
-        let (_disk, file) = synced(&mut bench, vec![7; 10]).await;
+fn replaced_disk_is_empty_and_writable() {
+    run(|mut fixture| async move {
+        let (_disk, file) = synced_file(&mut fixture, vec![7; 10]).await;
         drop(file);
-        bench.device.process_ended();
-        bench.device.wipe();
-        let (disk, _process) = bench.start();
+        fixture.device.process_ended();
+        fixture.device.wipe();
+        let (disk, _process) = fixture.start();
         let gone = disk.read(Path::new("/f.log")).await.unwrap_err();
         assert_eq!(gone.kind(), ErrorKind::NotFound);
-        assert_eq!(bench.device.used_bytes(), 0);
+        assert_eq!(fixture.device.used_bytes(), 0);
         put(&disk, "/f.log", b"new").await;
         assert_eq!(disk.read(Path::new("/f.log")).await.unwrap(), "new");
     });
 }
 
 #[test]
-fn overlapping_faults_of_a_disk_are_joined() {
-    let slow = failing(|faults| faults.slow = 7);
-    let full = failing(|faults| faults.limit_bytes = Some(5));
-    let stalled = failing(|faults| (faults.stalled, faults.read_errors) = (true, 9_000));
-    let all = slow.joined(full).joined(stalled).joined(stalled);
+fn overlapping_disk_faults_are_merged() {
+    let slow = faults_with(|faults| faults.slow = 7);
+    let full = faults_with(|faults| faults.limit_bytes = Some(5));
+    let stalled = faults_with(|faults| (faults.stalled, faults.read_errors) = (true, 9_000));
+    let all = slow.merge(full).merge(stalled).merge(stalled);
     let expected = DiskFaults {
         slow: 7,
         limit_bytes: Some(5),

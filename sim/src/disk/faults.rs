@@ -1,28 +1,28 @@
-//! The faults that a disk shows for as long as they last.
+//! Disk faults that stay active for a period of time.
 
 use std::time::Duration;
 
-/// The faults that a disk shows, until they are set anew.
+/// The active faults of a disk. They apply until the next [`super::DiskDevice::set_faults`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskFaults {
-    /// Out of ten thousand reads, this many fail.
+    /// Failed reads per 10,000.
     pub read_errors: u32,
-    /// Out of ten thousand writes, this many fail, some of them half-way.
+    /// Failed writes per 10,000. A failed write may be partly applied.
     pub write_errors: u32,
-    /// Out of ten thousand syncs, this many fail.
+    /// Failed syncs per 10,000.
     pub sync_errors: u32,
-    /// Every operation takes this many times as long; 0 and 1 are as usual.
+    /// Latency multiplier for every operation. Both 0 and 1 mean normal speed.
     pub slow: u32,
-    /// Nothing comes back from the device.
+    /// Operations that need the device do not complete.
     pub stalled: bool,
-    /// Every read takes so much longer, and finds what is there when it ends; nothing else does.
+    /// Extra latency for reads only. A read returns the data that is present when it completes.
     pub reads_late: Duration,
-    /// Files can take up so many bytes in all, and no more.
+    /// Limit on the total size of all files.
     pub limit_bytes: Option<u64>,
 }
 
 impl DiskFaults {
-    /// Whether something that is asked of the disk may fail, or be found wrong: a slow one only takes its time.
+    /// Whether an operation can fail or return unexpected data. A disk that is only slow cannot.
     #[must_use]
     pub fn may_fail(self) -> bool {
         let rates = [self.read_errors, self.write_errors, self.sync_errors];
@@ -31,9 +31,9 @@ impl DiskFaults {
             || !self.reads_late.is_zero()
     }
 
-    /// Both at once.
+    /// Combines two sets of faults. Error rates add up; otherwise the more severe value applies.
     #[must_use]
-    pub fn joined(self, other: Self) -> Self {
+    pub fn merge(self, other: Self) -> Self {
         let rate = |one: u32, two: u32| one.saturating_add(two).min(10_000);
         let limit_bytes = match (self.limit_bytes, other.limit_bytes) {
             (Some(one), Some(two)) => Some(one.min(two)),

@@ -8,18 +8,18 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use ottla_io::{
     File,
-    memory::{self, Remembered},
+    cache::{self, FileCache},
 };
 
-use super::{Cost, SimDisk, not_writable, of_kind, syncs::Synced};
+use super::{Cost, SimDisk, not_writable, of_kind, syncs::SyncTarget};
 use crate::{
     event::{Aside, What},
     hash::digest,
 };
 
-/// From this size on reads and writes go past the page cache, as far as anybody can tell: the real ones that do are larger, but
-/// so are real records.
-const PAST_CACHE_MIN: usize = 1024;
+/// Reads and writes of at least this size behave like direct I/O. The real threshold is higher, but
+/// real records are larger too.
+const DIRECT_IO_MIN_BYTES: usize = 1024;
 
 /// An open file; clones share it.
 #[derive(Clone, Debug)]
@@ -28,22 +28,18 @@ pub struct SimFile {
     writable: bool,
 }
 
-/// Keeps a removed file's bytes for as long as a live process has it open.
+/// Keeps the data of an unlinked file while a live process has it open.
 #[derive(Debug)]
 pub(super) struct OpenGuard {
     disk: SimDisk,
     inode: u64,
-    remembered: Remembered,
+    cache: FileCache,
 }
 
 impl OpenGuard {
     pub(super) fn new(disk: SimDisk, inode: u64) -> Self {
-        let remembered = Remembered::new(Arc::clone(&disk.memory));
-        Self {
-            disk,
-            inode,
-            remembered,
-        }
+        let cache = FileCache::new(Arc::clone(&disk.memory));
+        Self { disk, inode, cache }
     }
 }
 
@@ -72,20 +68,20 @@ impl SimFile {
             return Err(not_writable());
         }
         let inode = self.open.inode;
-        let bytes = joined(pieces);
+        let bytes = concat(pieces);
         let recorded = bytes.clone();
-        self.disk().process.only_alive().await;
+        self.disk().process.park_if_dead().await;
         let fails = self.disk().device.lock().draw_failure("write");
         self.disk()
             .perform("write_at", Cost::Memory, |state| {
-                self.open.remembered.forget(at);
+                self.open.cache.forget(at);
                 let (written, result) = match fails {
                     true => state.fail_write(inode, at, bytes),
                     false => state.write(inode, at, bytes),
                 };
                 let recorded = recorded.slice(..written);
-                if result.is_ok() && written >= PAST_CACHE_MIN {
-                    self.open.remembered.keep(at, recorded.clone());
+                if result.is_ok() && written >= DIRECT_IO_MIN_BYTES {
+                    self.open.cache.keep(at, recorded.clone());
                 }
                 self.disk().aside(|| Aside::Written {
                     inode,
@@ -107,12 +103,12 @@ impl SimFile {
 impl File for SimFile {
     async fn read_at(&self, at: u64, len: usize) -> Result<Bytes> {
         let inode = self.open.inode;
-        self.disk().process.only_alive().await;
-        let known = self.open.remembered.read(at, len).await;
-        if known.len() == len {
-            return Ok(known);
+        self.disk().process.park_if_dead().await;
+        let cached = self.open.cache.read(at, len).await;
+        if cached.len() == len {
+            return Ok(cached);
         }
-        let (at, len) = (at + known.len() as u64, len - known.len());
+        let (at, len) = (at + cached.len() as u64, len - cached.len());
         let end = at.saturating_add(len as u64);
         let cost = self.disk().device.lock().read_cost(inode, end);
         let rest = self
@@ -128,25 +124,25 @@ impl File for SimFile {
                 Ok(bytes)
             })
             .await?;
-        Ok(match known.is_empty() {
+        Ok(match cached.is_empty() {
             true => rest,
-            false => memory::joined(&known, &rest),
+            false => cache::concat(&cached, &rest),
         })
     }
 
     fn expect_read(&self, at: u64, len: usize) {
-        if len < PAST_CACHE_MIN {
+        if len < DIRECT_IO_MIN_BYTES {
             return;
         }
         let (device, inode) = (self.disk().device.clone(), self.open.inode);
         let read = move || {
             let mut state = device.lock();
             let faults = &state.faults;
-            let is_prompt = !faults.stalled && faults.reads_late.is_zero();
-            let is_sound = faults.read_errors == 0 && is_prompt;
-            is_sound.then(|| state.read(inode, at, len))
+            let is_responsive = !faults.stalled && faults.reads_late.is_zero();
+            let is_healthy = faults.read_errors == 0 && is_responsive;
+            is_healthy.then(|| state.read(inode, at, len))
         };
-        if self.open.remembered.expect(at, len, read) {
+        if self.open.cache.expect(at, len, read) {
             self.disk().memory.read_ahead();
         }
     }
@@ -156,8 +152,8 @@ impl File for SimFile {
     }
 
     async fn sync_data(&self) -> Result<()> {
-        self.disk().process.only_alive().await;
-        self.disk().sync(Synced::File(self.open.inode)).await
+        self.disk().process.park_if_dead().await;
+        self.disk().sync(SyncTarget::File(self.open.inode)).await
     }
 
     async fn truncate(&self, len: u64) -> Result<()> {
@@ -167,7 +163,7 @@ impl File for SimFile {
         let inode = self.open.inode;
         self.disk()
             .perform("truncate", Cost::Memory, |state| {
-                self.open.remembered.forget(len);
+                self.open.cache.forget(len);
                 state.truncate(inode, len);
                 self.disk().record(What::DiskTruncate { inode, len });
                 Ok(())
@@ -176,12 +172,12 @@ impl File for SimFile {
     }
 
     async fn len(&self) -> Result<u64> {
-        self.disk().process.only_alive().await;
+        self.disk().process.park_if_dead().await;
         Ok(self.disk().device.lock().len(self.open.inode))
     }
 }
 
-fn joined(pieces: Vec<Bytes>) -> Bytes {
+fn concat(pieces: Vec<Bytes>) -> Bytes {
     let mut pieces = pieces;
     if pieces.len() == 1 {
         return pieces.remove(0);

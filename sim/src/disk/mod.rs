@@ -1,21 +1,25 @@
-//! A disk of the simulated world, one for each node.
+//! The simulated disk. Each node has one.
 //!
-//! madsim's own file model keeps unsynced data through a power loss and knows no rename; this one
-//! models what `ottla_io::disk` promises and no more. A file has two images: what the page cache
-//! shows, and what is durable. A write changes the first and joins a list of unsynced operations;
-//! a sync moves those that were complete when it began into the second. Names have the same two
-//! images, and a directory's sync moves its creates, renames and removals. A process that is killed
-//! leaves both images as they are; a power loss draws from the seed which unsynced operations had
-//! reached the device ([`fate`]) and makes that the only image.
+//! madsim's file model keeps unsynced data across a power loss and has no rename. This model
+//! provides exactly the guarantees of `ottla_io::disk`.
 //!
-//! It is harsher than ext4 in its usual mode where POSIX allows it: syncing a new file does not make
-//! its name durable, and unsynced name changes do not reach the device in order.
+//! A file has two images: the page cache and the durable data. A write changes the cached image and
+//! is added to a list of unsynced operations. A sync applies the operations that completed before
+//! it started to the durable image. Directories have the same two images, and a directory sync
+//! persists creates, renames and removals.
+//!
+//! Killing a process changes neither image. A power loss randomly selects the unsynced operations
+//! that reached the device (`power_loss`) and discards the page cache.
+//!
+//! Where POSIX allows it, the model is stricter than ext4 in its default mode. Syncing a new file
+//! does not make its directory entry durable, and unsynced directory changes reach the device in
+//! any order.
 
-mod damage;
-mod fate;
+mod corruption;
+mod directory;
 mod faults;
 mod file;
-mod names;
+mod power_loss;
 mod state;
 mod survival;
 mod syncs;
@@ -32,14 +36,16 @@ use std::{
 use ottla::metadata::QUORUM_STATE;
 use ottla_io::{
     Disk, OpenMode,
+    cache::DirectIoCache,
     disk::Entry,
-    memory::Memory,
-    syncs::{Asked, Syncs},
+    syncs::{PendingSync, Syncs},
 };
 use tokio::sync::watch;
 
-use self::{damage::Misdirection, file::OpenGuard, state::DiskState, syncs::Synced};
-pub use self::{fate::Losses, faults::DiskFaults, file::SimFile};
+use self::{corruption::Misdirection, file::OpenGuard, state::DiskState, syncs::SyncTarget};
+pub use self::{faults::DiskFaults, file::SimFile, power_loss::PowerLossStats};
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::disk::*;
 use crate::{
     clock::SimClock,
     event::{Aside, NodeId, Recorder, What, Work, controller_known},
@@ -47,7 +53,7 @@ use crate::{
     random::SimRandom,
 };
 
-/// The disk of a node: it outlives the node's processes.
+/// A node's disk, which outlives the node's processes.
 #[derive(Clone)]
 pub struct DiskDevice {
     node: NodeId,
@@ -58,7 +64,7 @@ pub struct DiskDevice {
 }
 
 impl DiskDevice {
-    /// An empty disk of `capacity` bytes.
+    /// Creates an empty disk of `capacity` bytes.
     #[must_use]
     pub fn new(node: NodeId, capacity: u64, random: SimRandom, recorder: Recorder) -> Self {
         let state = Arc::new(Mutex::new(DiskState::new(capacity, random)));
@@ -71,13 +77,15 @@ impl DiskDevice {
         }
     }
 
-    /// Has each file synced by itself from now on, however many wait. A sync of the whole file system also covers what nobody
-    /// asked for, and so hides a sync that the broker has forgotten.
-    pub fn sync_files_alone(&self) {
-        self.lock().syncs_alone = true;
+    /// Syncs each file separately from now on, however many syncs are pending.
+    ///
+    /// `syncfs` also covers files for which no sync was requested, so it can hide a missing sync in
+    /// the broker.
+    pub fn disable_syncfs(&self) {
+        self.lock().syncfs_disabled = true;
     }
 
-    /// The disk as `process` sees it.
+    /// Returns a handle through which `process` accesses the disk.
     #[must_use]
     pub fn mount(&self, process: Process) -> SimDisk {
         let mounted = Mounted {
@@ -86,18 +94,18 @@ impl DiskDevice {
         };
         SimDisk {
             memory: Arc::default(),
-            syncs: Arc::new(Syncs::new(mounted.clone(), SYNCED_TOGETHER_MIN)),
+            syncs: Arc::new(Syncs::new(mounted.clone(), SYNCFS_MIN_PENDING)),
             mounted,
         }
     }
 
-    /// The process that used the disk was killed: its handles and locks are gone.
+    /// Releases the open files and locks of a killed process.
     pub fn process_ended(&self) {
         self.lock().process_ended();
     }
 
-    /// The node lost power: what was not synced is kept, lost or torn, as the seed says.
-    pub fn power_lost(&self) -> Losses {
+    /// Simulates a power loss. The seed determines which unsynced data is kept, lost or torn.
+    pub fn power_lost(&self) -> PowerLossStats {
         let keeps_all = self.recorder.lock().keeps_all();
         let mut state = self.lock();
         let unsynced = match keeps_all {
@@ -110,79 +118,80 @@ impl DiskDevice {
         losses
     }
 
-    /// Whether a loss of power now may leave of a write all but the few bytes it begins with.
+    /// Whether a power loss now could lose only the first few bytes of a write.
     #[must_use]
-    pub fn is_at_a_delicate_moment(&self) -> bool {
-        self.lock().has_split_head()
+    pub fn has_unsynced_split_header(&self) -> bool {
+        self.lock().has_split_header()
     }
 
-    /// Sets the faults that the disk shows from now on.
+    /// Replaces the active faults.
     pub fn set_faults(&self, faults: DiskFaults) {
         {
             let mut state = self.lock();
             state.faults = faults;
-            state.is_suspect |= faults.may_fail();
+            state.may_have_failed |= faults.may_fail();
         }
         self.stalled.send_replace(faults.stalled);
     }
 
-    /// Whether a process may have come to grief over it at any time: it failed, had no room or lost what was durable, or could
-    /// have.
+    /// Whether the disk can explain a process failure: at some point it failed, was full or lost
+    /// durable data, or had a fault that allowed this.
     #[must_use]
-    pub fn is_suspect(&self) -> bool {
-        self.lock().is_suspect
+    pub fn may_have_failed(&self) -> bool {
+        self.lock().may_have_failed
     }
 
-    /// The faults that it shows.
+    /// The currently active faults.
     #[must_use]
     pub fn faults(&self) -> DiskFaults {
         self.lock().faults
     }
 
-    /// Bytes that files take up.
+    /// The total size of all files.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.lock().used
     }
 
-    /// The files of the folders of this name, as the page cache shows them.
+    /// The cached contents of the files in every directory called `name`, by file name.
     #[must_use]
-    pub fn folder(&self, name: &str) -> BTreeMap<String, Vec<u8>> {
-        self.lock().folder(name)
+    pub fn dir_contents(&self, name: &str) -> BTreeMap<String, Vec<u8>> {
+        self.lock().dir_contents(name)
     }
 
-    /// Shows the segments of the folder of this name that may hold something from an offset on, in their order, as the page cache has
-    /// them.
-    pub fn show_log(&self, folder: &str, from: i64, see: impl FnMut(&[u8])) {
-        self.lock().show_log(folder, from, see);
+    /// Calls `visit` with the cached contents of each segment in `dir` that may hold offsets at or
+    /// after `from`, in offset order.
+    pub fn visit_segments(&self, dir: &str, from: i64, visit: impl FnMut(&[u8])) {
+        self.lock().visit_segments(dir, from, visit);
     }
 
-    /// The names of the folders in its log directories, which are folders of the root.
+    /// The names of the subdirectories of all log directories. Log directories are children of the
+    /// root.
     #[must_use]
-    pub fn log_folders(&self) -> Vec<String> {
-        self.lock().log_folders()
+    pub fn partition_dirs(&self) -> Vec<String> {
+        self.lock().partition_dirs()
     }
 
-    /// The segments of partitions' logs that hold something which is not durable, by path, each with the number of the oldest such
-    /// write.
+    /// The log segments with unsynced data, by path, each with the sequence number of its oldest
+    /// unsynced write.
     #[must_use]
     pub fn unsynced_logs(&self) -> BTreeMap<String, u64> {
         self.lock().unsynced_logs()
     }
 
-    /// Flips bits of files whose path contains `files`, where they are durable and at rest. Gives the
-    /// path and the bit's place of each.
+    /// Flips random bits in the durable, unmodified parts of files whose path contains `files`.
+    /// Returns the path and bit position of each flip.
     pub fn rot(&self, files: &str, bits: u32) -> Vec<(String, u64)> {
         self.lock().rot(files, bits)
     }
 
-    /// The next write to a file whose path contains `files` goes to another place, where something
-    /// else is at rest, while the page cache shows what was meant.
+    /// Misdirects the next write to a file whose path contains `files`. The write overwrites other
+    /// durable data, while the page cache shows it at the intended position.
     pub fn misdirect_next(&self, files: &str) {
         self.lock().misdirection = Some(Misdirection::new(files));
     }
 
-    /// The disk is replaced by an empty one.
+    /// Replaces the disk with an empty one.
     pub fn wipe(&self) {
         self.lock().wipe();
     }
@@ -198,16 +207,16 @@ impl std::fmt::Debug for DiskDevice {
     }
 }
 
-/// A node's disk as one of its processes sees it.
+/// One process's handle to its node's disk.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
     mounted: Mounted,
-    /// What the process remembers, as on a real disk.
-    memory: Arc<Memory>,
+    /// The process's direct I/O cache, as in the real backend.
+    memory: Arc<DirectIoCache>,
     syncs: Arc<Syncs<Mounted>>,
 }
 
-/// The same without what the process has made of it.
+/// A disk mounted by a process, without the process's cache and sync queue.
 #[derive(Clone, Debug)]
 pub struct Mounted {
     device: DiskDevice,
@@ -222,86 +231,87 @@ impl Deref for SimDisk {
     }
 }
 
-/// So many that wait are synced together. A real file system wants more of them; so many seldom wait in a run.
-const SYNCED_TOGETHER_MIN: usize = 2;
+/// The number of pending syncs that are combined into one `syncfs`. The real threshold is higher,
+/// but a simulated run would rarely reach it.
+const SYNCFS_MIN_PENDING: usize = 2;
 
-/// How long an operation takes, before faults.
+/// The latency class of an operation, before faults apply.
 #[derive(Clone, Copy)]
 enum Cost {
-    /// The page cache answers: often at once.
+    /// Served by the page cache, often immediately.
     Memory,
-    /// The device answers.
+    /// Served by the device.
     Device,
 }
 
 impl SimDisk {
-    /// Has something made durable, beside whatever else waits for that.
-    async fn sync(&self, synced: Synced) -> Result<()> {
-        let Asked { answer, begins } = self.syncs.ask(synced);
+    /// Makes a file or directory durable, possibly together with other pending syncs.
+    async fn sync(&self, target: SyncTarget) -> Result<()> {
+        let PendingSync { answer, begins } = self.syncs.submit(target);
         if begins {
             let syncs = Arc::clone(&self.syncs);
             drop(madsim::task::spawn(async move { syncs.work().await }));
         }
         match answer.await {
             Ok(answer) => answer,
-            // Only the process's end takes it away.
+            // The sender is dropped only when the process ends.
             Err(_) => std::future::pending().await,
         }
     }
 }
 
 impl Mounted {
-    /// Performs one operation: it takes its time, and its effect comes at the beginning or the end
-    /// of it, so that one whose future is dropped half-way may or may not have happened.
+    /// Performs one operation with simulated latency. The effect occurs either before or after the
+    /// delay, so an operation whose future is dropped may or may not have been applied.
     async fn perform<T>(
         &self,
         operation: &'static str,
         cost: Cost,
-        act: impl FnOnce(&mut DiskState) -> Result<T>,
+        apply: impl FnOnce(&mut DiskState) -> Result<T>,
     ) -> Result<T> {
-        self.process.only_alive().await;
-        let (delay, effect_first, fails, stalled, late) = {
+        self.process.park_if_dead().await;
+        let (delay, effect_first, fails, stalled, extra_delay) = {
             let mut state = self.device.lock();
             (
                 state.draw_delay(cost),
                 state.draw_effect_first(),
                 state.draw_failure(operation),
                 state.draw_stalled(operation, cost),
-                state.lateness(operation),
+                state.start_delay(operation),
             )
         };
-        if !late.is_zero() {
-            self.wait(late).await;
+        if !extra_delay.is_zero() {
+            self.wait(extra_delay).await;
         }
         if stalled {
-            self.until_it_goes_on().await;
+            self.wait_for_stall_end().await;
         }
         if delay.is_zero() {
-            return self.finish(operation, fails, act);
+            return self.finish(operation, fails, apply);
         }
         if effect_first {
-            let result = self.finish(operation, fails, act);
+            let result = self.finish(operation, fails, apply);
             self.wait(delay).await;
             return result;
         }
         self.wait(delay).await;
-        self.finish(operation, fails, act)
+        self.finish(operation, fails, apply)
     }
 
     fn finish<T>(
         &self,
         operation: &'static str,
         fails: bool,
-        act: impl FnOnce(&mut DiskState) -> Result<T>,
+        apply: impl FnOnce(&mut DiskState) -> Result<T>,
     ) -> Result<T> {
         let result = if fails {
             if operation.starts_with("sync") {
                 self.note_lost_sync();
             }
-            // EIO, as a failing device gives it.
+            // EIO, as returned by a failing device.
             Err(Error::from_raw_os_error(5))
         } else {
-            act(&mut self.device.lock())
+            apply(&mut self.device.lock())
         };
         if let Err(error) = &result {
             let error = error.to_string();
@@ -310,7 +320,7 @@ impl Mounted {
         result
     }
 
-    /// A sync fails: what it was to cover may be gone.
+    /// Records that a failed sync may have lost unsynced data.
     fn note_lost_sync(&self) {
         let recorder = &self.device.recorder;
         recorder.work(self.device.node, Work::UnsyncedLost);
@@ -318,14 +328,14 @@ impl Mounted {
 
     async fn wait(&self, delay: Duration) {
         self.device.clock.sleep(delay).await;
-        self.process.only_alive().await;
+        self.process.park_if_dead().await;
     }
 
-    async fn until_it_goes_on(&self) {
-        // The device keeps the sender.
+    async fn wait_for_stall_end(&self) {
+        // The device owns the sender, so the wait cannot fail.
         let mut stalled = self.device.stalled.subscribe();
         let _ = stalled.wait_for(|stalled| !*stalled).await;
-        self.process.only_alive().await;
+        self.process.park_if_dead().await;
     }
 
     fn record(&self, what: What) {
@@ -373,9 +383,9 @@ impl Disk for SimDisk {
     }
 
     async fn sync_dir(&self, path: &Path) -> Result<()> {
-        self.process.only_alive().await;
+        self.process.park_if_dead().await;
         self.device.lock().check_dir(path)?;
-        self.sync(Synced::Names(path.to_owned())).await
+        self.sync(SyncTarget::Directory(path.to_owned())).await
     }
 
     async fn rename(&self, from: &Path, to: &Path) -> Result<()> {
@@ -383,7 +393,8 @@ impl Disk for SimDisk {
             state.rename(from, to)?;
             self.record_name("rename from", from);
             self.record_name("rename to", to);
-            // Every leader that is known anywhere is written down: none is missed, however short its time.
+            // A node persists every quorum leader that it learns of, so this records all of them,
+            // however short their epoch.
             if to.ends_with(QUORUM_STATE)
                 && let Some(known) = controller_known(state.contents(to))
             {
@@ -465,7 +476,7 @@ impl Drop for SimLock {
     }
 }
 
-/// The error of a call that a file opened for reading cannot serve (EBADF).
+/// The error for a write to a file that was opened read-only (EBADF).
 fn not_writable() -> Error {
     Error::from_raw_os_error(9)
 }

@@ -1,4 +1,4 @@
-//! What a disk holds: files in two images, the unsynced operations between them, and its faults.
+//! The contents of a disk: the cached and durable images, unsynced operations and active faults.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,32 +8,32 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Cost, DiskFaults, damage::Misdirection, names::NameChange, of_kind};
+use super::{Cost, DiskFaults, corruption::Misdirection, directory::DirectoryChange, of_kind};
 use crate::random::SimRandom;
 
-/// The root directory.
+/// The inode number of the root directory.
 pub(super) const ROOT: u64 = 1;
 
 pub(super) struct DiskState {
     pub(super) inodes: BTreeMap<u64, Inode>,
-    pub(super) unsynced_names: Vec<(u64, NameChange)>,
+    pub(super) unsynced_entries: Vec<(u64, DirectoryChange)>,
     pub(super) faults: DiskFaults,
     pub(super) random: SimRandom,
-    /// Inodes without a name and without a process that has them open.
+    /// Inodes that are unlinked and not open.
     pub(super) unused: BTreeSet<u64>,
     pub(super) locks: BTreeSet<u64>,
-    /// Files that lost something in a sync of the whole disk, and have yet to say so.
-    pub(super) untold: BTreeSet<u64>,
+    /// Files that lost data in a failed `syncfs`. Their next sync reports the error.
+    pub(super) unreported_errors: BTreeSet<u64>,
     pub(super) used: u64,
     next_inode: u64,
     next_operation: u64,
     capacity: u64,
-    /// The next write to one of these files goes astray.
+    /// Set if the next write to a matching file will be misdirected.
     pub(super) misdirection: Option<Misdirection>,
-    /// It has failed, had no room or lost what was durable, or could have.
-    pub(super) is_suspect: bool,
-    /// It cannot be synced as a whole.
-    pub(super) syncs_alone: bool,
+    /// The disk has failed, been full or lost durable data, or has had a fault that allowed this.
+    pub(super) may_have_failed: bool,
+    /// Each file must be synced separately.
+    pub(super) syncfs_disabled: bool,
 }
 
 pub(super) enum Inode {
@@ -43,20 +43,20 @@ pub(super) enum Inode {
 
 #[derive(Default)]
 pub(super) struct FileImages {
-    /// What the page cache shows.
+    /// The contents in the page cache.
     pub(super) cached: Vec<u8>,
-    /// What is on the device for certain.
+    /// The contents that are guaranteed to be on the device.
     pub(super) durable: Vec<u8>,
-    /// What may be on the device, in order.
+    /// Changes that may or may not be on the device, in order, with their operation numbers.
     pub(super) unsynced: Vec<(u64, Change)>,
     pub(super) opens: u32,
-    pub(super) named: bool,
-    /// The page cache knows nothing from here on: the file was not read there since the power came.
+    pub(super) is_linked: bool,
+    /// Data from this position on has not been read since the last power loss, so it is not cached.
     pub(super) cold_from: Option<u64>,
 }
 
 impl FileImages {
-    /// The number of the oldest write that is not durable.
+    /// The operation number of the oldest unsynced write.
     pub(super) fn oldest_unsynced_write(&self) -> Option<u64> {
         let mut changes = self.unsynced.iter();
         let write = changes.find(|(_, change)| matches!(change, Change::Write { .. }));
@@ -70,7 +70,7 @@ pub(super) struct DirectoryImages {
     pub(super) durable: BTreeMap<String, u64>,
 }
 
-/// An unsynced change of a file.
+/// An unsynced change to a file.
 pub(super) enum Change {
     Write { at: u64, bytes: Bytes },
     Truncate { len: u64 },
@@ -107,23 +107,23 @@ impl DiskState {
         let root = Inode::Directory(DirectoryImages::default());
         Self {
             inodes: BTreeMap::from([(ROOT, root)]),
-            unsynced_names: Vec::new(),
+            unsynced_entries: Vec::new(),
             faults: DiskFaults::default(),
             random,
             unused: BTreeSet::new(),
             locks: BTreeSet::new(),
-            untold: BTreeSet::new(),
+            unreported_errors: BTreeSet::new(),
             used: 0,
             next_inode: ROOT + 1,
             next_operation: 0,
             capacity,
             misdirection: None,
-            is_suspect: false,
-            syncs_alone: false,
+            may_have_failed: false,
+            syncfs_disabled: false,
         }
     }
 
-    /// The disk's own size, whatever it is limited to.
+    /// The disk's capacity, ignoring any limit set by a fault.
     pub(super) fn total(&self) -> u64 {
         self.capacity
     }
@@ -133,8 +133,8 @@ impl DiskState {
         limit.min(self.capacity).saturating_sub(self.used)
     }
 
-    /// Operations from here on are not covered by a sync that begins now.
-    pub(super) fn mark(&self) -> u64 {
+    /// The next operation number. A sync that starts now covers only lower numbers.
+    pub(super) fn barrier(&self) -> u64 {
         self.next_operation
     }
 
@@ -162,15 +162,15 @@ impl DiskState {
         let delay = match cost {
             Cost::Memory if random.chance(2, 3) => Duration::ZERO,
             Cost::Memory => random.micros(2..=40),
-            // Now and then a device is busy with something of its own.
+            // A device is occasionally busy with internal work.
             Cost::Device if random.chance(1, 50) => random.micros(5_000..=40_000),
             Cost::Device => random.micros(100..=1_500),
         };
         delay * self.faults.slow.max(1)
     }
 
-    /// Whether an operation waits for a device that has stalled: all that goes to it, and reads that
-    /// the page cache cannot answer.
+    /// Whether an operation blocks on a stalled device. This applies to all device operations, and
+    /// to reads and opens that miss the page cache.
     pub(super) fn draw_stalled(&mut self, operation: &'static str, cost: Cost) -> bool {
         self.faults.stalled
             && match cost {
@@ -179,8 +179,8 @@ impl DiskState {
             }
     }
 
-    /// How late an operation begins.
-    pub(super) fn lateness(&self, operation: &'static str) -> Duration {
+    /// The delay before an operation starts.
+    pub(super) fn start_delay(&self, operation: &'static str) -> Duration {
         match operation {
             "read" => self.faults.reads_late,
             _ => Duration::ZERO,
@@ -205,7 +205,8 @@ impl DiskState {
         self.file(inode).map_or(0, |file| file.cached.len() as u64)
     }
 
-    /// What a read up to `end` costs: after a loss of power, each byte comes from the device once.
+    /// The cost of a read up to `end`. After a power loss, the first read of each byte goes to the
+    /// device.
     pub(super) fn read_cost(&mut self, inode: u64, end: u64) -> Cost {
         let Some(file) = self.file(inode) else {
             return Cost::Memory;
@@ -229,19 +230,19 @@ impl DiskState {
         Bytes::copy_from_slice(&file.cached[start..end])
     }
 
-    /// How much was written, and what came of it: a full disk may take a part.
+    /// Returns the number of bytes written and the result. A full disk may accept a partial write.
     pub(super) fn write(&mut self, inode: u64, at: u64, bytes: Bytes) -> (usize, Result<()>) {
         let growth = (at + bytes.len() as u64).saturating_sub(self.len(inode));
         let free = self.free();
         let mut bytes = bytes;
         let mut result = Ok(());
         if !bytes.is_empty() && growth > free {
-            // What fits may or may not have been written before the disk was found full.
+            // Any prefix of the bytes that fit may have been written before the error.
             let fits = (bytes.len() as u64).saturating_sub(growth - free);
-            let taken = self.random.within(0..=fits);
-            bytes.truncate(usize_of(taken));
+            let accepted = self.random.within(0..=fits);
+            bytes.truncate(usize_of(accepted));
             result = of_kind(ErrorKind::StorageFull);
-            self.is_suspect = true;
+            self.may_have_failed = true;
         }
         let written = bytes.len();
         if written > 0 && !self.misdirect(inode, at, &bytes) {
@@ -250,23 +251,23 @@ impl DiskState {
         (written, result)
     }
 
-    /// A write of which some was done before the device failed.
+    /// Fails a write with EIO, possibly after applying a prefix of it.
     pub(super) fn fail_write(
         &mut self,
         inode: u64,
         at: u64,
         mut bytes: Bytes,
     ) -> (usize, Result<()>) {
-        let taken = match self.random.chance(1, 2) {
+        let accepted = match self.random.chance(1, 2) {
             true => self.random.within(0..=bytes.len() as u64),
             false => 0,
         };
-        bytes.truncate(usize_of(taken));
+        bytes.truncate(usize_of(accepted));
         let (written, _) = self.write(inode, at, bytes);
         (written, Err(std::io::Error::from_raw_os_error(5)))
     }
 
-    /// A file that grows gets a hole, which takes no space until something is written into it.
+    /// Extending a file creates a hole, which takes no space until it is written.
     pub(super) fn truncate(&mut self, inode: u64, len: u64) {
         self.change(inode, Change::Truncate { len });
     }
@@ -281,28 +282,28 @@ impl DiskState {
         self.used = (self.used + self.len(inode)).saturating_sub(before);
     }
 
-    /// Makes the changes before `mark` durable; gives the durable length.
-    pub(super) fn sync(&mut self, inode: u64, mark: u64) -> u64 {
+    /// Makes the changes before operation number `barrier` durable. Returns the durable length.
+    pub(super) fn sync(&mut self, inode: u64, barrier: u64) -> u64 {
         let Some(file) = self.file(inode) else {
             return 0;
         };
         let covered = file
             .unsynced
-            .partition_point(|(operation, _)| *operation < mark);
+            .partition_point(|(operation, _)| *operation < barrier);
         for (_, change) in file.unsynced.drain(..covered) {
             change.apply(&mut file.durable);
         }
         file.durable.len() as u64
     }
 
-    /// A sync failed: the kernel takes the pages for clean, so no later sync writes them; some of
-    /// them have reached the device. (What PostgreSQL met in 2018 as "fsyncgate".)
-    pub(super) fn fail_sync(&mut self, inode: u64, mark: u64) {
+    /// Fails a sync. Some pages reach the device, but the kernel marks all of them clean, so no
+    /// later sync writes the rest. PostgreSQL found this in 2018 ("fsyncgate").
+    pub(super) fn fail_sync(&mut self, inode: u64, barrier: u64) {
         let mut random = self.random.clone();
         if let Some(file) = self.file(inode) {
             let covered = file
                 .unsynced
-                .partition_point(|(operation, _)| *operation < mark);
+                .partition_point(|(operation, _)| *operation < barrier);
             for (_, change) in file.unsynced.drain(..covered) {
                 if random.chance(1, 2) {
                     change.apply(&mut file.durable);
@@ -312,7 +313,7 @@ impl DiskState {
         self.random = random;
     }
 
-    /// The files that have something that is not durable, with their lengths.
+    /// The inode and length of each file with unsynced changes.
     pub(super) fn unsynced_files(&self) -> Vec<(u64, u64)> {
         let files = self.inodes.iter().filter_map(|(inode, it)| match it {
             Inode::File(file) if !file.unsynced.is_empty() => {
@@ -323,13 +324,13 @@ impl DiskState {
         files.collect()
     }
 
-    /// A sync of the whole disk failed: of one file.
-    pub(super) fn fail_one_sync(&mut self, mark: u64) {
+    /// Fails a `syncfs` for one randomly chosen file.
+    pub(super) fn fail_one_sync(&mut self, barrier: u64) {
         let files = self.unsynced_files();
         if !files.is_empty() {
             let (inode, _) = files[self.random.index(files.len())];
-            self.fail_sync(inode, mark);
-            self.untold.insert(inode);
+            self.fail_sync(inode, barrier);
+            self.unreported_errors.insert(inode);
         }
     }
 
@@ -340,11 +341,11 @@ impl DiskState {
         self.release_if_unused(inode);
     }
 
-    /// Gives back the space of a file that nobody can reach any more. Its durable image stays for as
-    /// long as a power loss could bring its name back.
+    /// Frees the space of a file that is unlinked and closed. Its durable image remains while a
+    /// power loss could restore its directory entry.
     pub(super) fn release_if_unused(&mut self, inode: u64) {
         if let Some(file) = self.file(inode)
-            && !file.named
+            && !file.is_linked
             && file.opens == 0
         {
             let len = file.cached.len() as u64;
@@ -356,8 +357,8 @@ impl DiskState {
 
     pub(super) fn process_ended(&mut self) {
         self.locks.clear();
-        // Whoever opens a file anew hears nothing of what was lost before.
-        self.untold.clear();
+        // A process that reopens a file does not see errors from before the open.
+        self.unreported_errors.clear();
         let opened: Vec<u64> = self
             .inodes
             .iter_mut()
@@ -374,19 +375,19 @@ impl DiskState {
         }
     }
 
-    /// Forgets the files that no power loss could bring back.
+    /// Drops the unused files that no power loss can restore.
     pub(super) fn forget_unused(&mut self) {
         if self.unused.is_empty() {
             return;
         }
         let mut forgotten = self.unused.clone();
-        for (_, change) in &self.unsynced_names {
+        for (_, change) in &self.unsynced_entries {
             forgotten.retain(|inode| change.inode() != Some(*inode));
         }
         for inode in self.inodes.values() {
             if let Inode::Directory(directory) = inode {
-                for named in directory.durable.values() {
-                    forgotten.remove(named);
+                for is_linked in directory.durable.values() {
+                    forgotten.remove(is_linked);
                 }
             }
         }

@@ -1,17 +1,18 @@
-//! What a loss of power left of the unsynced writes, for whoever draws a picture of it.
+//! Reports which unsynced writes survived a power loss, for the trace viewer.
 //!
-//! It is read off the disk before and after, so that it cannot differ from what the broker finds.
+//! The report compares the disk before and after the power loss, so it always matches the data that
+//! the broker finds.
 
 use bytes::Bytes;
 
 use super::state::{Change, DiskState, Inode, usize_of};
 use crate::event::{Left, Survival};
 
-/// The pieces that a device finishes one by one.
+/// The unit that a device writes atomically.
 const SECTOR: usize = 512;
 
 impl DiskState {
-    /// Every write that no sync has covered: file, place, bytes.
+    /// The inode, position and data of every unsynced write.
     pub(super) fn unsynced_writes(&self) -> Vec<(u64, u64, Bytes)> {
         let mut writes = Vec::new();
         for (inode, contents) in &self.inodes {
@@ -27,14 +28,14 @@ impl DiskState {
         writes
     }
 
-    /// What is there now of those writes.
+    /// Reports how much of each write is on the disk now.
     pub(super) fn survival(&self, writes: &[(u64, u64, Bytes)]) -> Vec<Survival> {
         let of = |(inode, at, bytes): &(u64, u64, Bytes)| {
             let image = match self.inodes.get(inode) {
                 Some(Inode::File(file)) => &file.cached[..],
                 _ => &[],
             };
-            let left = left(image, usize_of(*at), bytes);
+            let left = surviving_part(image, usize_of(*at), bytes);
             Survival {
                 inode: *inode,
                 at: *at,
@@ -45,20 +46,20 @@ impl DiskState {
     }
 }
 
-fn left(image: &[u8], at: usize, bytes: &[u8]) -> Left {
-    let (mut there, mut gone) = (false, false);
+fn surviving_part(image: &[u8], at: usize, bytes: &[u8]) -> Left {
+    let (mut any_kept, mut any_lost) = (false, false);
     let mut from = 0;
     while from < bytes.len() {
-        // Sectors are counted from the beginning of the file.
+        // Sectors are aligned to the start of the file.
         let to = bytes.len().min(from + SECTOR - (at + from) % SECTOR);
         let found = image.get(at + from..at + to);
         match found == Some(&bytes[from..to]) {
-            true => there = true,
-            false => gone = true,
+            true => any_kept = true,
+            false => any_lost = true,
         }
         from = to;
     }
-    match (there, gone) {
+    match (any_kept, any_lost) {
         (true, true) => Left::Some,
         (false, true) => Left::Nothing,
         _ => Left::All,
@@ -70,15 +71,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_is_there_whole_in_some_of_its_sectors_or_not() {
+    fn write_is_reported_as_kept_torn_or_lost() {
         let bytes = vec![7; 1_000];
         let mut image = vec![0; 300];
         image.extend(&bytes);
-        assert_eq!(left(&image, 300, &bytes), Left::All);
+        assert_eq!(surviving_part(&image, 300, &bytes), Left::All);
         image.truncate(600);
-        assert_eq!(left(&image, 300, &bytes), Left::Some);
+        assert_eq!(surviving_part(&image, 300, &bytes), Left::Some);
         image.truncate(500);
-        assert_eq!(left(&image, 300, &bytes), Left::Nothing);
-        assert_eq!(left(&[], 0, &bytes), Left::Nothing);
+        assert_eq!(surviving_part(&image, 300, &bytes), Left::Nothing);
+        assert_eq!(surviving_part(&[], 0, &bytes), Left::Nothing);
     }
 }

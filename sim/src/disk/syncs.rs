@@ -1,4 +1,4 @@
-//! Syncs of a simulated disk: of one file, of a folder's names, or of all there is.
+//! Syncs on the simulated disk: of a file, a directory or the whole file system.
 
 use std::{
     io::{Error, Result},
@@ -10,33 +10,33 @@ use ottla_io::syncs::FileSystem;
 use super::{Cost, Mounted};
 use crate::event::What;
 
-/// What is made durable.
+/// The object that a sync makes durable.
 #[derive(Clone, Debug)]
-pub enum Synced {
-    /// A file's bytes.
+pub enum SyncTarget {
+    /// A file's data, by inode number.
     File(u64),
-    /// A folder's names.
-    Names(PathBuf),
+    /// A directory's entries.
+    Directory(PathBuf),
 }
 
-/// As a failing device gives it.
+/// The error returned by a failing device.
 fn eio() -> Error {
     Error::from_raw_os_error(5)
 }
 
 impl FileSystem for Mounted {
-    type File = Synced;
+    type File = SyncTarget;
 
     fn may_be_whole(&self) -> bool {
-        !self.device.lock().syncs_alone
+        !self.device.lock().syncfs_disabled
     }
 
     async fn sync_whole(&self) -> Result<()> {
-        self.process.only_alive().await;
-        let (mark, fails, files) = {
+        self.process.park_if_dead().await;
+        let (barrier, fails, files) = {
             let mut state = self.device.lock();
             (
-                state.mark(),
+                state.barrier(),
                 state.draw_failure("sync"),
                 state.unsynced_files(),
             )
@@ -48,48 +48,52 @@ impl FileSystem for Mounted {
         self.perform("syncfs", Cost::Device, |state| {
             if fails {
                 self.note_lost_sync();
-                state.fail_one_sync(mark);
+                state.fail_one_sync(barrier);
                 return Err(eio());
             }
             for (inode, _) in files {
-                let len = state.sync(inode, mark);
+                let len = state.sync(inode, barrier);
                 self.record(What::DiskSync { inode, len });
             }
-            state.sync_names(mark);
+            state.sync_all_dirs(barrier);
             Ok(())
         })
         .await
     }
 
-    async fn sync(&self, synced: &Synced) -> Result<()> {
-        self.process.only_alive().await;
-        let inode = match synced {
-            Synced::File(inode) => *inode,
-            Synced::Names(path) => {
-                let mark = self.device.lock().mark();
+    async fn sync(&self, target: &SyncTarget) -> Result<()> {
+        self.process.park_if_dead().await;
+        let inode = match target {
+            SyncTarget::File(inode) => *inode,
+            SyncTarget::Directory(path) => {
+                let barrier = self.device.lock().barrier();
                 let names = self.perform("sync_dir", Cost::Device, |state| {
                     self.record_name("sync_dir", path);
-                    state.sync_dir(path, mark)
+                    state.sync_dir(path, barrier)
                 });
                 return names.await;
             }
         };
-        let (mark, len, fails) = {
+        let (barrier, len, fails) = {
             let mut state = self.device.lock();
-            (state.mark(), state.len(inode), state.draw_failure("sync"))
+            (
+                state.barrier(),
+                state.len(inode),
+                state.draw_failure("sync"),
+            )
         };
         self.record(What::DiskSyncBegun { inode, len });
         self.perform("sync_data", Cost::Device, |state| {
-            if state.untold.remove(&inode) {
-                // It was lost in a sync of the whole, which did not say whose it was.
+            if state.unreported_errors.remove(&inode) {
+                // The file lost data in a failed `syncfs`, whose error did not identify the file.
                 return Err(eio());
             }
             if fails {
                 self.note_lost_sync();
-                state.fail_sync(inode, mark);
+                state.fail_sync(inode, barrier);
                 return Err(eio());
             }
-            let len = state.sync(inode, mark);
+            let len = state.sync(inode, barrier);
             self.record(What::DiskSync { inode, len });
             Ok(())
         })

@@ -1,4 +1,4 @@
-//! What survives what, and that every possible image is met.
+//! Checks which data survives kills and power losses, and that every possible image occurs.
 
 use std::{collections::BTreeSet, io::ErrorKind, path::Path};
 
@@ -16,29 +16,33 @@ use crate::{
 
 const MIB: u64 = 1024 * 1024;
 
-pub(super) fn run<F: Future>(test: impl FnOnce(Bench) -> F) -> F::Output {
+pub(super) fn run<F: Future>(test: impl FnOnce(TestDisk) -> F) -> F::Output {
     seeded(1, test)
 }
 
-pub(super) fn seeded<F: Future>(seed: u64, test: impl FnOnce(Bench) -> F) -> F::Output {
+pub(super) fn seeded<F: Future>(seed: u64, test: impl FnOnce(TestDisk) -> F) -> F::Output {
     Runtime::with_seed_and_config(seed, madsim::Config::default()).block_on(async {
         let recorder = Recorder::new(SimClock::current(), false);
         let random = SimRandom::new(seed, "disk");
         let device = DiskDevice::new(NodeId(1), MIB, random, recorder);
-        test(Bench { device, lives: 0 }).await
+        test(TestDisk {
+            device,
+            process_count: 0,
+        })
+        .await
     })
 }
 
 /// One node's disk and its processes.
-pub(super) struct Bench {
+pub(super) struct TestDisk {
     pub(super) device: DiskDevice,
-    lives: u32,
+    process_count: u32,
 }
 
-impl Bench {
+impl TestDisk {
     pub(super) fn start(&mut self) -> (SimDisk, Process) {
-        self.lives += 1;
-        let process = Process::new(NodeId(1), self.lives);
+        self.process_count += 1;
+        let process = Process::new(NodeId(1), self.process_count);
         (self.device.mount(process.clone()), process)
     }
 
@@ -63,43 +67,43 @@ pub(super) async fn put(disk: &SimDisk, path: &str, contents: &'static [u8]) {
 }
 
 #[test]
-fn a_killed_process_leaves_its_unsynced_writes_and_loses_its_lock() {
-    run(|mut bench| async move {
-        let (disk, process) = bench.start();
+fn kill_keeps_unsynced_writes_and_releases_locks() {
+    run(|mut fixture| async move {
+        let (disk, process) = fixture.start();
         put(&disk, "/log", b"unsynced").await;
         let _lock = disk.lock(Path::new("/.lock")).await.unwrap();
         let again = disk.lock(Path::new("/.lock")).await;
         assert_eq!(again.unwrap_err().kind(), ErrorKind::WouldBlock);
-        let disk = bench.kill(&process);
+        let disk = fixture.kill(&process);
         assert_eq!(disk.read(Path::new("/log")).await.unwrap(), "unsynced");
         disk.lock(Path::new("/.lock")).await.unwrap();
     });
 }
 
 #[test]
-fn a_file_that_nobody_syncs_is_covered_by_the_syncs_of_many_others_unless_each_is_synced_alone() {
-    for syncs_alone in [false, true] {
-        run(|mut bench| async move {
-            if syncs_alone {
-                bench.device.sync_files_alone();
+fn concurrent_syncs_cover_other_files_unless_syncfs_is_disabled() {
+    for syncfs_disabled in [false, true] {
+        run(|mut fixture| async move {
+            if syncfs_disabled {
+                fixture.device.disable_syncfs();
             }
-            let (disk, _process) = bench.start();
+            let (disk, _process) = fixture.start();
             put(&disk, "/forgotten", b"unsynced").await;
             let root = Path::new("/");
             let syncs = (0..8).map(|_| disk.sync_dir(root));
             futures_util::future::try_join_all(syncs).await.unwrap();
-            let unsynced = bench.device.lock().unsynced_files();
-            assert_eq!(unsynced.len(), usize::from(syncs_alone));
+            let unsynced = fixture.device.lock().unsynced_files();
+            assert_eq!(unsynced.len(), usize::from(syncfs_disabled));
         });
     }
 }
 
 #[test]
-fn a_dead_process_touches_the_disk_no_more() {
-    run(|mut bench| async move {
-        let (disk, process) = bench.start();
+fn dead_process_cannot_access_the_disk() {
+    run(|mut fixture| async move {
+        let (disk, process) = fixture.start();
         put(&disk, "/log", b"old").await;
-        let new = bench.kill(&process);
+        let new = fixture.kill(&process);
         let late = async { put(&disk, "/log", b"new").await };
         let clock = SimClock::current();
         futures_util::future::select(
@@ -112,10 +116,10 @@ fn a_dead_process_touches_the_disk_no_more() {
 }
 
 #[test]
-fn what_was_synced_with_its_name_survives_every_power_loss() {
+fn synced_file_in_synced_directory_survives_power_loss() {
     for seed in 0..200 {
-        seeded(seed, |mut bench| async move {
-            let (disk, process) = bench.start();
+        seeded(seed, |mut fixture| async move {
+            let (disk, process) = fixture.start();
             disk.create_dir_all(Path::new("/a/b")).await.unwrap();
             disk.sync_dir(Path::new("/")).await.unwrap();
             disk.sync_dir(Path::new("/a")).await.unwrap();
@@ -131,7 +135,7 @@ fn what_was_synced_with_its_name_survives_every_power_loss() {
             file.write_at(7, vec![Bytes::from_static(b" and not")])
                 .await
                 .unwrap();
-            let disk = bench.lose_power(&process);
+            let disk = fixture.lose_power(&process);
             let found = disk.read(Path::new("/a/b/f")).await.unwrap();
             assert!(found.starts_with(b"durable"), "seed {seed}: {found:?}");
         });
@@ -139,30 +143,30 @@ fn what_was_synced_with_its_name_survives_every_power_loss() {
 }
 
 #[test]
-fn a_moment_is_delicate_until_a_write_that_begins_before_a_sectors_end_is_synced() {
-    run(|mut bench| async move {
-        let (disk, _process) = bench.start();
+fn header_split_across_sectors_is_reported_until_synced() {
+    run(|mut fixture| async move {
+        let (disk, _process) = fixture.start();
         let file = disk
             .open(Path::new("/log"), OpenMode::Create)
             .await
             .unwrap();
-        let mut delicate = Vec::new();
+        let mut is_split = Vec::new();
         for (at, len) in [(0, 100), (100, 500), (500, 12), (500, 100)] {
             file.write_at(at, vec![vec![7; len].into()]).await.unwrap();
-            delicate.push(bench.device.is_at_a_delicate_moment());
+            is_split.push(fixture.device.has_unsynced_split_header());
         }
         file.sync_data().await.unwrap();
-        delicate.push(bench.device.is_at_a_delicate_moment());
-        assert_eq!(delicate, [false, false, false, true, false]);
+        is_split.push(fixture.device.has_unsynced_split_header());
+        assert_eq!(is_split, [false, false, false, true, false]);
     });
 }
 
 #[test]
-fn a_power_loss_keeps_loses_and_tears_unsynced_writes_lengths_and_truncations() {
+fn power_loss_keeps_loses_or_tears_unsynced_changes() {
     let mut images = BTreeSet::new();
     for seed in 0..400 {
-        images.insert(seeded(seed, |mut bench| async move {
-            let (disk, process) = bench.start();
+        images.insert(seeded(seed, |mut fixture| async move {
+            let (disk, process) = fixture.start();
             let file = disk.open(Path::new("/f"), OpenMode::Create).await.unwrap();
             file.write_at(0, vec![Bytes::from(vec![1; 600])])
                 .await
@@ -173,7 +177,7 @@ fn a_power_loss_keeps_loses_and_tears_unsynced_writes_lengths_and_truncations() 
                 .await
                 .unwrap();
             file.truncate(500).await.unwrap();
-            let disk = bench.lose_power(&process);
+            let disk = fixture.lose_power(&process);
             disk.read(Path::new("/f")).await.unwrap().to_vec()
         }));
     }
@@ -184,13 +188,13 @@ fn a_power_loss_keeps_loses_and_tears_unsynced_writes_lengths_and_truncations() 
             "no image of {expected} bytes: {lens:?}"
         );
     }
-    // A sector in the middle of the write was lost, the ones about it were kept.
+    // A sector in the middle of the write was lost, and its neighbors were kept.
     assert!(
         images
             .iter()
             .any(|image| image.len() == 1600 && image[1200] == 0 && image[1590] == 2)
     );
-    // The length came without the bytes.
+    // The length was persisted without the data.
     assert!(
         images
             .iter()
@@ -199,11 +203,11 @@ fn a_power_loss_keeps_loses_and_tears_unsynced_writes_lengths_and_truncations() 
 }
 
 #[test]
-fn a_write_may_lose_the_few_bytes_that_it_has_in_its_first_sector_and_nothing_else() {
+fn power_loss_can_lose_only_the_first_sector_of_a_write() {
     let images: BTreeSet<Vec<u8>> = (0..40)
         .map(|seed| {
-            seeded(seed, |mut bench| async move {
-                let (disk, process) = bench.start();
+            seeded(seed, |mut fixture| async move {
+                let (disk, process) = fixture.start();
                 let path = Path::new("/f");
                 let file = disk.open(path, OpenMode::Create).await.unwrap();
                 let before = Bytes::from(vec![1; 504]);
@@ -212,7 +216,7 @@ fn a_write_may_lose_the_few_bytes_that_it_has_in_its_first_sector_and_nothing_el
                 disk.sync_dir(Path::new("/")).await.unwrap();
                 let write = Bytes::from(vec![2; 1000]);
                 file.write_at(504, vec![write]).await.unwrap();
-                let disk = bench.lose_power(&process);
+                let disk = fixture.lose_power(&process);
                 disk.read(path).await.unwrap().to_vec()
             })
         })
@@ -222,51 +226,51 @@ fn a_write_may_lose_the_few_bytes_that_it_has_in_its_first_sector_and_nothing_el
 }
 
 #[test]
-fn a_byte_is_read_from_the_device_once_after_a_loss_of_power() {
-    run(|mut bench| async move {
-        let (disk, process) = bench.start();
+fn only_first_read_after_power_loss_hits_the_device() {
+    run(|mut fixture| async move {
+        let (disk, process) = fixture.start();
         put(&disk, "/f", &[7; 1000]).await;
         let path = Path::new("/f");
         let file = disk.open(path, OpenMode::ReadWrite).await.unwrap();
         file.sync_data().await.unwrap();
         disk.sync_dir(Path::new("/")).await.unwrap();
-        let disk = bench.lose_power(&process);
+        let disk = fixture.lose_power(&process);
         let file = disk.open(path, OpenMode::Read).await.unwrap();
         let clock = SimClock::current();
-        let mut took = Vec::new();
+        let mut hit_device = Vec::new();
         for (at, len) in [(0, 400), (0, 400), (300, 200), (500, 900), (0, 1000)] {
-            let begun = clock.now();
+            let start_time = clock.now();
             file.read_at(at, len).await.unwrap();
-            took.push(clock.now() - begun >= 100_000);
+            hit_device.push(clock.now() - start_time >= 100_000);
         }
-        assert_eq!(took, [true, false, true, true, false]);
+        assert_eq!(hit_device, [true, false, true, true, false]);
     });
 }
 
 #[test]
-fn a_failed_sync_may_lose_a_cut_for_good_unless_the_length_is_changed_again() {
+fn failed_sync_can_lose_a_truncation_unless_it_is_repeated() {
     let lens = |again: bool| -> BTreeSet<usize> {
         let lens = (0..40).map(|seed| {
-            seeded(seed, |mut bench| async move {
-                let (disk, process) = bench.start();
+            seeded(seed, |mut fixture| async move {
+                let (disk, process) = fixture.start();
                 put(&disk, "/f", &[7; 1000]).await;
                 let path = Path::new("/f");
                 let file = disk.open(path, OpenMode::ReadWrite).await.unwrap();
                 file.sync_data().await.unwrap();
                 disk.sync_dir(Path::new("/")).await.unwrap();
                 file.truncate(400).await.unwrap();
-                bench.device.set_faults(DiskFaults {
+                fixture.device.set_faults(DiskFaults {
                     sync_errors: 10_000,
                     ..DiskFaults::default()
                 });
                 file.sync_data().await.unwrap_err();
-                bench.device.set_faults(DiskFaults::default());
+                fixture.device.set_faults(DiskFaults::default());
                 if again {
                     file.truncate(401).await.unwrap();
                     file.truncate(400).await.unwrap();
                 }
                 file.sync_data().await.unwrap();
-                let disk = bench.lose_power(&process);
+                let disk = fixture.lose_power(&process);
                 disk.read(path).await.unwrap().len()
             })
         });
@@ -277,11 +281,11 @@ fn a_failed_sync_may_lose_a_cut_for_good_unless_the_length_is_changed_again() {
 }
 
 #[test]
-fn unsynced_names_are_kept_or_lost_and_a_rename_is_one() {
+fn unsynced_directory_changes_are_kept_or_lost_and_rename_is_atomic() {
     let mut outcomes = BTreeSet::new();
     for seed in 0..200 {
-        outcomes.insert(seeded(seed, |mut bench| async move {
-            let (disk, process) = bench.start();
+        outcomes.insert(seeded(seed, |mut fixture| async move {
+            let (disk, process) = fixture.start();
             for (name, contents) in [("/old", &b"1"[..]), ("/gone", b"2")] {
                 put(&disk, name, contents).await;
                 let file = disk
@@ -298,7 +302,7 @@ fn unsynced_names_are_kept_or_lost_and_a_rename_is_one() {
             disk.open(Path::new("/made"), OpenMode::Create)
                 .await
                 .unwrap();
-            let disk = bench.lose_power(&process);
+            let disk = fixture.lose_power(&process);
             let names = disk.list(Path::new("/")).await.unwrap();
             let names: Vec<String> = names.into_iter().map(|entry| entry.name).collect();
             let has = |name: &str| names.contains(&name.to_owned());
@@ -313,24 +317,24 @@ fn unsynced_names_are_kept_or_lost_and_a_rename_is_one() {
 }
 
 #[test]
-fn a_failed_sync_is_not_made_good_by_the_next_one() {
+fn later_sync_does_not_recover_data_lost_by_failed_sync() {
     let mut lost = 0;
     for seed in 0..40 {
-        lost += seeded(seed, |mut bench| async move {
-            let (disk, process) = bench.start();
+        lost += seeded(seed, |mut fixture| async move {
+            let (disk, process) = fixture.start();
             let file = disk.open(Path::new("/f"), OpenMode::Create).await.unwrap();
             disk.sync_dir(Path::new("/")).await.unwrap();
             file.write_at(0, vec![Bytes::from_static(b"x")])
                 .await
                 .unwrap();
-            bench.device.set_faults(DiskFaults {
+            fixture.device.set_faults(DiskFaults {
                 sync_errors: 10_000,
                 ..DiskFaults::default()
             });
             file.sync_data().await.unwrap_err();
-            bench.device.set_faults(DiskFaults::default());
+            fixture.device.set_faults(DiskFaults::default());
             file.sync_data().await.unwrap();
-            let disk = bench.lose_power(&process);
+            let disk = fixture.lose_power(&process);
             u32::from(disk.read(Path::new("/f")).await.unwrap().is_empty())
         });
     }
@@ -338,27 +342,27 @@ fn a_failed_sync_is_not_made_good_by_the_next_one() {
 }
 
 #[test]
-fn a_full_disk_refuses_writes_and_takes_them_again_when_there_is_room() {
-    run(|mut bench| async move {
-        let (disk, _process) = bench.start();
+fn full_disk_rejects_writes_until_space_is_freed() {
+    run(|mut fixture| async move {
+        let (disk, _process) = fixture.start();
         put(&disk, "/f", b"first").await;
         let full = DiskFaults {
-            limit_bytes: Some(bench.device.used_bytes() + 3),
+            limit_bytes: Some(fixture.device.used_bytes() + 3),
             ..DiskFaults::default()
         };
-        bench.device.set_faults(full);
+        fixture.device.set_faults(full);
         let file = disk
             .open(Path::new("/f"), OpenMode::ReadWrite)
             .await
             .unwrap();
-        let refused = file.write_at(5, vec![Bytes::from_static(b"second")]).await;
-        assert_eq!(refused.unwrap_err().kind(), ErrorKind::StorageFull);
+        let rejected = file.write_at(5, vec![Bytes::from_static(b"second")]).await;
+        assert_eq!(rejected.unwrap_err().kind(), ErrorKind::StorageFull);
         assert!(file.len().await.unwrap() <= 8);
         assert!(disk.free_space(Path::new("/")).await.unwrap() <= 3);
         file.write_at(0, vec![Bytes::from_static(b"FIRST")])
             .await
             .unwrap();
-        bench.device.set_faults(DiskFaults::default());
+        fixture.device.set_faults(DiskFaults::default());
         file.write_at(5, vec![Bytes::from_static(b"second")])
             .await
             .unwrap();
@@ -367,9 +371,9 @@ fn a_full_disk_refuses_writes_and_takes_them_again_when_there_is_room() {
 }
 
 #[test]
-fn a_removed_file_stays_readable_while_open_and_gives_its_space_back_after() {
-    run(|mut bench| async move {
-        let (disk, _process) = bench.start();
+fn unlinked_file_stays_readable_and_frees_space_on_close() {
+    run(|mut fixture| async move {
+        let (disk, _process) = fixture.start();
         put(&disk, "/f", b"bytes").await;
         let file = disk.open(Path::new("/f"), OpenMode::Read).await.unwrap();
         let before = disk.free_space(Path::new("/")).await.unwrap();
@@ -382,18 +386,18 @@ fn a_removed_file_stays_readable_while_open_and_gives_its_space_back_after() {
 }
 
 #[test]
-fn of_a_log_the_segments_are_shown_that_may_hold_something_from_an_offset_on() {
-    run(|mut bench| async move {
-        let (disk, _process) = bench.start();
+fn visit_segments_starts_at_the_segment_containing_the_offset() {
+    run(|mut fixture| async move {
+        let (disk, _process) = fixture.start();
         disk.create_dir_all(Path::new("/data/t-0")).await.unwrap();
         for (base, contents) in [(0, &b"old"[..]), (5, b"holds it"), (9, b"new")] {
             put(&disk, &format!("/data/t-0/{base:020}.log"), contents).await;
         }
         put(&disk, "/data/t-0/quorum-state", b"none").await;
         let mut seen = Vec::new();
-        let device = &bench.device;
-        device.show_log("t-0", 7, |segment| seen.push(segment.to_vec()));
+        let device = &fixture.device;
+        device.visit_segments("t-0", 7, |segment| seen.push(segment.to_vec()));
         assert_eq!(seen, [&b"holds it"[..], b"new"]);
-        device.show_log("t-1", 0, |_| panic!("there is no such log"));
+        device.visit_segments("t-1", 0, |_| panic!("there is no such log"));
     });
 }

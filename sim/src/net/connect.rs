@@ -13,11 +13,11 @@ use ottla_io::Listener;
 use super::{SimNet, link::Link, state::Attempt, stream::SimStream};
 use crate::event::What;
 
-/// When a SYN without an answer is sent again, as Linux does with its six retries; then
-/// `TimedOut`.
+/// The wait after each unanswered SYN, matching Linux's six retries. After the last one the attempt
+/// fails with `TimedOut`.
 const SYN_RETRIES_SECONDS: [u64; 7] = [1, 2, 4, 8, 16, 32, 64];
 
-/// A bound, listening address.
+/// A simulated listening socket.
 #[derive(Debug)]
 pub struct SimListener {
     net: SimNet,
@@ -34,7 +34,7 @@ impl Listener for SimListener {
     type Stream = SimStream;
 
     async fn accept(&self) -> Result<(SimStream, SocketAddr)> {
-        self.net.process.only_alive().await;
+        self.net.process.park_if_dead().await;
         let node = self.net.process.node();
         let number = poll_fn(|cx| {
             let mut state = self.net.network.lock();
@@ -51,7 +51,7 @@ impl Listener for SimListener {
                     connection.ends[1].process = Some(self.net.process.clone());
                     (connection.ends[1].address, connection.ends[0].address)
                 }
-                // Its other end was dropped and forgotten before it was accepted.
+                // The peer dropped the connection before it was accepted.
                 None => return Err(ErrorKind::ConnectionAborted.into()),
             }
         };
@@ -91,7 +91,8 @@ pub(super) async fn connect(net: &SimNet, to: SocketAddr) -> Result<SimStream> {
         let attempt = net.network.lock().attempt(&net.process, to);
         match attempt {
             Attempt::Connected(number, local) => {
-                // Held before the wait, so that a dropped future closes it.
+                // Create the stream before waiting, so that dropping the future closes the
+                // connection.
                 let stream = SimStream::new(net.clone(), number, 0, local, to);
                 let trip = stream.round_trip().unwrap_or(trip);
                 clock.sleep(Duration::from_nanos(trip)).await;
@@ -101,7 +102,7 @@ pub(super) async fn connect(net: &SimNet, to: SocketAddr) -> Result<SimStream> {
                 clock.sleep(Duration::from_nanos(trip)).await;
                 return Err(ErrorKind::ConnectionRefused.into());
             }
-            Attempt::Silence => clock.sleep(Duration::from_secs(retry)).await,
+            Attempt::NoResponse => clock.sleep(Duration::from_secs(retry)).await,
         }
     }
     Err(ErrorKind::TimedOut.into())

@@ -1,18 +1,24 @@
-//! A network of the simulated world.
+//! The simulated network.
 //!
-//! madsim's own TCP never pushes back, never resets, and refuses a connection through a cut link at
-//! once; this one behaves as TCP on Linux does where a broker can tell. A connection is two pipes
-//! ([`pipe`]) with a bounded window, so a reader that stops reading stops its writer. Bytes take the
-//! link's latency, arrive in any split, and wait while the link is cut in their direction; so do
-//! ends of file and resets. A connection through a cut, or to a host without power, is tried again
-//! as SYNs are and times out after about two minutes; to a live host without a listener it is
-//! refused. A process that is killed closes its connections as the kernel would (a reset where bytes
-//! were left unread); a node that loses power says nothing, and what is sent to it later is answered
-//! by a reset once it is back. A node can also lose its connections without a word; they are
-//! half-open then: the peer believes in them until it sends and is answered by a reset. What else can be
-//! wrong with a [`link`] is set from outside: cuts, delays, a narrow bandwidth, a firewall.
+//! madsim's TCP has no backpressure and no resets, and it immediately refuses a connection across a
+//! network partition. This model behaves like Linux TCP wherever a broker can observe the
+//! difference:
 //!
-//! Every host has an address of its own and a loopback.
+//! - A connection is two pipes with a bounded window, so a receiver that stops reading blocks the
+//!   sender.
+//! - Data arrives after the link's latency, split at arbitrary points. Data, EOFs and resets wait
+//!   while the link is partitioned in their direction.
+//! - Connecting across a partition, or to a host without power, retransmits the SYN and times out
+//!   after about two minutes. Connecting to a live host without a listener is refused.
+//! - The kernel closes the connections of a killed process, with a reset if data was unread.
+//! - A node that loses power sends nothing. After it restarts, it answers data for old connections
+//!   with a reset.
+//! - A node can also silently lose its connections. They are then half-open: the peer notices only
+//!   when it sends and receives a reset.
+//!
+//! The caller sets other faults per [`Link`]: partitions, delays, bandwidth limits and firewalls.
+//!
+//! Every host has its own address and a loopback address.
 
 mod connect;
 mod link;
@@ -31,9 +37,11 @@ use ottla_io::Net;
 use self::state::NetState;
 pub use self::{
     connect::SimListener,
-    link::{Connects, Delay, Link, LinkState, Spread},
+    link::{ConnectPolicy, Delay, DelayDistribution, Link, LinkState},
     stream::SimStream,
 };
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::net::*;
 use crate::{
     clock::SimClock,
     event::{NodeId, Recorder, What},
@@ -41,7 +49,7 @@ use crate::{
     random::SimRandom,
 };
 
-/// The one network of a world.
+/// The network that connects all nodes of a run.
 #[derive(Clone)]
 pub struct Network {
     clock: SimClock,
@@ -50,7 +58,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// A network without hosts.
+    /// Creates a network without hosts.
     #[must_use]
     pub fn new(random: SimRandom, recorder: Recorder) -> Self {
         let state = Arc::new(Mutex::new(NetState::new(random)));
@@ -61,13 +69,13 @@ impl Network {
         }
     }
 
-    /// Adds a host with a name; gives its address.
+    /// Adds a named host and returns its address.
     #[must_use]
     pub fn add_host(&self, node: NodeId, name: &str) -> IpAddr {
         self.lock().add_host(node, name)
     }
 
-    /// The network as `process` sees it.
+    /// Returns a handle through which `process` accesses the network.
     #[must_use]
     pub fn attach(&self, process: Process) -> SimNet {
         SimNet {
@@ -76,57 +84,60 @@ impl Network {
         }
     }
 
-    /// Changes the link in one direction. Bytes on their way through a cut wait until it is healed.
+    /// Sets the faults of one direction. Data in flight on a partitioned link waits until the
+    /// partition heals.
     pub fn set_link(&self, link: Link, state: LinkState) {
         let wakers = self.lock().set_link(link, state);
         wakers.into_iter().for_each(std::task::Waker::wake);
     }
 
-    /// How a link is.
+    /// The current faults of a link.
     #[must_use]
     pub fn link(&self, link: Link) -> LinkState {
         self.lock().link(link)
     }
 
-    /// How many bytes a link was given so far.
+    /// The total number of bytes sent on a link so far.
     #[must_use]
-    pub fn carried(&self, link: Link) -> u64 {
-        self.lock().carried.get(&link).copied().unwrap_or(0)
+    pub fn bytes_sent(&self, link: Link) -> u64 {
+        self.lock().bytes_sent.get(&link).copied().unwrap_or(0)
     }
 
-    /// Resets every connection between two nodes, in the middle of whatever is on its way.
+    /// Resets every connection between two nodes and discards data in flight. Returns the number of
+    /// connections.
     pub fn reset_between(&self, one: NodeId, other: NodeId) -> usize {
         let (count, wakers) = self.lock().reset_between(one, other);
         wakers.into_iter().for_each(std::task::Waker::wake);
         count
     }
 
-    /// Whether bytes are on their way to somebody who may still read them.
+    /// Whether any data is in flight to a receiver that may still read it.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         self.lock().is_busy()
     }
 
-    /// A node loses its connections to all others without a word: they are half-open.
+    /// Silently drops a node's connections to all other nodes, leaving them half-open. Returns the
+    /// number of connections.
     pub fn sever(&self, node: NodeId) -> usize {
         let (count, wakers) = self.lock().sever(node);
         wakers.into_iter().for_each(std::task::Waker::wake);
         count
     }
 
-    /// A process has ended: the kernel closes its connections and listeners.
+    /// Closes the connections and listeners of a process that has ended, as the kernel does.
     pub fn process_ended(&self, process: &Process) {
         let now = self.clock.now();
         let wakers = self.lock().process_ended(process, now);
         wakers.into_iter().for_each(std::task::Waker::wake);
     }
 
-    /// A node has lost power: nobody hears of it.
+    /// Powers a node off without notifying its peers.
     pub fn power_lost(&self, node: NodeId) {
         self.lock().power_lost(node);
     }
 
-    /// A node has power: it answers what belongs to its past with resets.
+    /// Powers a node on. It answers data for its old connections with resets.
     pub fn power_restored(&self, node: NodeId) {
         let now = self.clock.now();
         let wakers = self.lock().power_restored(node, now);
@@ -144,7 +155,7 @@ impl std::fmt::Debug for Network {
     }
 }
 
-/// The network as one process sees it.
+/// One process's handle to the network.
 #[derive(Clone, Debug)]
 pub struct SimNet {
     network: Network,
@@ -162,13 +173,13 @@ impl Net for SimNet {
     type Stream = SimStream;
 
     async fn listen(&self, address: SocketAddr) -> Result<SimListener> {
-        self.process.only_alive().await;
+        self.process.park_if_dead().await;
         let address = self.network.lock().listen(&self.process, address)?;
         Ok(SimListener::new(self.clone(), address))
     }
 
     async fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>> {
-        self.process.only_alive().await;
+        self.process.park_if_dead().await;
         if let Ok(address) = host.parse::<IpAddr>() {
             return Ok(vec![SocketAddr::new(address, port)]);
         }
@@ -179,16 +190,16 @@ impl Net for SimNet {
             Some(address) => Ok(vec![SocketAddr::new(address, port)]),
             None => Err(Error::new(
                 ErrorKind::NotFound,
-                format!("no host is named {host}"),
+                format!("unknown host {host}"),
             )),
         }
     }
 
     async fn connect(&self, to: SocketAddr) -> Result<SimStream> {
-        self.process.only_alive().await;
+        self.process.park_if_dead().await;
         self.record(What::Connecting(to));
         let connected = connect::connect(self, to).await;
-        self.process.only_alive().await;
+        self.process.park_if_dead().await;
         match &connected {
             Ok(stream) => self.record(What::Connected {
                 connection: stream.connection(),

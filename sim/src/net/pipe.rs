@@ -1,11 +1,11 @@
-//! One direction of a connection: bytes on their way, in order, within a window.
+//! One direction of a connection: an ordered byte stream with a bounded window.
 
 use std::{collections::VecDeque, task::Waker};
 
 use bytes::{Buf, Bytes};
 
-/// Bytes that may be on their way or unread before the writer has to wait: a socket's send and
-/// receive buffers together, kept small so that back-pressure is met often.
+/// The number of bytes that may be in flight or unread before the sender blocks. It models the send
+/// and receive buffers together, and is small so that backpressure is common.
 pub(super) const WINDOW_BYTES: usize = 128 * 1024;
 
 /// One direction of a connection.
@@ -13,16 +13,16 @@ pub(super) const WINDOW_BYTES: usize = 128 * 1024;
 pub(super) struct Pipe {
     items: VecDeque<Item>,
     /// Bytes in `items`.
-    held: usize,
-    /// Nothing arrives before the item in front of it.
+    buffered: usize,
+    /// The arrival time of the last item. Items arrive in order.
     last_arrival: u64,
-    /// The reading end was dropped or its process has ended: bytes go nowhere.
+    /// The receiving end was dropped or its process has ended, so data is discarded.
     pub(super) reader_gone: bool,
-    /// The sending half was closed: an end of file is among the items, or was.
+    /// The sending half was closed and an EOF was queued.
     pub(super) closed: bool,
-    /// The writer has been told of a reset.
+    /// The sender has been notified of a reset.
     pub(super) reset: bool,
-    /// The reader has seen the end of file.
+    /// The receiver has read the EOF.
     pub(super) ended: bool,
     pub(super) reader: Option<Waker>,
     pub(super) writer: Option<Waker>,
@@ -31,135 +31,136 @@ pub(super) struct Pipe {
 struct Item {
     sent: u64,
     arrives: u64,
-    what: Arriving,
+    payload: Payload,
 }
 
-enum Arriving {
+enum Payload {
     Bytes(Bytes),
     EndOfFile,
     Reset,
 }
 
-/// What a reader finds.
-pub(super) enum Found {
-    /// Bytes, at most as many as asked for.
+/// The result of a non-blocking read.
+pub(super) enum ReadResult {
+    /// Data, at most the requested length.
     Bytes(Bytes),
     /// The peer closed its half.
     EndOfFile,
     /// The connection was reset.
     Reset,
-    /// Nothing yet, and the next item arrives then.
-    Later(u64),
-    /// Nothing.
+    /// The next item arrives at this time.
+    ArrivesAt(u64),
+    /// No item is in flight.
     Nothing,
 }
 
 impl Pipe {
-    pub(super) fn room(&self) -> usize {
-        WINDOW_BYTES.saturating_sub(self.held)
+    pub(super) fn window_space(&self) -> usize {
+        WINDOW_BYTES.saturating_sub(self.buffered)
     }
 
     pub(super) fn unread(&self) -> bool {
-        self.held > 0
+        self.buffered > 0
     }
 
     pub(super) fn push(&mut self, bytes: Bytes, now: u64, arrives: u64) {
-        self.held += bytes.len();
-        self.add(Arriving::Bytes(bytes), now, arrives);
+        self.buffered += bytes.len();
+        self.add(Payload::Bytes(bytes), now, arrives);
     }
 
     pub(super) fn push_end(&mut self, arrives: u64) {
         self.closed = true;
-        self.add(Arriving::EndOfFile, arrives, arrives);
+        self.add(Payload::EndOfFile, arrives, arrives);
     }
 
-    /// A reset overtakes nothing, but what is behind it never comes; with `at_once` it also takes
-    /// the place of everything on its way.
-    pub(super) fn push_reset(&mut self, arrives: u64, at_once: bool) {
+    /// Queues a reset after the items in flight; later items are never delivered. With `immediate`,
+    /// the reset replaces all items in flight.
+    pub(super) fn push_reset(&mut self, arrives: u64, immediate: bool) {
         self.closed = true;
-        if at_once {
+        if immediate {
             self.items.clear();
-            self.held = 0;
+            self.buffered = 0;
             self.last_arrival = 0;
         }
-        self.add(Arriving::Reset, arrives, arrives);
+        self.add(Payload::Reset, arrives, arrives);
     }
 
-    /// What is on its way never arrives, and nobody is told.
-    pub(super) fn vanish(&mut self) {
+    /// Silently discards all items in flight.
+    pub(super) fn discard_in_flight(&mut self) {
         self.items.clear();
-        self.held = 0;
+        self.buffered = 0;
     }
 
-    /// What was sent before `since` and has not arrived by `now` never does, nor what is behind it.
+    /// Discards the first item that was sent before `since` and has not arrived by `now`, and all
+    /// later items.
     pub(super) fn drop_unsent(&mut self, since: u64, now: u64) {
         let old = |item: &Item| item.arrives > now && item.sent < since;
         let kept = self.items.iter().position(old).unwrap_or(self.items.len());
         for item in self.items.drain(kept..) {
-            if let Arriving::Bytes(bytes) = item.what {
-                self.held -= bytes.len();
+            if let Payload::Bytes(bytes) = item.payload {
+                self.buffered -= bytes.len();
             }
         }
     }
 
-    fn add(&mut self, what: Arriving, sent: u64, arrives: u64) {
+    fn add(&mut self, payload: Payload, sent: u64, arrives: u64) {
         self.last_arrival = self.last_arrival.max(arrives);
         self.items.push_back(Item {
             sent,
             arrives: self.last_arrival,
-            what,
+            payload,
         });
         self.wake_reader();
     }
 
-    /// Everything on its way arrives only after `earliest`: it had to be sent again.
+    /// Delays all items in flight until `earliest`, to model a retransmission.
     pub(super) fn delay(&mut self, earliest: u64) {
         for item in &mut self.items {
             if item.arrives < earliest {
-                // Until then it is still with its sender, however recent it is.
+                // The item stays in the sender's buffer until then, however recently it was sent.
                 (item.arrives, item.sent) = (earliest, 0);
             }
         }
         self.last_arrival = self.last_arrival.max(earliest);
     }
 
-    pub(super) fn take(&mut self, now: u64, len: usize) -> Found {
+    pub(super) fn take(&mut self, now: u64, len: usize) -> ReadResult {
         let Some(front) = self.items.front_mut() else {
             return if self.ended {
-                Found::EndOfFile
+                ReadResult::EndOfFile
             } else {
-                Found::Nothing
+                ReadResult::Nothing
             };
         };
         if front.arrives > now {
-            return Found::Later(front.arrives);
+            return ReadResult::ArrivesAt(front.arrives);
         }
-        match &mut front.what {
-            Arriving::Bytes(bytes) => {
+        match &mut front.payload {
+            Payload::Bytes(bytes) => {
                 let len = len.min(bytes.len());
                 let taken = bytes.copy_to_bytes(len);
                 if bytes.is_empty() {
                     self.items.pop_front();
                 }
-                self.held -= len;
+                self.buffered -= len;
                 if let Some(writer) = self.writer.take() {
                     writer.wake();
                 }
-                Found::Bytes(taken)
+                ReadResult::Bytes(taken)
             }
-            Arriving::EndOfFile => {
+            Payload::EndOfFile => {
                 self.items.pop_front();
                 self.ended = true;
-                Found::EndOfFile
+                ReadResult::EndOfFile
             }
-            Arriving::Reset => Found::Reset,
+            Payload::Reset => ReadResult::Reset,
         }
     }
 
-    /// Whether a reset is there, behind whatever is still to be read.
+    /// Whether a reset has arrived, even if unread data precedes it.
     pub(super) fn is_reset(&self, now: u64) -> bool {
         let last = self.items.back();
-        last.is_some_and(|item| matches!(item.what, Arriving::Reset) && item.arrives <= now)
+        last.is_some_and(|item| matches!(item.payload, Payload::Reset) && item.arrives <= now)
     }
 
     pub(super) fn wake_reader(&mut self) {

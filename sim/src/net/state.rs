@@ -1,4 +1,4 @@
-//! What a network holds: hosts, listeners, connections and links.
+//! The state of the network: hosts, listeners, connections and links.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -9,29 +9,29 @@ use std::{
 };
 
 use super::{
-    link::{Connects, LATENCY_NANOS_MAX, Link, LinkState},
+    link::{ConnectPolicy, LATENCY_NANOS_MAX, Link, LinkState},
     pipe::Pipe,
 };
 use crate::{event::NodeId, process::Process, random::SimRandom};
 
-/// Connections that a listener holds before they are accepted.
+/// The length of a listener's accept queue.
 const BACKLOG: usize = 128;
-/// Where ports that the kernel chooses begin, as on Linux.
+/// The first ephemeral port, as on Linux.
 const EPHEMERAL_PORT_MIN: u16 = 32_768;
-/// After a cut is healed or power returns, TCP notices when it next sends again.
+/// After a partition heals or power returns, TCP resumes at its next retransmission.
 const RETRANSMISSION_MICROS: RangeInclusive<u64> = 200_000..=3_000_000;
 
 pub(super) struct NetState {
     pub(super) random: SimRandom,
     hosts: BTreeMap<NodeId, Host>,
     names: BTreeMap<String, NodeId>,
-    listeners: BTreeMap<(NodeId, u16), Listening>,
+    listeners: BTreeMap<(NodeId, u16), ListenerState>,
     pub(super) connections: BTreeMap<u64, Connection>,
     pub(super) links: BTreeMap<Link, LinkState>,
-    /// Until when a narrow link carries what was handed to it.
+    /// When each bandwidth-limited link finishes sending its queued data.
     pub(super) busy_until: BTreeMap<Link, u64>,
-    /// How many bytes were handed to each so far.
-    pub(super) carried: BTreeMap<Link, u64>,
+    /// The total number of bytes sent on each link.
+    pub(super) bytes_sent: BTreeMap<Link, u64>,
     next_connection: u64,
 }
 
@@ -41,37 +41,37 @@ struct Host {
     next_port: u16,
 }
 
-struct Listening {
+struct ListenerState {
     process: Process,
     waiting: VecDeque<u64>,
     waker: Option<Waker>,
 }
 
-/// A connection: end 0 asked for it, end 1 accepted it.
+/// End 0 initiated the connection and end 1 accepted it.
 pub(super) struct Connection {
     pub(super) ends: [End; 2],
-    /// `pipes[n]` carries what end n sends.
+    /// `pipes[n]` carries the data that end n sends.
     pub(super) pipes: [Pipe; 2],
 }
 
 pub(super) struct End {
     pub(super) node: NodeId,
     pub(super) address: SocketAddr,
-    /// The process that holds it; nobody's before it is accepted and after it is dropped.
+    /// The owning process. `None` before the end is accepted and after it is dropped.
     pub(super) process: Option<Process>,
     pub(super) dropped: bool,
-    /// Its host has lost the connection and said nothing: the process that holds it meets a reset.
+    /// The host silently lost the connection. The owning process sees a reset.
     pub(super) severed: bool,
 }
 
-/// What a connection attempt met.
+/// The result of sending one SYN.
 pub(super) enum Attempt {
-    /// Number and address of the asking end.
+    /// The connection's number and the initiator's address.
     Connected(u64, SocketAddr),
     /// The host answered with a reset.
     Refused,
-    /// Nobody answered.
-    Silence,
+    /// The SYN was not answered.
+    NoResponse,
 }
 
 impl NetState {
@@ -84,7 +84,7 @@ impl NetState {
             connections: BTreeMap::new(),
             links: BTreeMap::new(),
             busy_until: BTreeMap::new(),
-            carried: BTreeMap::new(),
+            bytes_sent: BTreeMap::new(),
             next_connection: 1,
         }
     }
@@ -120,7 +120,7 @@ impl NetState {
         if self.listeners.contains_key(&(node, port)) {
             return Err(ErrorKind::AddrInUse.into());
         }
-        let listening = Listening {
+        let listening = ListenerState {
             process: process.clone(),
             waiting: VecDeque::new(),
             waker: None,
@@ -137,7 +137,7 @@ impl NetState {
         }
     }
 
-    /// The next connection that waits at a listener; without one, `waker` is told of the next.
+    /// Takes the next connection from the accept queue. If it is empty, registers `waker`.
     pub(super) fn accept(&mut self, node: NodeId, port: u16, waker: &Waker) -> Option<u64> {
         let listening = self.listeners.get_mut(&(node, port))?;
         let accepted = listening.waiting.pop_front();
@@ -170,29 +170,29 @@ impl NetState {
             .map(|(node, _)| *node)
     }
 
-    /// One SYN and what it met.
+    /// Sends one SYN.
     pub(super) fn attempt(&mut self, process: &Process, to: SocketAddr) -> Attempt {
         let from = process.node();
         let Some(target) = self.node_at(from, to.ip()) else {
-            return Attempt::Silence;
+            return Attempt::NoResponse;
         };
-        let there = Link { from, to: target };
+        let forward = Link { from, to: target };
         let back = Link {
             from: target,
             to: from,
         };
         let powered = self.hosts.get(&target).is_some_and(|host| host.powered);
-        if !powered || self.is_cut(there) || self.is_cut(back) {
-            return Attempt::Silence;
+        if !powered || self.is_partitioned(forward) || self.is_partitioned(back) {
+            return Attempt::NoResponse;
         }
-        match self.link(there).connects {
-            Connects::Served => {}
-            Connects::Refused => return Attempt::Refused,
-            Connects::Dropped => return Attempt::Silence,
+        match self.link(forward).connects {
+            ConnectPolicy::Served => {}
+            ConnectPolicy::Refused => return Attempt::Refused,
+            ConnectPolicy::Dropped => return Attempt::NoResponse,
         }
         match self.listeners.get(&(target, to.port())) {
             None => return Attempt::Refused,
-            Some(listening) if listening.waiting.len() >= BACKLOG => return Attempt::Silence,
+            Some(listening) if listening.waiting.len() >= BACKLOG => return Attempt::NoResponse,
             Some(_) => {}
         }
         let number = self.next_connection;
@@ -233,15 +233,15 @@ impl NetState {
         if state.bytes_per_second.is_none() {
             self.busy_until.remove(&link);
         }
-        self.wakers_of(|from, to| from == link.from && to == link.to)
+        self.take_wakers(|from, to| from == link.from && to == link.to)
     }
 
-    /// Wakes the readers that a direction leads to, so that they look again.
-    fn wakers_of(&mut self, concerns: impl Fn(NodeId, NodeId) -> bool) -> Vec<Waker> {
+    /// Returns the wakers of the pipes whose direction matches, so that their tasks poll again.
+    fn take_wakers(&mut self, is_match: impl Fn(NodeId, NodeId) -> bool) -> Vec<Waker> {
         let mut wakers = Vec::new();
         for connection in self.connections.values_mut() {
             for end in 0..2 {
-                if concerns(connection.ends[end].node, connection.ends[1 - end].node) {
+                if is_match(connection.ends[end].node, connection.ends[1 - end].node) {
                     wakers.extend(connection.pipes[end].wakers());
                 }
             }
@@ -249,7 +249,7 @@ impl NetState {
         wakers
     }
 
-    /// Bytes that waited at a cut, or at a node without power, are sent again a while later.
+    /// The time at which data blocked by a partition or a power loss is retransmitted.
     pub(super) fn retransmission(&mut self, now: u64) -> u64 {
         now + self.random.within(RETRANSMISSION_MICROS) * 1_000
     }
@@ -277,9 +277,8 @@ impl NetState {
         (count, wakers)
     }
 
-    /// A host loses all its connections without a word, as one does whose address moves or whose
-    /// network driver starts anew: its own process meets a reset, the peers believe that they are
-    /// connected until they send.
+    /// Silently drops all connections of a host, as when its address moves or its network driver
+    /// restarts. The local process sees a reset. The peers notice only when they send.
     pub(super) fn sever(&mut self, node: NodeId) -> (usize, Vec<Waker>) {
         let mut count = 0;
         let mut wakers = Vec::new();
@@ -294,7 +293,7 @@ impl NetState {
             count += 1;
             connection.ends[end].dropped = true;
             connection.ends[end].severed = true;
-            connection.pipes[end].vanish();
+            connection.pipes[end].discard_in_flight();
             connection.pipes[1 - end].reader_gone = true;
             wakers.extend(connection.pipes[end].writer.take());
             wakers.extend(connection.pipes[1 - end].wakers());
@@ -320,7 +319,7 @@ impl NetState {
             let random_reset = self.random.chance(1, 2);
             self.close_end(connection, end, now, random_reset);
         }
-        self.wakers_of(|from, to| from == node || to == node)
+        self.take_wakers(|from, to| from == node || to == node)
     }
 
     fn ends_of(&self, process: &Process) -> Vec<(u64, usize)> {
@@ -345,7 +344,7 @@ impl NetState {
                 if connection.ends[end].node == node {
                     connection.ends[end].dropped = true;
                     connection.ends[end].process = None;
-                    // Its bytes on the wire still arrive; what comes to it is never answered.
+                    // Data that the node already sent still arrives. Data sent to it gets no reply.
                     connection.pipes[1 - end].reader_gone = true;
                 }
             }
@@ -377,15 +376,15 @@ impl NetState {
                 connection.pipes[1 - end].reset = true;
             }
         }
-        self.wakers_of(|_, to| to == node)
+        self.take_wakers(|_, to| to == node)
     }
 
     pub(super) fn is_powered(&self, node: NodeId) -> bool {
         self.hosts.get(&node).is_some_and(|host| host.powered)
     }
 
-    /// Closes both halves as dropping a socket does: a reset if something was left unread (or if
-    /// `reset` is asked for), else an end of file.
+    /// Closes both halves, as dropping a socket does. Sends a reset if data was unread or `reset`
+    /// is set, and an EOF otherwise.
     pub(super) fn close_end(&mut self, number: u64, end: usize, now: u64, reset: bool) {
         let Some(connection) = self.connections.get_mut(&number) else {
             return;
@@ -398,8 +397,8 @@ impl NetState {
             from: connection.ends[end].node,
             to: connection.ends[1 - end].node,
         };
-        // What a cut holds up is still with the sender, who drops it.
-        let all_unsent = reset && self.is_cut(link);
+        // Data blocked by a partition is still in the send buffer, which a reset discards.
+        let all_unsent = reset && self.is_partitioned(link);
         let Some(connection) = self.connections.get_mut(&number) else {
             return;
         };
@@ -412,9 +411,10 @@ impl NetState {
         let pipe = &mut connection.pipes[end];
         if reset || unread {
             if all_unsent {
-                pipe.vanish();
+                pipe.discard_in_flight();
             } else if reset {
-                // So is what one has held up for longer than anything is under way.
+                // Data older than the maximum latency was blocked by an earlier partition, so it is
+                // discarded too.
                 pipe.drop_unsent(now.saturating_sub(LATENCY_NANOS_MAX), now);
             }
             pipe.push_reset(arrives, false);

@@ -14,12 +14,12 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{
     SimNet,
-    link::{Link, NARROW_PIECE_BYTES},
-    pipe::{Found, WINDOW_BYTES},
+    link::{LIMITED_CHUNK_BYTES, Link},
+    pipe::{ReadResult, WINDOW_BYTES},
 };
 use crate::{clock::Sleep, event::What, hash::digest};
 
-/// A connection's end.
+/// One end of a simulated TCP connection.
 #[derive(Debug)]
 pub struct SimStream {
     net: SimNet,
@@ -27,10 +27,10 @@ pub struct SimStream {
     end: usize,
     local: SocketAddr,
     peer: SocketAddr,
-    /// Until the next bytes arrive.
+    /// Fires when the next data arrives.
     arrival: Option<Sleep>,
-    /// The link was cut when bytes were looked for: they will have to be sent again.
-    was_cut: bool,
+    /// The link was partitioned at the last read, so the data must be retransmitted.
+    was_partitioned: bool,
 }
 
 impl SimStream {
@@ -48,11 +48,11 @@ impl SimStream {
             local,
             peer,
             arrival: None,
-            was_cut: false,
+            was_partitioned: false,
         }
     }
 
-    /// The connection's number in this run.
+    /// The connection's number, unique within the run.
     #[must_use]
     pub fn connection(&self) -> u64 {
         self.number
@@ -65,42 +65,42 @@ impl SimStream {
         Some(state.latency(Link { from, to }) + state.latency(Link { from: to, to: from }))
     }
 
-    /// What there is to read, without waiting.
-    fn look(&mut self, len: usize, cx: &Context<'_>) -> Found {
+    /// Reads without blocking.
+    fn try_read(&mut self, len: usize, cx: &Context<'_>) -> ReadResult {
         let now = self.net.network.clock.now();
         let mut state = self.net.network.lock();
         let Some(connection) = state.connections.get(&self.number) else {
-            return Found::Reset;
+            return ReadResult::Reset;
         };
         if connection.ends[self.end].severed {
-            return Found::Reset;
+            return ReadResult::Reset;
         }
         let from = connection.ends[1 - self.end].node;
         let to = connection.ends[self.end].node;
-        let cut = state.is_cut(Link { from, to });
-        let again = match self.was_cut && !cut {
+        let cut = state.is_partitioned(Link { from, to });
+        let retransmit_at = match self.was_partitioned && !cut {
             true => Some(state.retransmission(now)),
             false => None,
         };
-        self.was_cut = cut;
-        // Readers are given any split of what is there, most often all.
+        self.was_partitioned = cut;
+        // A read usually returns all available data, and sometimes a random prefix.
         let len = match state.random.chance(1, 4) {
             true => len.min(state.random.within(1..=len.max(1) as u64) as usize),
             false => len,
         };
         let Some(connection) = state.connections.get_mut(&self.number) else {
-            return Found::Reset;
+            return ReadResult::Reset;
         };
         let pipe = &mut connection.pipes[1 - self.end];
-        if let Some(again) = again {
-            pipe.delay(again);
+        if let Some(retransmit_at) = retransmit_at {
+            pipe.delay(retransmit_at);
         }
         let found = if cut {
-            Found::Nothing
+            ReadResult::Nothing
         } else {
             pipe.take(now, len)
         };
-        if matches!(found, Found::Later(_) | Found::Nothing) {
+        if matches!(found, ReadResult::ArrivesAt(_) | ReadResult::Nothing) {
             pipe.reader = Some(cx.waker().clone());
         }
         found
@@ -113,7 +113,7 @@ impl SimStream {
         });
     }
 
-    /// Puts bytes on their way; `None` means that the window is full.
+    /// Queues data for sending. Returns `None` if the window is full.
     fn send(&mut self, buffer: &[u8], cx: &Context<'_>) -> Option<Result<usize>> {
         let now = self.net.network.clock.now();
         let mut state = self.net.network.lock();
@@ -142,31 +142,31 @@ impl SimStream {
         if pipe.reset || pipe.closed {
             return broken(ErrorKind::BrokenPipe);
         }
-        if connection.pipes[1 - self.end].is_reset(now) && !state.is_cut(back) {
+        if connection.pipes[1 - self.end].is_reset(now) && !state.is_partitioned(back) {
             return broken(ErrorKind::ConnectionReset);
         }
-        let room = pipe.room();
+        let window_space = pipe.window_space();
         let (gone, powered) = (pipe.reader_gone, state.is_powered(peer));
-        let narrow = state.link(link).bytes_per_second.is_some();
-        let wanted = match narrow {
-            true => buffer.len().min(room).min(NARROW_PIECE_BYTES),
-            false => buffer.len().min(room),
+        let is_limited = state.link(link).bytes_per_second.is_some();
+        let max_len = match is_limited {
+            true => buffer.len().min(window_space).min(LIMITED_CHUNK_BYTES),
+            false => buffer.len().min(window_space),
         };
-        let taken = match wanted > 1 && state.random.chance(1, 8) {
-            true => state.random.within(1..=wanted as u64) as usize,
-            false => wanted,
+        let taken = match max_len > 1 && state.random.chance(1, 8) {
+            true => state.random.within(1..=max_len as u64) as usize,
+            false => max_len,
         };
         let arrives = state.arrival(link, now, taken);
-        let answered = arrives + state.latency(back);
+        let reset_at = arrives + state.latency(back);
         let connection = state.connections.get_mut(&self.number)?;
         if gone && powered {
-            // The peer's kernel answers with a reset, and this end learns of it a trip later.
+            // The peer's kernel answers with a reset, which arrives after a round trip.
             connection.pipes[self.end].reset = true;
-            connection.pipes[1 - self.end].push_reset(answered, false);
+            connection.pipes[1 - self.end].push_reset(reset_at, false);
             return Some(Ok(buffer.len()));
         }
         let pipe = &mut connection.pipes[self.end];
-        if room == 0 && !buffer.is_empty() {
+        if window_space == 0 && !buffer.is_empty() {
             pipe.writer = Some(cx.waker().clone());
             return None;
         }
@@ -191,8 +191,8 @@ impl AsyncRead for SimStream {
             return Poll::Ready(Ok(()));
         }
         loop {
-            match stream.look(buffer.remaining(), cx) {
-                Found::Bytes(bytes) => {
+            match stream.try_read(buffer.remaining(), cx) {
+                ReadResult::Bytes(bytes) => {
                     stream.arrival = None;
                     let len = bytes.len() as u64;
                     stream.net.record(What::Received {
@@ -202,19 +202,19 @@ impl AsyncRead for SimStream {
                     buffer.put_slice(&bytes);
                     return Poll::Ready(Ok(()));
                 }
-                Found::EndOfFile => {
-                    stream.record_end("read its end");
+                ReadResult::EndOfFile => {
+                    stream.record_end("reached EOF");
                     return Poll::Ready(Ok(()));
                 }
-                Found::Reset => {
+                ReadResult::Reset => {
                     stream.record_end("was reset");
                     return Poll::Ready(Err(ErrorKind::ConnectionReset.into()));
                 }
-                Found::Nothing => {
+                ReadResult::Nothing => {
                     stream.arrival = None;
                     return Poll::Pending;
                 }
-                Found::Later(at) => {
+                ReadResult::ArrivesAt(at) => {
                     let mut sleep = stream.net.network.clock.sleep_until(at);
                     let ready = Pin::new(&mut sleep).poll(cx).is_ready();
                     stream.arrival = Some(sleep);
@@ -259,13 +259,13 @@ impl AsyncWrite for SimStream {
         if let [slice] = slices {
             return self.poll_write(cx, slice);
         }
-        // All at once, so that a partial write ends anywhere in any of them.
-        let mut joined = Vec::new();
+        // Concatenate the slices, so that a partial write can end anywhere in any of them.
+        let mut data = Vec::new();
         for slice in slices {
-            let room = WINDOW_BYTES - joined.len();
-            joined.extend_from_slice(&slice[..slice.len().min(room)]);
+            let capacity = WINDOW_BYTES - data.len();
+            data.extend_from_slice(&slice[..slice.len().min(capacity)]);
         }
-        self.poll_write(cx, &joined)
+        self.poll_write(cx, &data)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -311,7 +311,7 @@ impl Stream for SimStream {
 
     fn reset(self) {
         if self.net.process.is_alive() {
-            self.record_end("resets");
+            self.record_end("sent a reset");
             let now = self.net.network.clock.now();
             self.net
                 .network

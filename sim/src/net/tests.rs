@@ -1,4 +1,4 @@
-//! What a broker can tell of a network.
+//! Checks the network behavior that a broker can observe.
 
 use std::{io::ErrorKind, net::SocketAddr, time::Duration};
 
@@ -6,7 +6,10 @@ use madsim::runtime::Runtime;
 use ottla_io::{Listener, Net, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{Connects, Delay, Link, LinkState, Network, SimListener, SimNet, SimStream, Spread};
+use super::{
+    ConnectPolicy, Delay, DelayDistribution, Link, LinkState, Network, SimListener, SimNet,
+    SimStream,
+};
 use crate::{
     clock::SimClock,
     event::{NodeId, Recorder},
@@ -68,8 +71,8 @@ impl Pair {
         self.network.set_link(Link { from, to }, state);
     }
 
-    /// `None` where it takes longer than a virtual minute.
-    async fn in_time<F: Future>(&self, future: F) -> Option<F::Output> {
+    /// Returns `None` if the future takes longer than a virtual minute.
+    async fn with_timeout<F: Future>(&self, future: F) -> Option<F::Output> {
         let limit = self.clock.sleep(Duration::from_secs(60));
         match futures_util::future::select(std::pin::pin!(future), limit).await {
             futures_util::future::Either::Left((output, _)) => Some(output),
@@ -79,7 +82,7 @@ impl Pair {
 }
 
 #[test]
-fn bytes_arrive_whole_and_in_order_whatever_the_split() {
+fn bytes_arrive_complete_and_in_order() {
     run(|pair| async move {
         let (mut client, mut server) = pair.connect().await;
         let sent: Vec<u8> = (0..500_000_u32)
@@ -99,19 +102,19 @@ fn bytes_arrive_whole_and_in_order_whatever_the_split() {
 }
 
 #[test]
-fn a_reader_that_stops_reading_stops_its_writer() {
+fn receiver_that_stops_reading_blocks_the_sender() {
     run(|pair| async move {
         let (mut client, mut server) = pair.connect().await;
         let all = vec![7; 1024 * 1024];
-        assert!(pair.in_time(client.write_all(&all)).await.is_none());
+        assert!(pair.with_timeout(client.write_all(&all)).await.is_none());
         let mut buffer = vec![0; super::pipe::WINDOW_BYTES];
         server.read_exact(&mut buffer).await.unwrap();
-        assert!(pair.in_time(client.write_all(&[7])).await.is_some());
+        assert!(pair.with_timeout(client.write_all(&[7])).await.is_some());
     });
 }
 
 #[test]
-fn a_half_closed_connection_still_carries_the_other_half() {
+fn half_closed_connection_still_works_in_the_other_direction() {
     run(|pair| async move {
         let (mut client, mut server) = pair.connect().await;
         client.shutdown().await.unwrap();
@@ -124,10 +127,10 @@ fn a_half_closed_connection_still_carries_the_other_half() {
 }
 
 #[test]
-fn connecting_without_a_listener_is_refused_and_through_a_cut_times_out() {
+fn connect_is_refused_without_listener_and_times_out_across_partition() {
     run(|pair| async move {
-        let nobody = SocketAddr::new(pair.address.ip(), 1);
-        let refused = pair.client.connect(nobody).await.unwrap_err();
+        let closed_port = SocketAddr::new(pair.address.ip(), 1);
+        let refused = pair.client.connect(closed_port).await.unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
         pair.set(SERVER, CLIENT, true);
         let before = pair.clock.now();
@@ -138,7 +141,7 @@ fn connecting_without_a_listener_is_refused_and_through_a_cut_times_out() {
 }
 
 #[test]
-fn a_connect_that_began_in_a_cut_succeeds_once_it_is_healed() {
+fn connect_started_during_partition_succeeds_after_it_heals() {
     run(|pair| async move {
         pair.set(CLIENT, SERVER, true);
         let heal = async {
@@ -152,7 +155,7 @@ fn a_connect_that_began_in_a_cut_succeeds_once_it_is_healed() {
 }
 
 #[test]
-fn a_one_way_cut_holds_bytes_and_the_end_of_file_back_until_it_is_healed() {
+fn one_way_partition_delays_data_and_eof_until_it_heals() {
     run(|pair| async move {
         let (mut client, mut server) = pair.connect().await;
         pair.set(CLIENT, SERVER, true);
@@ -160,7 +163,7 @@ fn a_one_way_cut_holds_bytes_and_the_end_of_file_back_until_it_is_healed() {
         drop(client);
         let mut received = Vec::new();
         assert!(
-            pair.in_time(server.read_to_end(&mut received))
+            pair.with_timeout(server.read_to_end(&mut received))
                 .await
                 .is_none()
         );
@@ -172,7 +175,7 @@ fn a_one_way_cut_holds_bytes_and_the_end_of_file_back_until_it_is_healed() {
 }
 
 #[test]
-fn the_way_back_of_a_one_way_cut_is_open() {
+fn one_way_partition_leaves_the_reverse_direction_open() {
     run(|pair| async move {
         let (mut client, mut server) = pair.connect().await;
         pair.set(CLIENT, SERVER, true);
@@ -182,7 +185,7 @@ fn the_way_back_of_a_one_way_cut_is_open() {
 }
 
 #[test]
-fn writing_to_a_dropped_peer_is_answered_by_a_reset() {
+fn write_to_closed_peer_causes_a_reset() {
     run(|pair| async move {
         let (mut client, server) = pair.connect().await;
         drop(server);
@@ -208,7 +211,7 @@ fn a_reset_is_seen_in_the_middle_of_a_frame() {
 }
 
 #[test]
-fn what_a_cut_holds_up_is_delivered_after_a_close_and_dropped_by_a_reset() {
+fn data_blocked_by_partition_survives_close_but_not_reset() {
     for resets in [false, true] {
         run(|pair| async move {
             let (mut client, mut server) = pair.connect().await;
@@ -229,7 +232,7 @@ fn what_a_cut_holds_up_is_delivered_after_a_close_and_dropped_by_a_reset() {
 }
 
 #[test]
-fn what_is_sent_again_after_a_long_cut_is_dropped_by_a_reset_and_what_is_under_way_is_not() {
+fn reset_drops_data_awaiting_retransmission_but_not_data_in_flight() {
     for (cut, kept) in [(0, true), (4, false)] {
         run(|pair| async move {
             let (mut client, mut server) = pair.connect().await;
@@ -238,7 +241,7 @@ fn what_is_sent_again_after_a_long_cut_is_dropped_by_a_reset_and_what_is_under_w
             let sender = async {
                 pair.clock.sleep(Duration::from_secs(cut)).await;
                 pair.set(CLIENT, SERVER, false);
-                // The server's side takes note of it.
+                // Let the server's end notice that the partition has healed.
                 pair.clock.sleep(Duration::from_micros(1)).await;
                 client.reset();
             };
@@ -268,16 +271,16 @@ fn a_killed_process_resets_connections_with_unread_bytes_and_frees_its_port() {
 }
 
 #[test]
-fn a_node_without_power_is_silent_and_resets_what_is_old_once_it_is_back() {
+fn powered_off_node_is_silent_and_resets_old_connections_on_restart() {
     run(|pair| async move {
         let (mut client, _server) = pair.connect().await;
         pair.server_process.end();
         pair.network.power_lost(SERVER);
-        client.write_all(b"anybody there?").await.unwrap();
-        assert!(pair.in_time(client.read(&mut [0; 8])).await.is_none());
+        client.write_all(b"are you there?").await.unwrap();
+        assert!(pair.with_timeout(client.read(&mut [0; 8])).await.is_none());
         pair.network.power_restored(SERVER);
         let error = pair
-            .in_time(client.read(&mut [0; 8]))
+            .with_timeout(client.read(&mut [0; 8]))
             .await
             .unwrap()
             .unwrap_err();
@@ -288,7 +291,7 @@ fn a_node_without_power_is_silent_and_resets_what_is_old_once_it_is_back() {
 #[test]
 fn a_bound_port_is_in_use_and_a_foreign_address_cannot_be_bound() {
     run(|pair| async move {
-        // All of it is moved here, the listener included.
+        // Capture the whole pair, including the listener.
         let pair = &pair;
         let used = pair.server.listen(pair.address).await.unwrap_err();
         assert_eq!(used.kind(), ErrorKind::AddrInUse);
@@ -303,34 +306,34 @@ fn a_bound_port_is_in_use_and_a_foreign_address_cannot_be_bound() {
 }
 
 #[test]
-fn a_half_open_peer_believes_in_its_connection_until_it_sends() {
+fn peer_detects_half_open_connection_only_when_it_sends() {
     run(|pair| async move {
         let (mut client, mut server) = pair.connect().await;
-        server.write_all(b"on its way").await.unwrap();
+        server.write_all(b"some bytes").await.unwrap();
         assert_eq!(pair.network.sever(SERVER), 1);
-        // The node's own process is told, the peer hears nothing and may send.
+        // The local process sees a reset. The peer notices nothing and can still send.
         let own = server.read(&mut [0; 8]).await.unwrap_err();
         assert_eq!(own.kind(), ErrorKind::ConnectionReset);
-        assert!(pair.in_time(client.read(&mut [0; 16])).await.is_none());
-        client.write_all(b"anybody there?").await.unwrap();
-        let told = pair.in_time(client.read(&mut [0; 8])).await.unwrap();
-        assert_eq!(told.unwrap_err().kind(), ErrorKind::ConnectionReset);
+        assert!(pair.with_timeout(client.read(&mut [0; 16])).await.is_none());
+        client.write_all(b"are you there?").await.unwrap();
+        let result = pair.with_timeout(client.read(&mut [0; 8])).await.unwrap();
+        assert_eq!(result.unwrap_err().kind(), ErrorKind::ConnectionReset);
         pair.connect().await;
     });
 }
 
 #[test]
-fn a_severed_end_that_is_dropped_tells_its_peer_nothing() {
+fn dropping_a_severed_end_does_not_notify_the_peer() {
     run(|pair| async move {
         let (mut client, server) = pair.connect().await;
         pair.network.sever(SERVER);
         drop(server);
-        assert!(pair.in_time(client.read(&mut [0; 8])).await.is_none());
+        assert!(pair.with_timeout(client.read(&mut [0; 8])).await.is_none());
     });
 }
 
 #[test]
-fn a_firewall_refuses_or_drops_new_connections_and_leaves_old_ones_alone() {
+fn firewall_blocks_only_new_connections() {
     run(|pair| async move {
         let (mut client, mut server) = pair.connect().await;
         let link = Link {
@@ -338,8 +341,8 @@ fn a_firewall_refuses_or_drops_new_connections_and_leaves_old_ones_alone() {
             to: SERVER,
         };
         for (connects, expected) in [
-            (Connects::Refused, ErrorKind::ConnectionRefused),
-            (Connects::Dropped, ErrorKind::TimedOut),
+            (ConnectPolicy::Refused, ErrorKind::ConnectionRefused),
+            (ConnectPolicy::Dropped, ErrorKind::TimedOut),
         ] {
             let state = LinkState {
                 connects,
@@ -357,30 +360,33 @@ fn a_firewall_refuses_or_drops_new_connections_and_leaves_old_ones_alone() {
 }
 
 #[test]
-fn a_narrow_link_is_shared_by_its_connections_and_pushes_back() {
+fn bandwidth_limit_is_shared_by_connections_and_causes_backpressure() {
     run(|pair| async move {
-        let narrow = LinkState {
+        let limited = LinkState {
             bytes_per_second: Some(10_000),
             ..LinkState::default()
         };
-        let (mut one, mut one_there) = pair.connect().await;
-        let (mut two, mut two_there) = pair.connect().await;
+        let (mut one, mut one_server) = pair.connect().await;
+        let (mut two, mut two_server) = pair.connect().await;
         let link = Link {
             from: CLIENT,
             to: SERVER,
         };
-        pair.network.set_link(link, narrow);
-        let begun = pair.clock.now();
+        pair.network.set_link(link, limited);
+        let start_time = pair.clock.now();
         one.write_all(&[1; 20_000]).await.unwrap();
         two.write_all(&[2; 20_000]).await.unwrap();
         let mut first = [0; 1];
-        one_there.read_exact(&mut first).await.unwrap();
-        assert!(pair.clock.now() - begun < 1_000_000_000, "they trickle");
-        one_there.read_exact(&mut [0; 19_999]).await.unwrap();
-        two_there.read_exact(&mut [0; 20_000]).await.unwrap();
-        let took = Duration::from_nanos(pair.clock.now() - begun);
+        one_server.read_exact(&mut first).await.unwrap();
+        assert!(
+            pair.clock.now() - start_time < 1_000_000_000,
+            "data must arrive gradually"
+        );
+        one_server.read_exact(&mut [0; 19_999]).await.unwrap();
+        two_server.read_exact(&mut [0; 20_000]).await.unwrap();
+        let took = Duration::from_nanos(pair.clock.now() - start_time);
         assert!((4..5).contains(&took.as_secs()), "{took:?}");
-        // The window holds what the link does not carry yet, and no more.
+        // Data that the link has not carried yet counts against the window.
         let more = vec![3; super::pipe::WINDOW_BYTES + 1];
         let limit = pair.clock.sleep(Duration::from_millis(100));
         let write = std::pin::pin!(one.write_all(&more));
@@ -395,7 +401,7 @@ fn a_slow_link_delays_every_message_in_its_direction_only() {
         let (mut client, mut server) = pair.connect().await;
         let delay = Delay {
             mean_micros: 2_000_000,
-            spread: Spread::Constant,
+            spread: DelayDistribution::Constant,
         };
         let slow = LinkState {
             delay,
@@ -406,12 +412,12 @@ fn a_slow_link_delays_every_message_in_its_direction_only() {
             to: CLIENT,
         };
         pair.network.set_link(link, slow);
-        let begun = pair.clock.now();
+        let start_time = pair.clock.now();
         client.write_all(b"q").await.unwrap();
         server.read_u8().await.unwrap();
-        assert!(pair.clock.now() - begun < 1_000_000_000);
+        assert!(pair.clock.now() - start_time < 1_000_000_000);
         server.write_all(b"a").await.unwrap();
         client.read_u8().await.unwrap();
-        assert!(pair.clock.now() - begun >= 2_000_000_000);
+        assert!(pair.clock.now() - start_time >= 2_000_000_000);
     });
 }

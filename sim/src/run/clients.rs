@@ -1,4 +1,4 @@
-//! The clients of a run: what each does, started again after each of its faults.
+//! Starts the workload clients of a run, and restarts them after faults.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -9,7 +9,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use ottla_io::Spawn;
 use tokio::sync::watch;
 
-use super::stage::{MEMBERS, READERS, Stage};
+use super::harness::{Harness, MEMBERS, READERS};
 use crate::{
     app::{Main, Place},
     event::{Promise, TopicPartition},
@@ -19,71 +19,70 @@ use crate::{
     workload::{
         admin::{self, AdminPlan},
         consumer::{self, ConsumerPlan, Start},
-        forger::ForgerPlan,
-        hostile,
+        faulty_producer::FaultyProducerPlan,
+        list_offsets, malformed_client,
         member::{self, GroupProgress, MemberPlan, Signals},
         producer::{self, ProducerPlan},
         session::{self, SessionPlan},
-        timer,
     },
     world::Node,
 };
 
-/// A client's node: what it runs is started again after each of its faults.
+/// A client node. Its workload restarts after each kill or power loss.
 pub(super) struct Client {
     pub(super) node: Node,
     pub(super) role: Role,
-    /// Done with what it was told to end.
+    /// Set when the workload has finished.
     pub(super) done: watch::Sender<bool>,
-    /// How far it has read, if it reads everything by itself.
+    /// The consumed offsets, for a client that reads all partitions on its own.
     pub(super) progress: GroupProgress,
     application: Option<Main>,
     pub(super) index: u32,
-    lives: Mutex<u32>,
+    incarnations: Mutex<u32>,
 }
 
-/// What a client does.
+/// The workload that a client runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
-    /// Produces idempotently.
-    Produces,
-    /// Produces without idempotence.
-    ProducesPlainly,
-    /// Reads partitions of its own.
-    Reads,
-    /// Is a member of the group.
-    TakesPart,
-    /// Reads everything in fetch sessions.
-    ReadsInSession,
-    /// Looks for offsets by time.
-    LooksByTime,
-    /// Administers.
-    Administers,
-    /// Attacks.
-    Attacks,
-    /// Runs a process of an application.
+    /// An idempotent producer.
+    Producer,
+    /// A producer without idempotence.
+    NonIdempotentProducer,
+    /// A consumer with manually assigned partitions.
+    Consumer,
+    /// A member of the consumer group.
+    GroupMember,
+    /// A consumer of all partitions that uses incremental fetch sessions.
+    FetchSessionConsumer,
+    /// Looks up offsets by timestamp.
+    ListOffsets,
+    /// Creates, alters and deletes topics.
+    Admin,
+    /// Sends malformed requests and invalid batches.
+    Malformed,
+    /// A process of an application under test.
     Application,
 }
 
 impl Role {
     fn of(node: &str) -> Self {
         match node.trim_end_matches(|letter: char| letter.is_ascii_digit()) {
-            "producer" => Self::Produces,
-            "plain" => Self::ProducesPlainly,
-            "member" => Self::TakesPart,
-            "session" => Self::ReadsInSession,
-            "timer" => Self::LooksByTime,
-            "admin" => Self::Administers,
-            "hostile" => Self::Attacks,
-            _ => Self::Reads,
+            "producer" => Self::Producer,
+            "plain" => Self::NonIdempotentProducer,
+            "member" => Self::GroupMember,
+            "session" => Self::FetchSessionConsumer,
+            "timer" => Self::ListOffsets,
+            "admin" => Self::Admin,
+            "hostile" => Self::Malformed,
+            _ => Self::Consumer,
         }
     }
 
-    /// Whether it goes on until everything that was written has been read.
+    /// Whether the client keeps running until all produced records have been consumed.
     pub(super) fn reads_to_the_end(self) -> bool {
         matches!(
             self,
-            Self::Reads | Self::TakesPart | Self::ReadsInSession | Self::Application
+            Self::Consumer | Self::GroupMember | Self::FetchSessionConsumer | Self::Application
         )
     }
 }
@@ -102,43 +101,46 @@ impl Client {
             done: watch::channel(false).0,
             progress: GroupProgress::default(),
             index: digits.parse().unwrap_or(0),
-            lives: Mutex::new(0),
+            incarnations: Mutex::new(0),
         }
     }
 
-    /// A number for each life, unlike that of any other client of its kind.
-    fn next_life(&self) -> u32 {
-        let mut lives = self.lives.lock().unwrap_or_else(PoisonError::into_inner);
-        *lives += 1;
-        self.index * 1000 + *lives
+    /// A new number for each restart, unique among the clients with this role.
+    fn next_incarnation(&self) -> u32 {
+        let mut incarnations = self
+            .incarnations
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        *incarnations += 1;
+        self.index * 1000 + *incarnations
     }
 }
 
-/// What every client of a run is told.
-struct Briefing {
+/// The inputs common to all clients.
+struct ClientContext {
     bootstrap: String,
     partitions: Vec<TopicPartition>,
     random: SimRandom,
     stop: watch::Receiver<bool>,
 }
 
-impl Stage {
+impl Harness {
     pub(super) fn start_client(&self, client: &Client) {
         let io = client.node.start();
-        let number = client.next_life();
+        let number = client.next_incarnation();
         let stop = match client.role {
-            Role::Administers => self.stops().admins.subscribe(),
+            Role::Admin => self.stops().admins.subscribe(),
             role if role.reads_to_the_end() => self.stops().readers.subscribe(),
             _ => self.stops().writers.subscribe(),
         };
         let label = format!("workload {} {number}", client.node.name());
-        let briefing = Briefing {
+        let context = ClientContext {
             bootstrap: self.bootstrap(),
             partitions: self.partitions(),
             random: self.world().random(&label),
             stop,
         };
-        let task = self.task(client, number, io.clone(), briefing);
+        let task = self.task(client, number, io.clone(), context);
         let done = client.done.clone();
         let task = async move {
             task.await;
@@ -152,18 +154,18 @@ impl Stage {
         client: &Client,
         number: u32,
         io: SimIo,
-        briefing: Briefing,
+        context: ClientContext,
     ) -> BoxFuture<'static, ()> {
         let recorder = self.world().recorder().clone();
         let workload = self.workload();
-        let Briefing {
+        let ClientContext {
             bootstrap,
             partitions,
             mut random,
             stop,
-        } = briefing;
+        } = context;
         match client.role {
-            Role::Produces | Role::ProducesPlainly => {
+            Role::Producer | Role::NonIdempotentProducer => {
                 let plan = producer_plan(client.role, number, workload, &mut random);
                 let plan = ProducerPlan {
                     bootstrap,
@@ -172,17 +174,18 @@ impl Stage {
                 };
                 producer::produce(io, recorder, plan, random, stop).boxed()
             }
-            Role::Reads => {
+            Role::Consumer => {
                 let plan = ConsumerPlan {
                     bootstrap,
-                    partitions: self.share(client, partitions),
-                    ..reader_plan(number, workload, &mut random)
+                    partitions: self.assigned_partitions(client, partitions),
+                    ..consumer_plan(number, workload, &mut random)
                 };
                 consumer::consume(io, recorder, plan, random, stop).boxed()
             }
-            Role::TakesPart => {
+            Role::GroupMember => {
                 let plan = MemberPlan {
-                    // Room for many memberships of each life, apart from the readers' numbers.
+                    // Reserves a range of numbers for each process's memberships, separate from the
+                    // other consumers' numbers.
                     number: 1_000_000 + number * 1000,
                     group: MEMBERS.into(),
                     bootstrap,
@@ -197,9 +200,9 @@ impl Stage {
                     stop,
                 };
                 let progress = self.progress().clone();
-                member::take_part(io, recorder, plan, progress, random, signals).boxed()
+                member::run(io, recorder, plan, progress, random, signals).boxed()
             }
-            Role::ReadsInSession => {
+            Role::FetchSessionConsumer => {
                 let plan = SessionPlan {
                     number: 500_000 + number,
                     bootstrap,
@@ -208,10 +211,10 @@ impl Stage {
                 let progress = client.progress.clone();
                 session::read(io, recorder, plan, progress, random, stop).boxed()
             }
-            Role::LooksByTime => {
-                timer::look(io, recorder, bootstrap, partitions, random, stop).boxed()
+            Role::ListOffsets => {
+                list_offsets::run(io, recorder, bootstrap, partitions, random, stop).boxed()
             }
-            Role::Administers => {
+            Role::Admin => {
                 let plan = AdminPlan {
                     number: 600_000 + number,
                     producers_from: 2_000_000_000 + client.index * 1_000_000,
@@ -219,21 +222,21 @@ impl Stage {
                     bootstrap,
                     partitions,
                     deletes_records: workload.deletes_records,
-                    replicas: self.usual_replicas(),
+                    replicas: self.default_replication_factor(),
                     removes_voters: self.may_lose_voters(),
-                    writes_voters_down: !self.has_voters_in_log(),
+                    writes_voters_down: !self.has_dynamic_quorum(),
                 };
                 let own = self.own_topics().clone();
                 admin::administer(io, recorder, plan, own, random, stop).boxed()
             }
-            Role::Attacks => {
-                let plan = ForgerPlan {
-                    // Room for many producers of each life.
+            Role::Malformed => {
+                let plan = FaultyProducerPlan {
+                    // Reserves a range of producer numbers for each process.
                     number: 1_000_000_000 + number * 1000,
                     bootstrap,
                     partitions,
                 };
-                hostile::attack(io, recorder, plan, random, stop).boxed()
+                malformed_client::run(io, recorder, plan, random, stop).boxed()
             }
             Role::Application => {
                 let place = Place {
@@ -253,10 +256,14 @@ impl Stage {
         }
     }
 
-    /// The partitions that fall to one of the readers.
-    fn share(&self, client: &Client, partitions: Vec<TopicPartition>) -> Vec<TopicPartition> {
-        let readers = self.workload().consumers.max(1);
-        let own = |index: usize| index as u32 % readers == (client.index - 1) % readers;
+    /// The partitions assigned to one manually assigned consumer.
+    fn assigned_partitions(
+        &self,
+        client: &Client,
+        partitions: Vec<TopicPartition>,
+    ) -> Vec<TopicPartition> {
+        let consumers = self.workload().consumers.max(1);
+        let own = |index: usize| index as u32 % consumers == (client.index - 1) % consumers;
         let partitions = partitions.into_iter().enumerate();
         let partitions = partitions.filter(|(index, _)| own(*index));
         partitions.map(|(_, one)| one).collect()
@@ -270,7 +277,7 @@ fn producer_plan(
     random: &mut SimRandom,
 ) -> ProducerPlan {
     let (number, promise) = match role {
-        Role::Produces => (number, Promise::Once),
+        Role::Producer => (number, Promise::Once),
         _ => {
             let promises = [Promise::Durable, Promise::Written, Promise::Nothing];
             (100_000 + number, random.pick(&promises))
@@ -293,7 +300,7 @@ fn instance(workload: &Workload, index: u32) -> Option<Arc<str>> {
     Some(format!("instance{number}").into())
 }
 
-fn reader_plan(number: u32, workload: &Workload, random: &mut SimRandom) -> ConsumerPlan {
+fn consumer_plan(number: u32, workload: &Workload, random: &mut SimRandom) -> ConsumerPlan {
     let slow = random.chance(1, 2);
     ConsumerPlan {
         number,

@@ -1,52 +1,56 @@
-//! The brokers of a scenario, or a cluster of nodes with their roles.
+//! The `[cluster]` table of a scenario: its nodes, their roles and their configuration.
 
 use std::collections::BTreeMap;
 
 use ottla_core::metadata::features::{Levels, metadata_version_of};
 use serde::{Deserialize, Serialize};
 
-/// The broker, or several nodes that are broker, controller or both.
+/// A single broker, or several nodes that are brokers, controllers or both.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Cluster {
-    /// How many brokers. One that is alone is called `broker`, others `broker1`, `broker2` and so on.
+    /// The number of brokers. A single node is named `broker`; otherwise they are `broker1`,
+    /// `broker2` and so on.
     #[serde(skip_serializing_if = "is_one")]
     pub brokers: u32,
-    /// How many of them, from the first one on, are controllers as well; all, if nothing is said.
+    /// How many brokers, counted from the first, are also controllers. Defaults to all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub voters: Option<u32>,
-    /// How many nodes are controllers alone: `controller1`, `controller2` and so on.
-    #[serde(skip_serializing_if = "is_none")]
+    /// The number of controller-only nodes, named `controller1`, `controller2` and so on.
+    #[serde(skip_serializing_if = "is_zero")]
     pub controllers: u32,
-    /// Over how many racks the brokers are spread. Members of groups are in racks, too, and read there (KIP-392).
-    #[serde(skip_serializing_if = "is_none")]
+    /// The number of racks. Group members also get a rack and fetch from it (KIP-392).
+    #[serde(skip_serializing_if = "is_zero")]
     pub racks: u32,
-    /// Whether the voters of several are kept in the metadata log, not in the configuration (KIP-853): one whose disk was replaced
-    /// joins anew.
+    /// Whether the voter set is stored in the metadata log instead of the configuration (KIP-853).
+    /// A controller whose disk was replaced then rejoins as a new voter.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dynamic_quorum: bool,
-    /// The release of Apache Kafka that it began with: its features stay at their levels of then. The newest, if nothing is said.
+    /// The Apache Kafka release whose feature levels the cluster is formatted with and keeps.
+    /// Defaults to the latest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,
-    /// The size of its disk.
+    /// The capacity of each node's disk.
     pub disk_bytes: u64,
-    /// Whether each file is synced by itself, however many wait: no sync of the whole file system covers one that was forgotten.
+    /// Whether each file is synced separately, so that `syncfs` cannot hide a missing sync. The key
+    /// is `disable_syncfs`.
+    #[serde(rename = "disable_syncfs", alias = "syncs_alone")]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub syncs_alone: bool,
-    /// Its settings, by Kafka's names.
+    /// Broker configuration, with Kafka's keys.
     pub config: BTreeMap<String, String>,
 }
 
-/// A node of a cluster.
+/// A node of the cluster and its roles.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its name.
+    /// The name by which faults refer to the node.
     pub name: String,
-    /// Whether it holds partitions and serves clients.
+    /// Whether the node hosts partitions and serves clients.
     pub is_broker: bool,
-    /// Whether it votes in the metadata quorum.
+    /// Whether the node is a voter in the metadata quorum.
     pub is_controller: bool,
-    /// Its rack.
+    /// The value of `broker.rack`, if the cluster has racks.
     pub rack: Option<String>,
 }
 
@@ -66,29 +70,36 @@ impl Default for Cluster {
     }
 }
 
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
+#[allow(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
 fn is_one(count: &u32) -> bool {
     *count == 1
 }
 
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
-fn is_none(count: &u32) -> bool {
+#[allow(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
+fn is_zero(count: &u32) -> bool {
     *count == 0
 }
 
 impl Cluster {
-    /// Its nodes: brokers first. The id of each is its place, from 1 on.
+    /// The nodes, brokers first. Node ids are positions in this list, starting at 1.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
-        let is_alone = self.brokers <= 1 && self.controllers == 0;
+        let is_single_node = self.brokers <= 1 && self.controllers == 0;
         let brokers = (1..=self.brokers.max(1)).map(|number| Member {
-            name: match is_alone {
+            name: match is_single_node {
                 true => "broker".to_owned(),
                 false => format!("broker{number}"),
             },
             is_broker: true,
             is_controller: self.voters.is_none_or(|voters| number <= voters),
-            // Neighbours share one: replicas that were placed without a thought would, too.
+            // Adjacent brokers share a rack, so rack-unaware placement would put replicas in the
+            // same rack.
             rack: self.rack((number - 1) * self.racks / self.brokers.max(1) + 1),
         });
         let controllers = (1..=self.controllers).map(|number| Member {
@@ -100,13 +111,14 @@ impl Cluster {
         brokers.chain(controllers).collect()
     }
 
-    /// The rack of this number; of as many clients as one likes each has one.
+    /// The rack for a number starting at 1. Racks are assigned round-robin, so any number of
+    /// clients get one.
     #[must_use]
     pub fn rack(&self, number: u32) -> Option<String> {
         (self.racks > 0).then(|| format!("rack{}", (number - 1) % self.racks + 1))
     }
 
-    /// The names of its racks: what befalls one befalls all brokers in it.
+    /// The names of the racks. A fault that names a rack affects all brokers in it.
     #[must_use]
     pub fn rack_names(&self) -> Vec<String> {
         let mut names: Vec<String> = self
@@ -118,13 +130,14 @@ impl Cluster {
         names
     }
 
-    /// The levels of the features that it began with.
+    /// The initial feature levels, or `None` if the release is unknown.
     pub(crate) fn levels(&self) -> Option<Levels> {
         let level = self.release.as_deref().map(metadata_version_of);
         level.map_or(Some(Levels::default()), |level| level.map(Levels::of))
     }
 
-    /// Whether preferred leaders that lost the lead get it back within a run.
+    /// Whether the leader imbalance check runs often enough to restore preferred leaders within a
+    /// run.
     #[must_use]
     pub fn balances_leaders(&self) -> bool {
         let seconds = self.config.get("leader.imbalance.check.interval.seconds");
@@ -132,7 +145,7 @@ impl Cluster {
         seconds.is_some_and(|seconds| seconds <= 10)
     }
 
-    /// The names of its nodes.
+    /// The node names, in order of node id.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         self.members()
@@ -141,16 +154,18 @@ impl Cluster {
             .collect()
     }
 
-    /// What is wrong with it, if anything is.
+    /// Validates the node counts and the release.
     pub(super) fn check(&self) -> Result<(), &'static str> {
         let voters = self.members().iter().filter(|m| m.is_controller).count();
         match (self.brokers, voters) {
             (0, _) => Err("brokers = 0; expected at least 1"),
-            (_, 0) => Err("nobody is a controller; expected voters or controllers of at least 1"),
-            (brokers, _) if self.voters.is_some_and(|voters| voters > brokers) => {
-                Err("more voters than brokers; expected as many at most: others are controllers")
+            (_, 0) => {
+                Err("the cluster has no controller; expected voters or controllers of at least 1")
             }
-            _ if self.levels().is_none() => Err("no such release; expected one from 3.3 to 4.3"),
+            (brokers, _) if self.voters.is_some_and(|voters| voters > brokers) => {
+                Err("more voters than brokers; use `controllers` for controller-only nodes")
+            }
+            _ if self.levels().is_none() => Err("unknown release; expected one from 3.3 to 4.3"),
             _ => Ok(()),
         }
     }

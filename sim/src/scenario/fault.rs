@@ -1,4 +1,4 @@
-//! Faults: at given times, and drawn from the seed.
+//! The faults of a scenario: scheduled explicitly, or generated from the seed.
 
 use std::{fmt, time::Duration};
 
@@ -7,24 +7,24 @@ use serde::{Deserialize, Serialize};
 use super::{Parameters, Scenario, Span};
 use crate::random::SimRandom;
 
-/// The stream that chaos draws its faults from.
+/// The label of the random stream from which [`Chaos`] generates faults.
 pub const FAULTS_STREAM: &str = "faults";
 
-/// A fault at a given time.
+/// A scheduled fault: one `[[faults]]` table.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Fault {
-    /// When it begins.
+    /// The start time, relative to the start of the workload.
     pub at: Span,
-    /// What it is.
+    /// The kind of fault to inject.
     pub fault: FaultKind,
-    /// Which node it befalls: `broker`, `producer1`, `consumer1`, `member1`, ...
+    /// The target node or rack: `broker`, `producer1`, `consumer1`, `member1`, ...
     #[serde(default = "default_node")]
     pub node: String,
-    /// How long it lasts; for a process, how long it stays down.
-    #[serde(default = "default_lasts")]
+    /// How long the fault is active, or how long a process stays down. The key is `duration`.
+    #[serde(rename = "duration", alias = "lasts", default = "default_duration")]
     pub lasts: Span,
-    /// How strong it is.
+    /// Parameters specific to the fault kind.
     #[serde(default, skip_serializing_if = "is_default")]
     pub with: Parameters,
 }
@@ -37,7 +37,7 @@ fn default_node() -> String {
     "broker".to_owned()
 }
 
-fn default_lasts() -> Span {
+fn default_duration() -> Span {
     Span(Duration::from_secs(1))
 }
 
@@ -45,74 +45,78 @@ fn default_lasts() -> Span {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FaultKind {
-    /// The process is killed; the page cache stays.
+    /// The process is killed. The page cache survives.
     Kill,
     /// The node loses power.
     PowerLoss,
-    /// The broker is asked to stop, and started again.
+    /// The broker shuts down cleanly and restarts.
     Stop,
-    /// The process does not run while the world goes on.
+    /// The process is suspended while time advances.
     Pause,
-    /// The broker is killed and starts again on an empty disk.
+    /// The broker is killed and restarts on an empty disk.
     Wipe,
-    /// The broker is stopped and started with other settings.
+    /// The broker shuts down cleanly and restarts with a changed configuration.
     Reconfigure,
-    /// Nothing gets to the node.
+    /// `partition-inbound`: a network partition blocks traffic to the node.
+    #[serde(rename = "partition-inbound", alias = "cut-to")]
     CutTo,
-    /// Nothing gets away from the node.
+    /// `partition-outbound`: a network partition blocks traffic from the node.
+    #[serde(rename = "partition-outbound", alias = "cut-from")]
     CutFrom,
-    /// Neither.
+    /// `partition`: a network partition blocks both directions.
+    #[serde(rename = "partition", alias = "cut")]
     Cut,
     /// All connections of the node are reset.
     Reset,
-    /// The node loses all its connections, and the peers are not told.
+    /// The node drops all its connections without notifying the peers.
     HalfOpen,
-    /// New connections to the node are refused; those that stand go on.
+    /// New connections to the node are refused. Established connections are not affected.
     RefuseConnects,
-    /// New connections to the node get no answer; those that stand go on.
+    /// New connections to the node time out. Established connections are not affected.
     DropConnects,
-    /// Everything to and from the node takes longer.
+    /// Traffic to and from the node has extra latency.
     SlowNetwork,
-    /// Little gets through to and from the node at a time.
+    /// Traffic to and from the node has limited bandwidth.
     Bandwidth,
     /// The node's disk is nearly full.
     DiskFull,
     /// The node's disk is slow.
     SlowDisk,
-    /// Nothing comes back from the node's disk.
+    /// Operations that need the node's disk device block.
     StallDisk,
-    /// Reads of the node's disk take long, while it is written to and cut as ever.
+    /// `delayed-reads`: disk reads are slow, while writes and truncations run at normal speed.
+    #[serde(rename = "delayed-reads", alias = "late-reads")]
     LateReads,
-    /// Reads of the node's disk fail.
+    /// Disk reads fail.
     ReadErrors,
-    /// Writes to the node's disk fail, some half-way.
+    /// Disk writes fail, some after a partial write.
     WriteErrors,
-    /// Syncs of the node's disk fail, and lose some of what was to be synced.
+    /// Disk syncs fail and lose some of the unsynced data.
     SyncErrors,
-    /// Bits that were durable are others.
+    /// Bits flip in durable data.
     BitRot,
-    /// The next write goes to another place of the disk.
+    /// The next write lands at the wrong position on the disk.
     MisdirectedWrite,
-    /// The node's wall clock is wrong, and then corrected.
+    /// The node's wall clock has a constant offset until the fault ends.
     ClockSkew,
-    /// The node's wall clock goes too fast or too slowly, and is then corrected.
+    /// The node's wall clock runs fast or slow until the fault ends, and is then corrected.
     ClockDrift,
-    /// The node's wall clock is set, for good.
+    /// The node's wall clock is changed permanently.
     ClockJump,
 }
 
-/// Faults drawn from the seed.
+/// Generates random faults from the seed: the `[chaos]` table.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Chaos {
-    /// Which kinds.
+    /// The kinds to choose from. Repeat a kind to make it more likely.
     pub kinds: Vec<FaultKind>,
-    /// One about this often.
+    /// The approximate interval between faults.
     pub every: Span,
 }
 
 impl Chaos {
-    fn drawn_fault(
+    fn random_fault(
         &self,
         at: u64,
         (brokers, nodes): (&[String], &[String]),
@@ -120,8 +124,8 @@ impl Chaos {
         random: &mut SimRandom,
     ) -> Fault {
         let fault = random.pick(&self.kinds);
-        // Mostly the broker: it is what has something to lose.
-        let node = match fault.is_brokers() || random.chance(3, 4) {
+        // Prefer brokers, because they have state to lose.
+        let node = match fault.is_broker_only() || random.chance(3, 4) {
             true if brokers.len() == 1 => default_node(),
             _ if !racks.is_empty() && random.chance(1, 12) => {
                 racks[random.index(racks.len())].clone()
@@ -133,9 +137,9 @@ impl Chaos {
             true => random.within(3_000..=12_000),
             false => random.within(50..=3_000),
         };
-        let mut with = Parameters::drawn(fault, random);
-        if fault.is_cut() && !racks.contains(&node) {
-            with.peers = drawn_peers(&node, brokers, random);
+        let mut with = Parameters::random(fault, random);
+        if fault.is_network_partition() && !racks.contains(&node) {
+            with.peers = random_peers(&node, brokers, random);
         }
         Fault {
             at: Span(Duration::from_millis(at)),
@@ -147,8 +151,9 @@ impl Chaos {
     }
 }
 
-/// Every second cut in a cluster is only between a node and some of the others: those hear both sides, and clients may as well.
-fn drawn_peers(node: &str, brokers: &[String], random: &SimRandom) -> Vec<String> {
+/// Makes half of a cluster's network partitions partial. The remaining nodes, and possibly the
+/// clients, can then reach both sides.
+fn random_peers(node: &str, brokers: &[String], random: &SimRandom) -> Vec<String> {
     let mut random = random.branch("peers");
     if brokers.len() == 1 || random.chance(1, 2) {
         return Vec::new();
@@ -157,13 +162,13 @@ fn drawn_peers(node: &str, brokers: &[String], random: &SimRandom) -> Vec<String
     others.filter(|_| random.chance(1, 2)).cloned().collect()
 }
 
-/// A power loss takes only what is not synced, and on a quick disk that is next to nothing: before half
-/// of them the disk is slow.
+/// Slows the disk before half of the power losses. A power loss affects only unsynced data, and a
+/// fast disk has almost none.
 fn slow_disk_before(fault: &Fault, brokers: &[String], random: &mut SimRandom) -> Option<Fault> {
     const BEFORE: Duration = Duration::from_millis(500);
-    let of_broker = fault.fault == FaultKind::PowerLoss && brokers.contains(&fault.node);
+    let is_broker_power_loss = fault.fault == FaultKind::PowerLoss && brokers.contains(&fault.node);
     let at = fault.at.0.checked_sub(BEFORE)?;
-    (of_broker && random.chance(1, 2)).then(|| Fault {
+    (is_broker_power_loss && random.chance(1, 2)).then(|| Fault {
         at: Span(at),
         fault: FaultKind::SlowDisk,
         node: fault.node.clone(),
@@ -173,7 +178,7 @@ fn slow_disk_before(fault: &Fault, brokers: &[String], random: &mut SimRandom) -
 }
 
 impl Scenario {
-    /// All faults in order of time, those of the chaos drawn.
+    /// Returns the explicit faults and those generated by `chaos`, sorted by start time.
     #[must_use]
     pub fn schedule(&self, random: &mut SimRandom) -> Vec<Fault> {
         let mut faults = self.faults.clone();
@@ -186,7 +191,7 @@ impl Scenario {
             let end = u64::try_from(self.workload.duration.0.as_millis()).unwrap_or(u64::MAX);
             let mut at = random.within(every / 2..=every * 2);
             while at < end {
-                let fault = chaos.drawn_fault(at, (&brokers, &nodes), &racks, random);
+                let fault = chaos.random_fault(at, (&brokers, &nodes), &racks, random);
                 faults.extend(slow_disk_before(&fault, &brokers, random));
                 faults.push(fault);
                 at += random.within(every / 2..=every * 2).max(1);
@@ -194,14 +199,14 @@ impl Scenario {
         }
         let mut faults: Vec<Fault> = faults
             .iter()
-            .flat_map(|fault| self.of_nodes(fault))
+            .flat_map(|fault| self.expand_rack(fault))
             .collect();
         faults.sort_by_key(|fault| fault.at);
         faults
     }
 
-    /// What befalls a rack befalls each broker in it.
-    fn of_nodes(&self, fault: &Fault) -> Vec<Fault> {
+    /// Expands a fault of a rack into one fault per broker in it.
+    fn expand_rack(&self, fault: &Fault) -> Vec<Fault> {
         let members = self.cluster.members().into_iter();
         let members = members.filter(|member| member.rack.as_ref() == Some(&fault.node));
         let nodes: Vec<Fault> = members
@@ -216,9 +221,10 @@ impl Scenario {
         }
     }
 
-    /// The same story with every fault written out: with this seed it runs as before, event for event.
+    /// Replaces `chaos` with the faults that it generates for `seed`. With that seed, the result
+    /// produces exactly the same events.
     #[must_use]
-    pub fn with_drawn_faults(&self, seed: u64) -> Self {
+    pub fn with_generated_faults(&self, seed: u64) -> Self {
         Self {
             faults: self.schedule(&mut SimRandom::new(seed, FAULTS_STREAM)),
             chaos: None,
@@ -234,20 +240,20 @@ impl fmt::Display for FaultKind {
 }
 
 impl FaultKind {
-    /// Whether a wall clock is wrong in it.
+    /// Whether the fault affects a wall clock.
     #[must_use]
-    pub fn is_of_clocks(self) -> bool {
+    pub fn is_clock_fault(self) -> bool {
         matches!(self, Self::ClockSkew | Self::ClockDrift | Self::ClockJump)
     }
 
-    /// Whether links carry nothing in it, to some nodes or all.
-    fn is_cut(self) -> bool {
+    /// Whether the fault is a full or partial network partition.
+    fn is_network_partition(self) -> bool {
         matches!(self, Self::CutTo | Self::CutFrom | Self::Cut)
     }
 
-    /// Every kind that a broker with one copy of everything must come through without losing what it
-    /// has acknowledged: what an honest fuzz draws from.
-    pub const SURVIVED: [Self; 23] = [
+    /// The kinds that a single broker must survive without losing acknowledged records. The fuzzer
+    /// chooses from these.
+    pub const SURVIVABLE: [Self; 23] = [
         Self::Kill,
         Self::PowerLoss,
         Self::Stop,
@@ -273,28 +279,30 @@ impl FaultKind {
         Self::ClockJump,
     ];
 
-    /// Whether it takes away what was acknowledged: a scenario with it expects `damaged`.
+    /// Whether the fault destroys acknowledged data. A scenario with such a fault must set
+    /// `expect.damaged`.
     #[must_use]
     pub fn is_damage(self) -> bool {
         matches!(self, Self::Wipe | Self::BitRot | Self::MisdirectedWrite)
     }
 
-    /// Whether it befalls what only the broker has: a disk, settings, a way to be stopped.
+    /// Whether the fault applies only to brokers, because it needs a disk, a configuration or a
+    /// clean shutdown.
     #[must_use]
-    pub fn is_brokers(self) -> bool {
+    pub fn is_broker_only(self) -> bool {
         use FaultKind as K;
-        matches!(self, K::Stop | K::Wipe | K::Reconfigure) || self.is_disks()
+        matches!(self, K::Stop | K::Wipe | K::Reconfigure) || self.is_disk_fault()
     }
 
-    fn is_disks(self) -> bool {
+    fn is_disk_fault(self) -> bool {
         use FaultKind as K;
         let is_slow = matches!(self, K::SlowDisk | K::StallDisk | K::LateReads);
         let fails = matches!(self, K::ReadErrors | K::WriteErrors | K::SyncErrors);
-        let is_wrong = matches!(self, K::BitRot | K::MisdirectedWrite);
-        self == K::DiskFull || is_slow || fails || is_wrong
+        let corrupts = matches!(self, K::BitRot | K::MisdirectedWrite);
+        self == K::DiskFull || is_slow || fails || corrupts
     }
 
-    /// Its name in scenario files.
+    /// The name used in scenario files and timelines.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -304,9 +312,9 @@ impl FaultKind {
             Self::Pause => "pause",
             Self::Wipe => "wipe",
             Self::Reconfigure => "reconfigure",
-            Self::CutTo => "cut-to",
-            Self::CutFrom => "cut-from",
-            Self::Cut => "cut",
+            Self::CutTo => "partition-inbound",
+            Self::CutFrom => "partition-outbound",
+            Self::Cut => "partition",
             Self::Reset => "reset",
             Self::HalfOpen => "half-open",
             Self::RefuseConnects => "refuse-connects",
@@ -316,7 +324,7 @@ impl FaultKind {
             Self::DiskFull => "disk-full",
             Self::SlowDisk => "slow-disk",
             Self::StallDisk => "stall-disk",
-            Self::LateReads => "late-reads",
+            Self::LateReads => "delayed-reads",
             Self::ReadErrors => "read-errors",
             Self::WriteErrors => "write-errors",
             Self::SyncErrors => "sync-errors",
@@ -334,16 +342,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_cuts_of_clusters_leave_links_between_nodes_and_none_is_of_a_node_from_itself() {
-        let clusters = (0..50).map(|seed| Scenario::drawn_cluster(seed).with_drawn_faults(seed));
+    fn partial_partitions_occur_only_in_clusters_and_exclude_the_node_itself() {
+        let clusters =
+            (0..50).map(|seed| Scenario::generate_cluster(seed).with_generated_faults(seed));
         let faults = clusters.flat_map(|scenario| scenario.faults);
         let partial: Vec<Fault> = faults.filter(|it| !it.with.peers.is_empty()).collect();
         assert!(!partial.is_empty());
         for Fault { node, with, .. } in partial {
             assert!(!with.peers.contains(&node), "{node}");
         }
-        let alone = (0..50).map(|seed| Scenario::drawn(seed).with_drawn_faults(seed));
-        let mut faults = alone.flat_map(|scenario| scenario.faults);
+        let single_node = (0..50).map(|seed| Scenario::generate(seed).with_generated_faults(seed));
+        let mut faults = single_node.flat_map(|scenario| scenario.faults);
         assert!(faults.all(|fault| fault.with.peers.is_empty()));
     }
 }

@@ -1,15 +1,15 @@
-//! A scenario: what a run consists of, as a file of TOML or drawn from a seed.
+//! Scenarios: descriptions of a run, read from a TOML file or generated from a seed.
 //!
-//! A file names the cluster's settings, topics, the workload, faults at given times, chaos that
-//! draws more of them, and what is expected. An unknown or wrong key is refused with its line. A
-//! fuzz run is a scenario drawn from its seed, so that whatever fails can be written as a file.
+//! A file defines the cluster, topics, workload, scheduled faults, random faults (`chaos`) and
+//! expectations. An unknown or invalid key is rejected with its line number. Each fuzz run uses a
+//! generated scenario, so every failure can be saved as a file.
 
 mod cluster;
-mod drawn;
 mod fault;
+mod generated;
 mod parameters;
+mod serialize;
 mod span;
-mod text;
 pub mod tree;
 mod workload;
 
@@ -25,52 +25,52 @@ pub use self::{
     workload::{AssignorKind, Workload},
 };
 
-/// What a run consists of.
+/// The complete description of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// The seed to run with where none is given.
+    /// The seed to use if the command line sets none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed: Option<u64>,
-    /// The broker.
+    /// The brokers and controllers. Defaults to a single node.
     #[serde(default)]
     pub cluster: Cluster,
-    /// Its topics; at least one.
+    /// The topics to create. At least one is required.
     pub topics: Vec<Topic>,
-    /// Who produces and consumes.
+    /// The clients, and how long they run.
     pub workload: Workload,
-    /// Faults at given times.
+    /// Explicitly scheduled faults.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<Fault>,
-    /// More faults, drawn from the seed.
+    /// Additional faults, generated from the seed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chaos: Option<Chaos>,
-    /// What must hold beside the invariants.
+    /// Expectations to check in addition to the invariants.
     #[serde(default)]
     pub expect: Expect,
-    /// The nodes of processes that are no workload of ours ([`crate::app`]); no file names them.
+    /// The node names of an application's processes ([`crate::app`]). Files cannot set this.
     #[serde(skip)]
     pub applications: Vec<String>,
 }
 
-/// A topic.
+/// A topic that is created before the workload starts.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Topic {
-    /// Its name.
+    /// The topic name. The workload uses every listed topic.
     pub name: String,
-    /// How many partitions it has.
+    /// The initial number of partitions.
     pub partitions: i32,
-    /// How many brokers hold each; three if there are as many.
+    /// The replication factor. Defaults to the number of brokers, up to three.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<i16>,
-    /// Its settings, by Kafka's names.
+    /// Topic configuration, with Kafka's keys.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub config: BTreeMap<String, String>,
 }
 
 impl Topic {
-    /// Whether a replica may lead that lacks what was acknowledged.
+    /// Whether unclean leader election is enabled, which can lose acknowledged records.
     #[must_use]
     pub fn may_lose_records(&self) -> bool {
         let allowed = self.config.get("unclean.leader.election.enable");
@@ -78,25 +78,28 @@ impl Topic {
     }
 }
 
-/// What must hold beside the invariants.
+/// Expectations to check in addition to the invariants: the `[expect]` table.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Expect {
-    /// Once the faults are over, everything outstanding ends within this time.
+    /// The timeout for outstanding work after the faults end.
     pub within: Span,
-    /// At least so many records are acknowledged.
+    /// The minimum number of acknowledged records.
     pub acknowledged_min: u64,
-    /// No partition has records waiting for longer than this without acknowledging one.
+    /// The longest time that a partition may have pending records without acknowledging one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outage_max: Option<Span>,
-    /// While the workload lasts, what one node has applied of the metadata all others that run have applied this much later.
+    /// While the workload runs, every running node must apply a metadata record within this time
+    /// after the first node did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metadata_lag_max: Option<Span>,
-    /// Of a hundred bytes that members of groups get, at least so many come from brokers in their rack.
+    /// The minimum percentage of bytes that group members fetch from brokers in their own rack. The
+    /// key is `rack_local_percent_min`.
+    #[serde(rename = "rack_local_percent_min", alias = "nearby_min")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nearby_min: Option<u64>,
-    /// Faults take away what was acknowledged. What the broker tells of is no violation then; passing
-    /// damage off as data is (see `check::damage`).
+    /// The faults destroy acknowledged data. Loss that the broker reports is then not a violation,
+    /// but serving corrupt data as valid still is (see `check::damage`).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub damaged: bool,
 }
@@ -114,73 +117,77 @@ impl Default for Expect {
     }
 }
 
-/// Why a scenario file is refused.
+/// The reason why a scenario file is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum ScenarioError {
-    /// The text is wrong; the message names line, key and what was expected.
+    /// The TOML is invalid. The message names the line, the key and the expected value.
     #[error("{0}")]
     Text(#[from] toml::de::Error),
-    /// There is nothing to produce to.
+    /// The scenario has no topic to produce to.
     #[error("expected at least one [[topics]]")]
     NoTopics,
-    /// There is no such cluster.
+    /// The `[cluster]` table is invalid.
     #[error("[cluster] {0}")]
     Cluster(&'static str),
     /// A fault names a node that the scenario does not have.
     #[error("[[faults]] names node \"{got}\"; expected one of {expected}")]
     NoSuchNode {
-        /// What was named.
+        /// The unknown node name.
         got: String,
-        /// The nodes that there are.
+        /// The valid node names, separated by commas.
         expected: String,
     },
-    /// A fault cannot be as it is described.
+    /// A fault has invalid parameters or an invalid target.
     #[error("[[faults]] at {at:?}, \"{fault}\": {wrong}")]
     Fault {
-        /// When it is to be.
+        /// The fault's start time.
         at: Duration,
-        /// Its kind.
+        /// The fault's kind.
         fault: FaultKind,
-        /// What is wrong, and what was expected.
+        /// The problem and the expected value.
         wrong: String,
     },
-    /// A fault takes away what was acknowledged, and nobody said so.
-    #[error(
-        "the fault \"{0}\" takes away what was acknowledged; expected damaged = true in [expect]"
-    )]
+    /// A fault destroys acknowledged data, but `expect.damaged` is not set.
+    #[error("the fault \"{0}\" destroys acknowledged data; expected damaged = true in [expect]")]
     Damage(FaultKind),
 }
 
 impl Scenario {
-    /// Reads a file's text.
+    /// Parses and validates the contents of a scenario file.
     pub fn from_toml(text: &str) -> Result<Self, ScenarioError> {
         toml::from_str::<Self>(text)?.checked()
     }
 
-    /// What the grammar alone does not say.
+    /// Validates the constraints that deserialization cannot express.
     fn checked(self) -> Result<Self, ScenarioError> {
         if self.topics.is_empty() {
             return Err(ScenarioError::NoTopics);
         }
         self.cluster.check().map_err(ScenarioError::Cluster)?;
-        let alone = self.node_names();
-        let nodes = [alone.clone(), self.cluster.rack_names()].concat();
+        let node_names = self.node_names();
+        let nodes = [node_names.clone(), self.cluster.rack_names()].concat();
         for fault in &self.faults {
-            let no_such = |got: &String, expected: &[String]| ScenarioError::NoSuchNode {
+            let unknown_node = |got: &String, expected: &[String]| ScenarioError::NoSuchNode {
                 got: got.clone(),
                 expected: expected.join(", "),
             };
             if !nodes.contains(&fault.node) {
-                return Err(no_such(&fault.node, &nodes));
+                return Err(unknown_node(&fault.node, &nodes));
             }
-            if let Some(peer) = fault.with.peers.iter().find(|peer| !alone.contains(peer)) {
-                return Err(no_such(peer, &alone));
+            if let Some(peer) = fault
+                .with
+                .peers
+                .iter()
+                .find(|peer| !node_names.contains(peer))
+            {
+                return Err(unknown_node(peer, &node_names));
             }
             self.check_fault(fault)?;
         }
         let chaos = self.chaos.iter().flat_map(|chaos| &chaos.kinds);
         let mut kinds = self.faults.iter().map(|fault| &fault.fault).chain(chaos);
-        // Where others have copies, and take the new disk for another one, nothing is lost with a disk.
+        // With a dynamic quorum a wipe loses no data: other nodes have replicas, and they recognize
+        // the disk as new.
         let is_damage = |kind: &FaultKind| {
             kind.is_damage() && !(self.cluster.dynamic_quorum && *kind == FaultKind::Wipe)
         };
@@ -191,28 +198,29 @@ impl Scenario {
     }
 
     fn check_fault(&self, fault: &Fault) -> Result<(), ScenarioError> {
-        let refused = |wrong| ScenarioError::Fault {
+        let reject = |wrong| ScenarioError::Fault {
             at: fault.at.0,
             fault: fault.fault,
             wrong,
         };
-        fault.with.check(fault.fault).map_err(refused)?;
+        fault.with.check(fault.fault).map_err(reject)?;
         let mut brokers = self.cluster.names();
         brokers.extend(self.cluster.rack_names());
-        if fault.fault.is_brokers() && !brokers.contains(&fault.node) {
+        if fault.fault.is_broker_only() && !brokers.contains(&fault.node) {
             let wrong = format!(
-                "it befalls {}; expected {}: a broker alone can have it",
+                "it targets {} but applies only to brokers; expected {}",
                 fault.node,
                 brokers.join(" or ")
             );
-            return Err(refused(wrong));
+            return Err(reject(wrong));
         }
         let mut cluster = self.cluster.clone();
         cluster.config.extend(fault.with.config.clone());
-        crate::server::check_settings(&cluster.config).map_err(refused)
+        crate::server::check_settings(&cluster.config).map_err(reject)
     }
 
-    /// After how many milliseconds, and from which size on, records of a topic may be deleted.
+    /// The topic's `retention.ms` and `retention.bytes`, if the scenario sets a limit on the topic
+    /// or the broker.
     #[must_use]
     pub fn retention(&self, topic: &Topic) -> (Option<i64>, Option<i64>) {
         let of = |key: &str| {
@@ -223,28 +231,32 @@ impl Scenario {
         (of("retention.ms"), of("retention.bytes"))
     }
 
-    /// Whether nothing fails in it, and logs are synced as they are if nothing is said.
+    /// Whether the scenario has no faults and uses the default flush settings.
     #[must_use]
-    pub fn is_calm(&self) -> bool {
+    pub fn is_fault_free(&self) -> bool {
         let topics = self.topics.iter().flat_map(|topic| topic.config.keys());
         let mut keys = self.cluster.config.keys().chain(topics);
-        let syncs_otherwise =
+        let overrides_flush =
             keys.any(|key| key.contains("flush.interval") || key.starts_with("flush."));
-        self.faults.is_empty() && self.chaos.is_none() && !syncs_otherwise
+        self.faults.is_empty() && self.chaos.is_none() && !overrides_flush
     }
 
-    /// Whether controllers may stop voting for a while: where they come back by themselves, and none of the others loses what it
-    /// knows meanwhile.
+    /// Whether admin clients may remove voters. This requires more than two voters and no fault
+    /// that destroys data. Removed voters rejoin automatically.
     #[must_use]
     pub fn may_lose_voters(&self) -> bool {
-        let drawn = self.chaos.iter().flat_map(|chaos| &chaos.kinds);
-        let mut kinds = self.faults.iter().map(|fault| &fault.fault).chain(drawn);
+        let generated = self.chaos.iter().flat_map(|chaos| &chaos.kinds);
+        let mut kinds = self
+            .faults
+            .iter()
+            .map(|fault| &fault.fault)
+            .chain(generated);
         let members = self.cluster.members();
         let voters = members.iter().filter(|member| member.is_controller);
         voters.count() > 2 && !kinds.any(|kind| kind.is_damage())
     }
 
-    /// The names of its nodes.
+    /// The names of all servers, clients and application nodes, in that order.
     #[must_use]
     pub fn node_names(&self) -> Vec<String> {
         let clients = self.workload.clients();
@@ -264,52 +276,115 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_drawn_scenario_is_the_same_when_written_and_read() {
+    fn generated_scenario_round_trips_through_toml() {
         for seed in 0..50 {
-            let drawn = Scenario::drawn(seed);
-            let text = toml::to_string(&drawn).unwrap();
-            assert_eq!(Scenario::from_toml(&text).unwrap(), drawn, "{text}");
+            let generated = Scenario::generate(seed);
+            let text = toml::to_string(&generated).unwrap();
+            assert_eq!(Scenario::from_toml(&text).unwrap(), generated, "{text}");
         }
     }
 
     #[test]
-    fn a_wrong_file_is_refused_with_line_key_and_what_was_expected() {
-        let refused = |text: &str| Scenario::from_toml(text).unwrap_err().to_string();
+    fn old_keys_are_aliases_of_the_new_keys() {
+        const KEYS: [(&str, &str); 16] = [
+            ("syncs_alone", "disable_syncfs"),
+            ("plain_producers", "non_idempotent_producers"),
+            ("instances", "group_instance_ids"),
+            ("session_readers", "fetch_session_consumers"),
+            ("timers", "list_offsets_clients"),
+            ("hostiles", "malformed_clients"),
+            ("late_max", "timestamp_lag_max"),
+            ("reader_pause_max", "consumer_pause_max"),
+            ("nearby_min", "rack_local_percent_min"),
+            ("lasts", "duration"),
+            ("times", "slowdown"),
+            ("spread", "distribution"),
+            ("cut", "partition"),
+            ("cut-to", "partition-inbound"),
+            ("cut-from", "partition-outbound"),
+            ("late-reads", "delayed-reads"),
+        ];
+        const OLD: &str = "
+            cluster = { syncs_alone = true }
+            topics = [{ name = 't', partitions = 1 }]
+            expect = { nearby_min = 50 }
+            chaos = { kinds = ['cut', 'cut-to', 'cut-from', 'late-reads'], every = '1s' }
+            faults = [
+                { at = '1s', fault = 'slow-disk', lasts = '2s', with = { times = 7 } },
+                { at = '2s', fault = 'slow-network', with = { spread = 'uniform' } },
+            ]
+            [workload]
+            duration = '5s'
+            producers = 1
+            consumers = 1
+            plain_producers = 2
+            instances = 3
+            session_readers = 4
+            timers = 5
+            hostiles = 6
+            late_max = '7s'
+            reader_pause_max = '8s'
+        ";
+        let mut renamed = OLD.to_owned();
+        for (old, new) in KEYS {
+            let before = renamed;
+            renamed = before
+                .replace(&format!(" {old} ="), &format!(" {new} ="))
+                .replace(&format!("'{old}'"), &format!("'{new}'"));
+            assert_ne!(renamed, before, "the test scenario does not use {old}");
+        }
+        let scenario = Scenario::from_toml(OLD).unwrap();
+        assert_eq!(Scenario::from_toml(&renamed).unwrap(), scenario);
+
+        // The shrinker works on the serialized form, which must use only the new keys.
+        let written = scenario.to_toml();
+        let words: Vec<&str> = written.split([' ', '\n', '"']).collect();
+        for (old, new) in KEYS {
+            assert!(
+                words.contains(&new) && !words.contains(&old),
+                "{old}: {written}"
+            );
+        }
+    }
+
+    #[test]
+    fn invalid_file_is_rejected_with_line_key_and_expected_value() {
+        let reject = |text: &str| Scenario::from_toml(text).unwrap_err().to_string();
         let base = "[[topics]]\nname='t'\npartitions=1\n[workload]\nproducers=1\nconsumers=1\n";
-        let message = refused(&format!("{base}duration=\"5s\"\nproducer=2\n"));
+        let message = reject(&format!("{base}duration=\"5s\"\nproducer=2\n"));
         assert!(
             message.contains("line 8") && message.contains("`producer`"),
             "{message}"
         );
-        let message = refused(&format!("{base}duration=\"5 minutes\"\n"));
+        let message = reject(&format!("{base}duration=\"5 minutes\"\n"));
         assert!(
             message.contains("line 7") && message.contains("expected a duration"),
             "{message}"
         );
         for (fault, expected) in [
-            ("kill'\nwith={ppm=5}", "expected nothing"),
+            ("kill'\nwith={ppm=5}", "expected no parameters"),
             (
                 "sync-errors'\nwith={per_10000=20000}",
                 "expected 1 to 10000",
             ),
             ("bandwidth'\nwith={bytes_per_second=0}", "at least 1"),
             ("disk-full'\nnode='producer1'", "expected broker"),
-            ("cut'\nwith={peers=['stranger']}", "\"stranger\""),
+            ("partition'\nwith={peers=['stranger']}", "\"stranger\""),
             ("bit-rot'", "damaged = true"),
             (
                 "reconfigure'\nwith={config={'log.segment.bytes'='many'}}",
                 "log.segment.bytes",
             ),
         ] {
-            let message = refused(&format!(
+            let message = reject(&format!(
                 "{base}duration='5s'\n[[faults]]\nat='1s'\nfault='{fault}\n"
             ));
             assert!(message.contains(expected), "{message}");
         }
-        let fault = "[[faults]]\nat='1s'\nfault='kill'\nnode='nobody'\n";
-        let message = refused(&format!("{base}duration='5s'\n{fault}"));
+        let fault = "[[faults]]\nat='1s'\nfault='kill'\nnode='missing'\n";
+        let message = reject(&format!("{base}duration='5s'\n{fault}"));
         assert!(
-            message.contains("nobody") && message.contains("producer1"),
+            message.contains("missing") && message.contains("producer1"),
             "{message}"
         );
     }

@@ -1,58 +1,62 @@
-//! What a fault may be told beside when, where and how long: how strong it is.
+//! The parameters of a fault: its `with` table.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
 use super::{FaultKind, Span};
-use crate::{net::Spread, random::SimRandom};
+use crate::{net::DelayDistribution, random::SimRandom};
 
-/// How strong a fault is. What is left out has a default; what does not belong to the kind is refused.
+/// Parameters specific to a fault kind. Omitted ones have defaults, and those of other kinds are
+/// rejected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Parameters {
-    /// Of ten thousand operations of the disk, so many fail: `read-errors`, `write-errors`, `sync-errors`.
+    /// Failed disk operations per 10,000, for `read-errors`, `write-errors` and `sync-errors`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub per_10000: Option<u32>,
-    /// How many times as long an operation takes: `slow-disk`.
+    /// The latency multiplier for `slow-disk`. The key is `slowdown`.
+    #[serde(rename = "slowdown", alias = "times")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub times: Option<u32>,
-    /// What is left on the disk: `disk-full`.
+    /// The remaining disk space, for `disk-full`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub free_bytes: Option<u64>,
-    /// How much longer a message takes on average, or a read: `slow-network`, `late-reads`.
+    /// The mean extra latency of a message for `slow-network`, or of a read for `delayed-reads`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency: Option<Span>,
-    /// How that is spread: `slow-network`.
+    /// The latency distribution for `slow-network`. The key is `distribution`.
+    #[serde(rename = "distribution", alias = "spread")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub spread: Option<Spread>,
-    /// What gets through: `bandwidth`.
+    pub spread: Option<DelayDistribution>,
+    /// The limit for `bandwidth`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes_per_second: Option<u64>,
-    /// How far the wall clock is ahead (behind, where it is negative): `clock-skew`, `clock-jump`.
+    /// The wall clock offset for `clock-skew` and `clock-jump`. Negative values set the clock back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ahead_ms: Option<i64>,
-    /// By how many microseconds a second the wall clock is too fast: `clock-drift`.
+    /// The microseconds per second that the wall clock gains, for `clock-drift`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ppm: Option<i64>,
-    /// Only files whose path contains this: `bit-rot`, `misdirected-write`.
+    /// Limits `bit-rot` and `misdirected-write` to files whose path contains this string.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub files: Option<String>,
-    /// How many bits: `bit-rot`.
+    /// The number of bits that `bit-rot` flips.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bits: Option<u32>,
-    /// Only what goes between the node and these: `cut`, `cut-to`, `cut-from`.
+    /// Limits `partition`, `partition-inbound` and `partition-outbound` to traffic with these
+    /// nodes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<String>,
-    /// Whether the broker is unregistered while it is away: `wipe`, in a cluster.
+    /// Whether `wipe` unregisters the broker from the cluster while it is down.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unregisters: bool,
-    /// Settings that are others from then on, by Kafka's names: `reconfigure`.
+    /// The broker configuration that `reconfigure` applies from then on, with Kafka's keys.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub config: BTreeMap<String, String>,
 }
 
-/// What a restart may change under a broker without taking anything from what it promised.
+/// Settings that can change across a restart without weakening the broker's guarantees.
 const SAFE_SETTINGS: &[(&str, &[&str])] = &[
     ("log.segment.bytes", &["1048576", "2097152", "1073741824"]),
     ("log.index.interval.bytes", &["64", "512", "4096"]),
@@ -68,14 +72,14 @@ const SAFE_SETTINGS: &[(&str, &[&str])] = &[
 ];
 
 impl Parameters {
-    /// Which parameters a kind takes.
-    fn taken_by(kind: FaultKind) -> &'static [&'static str] {
+    /// The parameter keys that a fault kind accepts.
+    fn accepted_keys(kind: FaultKind) -> &'static [&'static str] {
         use FaultKind as K;
         match kind {
             K::ReadErrors | K::WriteErrors | K::SyncErrors => &["per_10000"],
-            K::SlowDisk => &["times"],
+            K::SlowDisk => &["slowdown"],
             K::DiskFull => &["free_bytes"],
-            K::SlowNetwork => &["latency", "spread"],
+            K::SlowNetwork => &["latency", "distribution"],
             K::LateReads => &["latency"],
             K::Cut | K::CutTo | K::CutFrom => &["peers"],
             K::Bandwidth => &["bytes_per_second"],
@@ -92,10 +96,10 @@ impl Parameters {
     fn given(&self) -> Vec<&'static str> {
         let all = [
             ("per_10000", self.per_10000.is_some()),
-            ("times", self.times.is_some()),
+            ("slowdown", self.times.is_some()),
             ("free_bytes", self.free_bytes.is_some()),
             ("latency", self.latency.is_some()),
-            ("spread", self.spread.is_some()),
+            ("distribution", self.spread.is_some()),
             ("bytes_per_second", self.bytes_per_second.is_some()),
             ("ahead_ms", self.ahead_ms.is_some()),
             ("ppm", self.ppm.is_some()),
@@ -110,15 +114,21 @@ impl Parameters {
             .collect()
     }
 
-    /// What is wrong with these for a fault of this kind, if anything is.
+    /// Validates the parameters for a fault of this kind.
     pub(super) fn check(&self, kind: FaultKind) -> Result<(), String> {
-        let taken = Self::taken_by(kind);
-        if let Some(wrong) = self.given().into_iter().find(|name| !taken.contains(name)) {
-            let expected = match taken {
-                [] => "nothing".to_owned(),
+        let accepted = Self::accepted_keys(kind);
+        if let Some(key) = self
+            .given()
+            .into_iter()
+            .find(|name| !accepted.contains(name))
+        {
+            let expected = match accepted {
+                [] => "no parameters".to_owned(),
                 names => names.join(", "),
             };
-            return Err(format!("\"{wrong}\" is given; expected {expected}"));
+            return Err(format!(
+                "\"{key}\" does not apply to this fault; expected {expected}"
+            ));
         }
         if self
             .per_10000
@@ -130,8 +140,8 @@ impl Parameters {
             self.bytes_per_second == Some(0) || self.times == Some(0) || self.bits == Some(0);
         if zero {
             return Err(format!(
-                "0 is given; expected {} of at least 1",
-                taken.join(", ")
+                "0 is out of range; expected {} of at least 1",
+                accepted.join(", ")
             ));
         }
         if self.ppm.is_some_and(|ppm| ppm.abs() > 900_000) {
@@ -140,40 +150,49 @@ impl Parameters {
         Ok(())
     }
 
-    /// Drawn ones for a fault of this kind.
-    pub(super) fn drawn(kind: FaultKind, random: &mut SimRandom) -> Self {
+    /// Generates random parameters for a fault of this kind.
+    pub(super) fn random(kind: FaultKind, random: &mut SimRandom) -> Self {
         use FaultKind as K;
-        let mut drawn = Self::default();
+        let mut parameters = Self::default();
         match kind {
             K::ReadErrors | K::WriteErrors | K::SyncErrors => {
-                drawn.per_10000 = Some(random.pick(&[100, 1_000, 5_000, 10_000]));
+                parameters.per_10000 = Some(random.pick(&[100, 1_000, 5_000, 10_000]));
             }
-            K::SlowDisk => drawn.times = Some(random.pick(&[5, 60, 300])),
-            K::DiskFull => drawn.free_bytes = Some(random.pick(&[0, 20_000, 200_000])),
+            K::SlowDisk => parameters.times = Some(random.pick(&[5, 60, 300])),
+            K::DiskFull => parameters.free_bytes = Some(random.pick(&[0, 20_000, 200_000])),
             K::SlowNetwork => {
                 let latency = random.pick(&[5, 50, 400, 1_500]);
-                drawn.latency = Some(Span(Duration::from_millis(latency)));
-                drawn.spread =
-                    Some(random.pick(&[Spread::Constant, Spread::Uniform, Spread::Exponential]));
+                parameters.latency = Some(Span(Duration::from_millis(latency)));
+                parameters.spread = Some(random.pick(&[
+                    DelayDistribution::Constant,
+                    DelayDistribution::Uniform,
+                    DelayDistribution::Exponential,
+                ]));
             }
-            K::Bandwidth => drawn.bytes_per_second = Some(random.pick(&[20_000, 100_000, 500_000])),
+            K::Bandwidth => {
+                parameters.bytes_per_second = Some(random.pick(&[20_000, 100_000, 500_000]))
+            }
             K::ClockSkew | K::ClockJump => {
-                let far = random.pick(&[1, 100, 1_000, 60_000, 1_800_000]);
-                drawn.ahead_ms = Some(if random.chance(1, 2) { far } else { -far });
+                let offset_ms = random.pick(&[1, 100, 1_000, 60_000, 1_800_000]);
+                parameters.ahead_ms = Some(if random.chance(1, 2) {
+                    offset_ms
+                } else {
+                    -offset_ms
+                });
             }
             K::ClockDrift => {
                 let ppm = random.pick(&[50, 1_000, 200_000]);
-                drawn.ppm = Some(if random.chance(1, 2) { ppm } else { -ppm });
+                parameters.ppm = Some(if random.chance(1, 2) { ppm } else { -ppm });
             }
             K::Reconfigure => {
                 for _ in 0..random.within(1..=3) {
                     let (key, values) = random.pick(SAFE_SETTINGS);
                     let value = random.pick(values);
-                    drawn.config.insert(key.to_owned(), value.to_owned());
+                    parameters.config.insert(key.to_owned(), value.to_owned());
                 }
             }
             _ => {}
         }
-        drawn
+        parameters
     }
 }

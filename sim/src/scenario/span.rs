@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 pub struct Span(pub Duration);
 
 impl Span {
-    /// Reads `250ms` or `5s`.
+    /// Parses a whole number of milliseconds or seconds, such as `250ms` or `5s`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let parse = |number: &str, unit: u64| {

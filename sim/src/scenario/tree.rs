@@ -1,24 +1,28 @@
-//! A scenario as a tree of TOML: what shrinking and writing go over without knowing each field.
+//! Path-based access to a TOML tree, so that the shrinker and the serializer need not know each
+//! field.
 
 use std::fmt;
 
 use toml::{Table, Value};
 
-/// One step down the tree.
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::scenario_tree::*;
+
+/// One component of a [`TreePath`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Into a table.
+    /// A key of a table.
     Key(String),
-    /// Into an array.
+    /// An index into an array.
     Index(usize),
 }
 
-/// A place in the tree.
+/// The path from the root of the tree to a value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Place(pub Vec<Step>);
+pub struct TreePath(pub Vec<Step>);
 
-/// The keys alone, with dots between them: `faults.at` for the time of any fault.
-impl fmt::Display for Place {
+/// Prints only the keys, separated by dots: `faults.at` is the start time of any fault.
+impl fmt::Display for TreePath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let keys = self.0.iter().filter_map(|step| match step {
             Step::Key(key) => Some(key.as_str()),
@@ -28,7 +32,7 @@ impl fmt::Display for Place {
     }
 }
 
-impl Place {
+impl TreePath {
     fn child(&self, step: Step) -> Self {
         let mut steps = self.0.clone();
         steps.push(step);
@@ -36,40 +40,40 @@ impl Place {
     }
 }
 
-/// Every place below the root, what is above before what is within.
+/// Returns the paths of all values, parents before their children.
 #[must_use]
-pub fn places(table: &Table) -> Vec<Place> {
-    let mut places = Vec::new();
-    within_table(table, &Place::default(), &mut places);
-    places
+pub fn paths(table: &Table) -> Vec<TreePath> {
+    let mut paths = Vec::new();
+    collect_table(table, &TreePath::default(), &mut paths);
+    paths
 }
 
-fn within_table(table: &Table, at: &Place, places: &mut Vec<Place>) {
+fn collect_table(table: &Table, at: &TreePath, paths: &mut Vec<TreePath>) {
     for (key, value) in table {
-        let place = at.child(Step::Key(key.clone()));
-        places.push(place.clone());
-        within(value, &place, places);
+        let path = at.child(Step::Key(key.clone()));
+        paths.push(path.clone());
+        collect(value, &path, paths);
     }
 }
 
-fn within(value: &Value, at: &Place, places: &mut Vec<Place>) {
+fn collect(value: &Value, at: &TreePath, paths: &mut Vec<TreePath>) {
     match value {
-        Value::Table(table) => within_table(table, at, places),
+        Value::Table(table) => collect_table(table, at, paths),
         Value::Array(array) => {
             for (index, value) in array.iter().enumerate() {
-                let place = at.child(Step::Index(index));
-                places.push(place.clone());
-                within(value, &place, places);
+                let path = at.child(Step::Index(index));
+                paths.push(path.clone());
+                collect(value, &path, paths);
             }
         }
         _ => {}
     }
 }
 
-/// What stands at a place.
+/// Returns the value at `path`, if there is one.
 #[must_use]
-pub fn get<'a>(table: &'a Table, place: &Place) -> Option<&'a Value> {
-    let (first, rest) = place.0.split_first()?;
+pub fn get<'a>(table: &'a Table, path: &TreePath) -> Option<&'a Value> {
+    let (first, rest) = path.0.split_first()?;
     let Step::Key(key) = first else { return None };
     rest.iter()
         .try_fold(table.get(key)?, |value, step| match step {
@@ -78,29 +82,29 @@ pub fn get<'a>(table: &'a Table, place: &Place) -> Option<&'a Value> {
         })
 }
 
-/// Puts a value in the place of another.
-pub fn set(table: &mut Table, place: &Place, value: Value) {
-    if let Some(at) = get_mut(table, &place.0) {
+/// Replaces the value at `path`. Does nothing if the path does not exist.
+pub fn set(table: &mut Table, path: &TreePath, value: Value) {
+    if let Some(at) = get_mut(table, &path.0) {
         *at = value;
     }
 }
 
-/// Takes a value and its key away.
-pub fn remove(table: &mut Table, place: &Place) {
-    let Some((last, above)) = place.0.split_last() else {
+/// Removes the table entry or array element at `path`, if there is one.
+pub fn remove(table: &mut Table, path: &TreePath) {
+    let Some((last, parent)) = path.0.split_last() else {
         return;
     };
-    match (last, above.is_empty()) {
+    match (last, parent.is_empty()) {
         (Step::Key(key), true) => {
             table.remove(key);
         }
         (Step::Key(key), false) => {
-            if let Some(Value::Table(table)) = get_mut(table, above) {
+            if let Some(Value::Table(table)) = get_mut(table, parent) {
                 table.remove(key);
             }
         }
         (Step::Index(index), _) => {
-            if let Some(Value::Array(array)) = get_mut(table, above)
+            if let Some(Value::Array(array)) = get_mut(table, parent)
                 && *index < array.len()
             {
                 array.remove(*index);
@@ -124,16 +128,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_within_an_array_of_tables_is_found_set_and_removed() {
+    fn path_into_array_of_tables_supports_get_set_and_remove() {
         let mut table: Table = "[[a]]\nb = 1\n[[a]]\nb = 2\nc = 3\n".parse().unwrap();
-        let place = places(&table)
+        let path = paths(&table)
             .into_iter()
-            .rfind(|place| place.to_string() == "a.b")
+            .rfind(|path| path.to_string() == "a.b")
             .unwrap();
-        assert_eq!(get(&table, &place), Some(&Value::Integer(2)));
-        set(&mut table, &place, Value::Integer(9));
-        assert_eq!(get(&table, &place), Some(&Value::Integer(9)));
-        remove(&mut table, &place);
+        assert_eq!(get(&table, &path), Some(&Value::Integer(2)));
+        set(&mut table, &path, Value::Integer(9));
+        assert_eq!(get(&table, &path), Some(&Value::Integer(9)));
+        remove(&mut table, &path);
         assert_eq!(table, "[[a]]\nb = 1\n[[a]]\nc = 3\n".parse().unwrap());
     }
 }

@@ -1,4 +1,4 @@
-//! Who produces and consumes in a run.
+//! The `[workload]` table of a scenario.
 
 use std::time::Duration;
 
@@ -7,74 +7,85 @@ use serde::{Deserialize, Serialize};
 
 use super::Span;
 
-/// Who produces and consumes, and for how long.
+/// The clients of a run, and how long they run. Each client has its own node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Workload {
-    /// Idempotent producers, each on a node of its own.
+    /// The number of idempotent producers.
     pub producers: u32,
-    /// Producers without idempotence, with any acks.
+    /// The number of non-idempotent producers, each with random `acks`. The key is
+    /// `non_idempotent_producers`.
     #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(rename = "non_idempotent_producers", alias = "plain_producers")]
     pub plain_producers: u32,
-    /// Readers with partitions of their own that commit for one group, each on a node of its own.
+    /// The number of consumers with manually assigned partitions. They commit offsets for one
+    /// group.
     pub consumers: u32,
-    /// Members of another group, which divides the partitions, each on a node of its own.
+    /// The number of members of a second group, which subscribes and rebalances.
     #[serde(default)]
     pub members: u32,
-    /// How that group divides them.
+    /// The assignment strategy of that group.
     #[serde(default)]
     pub assignor: AssignorKind,
-    /// How many `group.instance.id`s its members have, in turn (KIP-345); with 0 they have none. Where there are fewer than
-    /// members, who is replaced by another of its name ends.
+    /// The number of `group.instance.id` values, assigned round-robin (KIP-345). With 0, members
+    /// are dynamic. If members share an id, a fenced member exits. The key is `group_instance_ids`.
     #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(rename = "group_instance_ids", alias = "instances")]
     pub instances: u32,
-    /// Readers of all partitions through incremental fetch sessions.
+    /// The number of consumers that read all partitions through incremental fetch sessions. The key
+    /// is `fetch_session_consumers`.
     #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(rename = "fetch_session_consumers", alias = "session_readers")]
     pub session_readers: u32,
-    /// Clients that look for offsets by time.
+    /// The number of clients that look up offsets by timestamp. The key is `list_offsets_clients`.
     #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(rename = "list_offsets_clients", alias = "timers")]
     pub timers: u32,
-    /// Administrators: each makes and deletes a topic of its own, again and again, and alters what
-    /// belongs to everybody.
+    /// The number of admin clients. Each repeatedly creates and deletes its own topic, and alters
+    /// the shared topics.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub admins: u32,
-    /// Whether administrators delete records of everybody's topics.
+    /// Whether admin clients delete records from the shared topics.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deletes_records: bool,
-    /// Clients that send garbage, half requests, and come and go.
+    /// The number of clients that send garbage and partial requests, and churn connections. The key
+    /// is `malformed_clients`.
     #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(rename = "malformed_clients", alias = "hostiles")]
     pub hostiles: u32,
-    /// How far a record's time may lie before the clock's.
-    #[serde(default, skip_serializing_if = "is_no_time")]
+    /// The maximum age of a record's timestamp when it is produced. The key is `timestamp_lag_max`.
+    #[serde(default, skip_serializing_if = "is_zero_span")]
+    #[serde(rename = "timestamp_lag_max", alias = "late_max")]
     pub late_max: Span,
-    /// How long readers rest between pages, at most.
-    #[serde(default, skip_serializing_if = "is_no_time")]
+    /// The longest pause of a consumer between fetches. The key is `consumer_pause_max`.
+    #[serde(default, skip_serializing_if = "is_zero_span")]
+    #[serde(rename = "consumer_pause_max", alias = "reader_pause_max")]
     pub reader_pause_max: Span,
-    /// How long they go on, faults included.
+    /// How long the clients run while faults are injected.
     pub duration: Span,
-    /// The largest value of a record.
+    /// The maximum size of a record's filler data.
     #[serde(default = "default_payload")]
     pub payload_bytes_max: u32,
-    /// The longest a producer rests between bursts.
+    /// The longest pause of a producer between bursts.
     #[serde(default = "default_pause")]
     pub pause_max: Span,
 }
 
-/// What the members of a group say of how partitions are divided.
+/// The `partition.assignment.strategy` of the group members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AssignorKind {
-    /// Eager: everything is given up at each rebalance.
+    /// Eager: each rebalance revokes all partitions.
     #[default]
     Range,
-    /// Cooperative: only what moves is given up.
+    /// Cooperative: a rebalance revokes only the partitions that move.
     CooperativeSticky,
-    /// Both, as Kafka's own consumer does by default.
+    /// Both, which is the default of Kafka's Java consumer.
     Both,
 }
 
 impl AssignorKind {
-    /// The client's setting.
+    /// The assignors to configure on the consumer, in order of preference.
     #[must_use]
     pub fn assignors(self) -> Vec<Assignor> {
         match self {
@@ -89,14 +100,14 @@ fn is_zero(count: &u32) -> bool {
     *count == 0
 }
 
-fn is_no_time(span: &Span) -> bool {
+fn is_zero_span(span: &Span) -> bool {
     span.0.is_zero()
 }
 
 impl Workload {
-    /// A workload without anybody.
+    /// A workload without clients.
     #[must_use]
-    pub fn nobody(duration: Span) -> Self {
+    pub fn empty(duration: Span) -> Self {
         Self {
             producers: 0,
             plain_producers: 0,
@@ -117,7 +128,7 @@ impl Workload {
         }
     }
 
-    /// How many there are of each kind of client, by the names of their nodes.
+    /// The node name prefix and count of each kind of client.
     #[must_use]
     pub fn clients(&self) -> [(&'static str, u32); 8] {
         [

@@ -1,41 +1,41 @@
-//! Shrinking: from a scenario that breaks an invariant to the smallest one that still breaks it.
+//! Shrinks a scenario that violates an invariant to the smallest one that still violates it.
 //!
-//! Pure: a [`Shrinker`] gives a batch of candidates in order of preference, is told the first of them
-//! that still breaks the invariant, and gives the next batch. Who runs them may do so in any order and
-//! number at a time; the first in the batch's order counts, so the result is the same. What has been
-//! learnt before an interruption is a matter of the runner, too: given the same verdicts, the same
-//! batches come again.
+//! A [`Shrinker`] performs no I/O. It returns a batch of candidates in order of preference, and the
+//! caller reports the first one that still fails. The caller may run candidates in any order and in
+//! parallel: only the batch order counts, so the result is the same. The same verdicts produce the
+//! same batches, so the caller can resume after an interruption by replaying them.
 //!
-//! First everything is tried with the seed that is known to fail, which is cheap. What this leaves is
-//! tried with a few other seeds: taking a part away moves all later events, and a failure may need
-//! another draw to come back.
+//! Candidates first run with the seed that is known to fail, which is cheap. The remaining ones
+//! then run with a few other seeds, because removing a part shifts all later events and the failure
+//! may need a different seed to reappear.
 
 mod passes;
 
 use crate::scenario::Scenario;
 
-/// Seeds that a candidate is tried with besides the one that is known to fail.
+/// The default number of seeds to try in addition to the known failing seed.
 pub const MORE_SEEDS: u64 = 8;
 
-/// The state of a shrinking.
+/// The state of the search for a minimal failing scenario.
 #[derive(Debug)]
 pub struct Shrinker {
     best: Scenario,
     more_seeds: u64,
-    /// Which pass goes on, how fine, and which of its candidates comes next.
+    /// The current pass, its granularity, and the index of its next candidate.
     pass: usize,
     level: u32,
     cursor: usize,
-    /// Whether this round has found anything smaller, and whether it tries other seeds, too.
+    /// Whether this round has found a smaller scenario.
     found: bool,
-    wide: bool,
+    uses_more_seeds: bool,
     batch: Vec<Scenario>,
-    /// Different candidates in the batch; the rest are the same with other seeds.
+    /// The number of distinct candidates in the batch. The other entries repeat them with other
+    /// seeds.
     width: usize,
 }
 
 impl Shrinker {
-    /// Begins with a scenario that breaks the invariant with this seed.
+    /// Starts from a scenario that violates the invariant with `seed`.
     #[must_use]
     pub fn new(scenario: &Scenario, seed: u64, more_seeds: u64) -> Self {
         let best = Scenario {
@@ -49,26 +49,26 @@ impl Shrinker {
             level: 0,
             cursor: 0,
             found: false,
-            wide: false,
+            uses_more_seeds: false,
             batch: Vec::new(),
             width: 0,
         }
     }
 
-    /// The smallest scenario so far, with its seed.
+    /// The smallest failing scenario so far, with its seed.
     #[must_use]
     pub fn best(&self) -> &Scenario {
         &self.best
     }
 
-    /// What is being tried.
+    /// The name of the current pass, for progress output.
     #[must_use]
     pub fn pass(&self) -> &'static str {
         passes::ALL.get(self.pass).map_or("done", |(name, _)| name)
     }
 
-    /// The next candidates, each with its seed, in order of preference; none when nothing smaller is
-    /// left to try.
+    /// Returns the next candidates with their seeds, in order of preference, or `None` when
+    /// shrinking is complete.
     pub fn candidates(&mut self) -> Option<&[Scenario]> {
         loop {
             let Some((_, pass)) = passes::ALL.get(self.pass) else {
@@ -81,15 +81,15 @@ impl Shrinker {
                 (self.pass, self.level, self.cursor) = (self.pass + 1, 0, 0);
                 continue;
             };
-            let left = smaller.get(self.cursor..).unwrap_or_default();
-            if left.is_empty() {
+            let remaining = smaller.get(self.cursor..).unwrap_or_default();
+            if remaining.is_empty() {
                 (self.level, self.cursor) = (self.level + 1, 0);
                 continue;
             }
-            self.width = left.len();
+            self.width = remaining.len();
             self.batch = self
                 .seeds()
-                .flat_map(|seed| left.iter().map(move |one| (seed, one)))
+                .flat_map(|seed| remaining.iter().map(move |one| (seed, one)))
                 .map(|(seed, one)| Scenario {
                     seed: Some(seed),
                     ..one.clone()
@@ -99,12 +99,13 @@ impl Shrinker {
         }
     }
 
-    /// Takes the place in the batch of the first candidate that breaks the invariant, if any does.
+    /// Reports the index of the batch's first candidate that still violates the invariant, if any.
     pub fn take(&mut self, first: Option<usize>) {
         match first.and_then(|first| self.batch.get(first).map(|best| (first, best))) {
             Some((first, best)) => {
                 self.best = best.clone();
-                // Those before it have just failed; they get another chance in the next round.
+                // Skip the earlier candidates, which did not reproduce the failure. The next round
+                // retries them.
                 self.cursor += first % self.width.max(1);
                 self.found = true;
             }
@@ -114,18 +115,22 @@ impl Shrinker {
 
     fn seeds(&self) -> impl Iterator<Item = u64> + use<> {
         let own = self.best.seed.unwrap_or(1);
-        let more = if self.wide { self.more_seeds } else { 0 };
+        let more = if self.uses_more_seeds {
+            self.more_seeds
+        } else {
+            0
+        };
         std::iter::once(own).chain((1..=more).filter(move |seed| *seed != own))
     }
 
-    /// A round that found something is followed by one as cheap, one that did not by one with more
-    /// seeds, and that by nothing.
+    /// Starts the next round, or returns false if there is none. After progress, the round uses one
+    /// seed. Otherwise it uses more seeds, and shrinking ends if that makes no progress either.
     fn next_round(&mut self) -> bool {
-        let wider = !self.found && !self.wide && self.more_seeds > 0;
-        if !self.found && !wider {
+        let try_more_seeds = !self.found && !self.uses_more_seeds && self.more_seeds > 0;
+        if !self.found && !try_more_seeds {
             return false;
         }
-        self.wide = wider;
+        self.uses_more_seeds = try_more_seeds;
         self.found = false;
         (self.pass, self.level, self.cursor) = (0, 0, 0);
         true
@@ -139,16 +144,17 @@ mod tests {
     use super::*;
     use crate::scenario::FaultKind;
 
-    /// Shrinks with a rule in place of the simulator; gives the result and how many candidates ran.
-    fn shrink(seed: u64, breaks: impl Fn(&Scenario) -> bool) -> (Scenario, usize) {
-        let begun = Scenario::drawn(seed).with_drawn_faults(seed);
-        let mut shrinker = Shrinker::new(&begun, seed, MORE_SEEDS);
-        assert!(breaks(shrinker.best()), "seed {seed} breaks nothing");
+    /// Shrinks with a predicate instead of the simulator. Returns the result and the number of
+    /// candidates tried.
+    fn shrink(seed: u64, fails: impl Fn(&Scenario) -> bool) -> (Scenario, usize) {
+        let initial = Scenario::generate(seed).with_generated_faults(seed);
+        let mut shrinker = Shrinker::new(&initial, seed, MORE_SEEDS);
+        assert!(fails(shrinker.best()), "seed {seed} does not fail");
         let mut tried = BTreeSet::new();
         while let Some(batch) = shrinker.candidates() {
             let first = batch.iter().position(|candidate| {
                 tried.insert(candidate.to_toml());
-                breaks(candidate)
+                fails(candidate)
             });
             shrinker.take(first);
         }
@@ -159,7 +165,7 @@ mod tests {
         scenario.faults.iter().map(|fault| fault.fault).collect()
     }
 
-    /// A seed whose drawn faults hold a power loss of the broker.
+    /// Counts the broker's power losses.
     fn power_losses(scenario: &Scenario) -> usize {
         let faults = scenario.faults.iter();
         faults
@@ -170,16 +176,16 @@ mod tests {
     fn seed_with_power_losses() -> u64 {
         (1..)
             .find(|seed| {
-                let story = Scenario::drawn(*seed).with_drawn_faults(*seed);
-                power_losses(&story) > 2 && story.workload.producers > 1
+                let scenario = Scenario::generate(*seed).with_generated_faults(*seed);
+                power_losses(&scenario) > 2 && scenario.workload.producers > 1
             })
             .unwrap()
     }
 
     #[test]
-    fn one_fault_of_many_is_all_that_stays_of_a_scenario_that_needs_one() {
-        let (small, tried) = shrink(seed_with_power_losses(), |story| {
-            power_losses(story) > 0 && story.workload.producers > 0
+    fn shrinks_to_the_single_required_fault() {
+        let (small, tried) = shrink(seed_with_power_losses(), |scenario| {
+            power_losses(scenario) > 0 && scenario.workload.producers > 0
         });
         assert_eq!(kinds(&small), [FaultKind::PowerLoss]);
         assert_eq!(small.workload.producers, 1);
@@ -191,25 +197,31 @@ mod tests {
     }
 
     #[test]
-    fn two_faults_that_are_needed_together_both_stay() {
-        let (small, _) = shrink(seed_with_power_losses(), |story| power_losses(story) > 1);
+    fn keeps_two_faults_that_are_both_required() {
+        let (small, _) = shrink(seed_with_power_losses(), |scenario| {
+            power_losses(scenario) > 1
+        });
         assert_eq!(kinds(&small), [FaultKind::PowerLoss; 2]);
     }
 
     #[test]
-    fn a_failure_that_needs_another_seed_once_a_part_is_gone_is_still_shrunk() {
+    fn shrinks_further_when_the_failure_needs_another_seed() {
         let seed = seed_with_power_losses();
-        let (small, _) = shrink(seed, |story| {
-            power_losses(story) > 0
-                && (story.workload.producers > 1 || story.seed == Some(5))
-                && story.workload.producers > 0
+        let (small, _) = shrink(seed, |scenario| {
+            power_losses(scenario) > 0
+                && (scenario.workload.producers > 1 || scenario.seed == Some(5))
+                && scenario.workload.producers > 0
         });
         assert_eq!((small.workload.producers, small.seed), (1, Some(5)));
     }
 
     #[test]
     fn the_same_verdicts_give_the_same_candidates_in_the_same_order() {
-        let run = || shrink(seed_with_power_losses(), |story| power_losses(story) > 0);
+        let run = || {
+            shrink(seed_with_power_losses(), |scenario| {
+                power_losses(scenario) > 0
+            })
+        };
         assert_eq!(run(), run());
     }
 }

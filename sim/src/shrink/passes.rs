@@ -1,12 +1,15 @@
-//! The passes of shrinking: each makes smaller scenarios of one, in order of preference.
+//! The shrinking passes. Each derives smaller scenarios from a given one, in order of preference.
 //!
-//! Faults are taken away in ever smaller groups (delta debugging). Everything else is done on the tree
-//! of TOML, without knowing the fields: a key that has a default is dropped, a number or a duration is
-//! lowered, and what a scenario file would be refused for is no candidate. So a new field is shrunk
-//! without a word here; it has one in [`LEAST`] where 1 is not the least that it may be, and in
-//! [`KEPT`] where a lower value is no smaller scenario.
+//! Faults are removed in progressively smaller groups (delta debugging). The other passes edit the
+//! TOML tree without knowing its fields: they drop keys that have a default, and lower numbers and
+//! durations. Invalid results are discarded. The tree comes from [`Scenario::to_table`], so it
+//! never contains key aliases.
 //!
-//! Each candidate has fewer faults, fewer keys or lower numbers than what it was made of, so passes end.
+//! A new field is shrunk automatically. Add it to [`MINIMUMS`] if its minimum is not 1, and to
+//! [`NEVER_LOWERED`] if a lower value does not make the scenario simpler.
+//!
+//! Every candidate has fewer faults, fewer keys or lower numbers than its source, so the passes
+//! terminate.
 
 use std::time::Duration;
 
@@ -14,37 +17,38 @@ use toml::{Table, Value};
 
 use crate::scenario::{
     Fault, Scenario, Span,
-    tree::{self, Place, Step},
+    tree::{self, Step, TreePath},
 };
 
-/// A pass: smaller scenarios at a level of fineness, or none when there is no finer one.
+/// Returns the candidates at a granularity level, or `None` if the pass has no such level.
 type Pass = fn(&Scenario, u32) -> Option<Vec<Scenario>>;
 
-/// All passes, those first that make the runs of the others shorter.
+/// All passes. Those that shorten the run come first, which speeds up the others.
 pub(super) const ALL: [(&str, Pass); 4] = [
     ("faults", faults),
     ("length", length),
     ("settings", settings),
-    ("details of faults", details),
+    ("fault details", details),
 ];
 
-/// The least value of a number or a duration (in milliseconds) at a place; elsewhere it is 1.
-const LEAST: [(&str, i64); 6] = [
+/// The minimum of a number, or of a duration in milliseconds, by path. The default is 1.
+const MINIMUMS: [(&str, i64); 6] = [
     ("workload.producers", 0),
     ("workload.consumers", 0),
     ("workload.members", 0),
     ("workload.duration", 500),
     ("faults.at", 0),
-    ("faults.lasts", 50),
+    ("faults.duration", 50),
 ];
 
-/// What is dropped or left, but never lowered.
-const KEPT: [&str; 3] = ["cluster.disk_bytes", "workload.pause_max", "chaos"];
+/// Keys that may be dropped but are never lowered.
+const NEVER_LOWERED: [&str; 3] = ["cluster.disk_bytes", "workload.pause_max", "chaos"];
 
-/// What is never touched: the seed is the shrinker's, and a fault without its node is another's.
-const UNTOUCHED: [&str; 4] = ["seed", "expect", "faults.node", "faults.fault"];
+/// Keys that are never changed. The shrinker controls the seed, and a fault without its `node`
+/// would target another node.
+const NEVER_CHANGED: [&str; 4] = ["seed", "expect", "faults.node", "faults.fault"];
 
-/// Faults taken away: all, halves, quarters, ..., each alone.
+/// Removes faults: all, then halves, quarters and so on, down to single faults.
 fn faults(scenario: &Scenario, level: u32) -> Option<Vec<Scenario>> {
     let count = scenario.faults.len();
     let size = count.checked_shr(level).filter(|size| *size > 0)?;
@@ -59,23 +63,23 @@ fn faults(scenario: &Scenario, level: u32) -> Option<Vec<Scenario>> {
     Some((0..count).step_by(size).map(without).collect())
 }
 
-/// A shorter run: its end cut off, or its beginning, so that the faults come earlier.
+/// Shortens the run at its end, or at its start by moving the faults earlier.
 fn length(scenario: &Scenario, level: u32) -> Option<Vec<Scenario>> {
     if level > 0 {
         return None;
     }
-    let place = Place(vec![
+    let path = TreePath(vec![
         Step::Key("workload".to_owned()),
         Step::Key("duration".to_owned()),
     ]);
-    let mut smaller = lowered(scenario, &scenario.to_table(), &place);
+    let mut smaller = lowered(scenario, &scenario.to_table(), &path);
     let first = scenario.faults.iter().map(|fault| fault.at.0).min();
     let earlier = [1, 2, 4].map(|part| first.unwrap_or_default() / part);
     smaller.extend(earlier.into_iter().filter_map(|by| shifted(scenario, by)));
     Some(smaller)
 }
 
-/// All faults and the end earlier by about so much.
+/// Moves all faults and the end of the run earlier by `by`, rounded down to 100 ms.
 fn shifted(scenario: &Scenario, by: Duration) -> Option<Scenario> {
     let by = Duration::from_millis(rounded(millis(by), 100) as u64);
     if by.is_zero() {
@@ -93,48 +97,48 @@ fn shifted(scenario: &Scenario, by: Duration) -> Option<Scenario> {
     Some(shifted)
 }
 
-/// Everything but the faults: dropped, or lowered.
+/// Drops or lowers all keys outside the faults.
 fn settings(scenario: &Scenario, level: u32) -> Option<Vec<Scenario>> {
     (level == 0).then(|| edits(scenario, |name| !name.starts_with("faults")))
 }
 
-/// What the faults say of themselves.
+/// Drops or lowers the keys of each fault.
 fn details(scenario: &Scenario, level: u32) -> Option<Vec<Scenario>> {
     (level == 0).then(|| edits(scenario, |name| name.starts_with("faults.")))
 }
 
-fn edits(scenario: &Scenario, wanted: fn(&str) -> bool) -> Vec<Scenario> {
+fn edits(scenario: &Scenario, select: fn(&str) -> bool) -> Vec<Scenario> {
     let table = scenario.to_table();
     let mut smaller = Vec::new();
-    for place in tree::places(&table) {
-        let name = place.to_string();
-        let lies_in = |part: &&str| name == **part || name.starts_with(&format!("{part}."));
-        if !wanted(&name) || UNTOUCHED.iter().any(lies_in) {
+    for path in tree::paths(&table) {
+        let name = path.to_string();
+        let is_under = |part: &&str| name == **part || name.starts_with(&format!("{part}."));
+        if !select(&name) || NEVER_CHANGED.iter().any(is_under) {
             continue;
         }
         smaller.extend(edited(scenario, &table, |table| {
-            tree::remove(table, &place);
+            tree::remove(table, &path);
         }));
-        if !KEPT.iter().any(lies_in) {
-            smaller.extend(lowered(scenario, &table, &place));
+        if !NEVER_LOWERED.iter().any(is_under) {
+            smaller.extend(lowered(scenario, &table, &path));
         }
     }
     smaller
 }
 
-/// Lower values at a place, the lowest first.
-fn lowered(scenario: &Scenario, table: &Table, place: &Place) -> Vec<Scenario> {
-    let name = place.to_string();
-    let known = LEAST.iter().find(|(known, _)| *known == name);
-    let least = known.map_or(1, |(_, least)| *least);
-    let values: Vec<Value> = match tree::get(table, place) {
-        // Of a large number the last few percent are not worth their runs.
-        Some(Value::Integer(value)) => lower(*value, least, (*value / 16).max(1))
+/// Returns candidates with lower values at `path`, lowest first.
+fn lowered(scenario: &Scenario, table: &Table, path: &TreePath) -> Vec<Scenario> {
+    let name = path.to_string();
+    let known = MINIMUMS.iter().find(|(known, _)| *known == name);
+    let minimum = known.map_or(1, |(_, minimum)| *minimum);
+    let values: Vec<Value> = match tree::get(table, path) {
+        // The last few percent of a large number are not worth the extra runs.
+        Some(Value::Integer(value)) => lower(*value, minimum, (*value / 16).max(1))
             .into_iter()
             .map(Value::Integer)
             .collect(),
         Some(Value::String(text)) => match Span::parse(text) {
-            Some(span) => times(millis(span.0), least)
+            Some(span) => shorter_durations(millis(span.0), minimum)
                 .into_iter()
                 .map(|millis| Value::String(format!("{millis}ms")))
                 .collect(),
@@ -144,16 +148,16 @@ fn lowered(scenario: &Scenario, table: &Table, place: &Place) -> Vec<Scenario> {
     };
     let values = values.into_iter();
     values
-        .filter_map(|value| edited(scenario, table, |table| tree::set(table, place, value)))
+        .filter_map(|value| edited(scenario, table, |table| tree::set(table, path, value)))
         .collect()
 }
 
-/// The least value, and from there half of the way up again and again.
-fn lower(value: i64, least: i64, unit: i64) -> Vec<i64> {
+/// Returns the minimum, then values that repeatedly halve the remaining distance to `value`.
+fn lower(value: i64, minimum: i64, unit: i64) -> Vec<i64> {
     let mut lower = Vec::new();
-    let mut step = value - least;
+    let mut step = value - minimum;
     while step >= unit && step > 0 {
-        let candidate = rounded(value - step, unit).max(least);
+        let candidate = rounded(value - step, unit).max(minimum);
         if candidate < value && lower.last() != Some(&candidate) {
             lower.push(candidate);
         }
@@ -162,17 +166,17 @@ fn lower(value: i64, least: i64, unit: i64) -> Vec<i64> {
     lower
 }
 
-/// Lower times: by as much as may be, then down to what is easier to read.
-fn times(millis: i64, least: i64) -> Vec<i64> {
+/// Returns shorter durations: first as short as possible, then rounded down for readability.
+fn shorter_durations(millis: i64, minimum: i64) -> Vec<i64> {
     let unit = if millis > 2000 { 500 } else { 100 };
-    let mut times = lower(millis, least, unit);
+    let mut shorter_durations = lower(millis, minimum, unit);
     for unit in [1000, 500, 100, 50, 10] {
         let round = rounded(millis, unit);
-        if round < millis && round >= least && !times.contains(&round) {
-            times.push(round);
+        if round < millis && round >= minimum && !shorter_durations.contains(&round) {
+            shorter_durations.push(round);
         }
     }
-    times
+    shorter_durations
 }
 
 fn rounded(value: i64, unit: i64) -> i64 {
@@ -183,7 +187,7 @@ fn millis(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// The scenario after an edit of its tree, if it is one, and another.
+/// Applies an edit to the tree. Returns the scenario if it is valid and differs from the original.
 fn edited(scenario: &Scenario, table: &Table, edit: impl FnOnce(&mut Table)) -> Option<Scenario> {
     let mut table = table.clone();
     edit(&mut table);
@@ -195,18 +199,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_lowered_to_the_least_first_and_to_its_neighbour_last() {
+    fn lower_starts_at_the_minimum_and_ends_just_below_the_value() {
         assert_eq!(lower(3, 1, 1), [1, 2]);
         assert_eq!(lower(16, 0, 1), [0, 8, 12, 14, 15]);
         assert!(lower(1, 1, 1).is_empty());
-        assert_eq!(times(4373, 0).first(), Some(&0));
-        assert!(times(4373, 0).contains(&4300) && times(4373, 0).contains(&4000));
+        assert_eq!(shorter_durations(4373, 0).first(), Some(&0));
+        assert!(
+            shorter_durations(4373, 0).contains(&4300)
+                && shorter_durations(4373, 0).contains(&4000)
+        );
     }
 
     #[test]
-    fn every_candidate_is_a_file_that_would_be_taken_and_differs() {
+    fn every_candidate_is_valid_and_differs_from_the_original() {
         for seed in 0..20 {
-            let scenario = Scenario::drawn(seed).with_drawn_faults(seed);
+            let scenario = Scenario::generate(seed).with_generated_faults(seed);
             for (name, pass) in ALL {
                 for candidate in pass(&scenario, 0).unwrap_or_default() {
                     assert_ne!(candidate, scenario, "{name}");
@@ -218,15 +225,15 @@ mod tests {
     }
 
     #[test]
-    fn neither_a_default_nor_the_node_of_a_fault_is_touched() {
+    fn defaults_and_fault_targets_are_not_changed() {
         let scenario = Scenario::from_toml(
             "[[topics]]\nname='t'\npartitions=1\n[workload]\nproducers=1\nconsumers=0\n\
              duration='500ms'\n[[faults]]\nat='0ms'\nfault='kill'\nnode='producer1'\n",
         );
         let scenario = scenario.unwrap();
-        let none = settings(&scenario, 0).unwrap();
-        // Without its producer nothing is left of the workload, and of its fault.
-        assert_eq!(none.len(), 1, "{none:?}");
+        let candidates = settings(&scenario, 0).unwrap();
+        // The only candidate removes the producer, which also removes its fault.
+        assert_eq!(candidates.len(), 1, "{candidates:?}");
         assert_eq!(details(&scenario, 0).unwrap(), []);
     }
 }

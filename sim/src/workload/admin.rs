@@ -1,8 +1,8 @@
-//! An administrator in the middle of the work: topics come, go and come again under the same name,
-//! partitions are added and moved, records deleted, configurations altered, and everything is looked at.
+//! An admin client that runs during the workload. It creates, deletes and recreates topics, adds
+//! and reassigns partitions, deletes records, alters configurations and describes the cluster.
 //!
-//! A topic that was deleted and made anew is another topic: its records say which, so that one of the
-//! old topic that shows in the new one is a changed record (KAFKA-12257).
+//! A recreated topic is a different topic. Each record identifies its topic's incarnation, so a
+//! record of the old topic that appears in the new one is reported as corrupt (KAFKA-12257).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,73 +29,75 @@ use crate::{
     random::SimRandom,
 };
 
-/// The topic with what groups have committed, and its partitions in the simulated brokers.
-const COMMITS: &str = "__consumer_offsets";
-const COMMIT_PARTITIONS: [i32; 3] = [0, 1, 2];
-/// In place of the offset before which records are deleted: the end of what is settled (KIP-107).
-const ALL: i64 = -1;
+/// The offsets topic. `OFFSETS_PARTITIONS` lists its partitions in simulated clusters.
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
+const OFFSETS_PARTITIONS: [i32; 3] = [0, 1, 2];
+/// The DeleteRecords offset that stands for the high watermark (KIP-107).
+const HIGH_WATERMARK: i64 = -1;
 
-/// What an administrator is told.
+/// The configuration of an admin client.
 #[derive(Clone, Debug)]
 pub struct AdminPlan {
-    /// Its number; each life of a node has one of its own.
+    /// Identifies the client in events. It changes with every restart of the node.
     pub number: u32,
-    /// Its bursts are producers with numbers from here on.
+    /// The first producer number. Each burst of records uses a new one.
     pub producers_from: u32,
-    /// Its node's name, of which its own topic has its name.
+    /// The node name, from which the name of the client's own topic is derived.
     pub name: String,
-    /// Where the broker is.
+    /// Comma-separated broker addresses.
     pub bootstrap: String,
-    /// The partitions of everybody's topics.
+    /// The partitions of the shared topics.
     pub partitions: Vec<TopicPartition>,
-    /// Whether records of everybody's topics may be deleted.
+    /// Whether the client may delete records from the shared topics.
     pub deletes_records: bool,
-    /// How many brokers hold its own topic.
+    /// The replication factor of the client's own topic.
     pub replicas: i16,
-    /// Whether controllers may stop voting for a while.
+    /// Whether the client may remove voters from the quorum.
     pub removes_voters: bool,
-    /// Whether they are configured, and have to be moved into the metadata log before.
+    /// Whether the quorum is static, so that `kraft.version` must be upgraded before a voter can be
+    /// removed.
     pub writes_voters_down: bool,
 }
 
-/// The topics of administrators' own that are there, as far as that is known. Clones are the same.
+/// The known state of the topics that admin clients create for themselves. Clones share the same
+/// state.
 #[derive(Clone, Debug, Default)]
 pub struct OwnTopics {
-    topics: Arc<Mutex<BTreeMap<String, Own>>>,
+    topics: Arc<Mutex<BTreeMap<String, OwnTopic>>>,
 }
 
-/// An administrator's own topic: it outlives the administrator's process.
+/// The state of one admin client's topic. It outlives the client's process.
 #[derive(Clone, Debug, Default)]
-struct Own {
-    /// The number of the newest.
+struct OwnTopic {
+    /// The number of times that the topic has been created.
     incarnation: u32,
-    /// Whether it is being deleted.
-    leaves: bool,
-    /// Producers so far: each burst is one.
+    /// Whether the topic is being deleted.
+    is_deleting: bool,
+    /// The number of bursts so far. Each uses a new producer.
     bursts: u32,
-    /// The id of the newest, if that is there for certain, and those of all before it.
+    /// The current topic id, if the topic is known to exist.
     id: Option<Uuid>,
-    gone: BTreeSet<Uuid>,
+    deleted_ids: BTreeSet<Uuid>,
 }
 
 impl OwnTopics {
-    /// The partitions that are there for certain.
+    /// The partitions that are known to exist.
     #[must_use]
     pub fn partitions(&self) -> Vec<TopicPartition> {
         let topics = self.topics.lock().unwrap_or_else(PoisonError::into_inner);
-        let there = topics
+        let existing = topics
             .iter()
-            .filter(|(_, own)| own.id.is_some() && !own.leaves);
-        there
+            .filter(|(_, own)| own.id.is_some() && !own.is_deleting);
+        existing
             .map(|(name, own)| partition(name, own.incarnation))
             .collect()
     }
 
-    fn of(&self, name: &str) -> Own {
+    fn of(&self, name: &str) -> OwnTopic {
         self.with(name, |own| own.clone())
     }
 
-    fn with<T>(&self, name: &str, act: impl FnOnce(&mut Own) -> T) -> T {
+    fn with<T>(&self, name: &str, act: impl FnOnce(&mut OwnTopic) -> T) -> T {
         let mut topics = self.topics.lock().unwrap_or_else(PoisonError::into_inner);
         act(topics.entry(name.to_owned()).or_default())
     }
@@ -108,7 +110,7 @@ fn partition(name: &str, incarnation: u32) -> TopicPartition {
     }
 }
 
-/// Administers until told to stop.
+/// Performs random admin operations until `stop` is set.
 pub async fn administer(
     io: SimIo,
     recorder: Recorder,
@@ -133,8 +135,8 @@ pub async fn administer(
     };
     while !*stop.borrow() {
         administrator.act(&mut random).await;
-        let rest = random.micros(10_000..=1_500_000);
-        administrator.io.sleep(rest).await;
+        let pause = random.micros(10_000..=1_500_000);
+        administrator.io.sleep(pause).await;
     }
 }
 
@@ -152,26 +154,26 @@ struct Administrator {
 impl Administrator {
     async fn act(&mut self, random: &mut SimRandom) {
         if self.plan.replicas > 1 && random.chance(1, 8) {
-            return self.move_partition(random).await;
+            return self.reassign_partition(random).await;
         }
         match random.within(0..=9) {
-            0..=3 => self.live_with_own_topic(random).await,
+            0..=3 => self.step_own_topic(random).await,
             4 | 5 if self.plan.deletes_records => self.delete_records(random).await,
             4..=6 => self.alter_config(random).await,
             7 => self.add_partition().await,
-            _ => self.look_round(random).await,
+            _ => self.describe_and_change_cluster(random).await,
         }
     }
 
-    /// The next step in the life of its own topic.
-    async fn live_with_own_topic(&mut self, random: &mut SimRandom) {
+    /// Creates, writes, reads or deletes the client's own topic, depending on its state.
+    async fn step_own_topic(&mut self, random: &mut SimRandom) {
         let own = self.own.of(&self.own_name);
-        if own.leaves {
+        if own.is_deleting {
             self.delete_own(own).await;
         } else if own.id.is_none() {
             self.create_own(random).await;
         } else if random.chance(1, 3) {
-            self.own.with(&self.own_name, |own| own.leaves = true);
+            self.own.with(&self.own_name, |own| own.is_deleting = true);
         } else if random.chance(1, 2) {
             self.write_own(own.incarnation, random).await;
         } else {
@@ -181,12 +183,13 @@ impl Administrator {
 
     async fn create_own(&mut self, random: &mut SimRandom) {
         let segment = (random.within(6..=60) * 1024).to_string();
-        let wanted = NewTopic::new(self.own_name.as_str(), 1, self.plan.replicas)
+        let request = NewTopic::new(self.own_name.as_str(), 1, self.plan.replicas)
             .config("internal.segment.bytes", segment.as_str());
-        let id = match self.admin.create_topic(wanted).await {
+        let id = match self.admin.create_topic(request).await {
             Ok(created) => Some(created.id),
-            // A request without an answer made it; it has no records yet in either case.
-            Err(error) if is(&error, ErrorCode::TopicAlreadyExists) => self.find_own().await,
+            // An earlier request created the topic but its response was lost. The topic is still
+            // empty.
+            Err(error) if has_code(&error, ErrorCode::TopicAlreadyExists) => self.find_own().await,
             Err(_) => None,
         };
         if id.is_some() {
@@ -197,32 +200,33 @@ impl Administrator {
         }
     }
 
-    /// The id of the topic that is there now. A controller that has been replaced without hearing of it, and a broker that
-    /// lags behind, still tell of the one before, as Kafka's do.
+    /// The id of the current topic. A deposed controller or a lagging broker may still return the
+    /// previous topic, as in Kafka.
     async fn find_own(&self) -> Option<Uuid> {
-        let gone = self.own.of(&self.own_name).gone;
+        let deleted_ids = self.own.of(&self.own_name).deleted_ids;
         let topic = self.admin.describe_topic(self.own_name.as_str()).await;
         let id = topic.ok()?.id;
-        (!gone.contains(&id)).then_some(id)
+        (!deleted_ids.contains(&id)).then_some(id)
     }
 
-    /// By its id: a request that comes late must not befall the next topic of that name.
-    async fn delete_own(&mut self, own: Own) {
+    /// Deletes by topic id, so that a delayed request cannot delete the next topic with the same
+    /// name.
+    async fn delete_own(&mut self, own: OwnTopic) {
         let Some(id) = own.id else { return };
         let deleted = self.raw.delete_topic(id).await;
         if deleted.is_ok_and(|code| matches!(code, ErrorCode::None | ErrorCode::UnknownTopicId)) {
             self.own.with(&self.own_name, |now| {
                 if now.incarnation == own.incarnation {
-                    (now.id, now.leaves) = (None, false);
-                    now.gone.insert(id);
+                    (now.id, now.is_deleting) = (None, false);
+                    now.deleted_ids.insert(id);
                 }
             });
         }
     }
 
-    /// Whether all brokers know of the newest topic of the name. One of several that lags behind takes writes for the one
-    /// before and shows its records, as Kafka's do.
-    async fn all_know_own(&self) -> bool {
+    /// Whether all brokers know the current topic id. A lagging broker would accept writes for the
+    /// previous topic and serve its records, as in Kafka.
+    async fn all_brokers_know_own_topic(&self) -> bool {
         let brokers: Vec<_> = self.plan.bootstrap.split(',').collect();
         if brokers.len() == 1 {
             return true;
@@ -239,7 +243,7 @@ impl Administrator {
     }
 
     async fn write_own(&mut self, incarnation: u32, random: &mut SimRandom) {
-        if !self.all_know_own().await {
+        if !self.all_brokers_know_own_topic().await {
             return;
         }
         let bursts = self.own.with(&self.own_name, |own| {
@@ -262,7 +266,7 @@ impl Administrator {
     }
 
     async fn read_own(&mut self, incarnation: u32) {
-        if !self.all_know_own().await {
+        if !self.all_brokers_know_own_topic().await {
             return;
         }
         let partition = partition(&self.own_name, incarnation);
@@ -289,23 +293,24 @@ impl Administrator {
     }
 
     async fn delete_records(&mut self, random: &mut SimRandom) {
-        let partition = self.some_partition(random);
+        let partition = self.random_partition(random);
         let start = self.raw.list_offset(&partition, EARLIEST).await;
         let end = self.raw.list_offset(&partition, LATEST).await;
         let (Ok((start, _)), Ok((end, _))) = (start, end) else {
             return;
         };
-        let room = u64::try_from(end - start).unwrap_or(0);
-        let before = start + random.within(0..=room).cast_signed();
+        let record_count = u64::try_from(end - start).unwrap_or(0);
+        let before = start + random.within(0..=record_count).cast_signed();
         let (all, known_end) = (random.chance(1, 6), self.raw.has_one_broker());
         self.work(Work::DeletionAsked {
             partition: partition.clone(),
             before: if all { i64::MAX } else { before },
         });
-        let asked = ClientPartition::new(partition.name(), partition.partition);
-        let wanted = BTreeMap::from([(asked.clone(), if all { ALL } else { before })]);
-        if let Some(Ok(log_start)) = self.admin.delete_records(&wanted).await.get(&asked) {
-            // All that there was is gone. A leader that has just begun may not know that it is settled.
+        let target = ClientPartition::new(partition.name(), partition.partition);
+        let request = BTreeMap::from([(target.clone(), if all { HIGH_WATERMARK } else { before })]);
+        if let Some(Ok(log_start)) = self.admin.delete_records(&request).await.get(&target) {
+            // Deleting up to the high watermark must cover the end offset seen before. This holds
+            // only for a single broker, because a new leader's high watermark may lag.
             let least = if all && known_end { end } else { 0 };
             let log_start = least.max(*log_start);
             self.work(Work::Deleted {
@@ -316,7 +321,7 @@ impl Administrator {
     }
 
     async fn alter_config(&mut self, random: &mut SimRandom) {
-        let topic = self.some_partition(random).name().to_owned();
+        let topic = self.random_partition(random).name().to_owned();
         let (key, values) = random.pick(&[
             (
                 "compression.type",
@@ -328,14 +333,14 @@ impl Administrator {
             ("message.timestamp.type", &["CreateTime", "LogAppendTime"]),
             ("max.message.bytes", &["2000", "20000", "1048588"]),
         ]);
-        // Without its limit a segment would never be full, and retention would stand still.
-        let may_go = key != "internal.segment.bytes";
-        let alteration = match may_go && random.chance(1, 4) {
+        // Without a size limit a segment would never roll, and retention would stall.
+        let may_delete = key != "internal.segment.bytes";
+        let alteration = match may_delete && random.chance(1, 4) {
             true => ConfigAlteration::delete(key),
             false => ConfigAlteration::set(key, random.pick(values)),
         };
         let resource = ConfigResource::topic(topic.as_str());
-        // What cannot be altered now is another time.
+        // Ignore errors, because a later step tries again.
         let _ = self
             .admin
             .alter_configs(&resource, &[alteration], random.chance(1, 5))
@@ -357,9 +362,10 @@ impl Administrator {
         }
     }
 
-    /// Has other brokers hold a partition, as many as now, or takes a move back that is under way.
-    async fn move_partition(&mut self, random: &mut SimRandom) {
-        let partition = self.partition_to_move(random);
+    /// Reassigns a partition to random brokers with the same replication factor, or cancels its
+    /// reassignment.
+    async fn reassign_partition(&mut self, random: &mut SimRandom) {
+        let partition = self.partition_to_reassign(random);
         let name = ClientPartition::new(partition.name(), partition.partition);
         let Ok(topic) = self.admin.describe_topic(partition.name()).await else {
             return;
@@ -376,38 +382,39 @@ impl Administrator {
             replicas.push(brokers.swap_remove(random.index(brokers.len())));
         }
         if replicas.len() < count {
-            // Brokers have just begun to register: there would be fewer copies from now on.
+            // Too few brokers have registered so far. The reassignment would reduce the replication
+            // factor.
             return;
         }
-        let is_taken_back = random.chance(1, 4);
-        let to = (!is_taken_back).then_some(replicas);
-        // What cannot be moved now is another time.
+        let cancels = random.chance(1, 4);
+        let to = (!cancels).then_some(replicas);
+        // Ignore errors, because a later step tries again.
         let _ = self.admin.reassign_partitions(&[(name, to)].into()).await;
     }
 
-    /// Takes some controller out of the voters, the leader as well as another. It joins them again by itself (KIP-853).
-    async fn remove_a_voter(&mut self, mut random: SimRandom) {
+    /// Removes a random voter, possibly the leader. It rejoins automatically (KIP-853).
+    async fn remove_random_voter(&mut self, mut random: SimRandom) {
         let Ok(quorum) = self.admin.describe_quorum().await else {
             return;
         };
-        // One of two that is gone for good would leave nobody who decides.
+        // With two voters, the permanent loss of one would leave no majority.
         if quorum.voters.len() > 2 {
             let voter = &quorum.voters[random.index(quorum.voters.len())];
-            // What cannot be changed now is another time.
+            // Ignore errors, because a later step tries again.
             let _ = self.raw.remove_voter(voter).await;
         }
     }
 
-    async fn look_round(&mut self, random: &mut SimRandom) {
+    async fn describe_and_change_cluster(&mut self, random: &mut SimRandom) {
         let mut voters = random.branch("voters");
         if self.plan.removes_voters && voters.chance(1, 2) {
-            // Some quorums stay as they are configured.
+            // Upgrade only sometimes, so that some quorums stay static.
             if self.plan.writes_voters_down && voters.chance(1, 4) {
-                let _ = self.raw.write_voters_down().await;
+                let _ = self.raw.upgrade_kraft_version().await;
             }
-            self.remove_a_voter(voters).await;
+            self.remove_random_voter(voters).await;
         }
-        // Only that it is answered counts, and even that not while there is trouble.
+        // These requests only exercise the handlers. They may fail while faults are active.
         let _ = self.admin.list_topics().await;
         let _ = self.admin.describe_cluster().await;
         let _ = self.admin.list_groups().await;
@@ -418,38 +425,40 @@ impl Administrator {
             .await;
     }
 
-    /// Looks at the first broker's log directories. If it has several, some partition is to lie in some of them.
+    /// If the first broker has several log directories, moves a random replica to a random one.
     async fn move_between_directories(&self, random: &mut SimRandom) {
-        let Ok(answers) = self.admin.describe_log_dirs(&[1]).await else {
+        let Ok(responses) = self.admin.describe_log_dirs(&[1]).await else {
             return;
         };
-        let dirs: Vec<_> = answers.into_values().flatten().flatten().collect();
+        let dirs: Vec<_> = responses.into_values().flatten().flatten().collect();
         let partitions: Vec<_> = dirs.iter().flat_map(|dir| dir.replicas.keys()).collect();
         if dirs.len() < 2 || partitions.is_empty() {
             return;
         }
-        let wanted = [partitions[random.index(partitions.len())].clone()];
+        let request = [partitions[random.index(partitions.len())].clone()];
         let path = &dirs[random.index(dirs.len())].path;
-        // What cannot be moved now is another time.
-        let _ = self.admin.alter_replica_log_dirs(1, path, &wanted).await;
+        // Ignore errors, because a later step tries again.
+        let _ = self.admin.alter_replica_log_dirs(1, path, &request).await;
     }
 
-    /// Where not all brokers hold what groups have committed, every second time a partition of that: its coordinator moves along.
-    fn partition_to_move(&self, random: &mut SimRandom) -> TopicPartition {
+    /// Picks a partition to reassign. If there are spare brokers, half of the picks are offsets
+    /// topic partitions, which moves a group coordinator.
+    fn partition_to_reassign(&self, random: &mut SimRandom) -> TopicPartition {
         let mut own = random.branch("moves of commits");
-        let partition = self.some_partition(random);
+        let partition = self.random_partition(random);
         let brokers = self.plan.bootstrap.split(',').count();
-        let has_others = usize::try_from(self.plan.replicas).is_ok_and(|held| held < brokers);
+        let has_others =
+            usize::try_from(self.plan.replicas).is_ok_and(|replicas| replicas < brokers);
         match has_others && own.chance(1, 2) {
             true => TopicPartition {
-                topic: COMMITS.into(),
-                partition: own.pick(&COMMIT_PARTITIONS),
+                topic: OFFSETS_TOPIC.into(),
+                partition: own.pick(&OFFSETS_PARTITIONS),
             },
             false => partition,
         }
     }
 
-    fn some_partition(&self, random: &mut SimRandom) -> TopicPartition {
+    fn random_partition(&self, random: &mut SimRandom) -> TopicPartition {
         self.plan.partitions[random.index(self.plan.partitions.len())].clone()
     }
 
@@ -458,6 +467,6 @@ impl Administrator {
     }
 }
 
-fn is(error: &AdminError, code: ErrorCode) -> bool {
+fn has_code(error: &AdminError, code: ErrorCode) -> bool {
     matches!(error, AdminError::Broker(broker) if broker.code == code)
 }

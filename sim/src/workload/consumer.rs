@@ -1,9 +1,9 @@
-//! A reader of partitions of its own that commits what it has read for a group.
+//! A consumer with manually assigned partitions that commits offsets for a group.
 //!
-//! It reads with the raw client and commits as an admin does, so it sees what the broker shows and
-//! nothing that a client's own retries could hide. It begins where the group's commit is, so a
-//! commit that went back or was lost is met while the run goes on; or, without committing, at the
-//! log's start or its end. Some are slow, so that segments are deleted under them.
+//! It fetches with the raw client and commits through the admin API, so client retries cannot hide
+//! broker behavior. It starts at the group's committed offset, which exposes lost or regressed
+//! commits during the run. Alternatively it starts at the log's start or end and does not commit.
+//! Some consumers are slow, so that retention deletes segments they are reading.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use ottla_wire::ErrorCode;
 use tokio::sync::watch;
 
 use super::{
-    producer::impatient,
+    producer::short_timeouts,
     raw::{EARLIEST, LATEST, RawClient, RawError},
 };
 use crate::{
@@ -22,71 +22,72 @@ use crate::{
     random::SimRandom,
 };
 
-/// What a consumer is told.
+/// The configuration of a manually assigned consumer.
 #[derive(Clone, Debug)]
 pub struct ConsumerPlan {
-    /// Its number; each life of a node has one of its own.
+    /// Identifies the consumer in events. It changes with every restart of the node.
     pub number: u32,
-    /// Its group.
+    /// The group for which it commits offsets.
     pub group: Arc<str>,
-    /// Where the broker is.
+    /// Comma-separated broker addresses.
     pub bootstrap: String,
-    /// What it reads.
+    /// The assigned partitions.
     pub partitions: Vec<TopicPartition>,
-    /// Where it begins.
+    /// The initial position in each partition.
     pub start: Start,
-    /// How long it rests between pages, at most.
+    /// The longest pause between rounds of fetches.
     pub pause_max: Duration,
 }
 
-/// Where a reader begins.
+/// A consumer's initial position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// Behind what its group has committed; it commits too.
+    /// The group's committed offset. Only these consumers commit.
     Committed,
-    /// At the log's start.
+    /// The log start offset.
     Earliest,
-    /// At the log's end.
+    /// The latest offset.
     Latest,
 }
 
-/// In place of an offset that was found without the note that it was committed with: nobody has committed that.
-const NOT_AS_NOTED: i64 = -2;
+/// Replaces a fetched offset whose metadata does not match it. No client commits this value, so the
+/// checker reports it.
+const METADATA_MISMATCH: i64 = -2;
 
-/// What is committed, and a note that says the same.
-pub(super) fn noted(offset: i64) -> OffsetAndMetadata {
+/// An offset to commit, with metadata that repeats the offset.
+pub(super) fn with_offset_metadata(offset: i64) -> OffsetAndMetadata {
     OffsetAndMetadata {
         metadata: offset.to_string(),
         ..OffsetAndMetadata::new(offset)
     }
 }
 
-/// An admin that notices a fault within virtual seconds; `None` where the address is wrong.
+/// Creates an admin client with short timeouts. Returns `None` if the address is invalid.
 #[must_use]
 pub fn admin(io: SimIo, bootstrap: &str) -> Option<Admin<SimIo>> {
-    let client = Client::new(io, [bootstrap], impatient("admin")).ok()?;
+    let client = Client::new(io, [bootstrap], short_timeouts("admin")).ok()?;
     Some(Admin::with_client(client))
 }
 
-/// The offset that a group has committed for a partition; -1 for none.
+/// Fetches a group's committed offset for a partition, or -1 if there is none.
 pub async fn committed(
     admin: &Admin<SimIo>,
     group: &str,
     partition: &TopicPartition,
 ) -> Result<i64, String> {
-    let wanted = client_partition(partition);
+    let target = client_partition(partition);
     let found = admin
-        .list_group_offsets(group, Some(std::slice::from_ref(&wanted)))
+        .list_group_offsets(group, Some(std::slice::from_ref(&target)))
         .await;
     let found = found.map_err(|error| error.to_string())?;
-    Ok(match found.get(&wanted) {
+    Ok(match found.get(&target) {
         None => -1,
-        Some(committed) if *committed == noted(committed.offset) => committed.offset,
-        Some(_) => NOT_AS_NOTED,
+        Some(committed) if *committed == with_offset_metadata(committed.offset) => committed.offset,
+        Some(_) => METADATA_MISMATCH,
     })
 }
 
-/// Reads and commits until told to stop.
+/// Consumes and commits until `stop` is set.
 pub async fn consume(
     io: SimIo,
     recorder: Recorder,
@@ -95,14 +96,15 @@ pub async fn consume(
     mut stop: watch::Receiver<bool>,
 ) {
     if plan.partitions.is_empty() {
-        // More readers than partitions. The sender lives as long as the stage.
+        // There are more consumers than partitions. The harness owns the sender, so the wait cannot
+        // fail.
         let _ = stop.wait_for(|stop| *stop).await;
         return;
     }
     let Some(admin) = admin(io.clone(), &plan.bootstrap) else {
         return;
     };
-    let mut reader = Reader {
+    let mut consumer = AssignedConsumer {
         raw: RawClient::new(io.clone(), plan.bootstrap.clone()),
         admin,
         recorder,
@@ -112,19 +114,23 @@ pub async fn consume(
         plan,
     };
     while !*stop.borrow() {
-        for partition in reader.plan.partitions.clone() {
-            if reader.turn(&partition, &mut random).await.is_err() {
-                reader.io.sleep(random.micros(10_000..=200_000)).await;
+        for partition in consumer.plan.partitions.clone() {
+            if consumer
+                .poll_partition(&partition, &mut random)
+                .await
+                .is_err()
+            {
+                consumer.io.sleep(random.micros(10_000..=200_000)).await;
             }
         }
-        let pause = u64::try_from(reader.plan.pause_max.as_micros()).unwrap_or(0);
+        let pause = u64::try_from(consumer.plan.pause_max.as_micros()).unwrap_or(0);
         if pause > 0 {
-            reader.io.sleep(random.micros(0..=pause)).await;
+            consumer.io.sleep(random.micros(0..=pause)).await;
         }
     }
 }
 
-struct Reader {
+struct AssignedConsumer {
     io: SimIo,
     raw: RawClient,
     admin: Admin<SimIo>,
@@ -134,9 +140,9 @@ struct Reader {
     commits: u64,
 }
 
-impl Reader {
-    /// Finds a partition's position, or reads a page from there on.
-    async fn turn(
+impl AssignedConsumer {
+    /// Initializes the partition's position, or fetches once from it.
+    async fn poll_partition(
         &mut self,
         partition: &TopicPartition,
         random: &mut SimRandom,
@@ -154,8 +160,8 @@ impl Reader {
             }
             Err(error) => return Err(error.to_string()),
         };
-        if let Some(told) = page.told(partition, position) {
-            self.work(told);
+        if let Some(event) = page.unrequested_batch_event(partition, position) {
+            self.work(event);
         }
         for fetched in page.records {
             self.work(Work::Read {
@@ -208,8 +214,10 @@ impl Reader {
         self.positions.insert(partition.clone(), offset);
     }
 
-    /// What it would read was deleted, so it goes on at the log's start. It has read all before its
-    /// position, so that lies behind the end only if that went back, which is not to be covered up.
+    /// Resets the position to the log start offset if the records were deleted.
+    ///
+    /// The consumer has read everything before its position. The position can therefore exceed the
+    /// log end only if the log was truncated, and a reset must not hide that.
     async fn out_of_range(
         &mut self,
         partition: &TopicPartition,
@@ -218,7 +226,7 @@ impl Reader {
         let start = self.raw.list_offset(partition, EARLIEST).await;
         let (start, _) = start.map_err(|error| error.to_string())?;
         if start <= position {
-            return Err("out of range where it is not".to_owned());
+            return Err("OFFSET_OUT_OF_RANGE for an offset that was not deleted".to_owned());
         }
         self.position(partition, start);
         Ok(())
@@ -234,14 +242,14 @@ impl Reader {
             partition: partition.clone(),
             offset,
         });
-        let wanted = client_partition(partition);
-        let offsets = BTreeMap::from([(wanted.clone(), noted(offset))]);
+        let target = client_partition(partition);
+        let offsets = BTreeMap::from([(target.clone(), with_offset_metadata(offset))]);
         let group = &*self.plan.group;
         let error = match self.admin.alter_group_offsets(group, &offsets).await {
-            Ok(answers) => match answers.get(&wanted) {
+            Ok(results) => match results.get(&target) {
                 Some(Ok(())) => None,
                 Some(Err(error)) => Some(error.to_string()),
-                None => Some("no answer for the partition".to_owned()),
+                None => Some("the response omits the partition".to_owned()),
             },
             Err(error) => Some(error.to_string()),
         };

@@ -1,8 +1,8 @@
-//! A member of a consumer group, on the client that people use: it subscribes, reads what it is
-//! given, commits, sometimes stalls and sometimes leaves and comes back.
+//! A consumer group member that uses the production client. It subscribes, polls and commits, and
+//! sometimes stalls or leaves and rejoins.
 //!
-//! What it was handed and what it holds is told right after the poll that said so, with nothing
-//! awaited in between: a member that is killed has told all it knew.
+//! The member records its records and assignment directly after each poll, with no await in
+//! between. A killed member has therefore recorded everything it saw.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,59 +20,67 @@ use ottla_client::{
 use ottla_io::Clock;
 use tokio::sync::watch;
 
-use super::{consumer::noted, echo::Echo, payload, producer::impatient, raw::OldCommit};
+use super::{
+    consumer::with_offset_metadata, delayed_commits::DelayedCommits, payload,
+    producer::short_timeouts, raw::OldCommit,
+};
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::workload_member::*;
 use crate::{
     event::{Contents, NodeId, Recorder, TopicPartition, Work},
     io::SimIo,
     random::SimRandom,
 };
 
-/// Without a heartbeat for this long the coordinator gives a member up.
+/// The members' `session.timeout.ms`: the coordinator removes a member that sends no heartbeat for
+/// this long.
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
-/// A member that does not poll for this long leaves; a rebalance waits this long for members.
+/// `max.poll.interval.ms`, which is also the rebalance timeout.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-/// What a member is told.
+/// The configuration of a group member.
 #[derive(Clone, Debug)]
 pub struct MemberPlan {
-    /// The number of its first membership; each later one has the next.
+    /// Identifies the first membership in events. It increases with every rejoin.
     pub number: u32,
-    /// Its group.
+    /// `group.id`.
     pub group: Arc<str>,
-    /// Where the broker is.
+    /// Comma-separated broker addresses.
     pub bootstrap: String,
-    /// What it subscribes to.
+    /// The topics to subscribe to.
     pub topics: Vec<String>,
-    /// How partitions are divided, in the order of preference.
+    /// The assignors, in order of preference.
     pub assignors: Vec<Assignor>,
     /// `client.rack`.
     pub rack: Option<String>,
     /// `group.instance.id`.
     pub instance: Option<Arc<str>>,
-    /// Whether others have the same: who is replaced then stays away, as a process does whose consumer was fenced.
+    /// Whether other members share the instance id. A fenced member then exits, as a real
+    /// application would.
     pub has_namesakes: bool,
 }
 
-/// How far a group has read, whoever of its members did. Clones are the same.
+/// The highest offsets consumed by any member of a group. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct GroupProgress {
     ends: Arc<Mutex<BTreeMap<TopicPartition, i64>>>,
 }
 
 impl GroupProgress {
-    /// Whether everything below `end` was handed to some member.
+    /// Whether the group has consumed the partition up to `end`, exclusive.
     #[must_use]
     pub fn has_reached(&self, partition: &TopicPartition, end: i64) -> bool {
         end <= 0 || lock(&self.ends).get(partition).is_some_and(|at| *at >= end)
     }
 
-    /// How much was handed to the members in all; it grows with every progress.
+    /// The sum of the consumed offsets of all partitions. It increases whenever the group makes
+    /// progress.
     #[must_use]
     pub fn read(&self) -> i64 {
         lock(&self.ends).values().sum()
     }
 
-    /// Everything below `next` was handed to somebody.
+    /// Notes that a member has consumed the partition up to `next`, exclusive.
     pub(super) fn reached(&self, partition: &TopicPartition, next: i64) {
         let mut ends = lock(&self.ends);
         let end = ends.entry(partition.clone()).or_default();
@@ -80,17 +88,17 @@ impl GroupProgress {
     }
 }
 
-/// When a member changes its ways.
+/// The harness's signals to a member.
 #[derive(Clone, Debug)]
 pub struct Signals {
-    /// It stalls and leaves no more: the group is to settle.
+    /// When set, the member stops stalling and leaving, so that the group can become stable.
     pub settle: watch::Receiver<bool>,
-    /// It leaves for good.
+    /// When set, the member leaves the group and exits.
     pub stop: watch::Receiver<bool>,
 }
 
-/// Reads and commits as a member until told to stop.
-pub async fn take_part(
+/// Consumes and commits as a group member until `signals.stop` is set.
+pub async fn run(
     io: SimIo,
     recorder: Recorder,
     plan: MemberPlan,
@@ -101,7 +109,7 @@ pub async fn take_part(
     let mut number = plan.number;
     while !*signals.stop.borrow() {
         let config = ConsumerConfig {
-            client: impatient("member"),
+            client: short_timeouts("member"),
             group_id: Some((&*plan.group).into()),
             group_instance_id: plan.instance.as_deref().map(Into::into),
             assignors: plan.assignors.clone(),
@@ -117,7 +125,7 @@ pub async fn take_part(
         let consumer = Consumer::new(io.clone(), [&plan.bootstrap], config);
         let Ok(consumer) = consumer else {
             let node = io.process().node();
-            recorder.work(node, Work::Stuck("the member cannot be built".to_owned()));
+            recorder.work(node, Work::Stuck("cannot create the consumer".to_owned()));
             return;
         };
         if let Some(instance) = plan.instance.clone() {
@@ -125,14 +133,14 @@ pub async fn take_part(
             recorder.work(io.process().node(), Work::Named { consumer, instance });
         }
         let membership = Membership {
-            echo: Echo::new(io.clone(), plan.bootstrap.clone()),
+            delayed_commits: DelayedCommits::new(io.clone(), plan.bootstrap.clone()),
             io: io.clone(),
-            notes: Notes::new(&io, &recorder, &plan, number),
+            events: MemberRecorder::new(&io, &recorder, &plan, number),
             progress: progress.clone(),
             consumer,
         };
-        let ended = membership.last(&plan.topics, &mut random, &signals).await;
-        if ended == Ended::Replaced && plan.has_namesakes {
+        let ended = membership.run(&plan.topics, &mut random, &signals).await;
+        if ended == EndReason::Fenced && plan.has_namesakes {
             return;
         }
         number += 1;
@@ -145,113 +153,123 @@ pub async fn take_part(
 /// One membership, from joining to leaving.
 struct Membership {
     io: SimIo,
-    echo: Echo,
-    notes: Notes,
+    delayed_commits: DelayedCommits,
+    events: MemberRecorder,
     progress: GroupProgress,
     consumer: Consumer<SimIo>,
 }
 
-/// Why a membership is over.
+/// The reason why a membership ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ended {
-    /// It left, or was told something that it cannot go on with.
+enum EndReason {
+    /// The member left, or received a fatal group error.
     Left,
-    /// Another one came with its `group.instance.id`.
-    Replaced,
+    /// Another member joined with the same `group.instance.id`.
+    Fenced,
 }
 
 impl Membership {
-    async fn last(mut self, topics: &[String], random: &mut SimRandom, signals: &Signals) -> Ended {
-        let mut ended = Ended::Left;
-        self.consumer.set_rebalance_listener(self.notes.clone());
+    async fn run(
+        mut self,
+        topics: &[String],
+        random: &mut SimRandom,
+        signals: &Signals,
+    ) -> EndReason {
+        let mut ended = EndReason::Left;
+        self.consumer.set_rebalance_listener(self.events.clone());
         if let Err(error) = self
             .consumer
             .subscribe(topics.iter().map(|topic| topic.as_str()))
         {
-            self.notes.stuck(&format!("cannot subscribe: {error}"));
+            self.events.stuck(&format!("cannot subscribe: {error}"));
             return ended;
         }
         let mut polls_left = random.pick(&[40_u32, 400, 4000]);
         while !*signals.stop.borrow() {
-            let settles = *signals.settle.borrow();
-            if polls_left == 0 && !settles {
+            let is_stabilizing = *signals.settle.borrow();
+            if polls_left == 0 && !is_stabilizing {
                 break;
             }
             polls_left = polls_left.saturating_sub(1);
             let timeout = Duration::from_millis(random.pick(&[10, 50, 200]));
             match self.consumer.poll(timeout).await {
-                Ok(records) => self.took(&records),
+                Ok(records) => self.record_consumed(&records),
                 Err(error) => {
-                    self.notes.failed(&error);
+                    self.events.failed(&error);
                     if let ConsumerError::Group { error, .. } = &error {
-                        if is_replaced(error) {
-                            ended = Ended::Replaced;
+                        if is_fenced(error) {
+                            ended = EndReason::Fenced;
                         }
                         break;
                     }
                     self.io.sleep(random.micros(10_000..=200_000)).await;
                 }
             }
-            self.holds();
+            self.record_assignment();
             if random.chance(1, 20) {
-                self.echo().await;
+                self.resend_old_commit().await;
             }
             if random.chance(1, 3) {
                 self.commit().await;
             }
-            if random.chance(1, 300) && !settles {
-                // Long enough to be given up, now and then.
+            if random.chance(1, 300) && !is_stabilizing {
+                // Stall, sometimes for long enough to be removed from the group.
                 self.io.sleep(random.micros(100_000..=8_000_000)).await;
             }
         }
         self.commit().await;
-        // What could not be committed is read again by others.
+        // Other members consume any uncommitted records again.
         let _ = self.consumer.close().await;
-        self.notes.holds(-1, Vec::new());
+        self.events.record_assignment(-1, Vec::new());
         ended
     }
 
-    fn took(&self, records: &[ConsumerRecord]) {
+    fn record_consumed(&self, records: &[ConsumerRecord]) {
         for record in records {
             let next = record.offset + 1;
-            let partition = self.notes.took(record);
+            let partition = self.events.record_consumed(record);
             self.progress.reached(&partition, next);
         }
     }
 
-    fn holds(&self) {
+    fn record_assignment(&self) {
         let generation = self
             .consumer
             .group_metadata()
             .map_or(-1, |own| own.generation);
         let partitions = self.consumer.assignment();
-        let partitions = partitions.iter().map(|one| self.notes.partition(one));
-        self.notes.holds(generation, partitions.collect());
+        let partitions = partitions.iter().map(|one| self.events.partition(one));
+        self.events
+            .record_assignment(generation, partitions.collect());
     }
 
-    /// An old commit of its own arrives late. One that is accepted counts as sent now.
-    async fn echo(&mut self) {
+    /// Resends an old commit. If the coordinator accepts it, it is recorded as a new commit.
+    async fn resend_old_commit(&mut self) {
         let generation = self.consumer.group_metadata().map(|own| own.generation);
-        if let Some(accepted) = self.echo.arrive(generation.unwrap_or(-1)).await {
-            let commit = self.notes.next_commit();
-            self.notes
+        if let Some(accepted) = self
+            .delayed_commits
+            .resend_stale_generation(generation.unwrap_or(-1))
+            .await
+        {
+            let commit = self.events.next_commit();
+            self.events
                 .commit_sent(commit, accepted.partition, accepted.offset);
-            self.notes.work(Work::CommitAcknowledged { commit });
+            self.events.work(Work::CommitAcknowledged { commit });
         }
     }
 
     async fn commit(&mut self) {
-        let sent = self.notes.commits(None);
+        let sent = self.events.commits(None);
         if sent.is_empty() {
             return;
         }
         let offsets = sent
             .iter()
-            .map(|(partition, _, offset)| (partition.clone(), noted(*offset)));
+            .map(|(partition, _, offset)| (partition.clone(), with_offset_metadata(*offset)));
         let member = self.consumer.group_metadata();
         let outcome = self.consumer.commit_offsets(offsets.collect()).await;
         let is_committed = outcome.is_ok();
-        self.notes.committed(&sent, outcome);
+        self.events.committed(&sent, outcome);
         let (true, Some(member)) = (is_committed, member) else {
             return;
         };
@@ -260,22 +278,22 @@ impl Membership {
             group: member.group,
             generation: member.generation,
             member_id: member.member_id,
-            partition: self.notes.partition(partition),
+            partition: self.events.partition(partition),
             offset: *offset,
         };
-        let (notes, group) = (&self.notes, &self.notes.group);
-        let asks = |older: &OldCommit| {
-            notes.work(Work::CommitAsked {
+        let (events, group) = (&self.events, &self.events.group);
+        let before_resend = |older: &OldCommit| {
+            events.work(Work::CommitAsked {
                 group: Arc::clone(group),
-                consumer: notes.consumer,
+                consumer: events.consumer,
                 partition: older.partition.clone(),
             });
         };
-        if let Some(older) = self.echo.remember(commit, asks).await {
-            // That is where the group is now.
-            notes.work(Work::CommitFound {
+        if let Some(older) = self.delayed_commits.on_commit(commit, before_resend).await {
+            // The accepted commit is now the group's committed offset.
+            events.work(Work::CommitFound {
                 group: Arc::clone(group),
-                consumer: notes.consumer,
+                consumer: events.consumer,
                 partition: older.partition,
                 offset: older.offset,
             });
@@ -283,34 +301,36 @@ impl Membership {
     }
 }
 
-fn is_replaced(error: &GroupError) -> bool {
+fn is_fenced(error: &GroupError) -> bool {
     matches!(error, GroupError::Broker(error) if error.code == ErrorCode::FencedInstanceId)
 }
 
-/// What a membership has seen, told as it happens. Clones are the same: one is the listener.
+/// Records the events of one membership. Clones share the same state; one is the rebalance
+/// listener.
 #[derive(Clone)]
-struct Notes {
+struct MemberRecorder {
     recorder: Recorder,
     node: NodeId,
     group: Arc<str>,
     consumer: u32,
-    state: Arc<Mutex<Seen>>,
+    state: Arc<Mutex<MemberState>>,
 }
 
 #[derive(Default)]
-struct Seen {
-    /// Given, and nothing read since: the next record shows where reading began.
-    fresh: BTreeSet<ClientPartition>,
-    /// Behind what was handed out, and how far of that a commit was sent.
+struct MemberState {
+    /// Newly assigned partitions without a consumed record. The next record shows where consumption
+    /// resumed.
+    newly_assigned: BTreeSet<ClientPartition>,
+    /// The next offset to consume and the last offset sent in a commit, by partition.
     positions: BTreeMap<ClientPartition, (i64, i64)>,
     commits: u64,
-    held: Option<(i32, Vec<TopicPartition>)>,
+    assignment: Option<(i32, Vec<TopicPartition>)>,
 }
 
-/// A commit of one partition: which, its number in this run, and the offset.
+/// The partition, run-wide commit id and offset of one commit.
 type Commit = (ClientPartition, u64, i64);
 
-impl Notes {
+impl MemberRecorder {
     fn new(io: &SimIo, recorder: &Recorder, plan: &MemberPlan, consumer: u32) -> Self {
         Self {
             recorder: recorder.clone(),
@@ -336,12 +356,12 @@ impl Notes {
         self.work(Work::Stuck(format!("member {}: {text}", self.consumer)));
     }
 
-    fn took(&self, record: &ConsumerRecord) -> TopicPartition {
+    fn record_consumed(&self, record: &ConsumerRecord) -> TopicPartition {
         let of = record.topic_partition();
         let partition = self.partition(&of);
         let (consumer, offset) = (self.consumer, record.offset);
         let mut state = lock(&self.state);
-        if state.fresh.remove(&of) {
+        if state.newly_assigned.remove(&of) {
             self.work(Work::Resumed {
                 group: Arc::clone(&self.group),
                 consumer,
@@ -368,8 +388,8 @@ impl Notes {
         partition
     }
 
-    /// A damaged batch was handed to the application as an error: a broker must not give one. That it refuses one is as it
-    /// should be.
+    /// Records a corrupt batch that reached the application, which a broker must never serve. An
+    /// error response from the broker is correct and is ignored.
     fn failed(&self, error: &ConsumerError) {
         if let ConsumerError::Corrupt {
             partition,
@@ -388,10 +408,10 @@ impl Notes {
         }
     }
 
-    fn holds(&self, generation: i32, partitions: Vec<TopicPartition>) {
+    fn record_assignment(&self, generation: i32, partitions: Vec<TopicPartition>) {
         let mut state = lock(&self.state);
         let now = Some((generation, partitions));
-        if state.held != now {
+        if state.assignment != now {
             if let Some((generation, partitions)) = now.clone() {
                 self.work(Work::Assigned {
                     group: Arc::clone(&self.group),
@@ -400,18 +420,19 @@ impl Notes {
                     partitions,
                 });
             }
-            state.held = now;
+            state.assignment = now;
         }
     }
 
-    /// Tells of the commits that are sent now: of all that moved, or of `only` these.
+    /// Records and returns a commit for each partition whose position has advanced, limited to
+    /// `only` if set.
     fn commits(&self, only: Option<&BTreeSet<ClientPartition>>) -> Vec<Commit> {
         let mut state = lock(&self.state);
         let mut number = state.commits;
         let mut sent = Vec::new();
         for (partition, (position, committed)) in &mut state.positions {
-            let wanted = only.is_none_or(|only| only.contains(partition));
-            if wanted && position > committed {
+            let is_selected = only.is_none_or(|only| only.contains(partition));
+            if is_selected && position > committed {
                 number += 1;
                 *committed = *position;
                 sent.push((partition.clone(), self.commit_number(number), *position));
@@ -425,7 +446,7 @@ impl Notes {
         sent
     }
 
-    /// The number of one commit more.
+    /// Allocates a commit id.
     fn next_commit(&self) -> u64 {
         let mut state = lock(&self.state);
         state.commits += 1;
@@ -459,47 +480,47 @@ impl Notes {
         }
     }
 
-    fn named(&self, partitions: &BTreeSet<ClientPartition>) -> Vec<TopicPartition> {
+    fn to_event_partitions(&self, partitions: &BTreeSet<ClientPartition>) -> Vec<TopicPartition> {
         partitions.iter().map(|one| self.partition(one)).collect()
     }
 
-    fn gone(&self, partitions: &BTreeSet<ClientPartition>, lost: bool) {
+    fn record_revoked(&self, partitions: &BTreeSet<ClientPartition>, lost: bool) {
         self.work(Work::Gave {
             group: Arc::clone(&self.group),
             consumer: self.consumer,
-            partitions: self.named(partitions),
+            partitions: self.to_event_partitions(partitions),
             lost,
         });
         let mut state = lock(&self.state);
         for partition in partitions {
-            state.fresh.remove(partition);
+            state.newly_assigned.remove(partition);
             state.positions.remove(partition);
         }
     }
 }
 
-impl RebalanceListener for Notes {
+impl RebalanceListener for MemberRecorder {
     fn revoked(
         &mut self,
         partitions: &BTreeSet<ClientPartition>,
     ) -> BTreeMap<ClientPartition, OffsetAndMetadata> {
-        // Whether these come through is not told: they stay open.
+        // The listener does not learn the result of these commits, so their outcome stays unknown.
         let sent = self.commits(Some(partitions));
-        self.gone(partitions, false);
+        self.record_revoked(partitions, false);
         sent.into_iter()
-            .map(|(partition, _, offset)| (partition, noted(offset)))
+            .map(|(partition, _, offset)| (partition, with_offset_metadata(offset)))
             .collect()
     }
 
     fn lost(&mut self, partitions: &BTreeSet<ClientPartition>) {
-        self.gone(partitions, true);
+        self.record_revoked(partitions, true);
     }
 
     fn assigned(&mut self, partitions: &BTreeSet<ClientPartition>) {
         self.work(Work::Took {
             group: Arc::clone(&self.group),
             consumer: self.consumer,
-            partitions: self.named(partitions),
+            partitions: self.to_event_partitions(partitions),
         });
         for partition in partitions {
             self.work(Work::CommitAsked {
@@ -508,7 +529,9 @@ impl RebalanceListener for Notes {
                 partition: self.partition(partition),
             });
         }
-        lock(&self.state).fresh.extend(partitions.iter().cloned());
+        lock(&self.state)
+            .newly_assigned
+            .extend(partitions.iter().cloned());
     }
 }
 

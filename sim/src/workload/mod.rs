@@ -1,15 +1,18 @@
-//! Who produces and consumes in a run, and the records that they write and know again.
+//! The simulated clients, and the self-verifying records that they produce and consume.
 
 pub mod admin;
 pub mod consumer;
-mod echo;
-pub mod forger;
-pub mod hostile;
+mod delayed_commits;
+pub mod faulty_producer;
 mod invalid_batches;
+pub mod list_offsets;
+pub mod malformed_client;
 pub mod member;
 pub mod payload;
 pub mod producer;
 pub mod raw;
 pub mod session;
-pub mod timer;
 pub(crate) mod writer;
+
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::workload::*;

@@ -1,4 +1,5 @@
-//! The value of a workload's record: it says who wrote it, where to and as which, and is checked.
+//! Self-verifying record values. Each holds its producer, sequence number, partition and a
+//! checksum.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -7,23 +8,24 @@ use crate::{
     hash::digest,
 };
 
-/// Producer, sequence, digest of the place, digest of all before it.
+/// The size of the producer, the sequence number, the partition digest and the checksum.
 const FIXED: usize = 4 + 8 + 8 + 8;
 
-/// The value of a record with `filler` bytes beside what identifies it.
+/// Encodes a record's value, with `filler` bytes in addition to the fixed fields.
 #[must_use]
 pub fn encode(record: RecordId, partition: &TopicPartition, filler: usize) -> Bytes {
     let mut value = BytesMut::with_capacity(FIXED + filler);
     value.put_u32(record.producer);
     value.put_u64(record.sequence);
-    value.put_u64(place(partition));
+    value.put_u64(partition_digest(partition));
     fill(&mut value, record.sequence, filler);
     let sum = digest(&[&value]);
     value.put_u64(sum);
     value.freeze()
 }
 
-/// Bytes that differ from record to record: a period of 256 that each begins at a place of its own.
+/// Appends a pattern with a period of 256 bytes. Its phase depends on the sequence number, so
+/// records differ.
 fn fill(value: &mut BytesMut, sequence: u64, filler: usize) {
     const PERIOD: [u8; 256] = {
         let mut bytes = [0; 256];
@@ -34,22 +36,22 @@ fn fill(value: &mut BytesMut, sequence: u64, filler: usize) {
         }
         bytes
     };
-    // 223 is the inverse of 31: the first byte is the sequence number's lowest.
+    // 223 is the inverse of 31 modulo 256, so the first byte equals the sequence number's low byte.
     let start = usize::from((sequence as u8).wrapping_mul(223));
-    let mut left = filler;
+    let mut remaining = filler;
     let mut piece = &PERIOD[start..];
-    while left > 0 {
-        let len = left.min(piece.len());
+    while remaining > 0 {
+        let len = remaining.min(piece.len());
         value.put_slice(&piece[..len]);
-        left -= len;
+        remaining -= len;
         piece = &PERIOD;
     }
 }
 
-/// What a value that was read at `partition` holds.
+/// Identifies a value that was read from `partition`, or reports it as corrupt.
 #[must_use]
 pub fn decode(value: &[u8], partition: &TopicPartition) -> Contents {
-    whole(value, partition).map_or_else(
+    verify(value, partition).map_or_else(
         || Contents::Changed {
             digest: digest(&[value]),
         },
@@ -57,20 +59,20 @@ pub fn decode(value: &[u8], partition: &TopicPartition) -> Contents {
     )
 }
 
-fn whole(value: &[u8], partition: &TopicPartition) -> Option<RecordId> {
+fn verify(value: &[u8], partition: &TopicPartition) -> Option<RecordId> {
     let (body, sum) = value.split_last_chunk::<8>()?;
     let (producer, rest) = body.split_first_chunk::<4>()?;
     let (sequence, rest) = rest.split_first_chunk::<8>()?;
     let found = rest.first_chunk::<8>()?;
-    let fits = u64::from_be_bytes(*sum) == digest(&[body])
-        && u64::from_be_bytes(*found) == place(partition);
-    fits.then_some(RecordId {
+    let is_valid = u64::from_be_bytes(*sum) == digest(&[body])
+        && u64::from_be_bytes(*found) == partition_digest(partition);
+    is_valid.then_some(RecordId {
         producer: u32::from_be_bytes(*producer),
         sequence: u64::from_be_bytes(*sequence),
     })
 }
 
-fn place(partition: &TopicPartition) -> u64 {
+fn partition_digest(partition: &TopicPartition) -> u64 {
     digest(&[
         partition.topic.as_bytes(),
         &partition.partition.to_be_bytes(),
@@ -82,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_known_again_and_a_changed_or_misplaced_one_is_not() {
+    fn decode_accepts_intact_values_and_detects_corrupt_or_misplaced_ones() {
         let at = |partition| TopicPartition {
             topic: "t".into(),
             partition,

@@ -1,4 +1,5 @@
-//! A producer: bursts of records, several under way at once, idempotent or not, with any acks.
+//! A producer that sends bursts of records, several at a time, with or without idempotence and with
+//! any `acks`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,48 +12,51 @@ use ottla_wire::records::Compression;
 use tokio::sync::{Semaphore, watch};
 
 use super::payload;
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::workload_producer::*;
 use crate::{
     event::{NodeId, Promise, RecordId, Recorder, TopicPartition, Work},
     io::SimIo,
     random::SimRandom,
 };
 
-/// Bursts without an answer.
+/// The maximum number of bursts in flight.
 const OUTSTANDING_MAX: usize = 6;
 
-/// What a producer is told.
+/// The configuration of a producer.
 #[derive(Clone, Debug)]
 pub struct ProducerPlan {
-    /// Its number; each life of a node has one of its own.
+    /// Identifies the producer in events and records. It changes with every restart of the node.
     pub number: u32,
-    /// Where the broker is.
+    /// Comma-separated broker addresses.
     pub bootstrap: String,
-    /// What it produces to.
+    /// The partitions to produce to.
     pub partitions: Vec<TopicPartition>,
-    /// The largest filler of a value.
+    /// The maximum size of a value's filler data.
     pub payload_bytes_max: u64,
-    /// The longest rest between bursts.
+    /// The longest pause between bursts.
     pub pause_max: Duration,
-    /// What it may expect, which says how it produces.
+    /// The delivery guarantee, which determines `acks` and idempotence.
     pub promise: Promise,
-    /// How far a record's time may lie before the clock's, in milliseconds.
+    /// The maximum age of a record's timestamp when it is produced, in milliseconds.
     pub late_max_ms: u64,
 }
 
-/// A burst of records by a producer of its own.
+/// A single burst of records from a dedicated producer.
 #[derive(Clone, Debug)]
 pub struct Burst {
-    /// The producer's number.
+    /// Identifies the producer. It must be unique within the run.
     pub producer: u32,
-    /// Where to.
+    /// The partition to produce to.
     pub partition: TopicPartition,
-    /// How many.
+    /// The number of records.
     pub records: u64,
 }
 
-/// Settings under which a client notices a fault within virtual seconds.
+/// A client configuration with timeouts of a few seconds, so that the client notices faults within
+/// a run.
 #[must_use]
-pub fn impatient(client_id: &str) -> ClientConfig {
+pub fn short_timeouts(client_id: &str) -> ClientConfig {
     ClientConfig {
         client_id: client_id.to_owned(),
         request_timeout: Duration::from_secs(4),
@@ -61,7 +65,7 @@ pub fn impatient(client_id: &str) -> ClientConfig {
     }
 }
 
-/// Produces until told to stop, then until everything has an answer.
+/// Produces until `stop` is set, then waits for all records in flight.
 pub async fn produce(
     io: SimIo,
     recorder: Recorder,
@@ -70,7 +74,7 @@ pub async fn produce(
     stop: watch::Receiver<bool>,
 ) {
     let node = io.process().node();
-    let Some(producer) = begin(&io, &recorder, &plan, &mut random) else {
+    let Some(producer) = create_producer(&io, &recorder, &plan, &mut random) else {
         return;
     };
     let mut sequences = vec![0; plan.partitions.len()];
@@ -89,31 +93,33 @@ pub async fn produce(
             };
             sequences[index] += 1;
             let filler = random.within(0..=plan.payload_bytes_max) as usize;
-            let late = random.within(0..=plan.late_max_ms).cast_signed();
-            let sent = sent(&io, &recorder, record, partition, filler, late);
-            match producer.queue(sent).await {
+            let age_ms = random.within(0..=plan.late_max_ms).cast_signed();
+            let message = prepare_record(&io, &recorder, record, partition, filler, age_ms);
+            match producer.queue(message).await {
                 Ok(delivery) => deliveries.push((record, partition.clone(), delivery)),
-                Err(error) => gave_up(&recorder, node, record, partition, &error.to_string()),
+                Err(error) => {
+                    record_failure(&recorder, node, record, partition, &error.to_string())
+                }
             }
         }
         let recorder = recorder.clone();
         io.spawn_detached(
             "deliveries",
             Box::pin(async move {
-                delivered(&recorder, node, deliveries).await;
+                await_deliveries(&recorder, node, deliveries).await;
                 drop(permit);
             }),
         );
         let pause = u64::try_from(plan.pause_max.as_micros()).unwrap_or(0);
         io.sleep(random.micros(0..=pause)).await;
     }
-    // Everything has an answer once every permit is back.
+    // All deliveries are complete once every permit has been returned.
     let _ = outstanding.acquire_many(OUTSTANDING_MAX as u32).await;
     producer.close().await;
 }
 
-/// A client that keeps what `plan` promises, with the rest drawn.
-fn begin(
+/// Creates a producer with the plan's delivery guarantee, and random compression and linger.
+fn create_producer(
     io: &SimIo,
     recorder: &Recorder,
     plan: &ProducerPlan,
@@ -139,7 +145,7 @@ fn begin(
         .idempotent(promise == Promise::Once);
     let node = io.process().node();
     let Ok(producer) = builder.build() else {
-        recorder.work(node, Work::Stuck("the producer cannot be built".to_owned()));
+        recorder.work(node, Work::Stuck("cannot create the producer".to_owned()));
         return None;
     };
     let producer_number = plan.number;
@@ -155,12 +161,12 @@ fn begin(
 
 fn builder(io: &SimIo, bootstrap: &str) -> ProducerBuilder<SimIo> {
     Producer::builder(io.clone(), [bootstrap])
-        .client(impatient("producer"))
+        .client(short_timeouts("producer"))
         .delivery_timeout(Duration::from_secs(150))
         .max_block(Duration::from_secs(150))
 }
 
-/// Produces a few records once, idempotently, and waits until all have an answer.
+/// Produces a few records idempotently, and waits until each is acknowledged or fails.
 pub async fn burst(
     io: &SimIo,
     recorder: &Recorder,
@@ -180,26 +186,26 @@ pub async fn burst(
         };
         let partition = &burst.partition;
         let filler = random.within(0..=500) as usize;
-        let sent = sent(io, recorder, record, partition, filler, 0);
-        match producer.queue(sent).await {
+        let message = prepare_record(io, recorder, record, partition, filler, 0);
+        match producer.queue(message).await {
             Ok(delivery) => deliveries.push((record, partition.clone(), delivery)),
-            Err(error) => gave_up(recorder, node, record, partition, &error.to_string()),
+            Err(error) => record_failure(recorder, node, record, partition, &error.to_string()),
         }
     }
-    delivered(recorder, node, deliveries).await;
+    await_deliveries(recorder, node, deliveries).await;
     producer.close().await;
 }
 
-/// A record of the workload, told of as sent.
-fn sent(
+/// Builds a record and logs a `Sent` event for it.
+fn prepare_record(
     io: &SimIo,
     recorder: &Recorder,
     record: RecordId,
     partition: &TopicPartition,
     filler: usize,
-    late_ms: i64,
+    age_ms: i64,
 ) -> Record {
-    let timestamp = io.now().wall.0 - late_ms;
+    let timestamp = io.now().wall.0 - age_ms;
     recorder.work(
         io.process().node(),
         Work::Sent {
@@ -214,7 +220,7 @@ fn sent(
         .value(payload::encode(record, partition, filler))
 }
 
-async fn delivered(
+async fn await_deliveries(
     recorder: &Recorder,
     node: NodeId,
     deliveries: Vec<(RecordId, TopicPartition, Delivery)>,
@@ -232,12 +238,12 @@ async fn delivered(
                     },
                 );
             }
-            Err(error) => gave_up(recorder, node, record, &partition, &error.to_string()),
+            Err(error) => record_failure(recorder, node, record, &partition, &error.to_string()),
         }
     }
 }
 
-fn gave_up(
+fn record_failure(
     recorder: &Recorder,
     node: NodeId,
     record: RecordId,

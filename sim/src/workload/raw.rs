@@ -1,7 +1,7 @@
-//! A minimal client: one request at a time, no retries of its own.
+//! A minimal client that sends one request at a time and never retries.
 //!
-//! What the checkers call the ground truth is read with it, so that a fault of the real client
-//! cannot hide one of the broker.
+//! The checkers' ground truth is read with it, so that a bug in the production client cannot hide a
+//! bug in the broker.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -27,44 +27,46 @@ use ottla_wire::{
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{consumer::noted, payload};
+use super::{consumer::with_offset_metadata, payload};
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::workload_raw::*;
 use crate::{
     event::{Contents, TopicPartition, Work},
     io::SimIo,
     net::SimStream,
 };
 
-/// The newest version that names topics rather than numbering them.
+/// The last version that identifies topics by name.
 const FETCH_VERSION: i16 = 12;
-/// The version with leader epochs; later ones add special times.
+/// Supports leader epochs. Later versions add special timestamps.
 const LIST_OFFSETS_VERSION: i16 = 7;
-/// The last version that names topics.
+/// The last version that identifies topics by name.
 const COMMIT_VERSION: i16 = 9;
-/// A version that names topics.
+/// Identifies topics by name.
 const PRODUCE_VERSION: i16 = 9;
-/// The version in which producers may go on in another epoch.
+/// The first version that supports producer epoch bumps.
 const PRODUCER_ID_VERSION: i16 = 3;
-/// The version that knows topics by their ids.
+/// The first version that accepts topic ids.
 const DELETE_TOPICS_VERSION: i16 = 6;
-/// The version that tells topics' ids.
+/// Returns topic ids.
 const METADATA_VERSION: i16 = 12;
-/// In place of a time: the log's start, and its end.
+/// The ListOffsets timestamp that requests the log start offset.
 pub const EARLIEST: i64 = -2;
-/// See [`EARLIEST`].
+/// The ListOffsets timestamp that requests the latest offset.
 pub const LATEST: i64 = -1;
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// As much as an answer holds.
+/// The size limit of a fetch response.
 pub(super) const MAX_BYTES: i32 = 256 * 1024;
 
-/// Connections to brokers, made when they are needed.
+/// A client with one lazily opened connection per broker.
 #[derive(Debug)]
 pub struct RawClient {
     io: SimIo,
     brokers: Vec<Broker>,
-    /// Which of them is asked.
-    at: usize,
-    /// Which of them is asked about a partition. Without it a reader of several would ask about each in its turn, and
-    /// could miss the leader of every one for ever.
+    /// The index of the broker that receives the next request.
+    current: usize,
+    /// The index of each partition's presumed leader. With only the shared index, a consumer of
+    /// several partitions could rotate past every leader forever.
     leaders: BTreeMap<TopicPartition, usize>,
     correlation: i32,
 }
@@ -75,18 +77,18 @@ struct Broker {
     stream: Option<SimStream>,
 }
 
-/// A record as it was read.
+/// A fetched record.
 #[derive(Clone, Copy, Debug)]
 pub struct Fetched {
-    /// Its offset.
+    /// The record's offset in its partition.
     pub offset: i64,
-    /// Its time, in milliseconds.
+    /// The record's timestamp in milliseconds, or -1 if its batch could not be decoded.
     pub timestamp: i64,
-    /// What it holds.
+    /// The record's identity, or the digest of a corrupt value.
     pub contents: Contents,
 }
 
-/// A commit of a member's, as the member was then.
+/// An earlier offset commit, with the member id and generation that it had.
 #[derive(Clone, Debug)]
 pub(super) struct OldCommit {
     pub(super) group: Str,
@@ -96,43 +98,43 @@ pub(super) struct OldCommit {
     pub(super) offset: i64,
 }
 
-/// Why a request came to nothing. Whatever it is, the same may be asked again.
+/// The reason why a request failed. The caller may retry after any of them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RawError {
-    /// The broker answered with an error.
+    /// The broker returned an error code.
     #[error("{}", .0.name())]
     Answered(ErrorCode),
-    /// There was no answer that could be read.
+    /// No valid response arrived.
     #[error("{0}")]
     Unanswered(String),
 }
 
-/// What a broker says of a batch that it has written.
+/// The broker's response to a successfully produced batch.
 #[derive(Clone, Copy, Debug)]
-pub struct Written {
-    /// Its first offset.
+pub struct AppendResult {
+    /// The batch's base offset.
     pub offset: i64,
-    /// When it was appended, in milliseconds, where that is its records' time; -1 where they have their own.
+    /// The log append time in milliseconds, or -1 if the topic uses `CreateTime`.
     pub append_time: i64,
 }
 
-/// What a fetch gave.
+/// The result of one fetch from one partition.
 #[derive(Debug)]
 pub struct Page {
-    /// The records from the wanted offset on.
+    /// The records at or after the fetch offset.
     pub records: Vec<Fetched>,
-    /// Where the next page begins.
+    /// The offset for the next fetch.
     pub next_offset: i64,
     /// The partition's high watermark.
     pub high_watermark: i64,
-    /// What is wrong with the batch behind them, if it is damaged.
+    /// Describes the corruption, if the fetch met a corrupt batch.
     pub damage: Option<String>,
-    /// Where the first batch ends, if that is before the wanted offset.
+    /// The end offset of the first batch that lies entirely before the fetch offset, if any.
     pub unwanted: Option<i64>,
 }
 
 impl Page {
-    /// Nothing yet, from an offset on.
+    /// An empty page for a fetch at `offset`.
     pub(super) fn at(offset: i64) -> Self {
         Self {
             records: Vec::new(),
@@ -143,8 +145,12 @@ impl Page {
         }
     }
 
-    /// What is to be told of a page that was wanted from an offset on and begins too early.
-    pub(super) fn told(&self, partition: &TopicPartition, wanted: i64) -> Option<Work> {
+    /// The event to record if the response contained a batch before the fetch offset.
+    pub(super) fn unrequested_batch_event(
+        &self,
+        partition: &TopicPartition,
+        wanted: i64,
+    ) -> Option<Work> {
         self.unwanted.map(|got| Work::Unwanted {
             partition: partition.clone(),
             wanted,
@@ -154,7 +160,8 @@ impl Page {
 }
 
 impl RawClient {
-    /// A client of these brokers, with commas between them. It asks one of them until that does not answer, or does not lead.
+    /// Creates a client for comma-separated broker addresses. It uses one broker until that broker
+    /// fails to respond or is not the leader.
     #[must_use]
     pub fn new(io: SimIo, bootstrap: String) -> Self {
         Self {
@@ -166,13 +173,12 @@ impl RawClient {
                     stream: None,
                 })
                 .collect(),
-            at: 0,
+            current: 0,
             leaders: BTreeMap::new(),
             correlation: 0,
         }
     }
 
-    /// Whether there is only one to ask.
     pub(super) fn has_one_broker(&self) -> bool {
         self.brokers.len() == 1
     }
@@ -185,35 +191,35 @@ impl RawClient {
         wait: Duration,
     ) -> Result<Page, RawError> {
         let request = fetch_request(partition, offset, wait);
-        let response = self.call_about(partition, &request, FETCH_VERSION).await?;
+        let response = self.call_leader(partition, &request, FETCH_VERSION).await?;
         check(response.error_code)?;
         let topic = response.responses.into_iter().next();
         let data = topic.and_then(|topic| topic.partitions.into_iter().next());
-        let data = data.ok_or_else(left_out)?;
-        self.checked_about(partition, data.error_code)?;
+        let data = data.ok_or_else(missing_partition)?;
+        self.check_leader_error(partition, data.error_code)?;
         let mut page = Page::at(offset);
         page.high_watermark = data.high_watermark;
         read(data.records.unwrap_or_default(), partition, &mut page);
         Ok(page)
     }
 
-    /// The first offset at or behind a time, with that record's time; or the end that
-    /// [`EARLIEST`] or [`LATEST`] asks for. -1 where there is no such record.
+    /// Returns the offset and timestamp of the first record at or after `time`, or -1 if there is
+    /// none. `time` may also be [`EARLIEST`] or [`LATEST`].
     pub async fn list_offset(
         &mut self,
         partition: &TopicPartition,
         time: i64,
     ) -> Result<(i64, i64), RawError> {
         let request = list_request(partition, time);
-        let response = self.call_about(partition, &request, LIST_OFFSETS_VERSION);
+        let response = self.call_leader(partition, &request, LIST_OFFSETS_VERSION);
         let topic = response.await?.topics.into_iter().next();
         let found = topic.and_then(|topic| topic.partitions.into_iter().next());
-        let found = found.ok_or_else(left_out)?;
-        self.checked_about(partition, found.error_code)?;
+        let found = found.ok_or_else(missing_partition)?;
+        self.check_leader_error(partition, found.error_code)?;
         Ok((found.offset, found.timestamp))
     }
 
-    /// An id for an idempotent producer.
+    /// Allocates a producer id with InitProducerId.
     pub(super) async fn producer_id(&mut self) -> Result<i64, RawError> {
         let request = InitProducerIdRequest {
             transactional_id: None,
@@ -227,12 +233,12 @@ impl RawClient {
         Ok(response.producer_id)
     }
 
-    /// Writes a batch as it is, with acks=all.
+    /// Produces the batch unchanged, with `acks=all`.
     pub(super) async fn produce(
         &mut self,
         partition: &TopicPartition,
         batch: Bytes,
-    ) -> Result<Written, RawError> {
+    ) -> Result<AppendResult, RawError> {
         let request = ProduceRequest {
             acks: -1,
             timeout_ms: 5000,
@@ -248,19 +254,19 @@ impl RawClient {
             ..ProduceRequest::default()
         };
         let response = self
-            .call_about(partition, &request, PRODUCE_VERSION)
+            .call_leader(partition, &request, PRODUCE_VERSION)
             .await?;
         let topic = response.responses.into_iter().next();
-        let answer = topic.and_then(|topic| topic.partition_responses.into_iter().next());
-        let answer = answer.ok_or_else(left_out)?;
-        self.checked_about(partition, answer.error_code)?;
-        Ok(Written {
-            offset: answer.base_offset,
-            append_time: answer.log_append_time_ms,
+        let result = topic.and_then(|topic| topic.partition_responses.into_iter().next());
+        let result = result.ok_or_else(missing_partition)?;
+        self.check_leader_error(partition, result.error_code)?;
+        Ok(AppendResult {
+            offset: result.base_offset,
+            append_time: result.log_append_time_ms,
         })
     }
 
-    /// The id of the topic that now has a name; none if there is no such topic, as far as the broker knows.
+    /// The current id of the topic called `name`, or `None` if the broker knows no such topic.
     pub(super) async fn topic_id(&mut self, name: &str) -> Result<Option<Uuid>, RawError> {
         let topic = MetadataRequestTopic {
             name: Some(Str::from(name)),
@@ -277,7 +283,7 @@ impl RawClient {
         Ok(found.map(|topic| topic.topic_id))
     }
 
-    /// Deletes the topic with an id, and nothing else, however late the request comes.
+    /// Deletes a topic by id, so that a delayed request cannot delete another topic.
     pub(super) async fn delete_topic(&mut self, topic_id: Uuid) -> Result<ErrorCode, RawError> {
         let request = DeleteTopicsRequest {
             topics: vec![DeleteTopicState {
@@ -288,11 +294,11 @@ impl RawClient {
             ..DeleteTopicsRequest::default()
         };
         let response = self.call(&request, DELETE_TOPICS_VERSION).await?;
-        let answer = response.responses.first().ok_or_else(left_out)?;
-        Ok(ErrorCode::from(answer.error_code))
+        let result = response.responses.first().ok_or_else(missing_partition)?;
+        Ok(ErrorCode::from(result.error_code))
     }
 
-    /// Takes a controller out of those that vote.
+    /// Removes a controller from the voter set.
     pub(super) async fn remove_voter(&mut self, voter: &QuorumReplica) -> Result<(), RawError> {
         let request = RemoveRaftVoterRequest {
             cluster_id: None,
@@ -303,8 +309,9 @@ impl RawClient {
         check(self.call(&request, 0).await?.error_code)
     }
 
-    /// Moves the voters from the configuration into the metadata log, with the level of `kraft.version` that has them there.
-    pub(super) async fn write_voters_down(&mut self) -> Result<(), RawError> {
+    /// Upgrades `kraft.version` to 1, which moves the voter set from the configuration into the
+    /// metadata log.
+    pub(super) async fn upgrade_kraft_version(&mut self) -> Result<(), RawError> {
         let update = FeatureUpdateKey {
             feature: Str::from_static("kraft.version"),
             max_version_level: 1,
@@ -318,7 +325,7 @@ impl RawClient {
         check(self.call(&request, 1).await?.error_code)
     }
 
-    /// One fetch of an incremental session (KIP-227), as it is.
+    /// Sends a caller-built request of an incremental fetch session (KIP-227).
     pub(super) async fn fetch_in_session(
         &mut self,
         request: &FetchRequest,
@@ -328,24 +335,24 @@ impl RawClient {
         Ok(response)
     }
 
-    /// The same, but hangs up before the answer.
-    pub(super) async fn leave_a_fetch_in_session(&mut self, request: &FetchRequest) {
+    /// Sends a fetch request and disconnects without reading the response.
+    pub(super) async fn fetch_and_disconnect(&mut self, request: &FetchRequest) {
         let io = self.io.clone();
         let _ = io.timeout(TIMEOUT, self.send(request, FETCH_VERSION)).await;
-        // Long enough for it to be served, mostly.
+        // This is usually long enough for the broker to serve the request.
         let wait = u64::try_from(request.max_wait_ms).unwrap_or(0);
         io.sleep(Duration::from_millis(wait + 20)).await;
-        self.brokers[self.at].stream = None;
+        self.brokers[self.current].stream = None;
     }
 
-    /// Says hello to the broker that is asked next, as clients do before anything else: what follows comes over a connection that
-    /// the broker has accepted.
-    pub(super) async fn greet(&mut self) -> Result<(), RawError> {
-        let answer = self.call(&ApiVersionsRequest::default(), 0).await?;
-        check(answer.error_code)
+    /// Sends ApiVersions, as real clients do first. The next request then uses a connection that
+    /// the broker has already accepted.
+    pub(super) async fn api_versions(&mut self) -> Result<(), RawError> {
+        let result = self.call(&ApiVersionsRequest::default(), 0).await?;
+        check(result.error_code)
     }
 
-    /// Commits an offset as somebody who may be a member no more.
+    /// Commits an offset with a member id and generation that may be stale.
     pub(super) async fn commit(&mut self, commit: &OldCommit) -> Result<(), RawError> {
         let request = OffsetCommitRequest {
             group_id: commit.group.clone(),
@@ -356,7 +363,7 @@ impl RawClient {
                 partitions: vec![OffsetCommitRequestPartition {
                     partition_index: commit.partition.partition,
                     committed_offset: commit.offset,
-                    committed_metadata: Some(noted(commit.offset).metadata.into()),
+                    committed_metadata: Some(with_offset_metadata(commit.offset).metadata.into()),
                     ..OffsetCommitRequestPartition::default()
                 }],
                 ..OffsetCommitRequestTopic::default()
@@ -365,13 +372,13 @@ impl RawClient {
         };
         let response = self.call(&request, COMMIT_VERSION).await?;
         let topic = response.topics.into_iter().next();
-        let answer = topic.and_then(|topic| topic.partitions.into_iter().next());
-        self.checked(answer.ok_or_else(left_out)?.error_code)
+        let result = topic.and_then(|topic| topic.partitions.into_iter().next());
+        self.checked(result.ok_or_else(missing_partition)?.error_code)
     }
 
-    /// Sends `count` requests and one more at once, the first of which waits for records that may not come, and
-    /// says for each answer whose turn it was and whose it is.
-    pub async fn answers_in_turn(
+    /// Pipelines a fetch at the log end, which may block for `wait`, followed by `count`
+    /// ListOffsets requests. Returns the expected and actual correlation id of each response.
+    pub async fn pipeline_requests(
         &mut self,
         partition: &TopicPartition,
         wait: Duration,
@@ -381,26 +388,28 @@ impl RawClient {
         let fetch = fetch_request(partition, end, wait);
         let look_up = list_request(partition, EARLIEST);
         let io = self.io.clone();
-        let turns = async {
+        let ids = async {
             let first = self.send(&fetch, FETCH_VERSION).await?;
             let mut last = first;
             for _ in 0..count {
                 last = self.send(&look_up, LIST_OFFSETS_VERSION).await?;
             }
-            let mut turns = Vec::new();
+            let mut ids = Vec::new();
             for expected in first..=last {
                 let frame = self.receive().await?;
-                let number = frame.first_chunk().ok_or("an answer without a number")?;
-                turns.push((expected, i32::from_be_bytes(*number)));
+                let number = frame
+                    .first_chunk()
+                    .ok_or("response has no correlation id")?;
+                ids.push((expected, i32::from_be_bytes(*number)));
             }
-            Ok(turns)
+            Ok(ids)
         };
-        let turns = io.timeout(TIMEOUT, turns).await;
-        self.kept_if_answered(turns)
+        let ids = io.timeout(TIMEOUT, ids).await;
+        self.rotate_on_failure(ids)
     }
 
-    /// Asks the broker that led a partition when it was last asked about, or the next one if that did not.
-    async fn call_about<R: ApiRequest + Sync>(
+    /// Sends a request to the partition's presumed leader.
+    async fn call_leader<R: ApiRequest + Sync>(
         &mut self,
         partition: &TopicPartition,
         request: &R,
@@ -409,15 +418,19 @@ impl RawClient {
     where
         R::Response: Send,
     {
-        self.at = self.leaders.get(partition).copied().unwrap_or(self.at);
-        let answer = self.call(request, version).await;
-        self.leaders.insert(partition.clone(), self.at);
-        answer
+        self.current = self.leaders.get(partition).copied().unwrap_or(self.current);
+        let result = self.call(request, version).await;
+        self.leaders.insert(partition.clone(), self.current);
+        result
     }
 
-    fn checked_about(&mut self, partition: &TopicPartition, code: i16) -> Result<(), RawError> {
+    fn check_leader_error(
+        &mut self,
+        partition: &TopicPartition,
+        code: i16,
+    ) -> Result<(), RawError> {
         let checked = self.checked(code);
-        self.leaders.insert(partition.clone(), self.at);
+        self.leaders.insert(partition.clone(), self.current);
         checked
     }
 
@@ -430,34 +443,34 @@ impl RawClient {
         R::Response: Send,
     {
         let io = self.io.clone();
-        let answer = io.timeout(TIMEOUT, self.exchange(request, version)).await;
-        self.kept_if_answered(answer)
+        let result = io.timeout(TIMEOUT, self.exchange(request, version)).await;
+        self.rotate_on_failure(result)
     }
 
-    /// A connection on which something failed is not used again.
-    fn kept_if_answered<T>(&mut self, answer: Option<Result<T, String>>) -> Result<T, RawError> {
-        let answer = answer.unwrap_or_else(|| Err("no answer in time".to_owned()));
-        if answer.is_err() {
-            self.ask_the_next();
+    /// After a timeout or an I/O error, drops the connection and moves to the next broker.
+    fn rotate_on_failure<T>(&mut self, result: Option<Result<T, String>>) -> Result<T, RawError> {
+        let result = result.unwrap_or_else(|| Err("request timed out".to_owned()));
+        if result.is_err() {
+            self.next_broker();
         }
-        answer.map_err(RawError::Unanswered)
+        result.map_err(RawError::Unanswered)
     }
 
-    fn ask_the_next(&mut self) {
-        self.brokers[self.at].stream = None;
-        self.at = (self.at + 1) % self.brokers.len();
+    fn next_broker(&mut self) {
+        self.brokers[self.current].stream = None;
+        self.current = (self.current + 1) % self.brokers.len();
     }
 
-    /// As [`check`]; whoever says that he is the wrong one to ask is not asked again.
+    /// Like [`check`], but moves to the next broker if this one is not the leader or coordinator.
     fn checked(&mut self, code: i16) -> Result<(), RawError> {
-        let is_another = matches!(
+        let is_wrong_broker = matches!(
             ErrorCode::from(code),
             ErrorCode::NotLeaderOrFollower
                 | ErrorCode::NotCoordinator
                 | ErrorCode::UnknownTopicOrPartition
         );
-        if is_another && self.brokers.len() > 1 {
-            self.ask_the_next();
+        if is_wrong_broker && self.brokers.len() > 1 {
+            self.next_broker();
         }
         check(code)
     }
@@ -474,19 +487,19 @@ impl RawClient {
         let mut decoder = Decoder::new(self.receive().await?);
         ResponseHeader::decode(&mut decoder, R::KEY.response_header_version(version))
             .and_then(|_| R::Response::decode(&mut decoder, version))
-            .map_err(|error| format!("unreadable answer: {error}"))
+            .map_err(|error| format!("cannot decode the response: {error}"))
     }
 
-    /// Sends a request, and gives its number on the connection.
+    /// Sends a request and returns its correlation id.
     async fn send<R: ApiRequest + Sync>(
         &mut self,
         request: &R,
         version: i16,
     ) -> Result<i32, String> {
-        let broker = &mut self.brokers[self.at];
+        let broker = &mut self.brokers[self.current];
         if broker.stream.is_none() {
             let address = broker.address.parse();
-            let address = address.map_err(|_| "not an address".to_owned())?;
+            let address = address.map_err(|_| "invalid broker address".to_owned())?;
             let connected = self.io.net().connect(address).await;
             broker.stream = Some(connected.map_err(|error| error.to_string())?);
         }
@@ -503,16 +516,16 @@ impl RawClient {
             .encode(&mut encoder, R::KEY.request_header_version(version))
             .and_then(|()| request.encode(&mut encoder, version));
         encoded.map_err(|error| error.to_string())?;
-        let stream = self.brokers[self.at].stream.as_mut();
+        let stream = self.brokers[self.current].stream.as_mut();
         let stream = stream.ok_or("not connected")?;
         let sent = stream.write_all(&encoder.finish().into_bytes()).await;
         sent.map_err(|error| error.to_string())?;
         Ok(self.correlation)
     }
 
-    /// The next answer, from its header on.
+    /// Reads the next response frame, without its length prefix.
     async fn receive(&mut self) -> Result<Bytes, String> {
-        let stream = self.brokers[self.at].stream.as_mut();
+        let stream = self.brokers[self.current].stream.as_mut();
         let stream = stream.ok_or("not connected")?;
         let len = stream.read_u32().await.map_err(|error| error.to_string())?;
         let mut frame = vec![0; usize::try_from(len).unwrap_or(0).min(64 << 20)];
@@ -531,7 +544,7 @@ fn fetch_request(partition: &TopicPartition, offset: i64, wait: Duration) -> Fet
         max_bytes: MAX_BYTES,
         topics: vec![FetchTopic {
             topic: partition.name().into(),
-            partitions: vec![wanted(partition, offset)],
+            partitions: vec![fetch_partition(partition, offset)],
             ..FetchTopic::default()
         }],
         ..FetchRequest::default()
@@ -554,8 +567,8 @@ fn list_request(partition: &TopicPartition, time: i64) -> ListOffsetsRequest {
     }
 }
 
-/// A partition as a fetch names it.
-pub(super) fn wanted(partition: &TopicPartition, offset: i64) -> FetchPartition {
+/// Builds one partition's entry of a fetch request.
+pub(super) fn fetch_partition(partition: &TopicPartition, offset: i64) -> FetchPartition {
     FetchPartition {
         partition: partition.partition,
         fetch_offset: offset,
@@ -571,25 +584,25 @@ pub(super) fn check(code: i16) -> Result<(), RawError> {
     }
 }
 
-fn left_out() -> RawError {
-    RawError::Unanswered("the answer leaves the partition out".to_owned())
+fn missing_partition() -> RawError {
+    RawError::Unanswered("the response omits the partition".to_owned())
 }
 
-/// The records from the page's offset on, up to a batch that is damaged by its own checksum. One that
-/// cannot be read although the checksum holds counts as one changed record.
+/// Decodes the records from the page's offset on, and stops at a batch with an invalid CRC. A batch
+/// with a valid CRC that cannot be decoded counts as one corrupt record.
 pub(super) fn read(bytes: Bytes, partition: &TopicPartition, page: &mut Page) {
     let from = page.next_offset;
     for batch in batches(bytes) {
-        // A last batch may be cut off by the size limit.
+        // The size limit may have truncated the last batch.
         let Ok(batch) = batch else { break };
         if batch.check_crc().is_err() {
             page.damage = Some(format!(
-                "the checksum of the batch at {} does not hold",
+                "the batch at offset {} has an invalid CRC",
                 batch.base_offset()
             ));
             return;
         }
-        let changed = Fetched {
+        let corrupt = Fetched {
             offset: batch.base_offset(),
             timestamp: -1,
             contents: Contents::Changed {
@@ -601,12 +614,12 @@ pub(super) fn read(bytes: Bytes, partition: &TopicPartition, page: &mut Page) {
             page.unwanted.get_or_insert(page.next_offset);
         }
         let Ok(body) = batch.records(64 << 20) else {
-            page.records.push(changed);
+            page.records.push(corrupt);
             continue;
         };
         for record in RecordIter::new(batch.header(), &body) {
             let Ok(record) = record else {
-                page.records.push(changed);
+                page.records.push(corrupt);
                 break;
             };
             if record.timestamp > batch.header().max_timestamp {

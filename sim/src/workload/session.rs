@@ -1,5 +1,5 @@
-//! A reader of all partitions at once through an incremental fetch session (KIP-227), as Kafka's own
-//! consumer reads: it names what changed, and is told what has news.
+//! A consumer that reads all partitions through one incremental fetch session (KIP-227), as Kafka's
+//! Java consumer does. Requests and responses list only the partitions that changed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,18 +27,18 @@ use crate::{
     random::SimRandom,
 };
 
-/// What a reader is told.
+/// The configuration of a fetch session consumer.
 #[derive(Clone, Debug)]
 pub struct SessionPlan {
-    /// Its number; each life of a node has one of its own.
+    /// Identifies the consumer in events. It changes with every restart of the node.
     pub number: u32,
-    /// Where the broker is.
+    /// Comma-separated broker addresses.
     pub bootstrap: String,
-    /// What it reads.
+    /// The partitions to consume.
     pub partitions: Vec<TopicPartition>,
 }
 
-/// Reads until told to stop.
+/// Consumes until `stop` is set.
 pub async fn read(
     io: SimIo,
     recorder: Recorder,
@@ -47,9 +47,9 @@ pub async fn read(
     mut random: SimRandom,
     stop: watch::Receiver<bool>,
 ) {
-    // Where little fits into an answer, most partitions have no records in it and other news.
+    // With a small limit, most partitions in a response have updated offsets but no records.
     let max_bytes = random.pick(&[1 << 10, raw::MAX_BYTES]);
-    let mut reader = Reader {
+    let mut client = SessionConsumer {
         max_bytes,
         known: BTreeMap::new(),
         io: io.clone(),
@@ -60,80 +60,83 @@ pub async fn read(
         session: (0, 0),
         positions: BTreeMap::new(),
         changed: BTreeSet::new(),
-        left: BTreeMap::new(),
-        untold: BTreeSet::new(),
+        paused: BTreeMap::new(),
+        to_forget: BTreeSet::new(),
         plan,
     };
     while !*stop.borrow() {
-        if let Err(error) = reader.round(&mut random).await {
-            // Whether the broker has taken the request is open: sometimes it is left to the broker to
-            // say that the session is not there, or at another epoch.
+        if let Err(error) = client.fetch_once(&mut random).await {
+            // Without a response it is unknown whether the broker processed the request. Sometimes
+            // keep the session, so that the broker must report an unknown session or a wrong epoch.
             if matches!(error, RawError::Answered(_)) || random.chance(1, 2) {
-                reader.forget_session();
+                client.forget_session();
             }
             io.sleep(random.micros(10_000..=200_000)).await;
         }
         if random.chance(1, 100) {
-            reader.forget_session();
+            client.forget_session();
         }
     }
 }
 
-struct Reader {
+struct SessionConsumer {
     io: SimIo,
     raw: RawClient,
     recorder: Recorder,
     progress: GroupProgress,
     node: crate::event::NodeId,
     plan: SessionPlan,
-    /// Number and next epoch; zeros where a new one is asked for.
+    /// The session id and next epoch. `(0, 0)` requests a new session.
     session: (i32, i32),
     positions: BTreeMap<TopicPartition, i64>,
-    /// High watermark and log start as the broker told them last, of each partition that it serves.
+    /// The last high watermark and log start offset that the broker returned for each partition.
     known: BTreeMap<TopicPartition, (i64, i64)>,
-    /// How much an answer may hold.
+    /// The size limit of a response.
     max_bytes: i32,
-    /// What the broker does not know the position of.
+    /// Partitions whose fetch offset must be sent in the next request.
     changed: BTreeSet<TopicPartition>,
-    /// What is not wanted for a while, and where it is to be read on.
-    left: BTreeMap<TopicPartition, i64>,
-    /// Those of them of which the broker does not know that.
-    untold: BTreeSet<TopicPartition>,
+    /// Partitions that are temporarily removed from the session, with the offsets at which to
+    /// resume.
+    paused: BTreeMap<TopicPartition, i64>,
+    /// Removed partitions that the next request must list as forgotten.
+    to_forget: BTreeSet<TopicPartition>,
 }
 
-impl Reader {
-    async fn round(&mut self, random: &mut SimRandom) -> Result<(), RawError> {
-        self.leave_one_or_come_back(random);
+impl SessionConsumer {
+    async fn fetch_once(&mut self, random: &mut SimRandom) -> Result<(), RawError> {
+        self.pause_or_resume_partition(random);
         for partition in self.plan.partitions.clone() {
-            if !self.positions.contains_key(&partition) && !self.left.contains_key(&partition) {
+            if !self.positions.contains_key(&partition) && !self.paused.contains_key(&partition) {
                 let (start, _) = self.raw.list_offset(&partition, EARLIEST).await?;
                 self.position(partition, start);
             }
         }
         let wait = Duration::from_millis(random.pick(&[0, 20, 500]));
         let request = self.request(wait);
-        let looks = random.chance(1, 2);
-        // Now and then it hangs up before the answer, which is then lost.
-        let leaves = random.chance(1, 25);
-        if looks {
+        let records_offsets = random.chance(1, 2);
+        // Occasionally disconnect before the response, which loses it.
+        let disconnects = random.chance(1, 25);
+        if records_offsets {
             let consumer = self.plan.number;
             self.recorder.work(self.node, Work::NewsAsked { consumer });
         }
-        if leaves {
-            self.raw.leave_a_fetch_in_session(&request).await;
-            return Err(RawError::Unanswered("not waited for".to_owned()));
+        if disconnects {
+            self.raw.fetch_and_disconnect(&request).await;
+            return Err(RawError::Unanswered(
+                "disconnected before the response".to_owned(),
+            ));
         }
         let response = self.raw.fetch_in_session(&request).await?;
         self.changed.clear();
-        self.untold.clear();
+        self.to_forget.clear();
         self.session = match (response.session_id, self.session.1) {
-            // No room for a session: the next request is a whole one again.
+            // The broker has no free session slot, so the next request is a full fetch again.
             (0, _) => (0, 0),
             (id, epoch) => (id, epoch.checked_add(1).unwrap_or(1)),
         };
-        self.took(&response)?;
-        if looks {
-            self.tells_what_it_knows();
+        self.on_response(&response)?;
+        if records_offsets {
+            self.record_known_offsets();
         }
         if self.session.0 == 0 {
             self.changed.extend(self.positions.keys().cloned());
@@ -154,34 +157,34 @@ impl Reader {
         self.changed.insert(partition);
     }
 
-    /// Now and then a partition is not wanted for a while, as when a consumer's assignment changes.
-    fn leave_one_or_come_back(&mut self, random: &mut SimRandom) {
-        if !self.left.is_empty() {
+    /// Occasionally removes a partition for a while, as when a consumer's assignment changes.
+    fn pause_or_resume_partition(&mut self, random: &mut SimRandom) {
+        if !self.paused.is_empty() {
             if random.chance(1, 5) {
-                for (partition, offset) in std::mem::take(&mut self.left) {
+                for (partition, offset) in std::mem::take(&mut self.paused) {
                     self.positions.insert(partition.clone(), offset);
                     self.changed.insert(partition);
                 }
-                self.untold.clear();
+                self.to_forget.clear();
             }
             return;
         }
-        let may_leave = self.session.0 != 0 && self.positions.len() > 1;
-        if may_leave && random.chance(1, 20) {
+        let may_pause = self.session.0 != 0 && self.positions.len() > 1;
+        if may_pause && random.chance(1, 20) {
             let at = random.index(self.positions.len());
             let some = self.positions.iter().nth(at);
             if let Some((partition, offset)) = some.map(|(name, at)| (name.clone(), *at)) {
                 self.positions.remove(&partition);
                 self.changed.remove(&partition);
                 self.known.remove(&partition);
-                self.untold.insert(partition.clone());
-                self.left.insert(partition, offset);
+                self.to_forget.insert(partition.clone());
+                self.paused.insert(partition, offset);
             }
         }
     }
 
     fn request(&self, wait: Duration) -> FetchRequest {
-        let forgotten = self.untold.iter().map(|partition| ForgottenTopic {
+        let forgotten = self.to_forget.iter().map(|partition| ForgottenTopic {
             topic: partition.name().into(),
             partitions: vec![partition.partition],
             ..ForgottenTopic::default()
@@ -192,13 +195,13 @@ impl Reader {
             max_bytes: self.max_bytes,
             session_id: self.session.0,
             session_epoch: self.session.1,
-            topics: self.wanted(),
+            topics: self.changed_topics(),
             forgotten_topics_data: forgotten.collect(),
             ..FetchRequest::default()
         }
     }
 
-    fn wanted(&self) -> Vec<FetchTopic> {
+    fn changed_topics(&self) -> Vec<FetchTopic> {
         let mut topics: BTreeMap<&str, FetchTopic> = BTreeMap::new();
         for partition in &self.changed {
             let offset = self.positions.get(partition).copied().unwrap_or(0);
@@ -208,13 +211,16 @@ impl Reader {
                     topic: partition.name().into(),
                     ..FetchTopic::default()
                 });
-            topic.partitions.push(raw::wanted(partition, offset));
+            topic
+                .partitions
+                .push(raw::fetch_partition(partition, offset));
         }
         topics.into_values().collect()
     }
 
-    /// Tells of an answer that holds more than was wanted: the first batch is given whatever its size, and nothing else.
-    fn weigh(&self, response: &FetchResponse) {
+    /// Records an event if the response exceeds `max_bytes`. Only a single oversized batch may do
+    /// that.
+    fn check_response_size(&self, response: &FetchResponse) {
         let partitions = response
             .responses
             .iter()
@@ -228,39 +234,39 @@ impl Reader {
         let wanted = largest.max(u64::try_from(self.max_bytes).unwrap_or(0));
         if got > wanted {
             let consumer = self.plan.number;
-            let told = Work::Overfull {
+            let event = Work::Overfull {
                 consumer,
                 wanted,
                 got,
             };
-            self.recorder.work(self.node, told);
+            self.recorder.work(self.node, event);
         }
     }
 
-    fn took(&mut self, response: &FetchResponse) -> Result<(), RawError> {
-        self.weigh(response);
+    fn on_response(&mut self, response: &FetchResponse) -> Result<(), RawError> {
+        self.check_response_size(response);
         for topic in &response.responses {
             for data in &topic.partitions {
-                let is_it = |one: &&TopicPartition| {
+                let is_match = |one: &&TopicPartition| {
                     one.name() == topic.topic.as_str() && one.partition == data.partition_index
                 };
-                let Some(partition) = self.plan.partitions.iter().find(is_it).cloned() else {
+                let Some(partition) = self.plan.partitions.iter().find(is_match).cloned() else {
                     continue;
                 };
-                if self.left.contains_key(&partition) {
+                if self.paused.contains_key(&partition) {
                     let (wanted, got) = (-1, data.high_watermark);
-                    let told = Work::Unwanted {
+                    let event = Work::Unwanted {
                         partition,
                         wanted,
                         got,
                     };
-                    self.recorder.work(self.node, told);
+                    self.recorder.work(self.node, event);
                     continue;
                 }
                 match raw::check(data.error_code) {
                     Ok(()) => {
-                        let news = (data.high_watermark, data.log_start_offset);
-                        self.known.insert(partition.clone(), news);
+                        let offsets = (data.high_watermark, data.log_start_offset);
+                        self.known.insert(partition.clone(), offsets);
                     }
                     Err(RawError::Answered(ErrorCode::OffsetOutOfRange)) => {
                         self.positions.remove(&partition);
@@ -276,8 +282,8 @@ impl Reader {
                 let mut page = Page::at(from);
                 let bytes = data.records.clone().unwrap_or_default();
                 raw::read(bytes, &partition, &mut page);
-                if let Some(told) = page.told(&partition, from) {
-                    self.recorder.work(self.node, told);
+                if let Some(event) = page.unrequested_batch_event(&partition, from) {
+                    self.recorder.work(self.node, event);
                 }
                 if let Some(how) = page.damage {
                     let partition = Some(partition.clone());
@@ -306,7 +312,7 @@ impl Reader {
         Ok(())
     }
 
-    fn tells_what_it_knows(&self) {
+    fn record_known_offsets(&self) {
         let now = self.io.now().wall.0;
         for (partition, (high_watermark, log_start)) in &self.known {
             let known = Work::NewsKnown {
@@ -323,7 +329,7 @@ impl Reader {
     fn forget_session(&mut self) {
         self.session = (0, 0);
         self.known.clear();
-        self.untold.clear();
+        self.to_forget.clear();
         self.changed.extend(self.positions.keys().cloned());
     }
 }

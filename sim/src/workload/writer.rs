@@ -1,4 +1,5 @@
-//! One record at a time, each in a batch that its maker has seen: for what no ordinary producer would send, or would tell.
+//! Produces one record at a time in batches that the caller controls. It serves cases that an
+//! ordinary producer cannot send or whose results it does not expose.
 
 use bytes::Bytes;
 use ottla_io::Clock;
@@ -6,14 +7,14 @@ use ottla_wire::records::BatchBuilder;
 
 use super::{
     payload,
-    raw::{RawClient, RawError, Written},
+    raw::{AppendResult, RawClient, RawError},
 };
 use crate::{
     event::{Promise, RecordId, Recorder, TopicPartition, Work},
     io::SimIo,
 };
 
-/// A producer without retries. What it has written is there for ever, as with any acks=all.
+/// A producer without retries. It uses `acks=all`, so acknowledged records must never be lost.
 pub(crate) struct Writer {
     io: SimIo,
     recorder: Recorder,
@@ -23,7 +24,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// The producer of this number.
+    /// Creates a producer that `number` identifies in events and records.
     pub(crate) fn new(io: SimIo, recorder: Recorder, bootstrap: String, number: u32) -> Self {
         let writer = Self {
             raw: RawClient::new(io.clone(), bootstrap),
@@ -36,8 +37,8 @@ impl Writer {
         writer
     }
 
-    /// Goes on as another producer.
-    pub(super) fn be_another(&mut self) {
+    /// Switches to the next producer number and restarts the sequence.
+    pub(super) fn next_producer(&mut self) {
         (self.number, self.next) = (self.number + 1, 0);
         self.begin();
     }
@@ -47,7 +48,7 @@ impl Writer {
         self.work(Work::ProducerBegan { producer, promise });
     }
 
-    /// A batch with its next record.
+    /// Adds the next record to `batch` and builds it.
     pub(super) fn batch(&self, partition: &TopicPartition, mut batch: BatchBuilder) -> Bytes {
         let value = payload::encode(self.record(), partition, 20);
         // The first record always fits.
@@ -55,12 +56,13 @@ impl Writer {
         batch.build()
     }
 
-    /// Writes its next record, in a batch that begins as `batch`. Without an answer nobody knows whether it was written.
+    /// Produces the next record in `batch`. Without a response, it is unknown whether the record
+    /// was appended.
     pub(crate) async fn write(
         &mut self,
         partition: &TopicPartition,
         batch: BatchBuilder,
-    ) -> Result<Written, RawError> {
+    ) -> Result<AppendResult, RawError> {
         let batch = self.batch(partition, batch);
         self.send(partition, batch).await
     }
@@ -70,7 +72,7 @@ impl Writer {
         &mut self,
         partition: &TopicPartition,
         batch: Bytes,
-    ) -> Result<Written, RawError> {
+    ) -> Result<AppendResult, RawError> {
         let record = self.record();
         self.next += 1;
         self.work(Work::Sent {

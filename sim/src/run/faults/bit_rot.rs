@@ -1,12 +1,12 @@
-//! Bit rot: bits that had been durable for a while are others when they are read again.
+//! Bit rot: bits flip in data that is already durable.
 
-use super::Stage;
+use super::Harness;
 use crate::scenario::Fault;
 
-/// The logs of partitions, of which a reader would see it.
+/// Log segments by default, because consumers would see their corruption.
 const FILES: &str = ".log";
 
-impl Stage {
+impl Harness {
     pub(super) fn rot(&self, fault: &Fault) {
         let files = fault.with.files.as_deref().unwrap_or(FILES);
         let flipped = self
@@ -16,8 +16,8 @@ impl Stage {
             .rot(files, fault.with.bits.unwrap_or(1));
         for (path, bit) in flipped {
             let what = format!("bit {bit} of {path} has flipped");
-            self.strike(fault, &format!("of bit {bit} of {path}"));
-            self.damaged(what);
+            self.record_fault(fault, &format!("of bit {bit} of {path}"));
+            self.record_possible_loss(what);
         }
     }
 }

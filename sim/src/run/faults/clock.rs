@@ -1,7 +1,7 @@
-//! Wrong wall clocks: a skew that is corrected in the end, a drift that grows until it is, a jump that
-//! stays. The monotonic clock goes on as ever.
+//! Wall clock faults: a temporary skew, a temporary drift, or a permanent jump. The monotonic clock
+//! is not affected.
 
-use super::{Stage, conditions::Condition};
+use super::{Harness, conditions::Condition};
 use crate::{
     scenario::{Fault, FaultKind},
     wall::{Drift, WallError},
@@ -10,22 +10,22 @@ use crate::{
 const AHEAD_MS: i64 = 60_000;
 const PPM: i64 = 1_000;
 
-pub(super) fn condition(stage: &Stage, fault: &Fault) -> Condition {
+pub(super) fn condition(harness: &Harness, fault: &Fault) -> Condition {
     let mut error = WallError::default();
     match fault.fault {
         FaultKind::ClockDrift => error.drifts.push(Drift {
             ppm: fault.with.ppm.unwrap_or(PPM),
-            since: stage.world().clock().now(),
+            since: harness.world().clock().now(),
         }),
         _ => error.skew_ms = fault.with.ahead_ms.unwrap_or(AHEAD_MS),
     }
-    Condition::Clock(stage.node(&fault.node).clone(), error)
+    Condition::Clock(harness.node(&fault.node).clone(), error)
 }
 
-impl Stage {
+impl Harness {
     pub(super) fn jump(&self, fault: &Fault) {
         let ahead = fault.with.ahead_ms.unwrap_or(AHEAD_MS);
         self.node(&fault.node).wall().jump(ahead);
-        self.strike(fault, &format!("by {ahead} ms"));
+        self.record_fault(fault, &format!("by {ahead} ms"));
     }
 }

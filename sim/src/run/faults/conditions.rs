@@ -1,7 +1,7 @@
-//! Conditions: faults that last, any number of them at once.
+//! Conditions: faults that last for a period and can overlap.
 //!
-//! Whenever one begins or ends, links, disks and clocks are set to what follows from all that hold, so
-//! the end of one never heals another.
+//! When a condition begins or ends, the state of links, disks and clocks is recomputed from all
+//! active conditions. The end of one fault therefore never heals another.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,19 +16,19 @@ use crate::{
     world::{Node, World},
 };
 
-/// What one fault does to the world for as long as it lasts.
+/// The effect of one fault while it is active.
 pub(super) enum Condition {
-    /// To links.
+    /// Degrades a set of links.
     Links(Vec<Link>, LinkState),
-    /// To a node's disk.
+    /// Degrades a node's disk.
     Disk(Node, DiskFaults),
-    /// To a node's wall clock.
+    /// Offsets a node's wall clock.
     Clock(Node, WallError),
-    /// The node's process does not run. One that is started meanwhile does.
+    /// Pauses the node's current process. A process started during the pause runs normally.
     Paused(Node),
 }
 
-/// All conditions that hold.
+/// The set of active conditions.
 #[derive(Default)]
 pub(in crate::run) struct Conditions {
     state: Mutex<State>,
@@ -38,7 +38,7 @@ pub(in crate::run) struct Conditions {
 struct State {
     next: u64,
     active: BTreeMap<u64, Condition>,
-    /// What was ever touched, and so has to be set again when something ends.
+    /// Every link, disk and clock affected so far. They are recomputed when a condition ends.
     links: BTreeSet<Link>,
     disks: BTreeMap<NodeId, Node>,
     clocks: BTreeMap<NodeId, Node>,
@@ -46,7 +46,7 @@ struct State {
 }
 
 impl Conditions {
-    /// One more begins; gives its number.
+    /// Activates a condition and returns its id.
     pub(super) fn begin(&self, world: &World, condition: Condition) -> u64 {
         self.with(world, |state| {
             state.next += 1;
@@ -61,19 +61,18 @@ impl Conditions {
         })
     }
 
-    /// One ends.
+    /// Deactivates the condition with id `number`.
     pub(super) fn end(&self, world: &World, number: u64) {
         self.with(world, |state| state.active.remove(&number));
     }
 
-    /// All end.
     pub(super) fn end_all(&self, world: &World) {
         self.with(world, |state| state.active.clear());
     }
 
-    fn with<T>(&self, world: &World, act: impl FnOnce(&mut State) -> T) -> T {
+    fn with<T>(&self, world: &World, update: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let result = act(&mut state);
+        let result = update(&mut state);
         state.apply(world);
         result
     }
@@ -89,7 +88,7 @@ impl State {
                     Condition::Links(links, state) if links.contains(link) => Some(*state),
                     _ => None,
                 });
-            let state = state.fold(LinkState::default(), LinkState::joined);
+            let state = state.fold(LinkState::default(), LinkState::merge);
             world.network().set_link(*link, state);
         }
         for (id, node) in &self.disks {
@@ -100,43 +99,43 @@ impl State {
                     Condition::Disk(node, faults) if node.id() == *id => Some(*faults),
                     _ => None,
                 });
-            let faults = faults.fold(DiskFaults::default(), DiskFaults::joined);
+            let faults = faults.fold(DiskFaults::default(), DiskFaults::merge);
             node.disk().set_faults(faults);
         }
         for (id, node) in &self.clocks {
-            let mut joined = WallError::default();
+            let mut total = WallError::default();
             for condition in self.active.values() {
                 if let Condition::Clock(node, error) = condition
                     && node.id() == *id
                 {
-                    joined.skew_ms += error.skew_ms;
-                    joined.drifts.extend(&error.drifts);
+                    total.skew_ms += error.skew_ms;
+                    total.drifts.extend(&error.drifts);
                 }
             }
-            node.wall().set_error(joined);
+            node.wall().set_error(total);
         }
         self.pause_and_resume();
     }
 
     fn pause_and_resume(&mut self) {
-        let wanted = self
+        let to_pause = self
             .active
             .values()
             .filter_map(|condition| match condition {
                 Condition::Paused(node) => Some((node.id(), node.clone())),
                 _ => None,
             });
-        let wanted: BTreeMap<NodeId, Node> = wanted.collect();
-        for (id, node) in &wanted {
+        let to_pause: BTreeMap<NodeId, Node> = to_pause.collect();
+        for (id, node) in &to_pause {
             if !self.paused.contains_key(id) {
                 node.pause();
             }
         }
         for (id, node) in &self.paused {
-            if !wanted.contains_key(id) {
+            if !to_pause.contains_key(id) {
                 node.resume();
             }
         }
-        self.paused = wanted;
+        self.paused = to_pause;
     }
 }

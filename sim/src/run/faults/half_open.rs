@@ -1,12 +1,12 @@
-//! Half-open connections: a node forgets all of its own, and the peers are not told. They believe
-//! that they are connected, hear nothing, and learn of it by a reset when they send.
+//! Half-open connections: a node silently drops all of its connections. The peers notice only when
+//! they send and receive a reset.
 
-use super::Stage;
+use super::Harness;
 use crate::scenario::Fault;
 
-impl Stage {
+impl Harness {
     pub(super) fn half_open(&self, fault: &Fault) {
         let count = self.world().network().sever(self.node(&fault.node).id());
-        self.strike(fault, &format!("are {count} connections"));
+        self.record_fault(fault, &format!("on {count} connections"));
     }
 }

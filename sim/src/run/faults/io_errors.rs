@@ -1,7 +1,7 @@
-//! I/O errors: reads, writes or syncs fail. A write may have been done in part, and a sync that fails
-//! loses some of what it was to make durable, which no later sync brings back.
+//! I/O errors: reads, writes or syncs fail. A failed write may be partly applied. A failed sync
+//! loses some unsynced data, and no later sync restores it.
 
-use super::{Stage, conditions::Condition};
+use super::{Harness, conditions::Condition};
 use crate::{
     disk::DiskFaults,
     scenario::{Fault, FaultKind},
@@ -9,7 +9,7 @@ use crate::{
 
 const PER_10000: u32 = 1_000;
 
-pub(super) fn condition(stage: &Stage, fault: &Fault) -> Condition {
+pub(super) fn condition(harness: &Harness, fault: &Fault) -> Condition {
     let rate = fault.with.per_10000.unwrap_or(PER_10000);
     let mut faults = DiskFaults::default();
     match fault.fault {
@@ -17,5 +17,5 @@ pub(super) fn condition(stage: &Stage, fault: &Fault) -> Condition {
         FaultKind::WriteErrors => faults.write_errors = rate,
         _ => faults.sync_errors = rate,
     }
-    Condition::Disk(stage.server(&fault.node).node().clone(), faults)
+    Condition::Disk(harness.server(&fault.node).node().clone(), faults)
 }

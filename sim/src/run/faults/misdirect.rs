@@ -1,15 +1,15 @@
-//! A misdirected write: the next write overwrites something else, and is missing where it belongs.
+//! Misdirected write: the next write overwrites other data and is missing at its intended position.
 
-use super::Stage;
+use super::Harness;
 use crate::scenario::Fault;
 
 const FILES: &str = ".log";
 
-impl Stage {
+impl Harness {
     pub(super) fn misdirect(&self, fault: &Fault) {
         let files = fault.with.files.as_deref().unwrap_or(FILES);
-        self.strike(fault, "is the next");
-        self.damaged(format!("the next write to {files} goes astray"));
+        self.record_fault(fault, "armed for the next write");
+        self.record_possible_loss(format!("the next write to {files} is misdirected"));
         self.server(&fault.node).node().disk().misdirect_next(files);
     }
 }

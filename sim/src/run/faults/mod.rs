@@ -1,24 +1,24 @@
-//! Faults of a scenario, put to work and healed: a file for each, or for few that are much alike.
+//! Injects and heals the faults of a scenario. Each submodule implements one fault or a few similar
+//! ones.
 //!
-//! Faults of processes, and those that strike once, happen when they begin. All others are conditions
-//! that last ([`conditions`]): several may hold at once, and what the world is like follows from all
-//! that do.
+//! Process faults and one-shot faults take effect when they are injected. All others are
+//! [`conditions`], which last for a period and can overlap.
 
 mod bandwidth;
 mod bit_rot;
 mod clock;
 mod conditions;
-mod connects;
-mod cut;
+mod delayed_reads;
 mod disk_full;
-mod down;
+mod firewall;
 mod half_open;
 mod io_errors;
-mod late_reads;
 mod misdirect;
+mod network_partition;
 mod pause;
 mod reconfigure;
 mod reset;
+mod restart;
 mod slow_disk;
 mod slow_network;
 mod stall;
@@ -27,20 +27,20 @@ mod wipe;
 use conditions::Condition;
 
 pub(super) use self::conditions::Conditions;
-use super::stage::Stage;
+use super::harness::Harness;
 use crate::{
     event::{NodeId, What, Work},
     scenario::{Fault, FaultKind},
 };
 
-impl Stage {
-    /// Lets a fault befall its node, waits as long as it lasts, and heals it.
-    pub async fn befall(&self, fault: Fault) {
+impl Harness {
+    /// Injects a fault, waits for its duration, and heals it.
+    pub async fn inject_fault(&self, fault: Fault) {
         use FaultKind as K;
         match fault.fault {
-            K::Kill => self.down(&fault, down::Way::Kill).await,
-            K::PowerLoss => self.down(&fault, down::Way::PowerLoss).await,
-            K::Stop => self.down(&fault, down::Way::Stop).await,
+            K::Kill => self.restart(&fault, restart::StopMode::Kill).await,
+            K::PowerLoss => self.restart(&fault, restart::StopMode::PowerLoss).await,
+            K::Stop => self.restart(&fault, restart::StopMode::Stop).await,
             K::Wipe => self.wipe(&fault).await,
             K::Reconfigure => self.reconfigure(&fault).await,
             K::Reset => self.reset(&fault),
@@ -48,37 +48,56 @@ impl Stage {
             K::BitRot => self.rot(&fault),
             K::MisdirectedWrite => self.misdirect(&fault),
             K::ClockJump => self.jump(&fault),
-            K::Pause => self.lasts(&fault, pause::condition(self, &fault)).await,
+            K::Pause => {
+                self.hold_condition(&fault, pause::condition(self, &fault))
+                    .await
+            }
             K::CutTo | K::CutFrom | K::Cut => {
-                self.lasts(&fault, cut::condition(self, &fault)).await;
+                self.hold_condition(&fault, network_partition::condition(self, &fault))
+                    .await;
             }
             K::RefuseConnects | K::DropConnects => {
-                self.lasts(&fault, connects::condition(self, &fault)).await;
+                self.hold_condition(&fault, firewall::condition(self, &fault))
+                    .await;
             }
             K::SlowNetwork => {
                 let condition = slow_network::condition(self, &fault);
-                self.lasts(&fault, condition).await;
+                self.hold_condition(&fault, condition).await;
             }
-            K::Bandwidth => self.lasts(&fault, bandwidth::condition(self, &fault)).await,
-            K::DiskFull => self.lasts(&fault, disk_full::condition(self, &fault)).await,
-            K::SlowDisk => self.lasts(&fault, slow_disk::condition(self, &fault)).await,
-            K::StallDisk => self.lasts(&fault, stall::condition(self, &fault)).await,
+            K::Bandwidth => {
+                self.hold_condition(&fault, bandwidth::condition(self, &fault))
+                    .await
+            }
+            K::DiskFull => {
+                self.hold_condition(&fault, disk_full::condition(self, &fault))
+                    .await
+            }
+            K::SlowDisk => {
+                self.hold_condition(&fault, slow_disk::condition(self, &fault))
+                    .await
+            }
+            K::StallDisk => {
+                self.hold_condition(&fault, stall::condition(self, &fault))
+                    .await
+            }
             K::LateReads => {
-                self.lasts(&fault, late_reads::condition(self, &fault))
+                self.hold_condition(&fault, delayed_reads::condition(self, &fault))
                     .await
             }
             K::ReadErrors | K::WriteErrors | K::SyncErrors => {
-                self.lasts(&fault, io_errors::condition(self, &fault)).await;
+                self.hold_condition(&fault, io_errors::condition(self, &fault))
+                    .await;
             }
             K::ClockSkew | K::ClockDrift => {
-                self.lasts(&fault, clock::condition(self, &fault)).await;
+                self.hold_condition(&fault, clock::condition(self, &fault))
+                    .await;
             }
         }
     }
 
-    async fn lasts(&self, fault: &Fault, condition: Condition) {
+    async fn hold_condition(&self, fault: &Fault, condition: Condition) {
         let node = self.node(&fault.node).id();
-        self.strike(fault, "begins");
+        self.record_fault(fault, "begins");
         let number = self.conditions().begin(self.world(), condition);
         self.world().clock().sleep(fault.lasts.0).await;
         self.conditions().end(self.world(), number);
@@ -86,11 +105,11 @@ impl Stage {
         self.world().recorder().record(node, what);
     }
 
-    /// Notes a fault and how it shows.
-    fn strike(&self, fault: &Fault, how: &str) {
-        let what = What::Fault(format!("{} {how}", fault.fault));
+    /// Records a fault event. `detail` follows the fault's name in the timeline.
+    fn record_fault(&self, fault: &Fault, detail: &str) {
+        let what = What::Fault(format!("{} {detail}", fault.fault));
         let node = self.node(&fault.node).id();
-        if fault.fault.is_of_clocks() {
+        if fault.fault.is_clock_fault() {
             self.world().recorder().work(node, Work::ClocksWrong);
         }
         self.world()
@@ -98,13 +117,13 @@ impl Stage {
             .fault(node, fault.fault.name(), what);
     }
 
-    /// Tells the checkers that something acknowledged may be gone.
-    pub(super) fn damaged(&self, what: String) {
+    /// Notifies the checkers that acknowledged data may be lost.
+    pub(super) fn record_possible_loss(&self, what: String) {
         let node = self.servers()[0].node().id();
         self.world().recorder().work(node, Work::Damaged { what });
     }
 
-    /// Heals everything that is not healed yet. What a clock jumped stays.
+    /// Heals all remaining faults. Clock jumps are permanent.
     pub(super) fn heal(&self) {
         self.conditions().end_all(self.world());
         self.world()

@@ -1,8 +1,8 @@
-//! A paused process, as by SIGSTOP or a hypervisor: none of its tasks runs while the world goes on.
+//! Process pause, as by SIGSTOP or a hypervisor: its tasks stop running while time advances.
 
-use super::{Stage, conditions::Condition};
+use super::{Harness, conditions::Condition};
 use crate::scenario::Fault;
 
-pub(super) fn condition(stage: &Stage, fault: &Fault) -> Condition {
-    Condition::Paused(stage.node(&fault.node).clone())
+pub(super) fn condition(harness: &Harness, fault: &Fault) -> Condition {
+    Condition::Paused(harness.node(&fault.node).clone())
 }

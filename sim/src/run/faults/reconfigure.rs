@@ -1,16 +1,16 @@
-//! Other settings: the broker is stopped in good order and comes back with them.
+//! Reconfiguration: the broker shuts down cleanly and restarts with a changed configuration.
 
-use super::{Stage, down::Way};
+use super::{Harness, restart::StopMode};
 use crate::scenario::Fault;
 
-impl Stage {
+impl Harness {
     pub(super) async fn reconfigure(&self, fault: &Fault) {
         let config = fault.with.config.iter();
         let text: Vec<String> = config
             .map(|(key, value)| format!("{key}={value}"))
             .collect();
-        self.strike(fault, &format!("with {}", text.join(", ")));
+        self.record_fault(fault, &format!("with {}", text.join(", ")));
         self.server(&fault.node).reconfigure(&fault.with.config);
-        self.down(fault, Way::Stop).await;
+        self.restart(fault, StopMode::Stop).await;
     }
 }

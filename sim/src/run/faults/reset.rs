@@ -1,14 +1,14 @@
-//! Resets: every connection of a node ends in the middle of whatever is on its way.
+//! Connection resets: every connection of a node is reset, and data in flight is lost.
 
-use super::Stage;
+use super::Harness;
 use crate::scenario::Fault;
 
-impl Stage {
+impl Harness {
     pub(super) fn reset(&self, fault: &Fault) {
         let node = self.node(&fault.node).id();
         let network = self.world().network();
         let others = self.others(node).into_iter();
         let count: usize = others.map(|other| network.reset_between(node, other)).sum();
-        self.strike(fault, &format!("of {count} connections"));
+        self.record_fault(fault, &format!("of {count} connections"));
     }
 }

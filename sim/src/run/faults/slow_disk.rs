@@ -1,14 +1,14 @@
-//! A slow disk: everything takes many times as long.
+//! Slow disk: the latency of every operation is multiplied.
 
-use super::{Stage, conditions::Condition};
+use super::{Harness, conditions::Condition};
 use crate::{disk::DiskFaults, scenario::Fault};
 
-const TIMES: u32 = 60;
+const SLOWDOWN: u32 = 60;
 
-pub(super) fn condition(stage: &Stage, fault: &Fault) -> Condition {
+pub(super) fn condition(harness: &Harness, fault: &Fault) -> Condition {
     let faults = DiskFaults {
-        slow: fault.with.times.unwrap_or(TIMES),
+        slow: fault.with.times.unwrap_or(SLOWDOWN),
         ..DiskFaults::default()
     };
-    Condition::Disk(stage.server(&fault.node).node().clone(), faults)
+    Condition::Disk(harness.server(&fault.node).node().clone(), faults)
 }

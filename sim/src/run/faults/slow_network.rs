@@ -1,8 +1,8 @@
-//! A slow network: everything to and from a node takes longer, always or by a distribution.
+//! Slow network: adds constant or random latency to all traffic to and from a node.
 
 use std::time::Duration;
 
-use super::{Stage, conditions::Condition};
+use super::{Harness, conditions::Condition};
 use crate::{
     net::{Delay, LinkState},
     scenario::Fault,
@@ -10,7 +10,7 @@ use crate::{
 
 const LATENCY: Duration = Duration::from_millis(400);
 
-pub(super) fn condition(stage: &Stage, fault: &Fault) -> Condition {
+pub(super) fn condition(harness: &Harness, fault: &Fault) -> Condition {
     let latency = fault.with.latency.map_or(LATENCY, |latency| latency.0);
     let delay = Delay {
         mean_micros: u64::try_from(latency.as_micros()).unwrap_or(u64::MAX),
@@ -20,5 +20,5 @@ pub(super) fn condition(stage: &Stage, fault: &Fault) -> Condition {
         delay,
         ..LinkState::default()
     };
-    Condition::Links(stage.links_of(&fault.node), state)
+    Condition::Links(harness.links_of(&fault.node), state)
 }

@@ -1,12 +1,12 @@
-//! A stalling disk: syncs, and reads that the page cache cannot answer, come back once it is over.
+//! Stalled disk: syncs, and reads that miss the page cache, block until the fault ends.
 
-use super::{Stage, conditions::Condition};
+use super::{Harness, conditions::Condition};
 use crate::{disk::DiskFaults, scenario::Fault};
 
-pub(super) fn condition(stage: &Stage, fault: &Fault) -> Condition {
+pub(super) fn condition(harness: &Harness, fault: &Fault) -> Condition {
     let faults = DiskFaults {
         stalled: true,
         ..DiskFaults::default()
     };
-    Condition::Disk(stage.server(&fault.node).node().clone(), faults)
+    Condition::Disk(harness.server(&fault.node).node().clone(), faults)
 }

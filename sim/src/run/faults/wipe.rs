@@ -1,23 +1,25 @@
-//! A replaced disk: the broker is killed and starts on an empty one. Where it is alone, the operator makes its topics
-//! again, and what was in them is gone; where it has others beside it, it copies all from them.
+//! Disk replacement: the broker is killed and restarts on an empty disk.
+//!
+//! A single broker loses its records, and the operator recreates the topics. In a cluster, the
+//! broker replicates the data from the other brokers.
 
 use std::time::Duration;
 
-use super::Stage;
+use super::Harness;
 use crate::{event::Work, scenario::Fault, server::Server, workload::consumer};
 
-/// How long an operator waits until a broker is unregistered.
-const OPERATOR_PATIENCE: Duration = Duration::from_secs(5);
+/// How long the operator waits for the UnregisterBroker response.
+const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Stage {
+impl Harness {
     pub(super) async fn wipe(&self, fault: &Fault) {
         {
             let server = self.server(&fault.node);
-            let _up = server.faults().lock().await;
+            let _up = server.lifecycle_lock().lock().await;
             server.kill();
-            self.strike(fault, "of the disk");
-            if self.is_alone() {
-                self.tell_all_is_gone(server);
+            self.record_fault(fault, "of the disk");
+            if self.is_single_node() {
+                self.record_total_data_loss(server);
             }
             server.node().disk().wipe();
             if fault.with.unregisters {
@@ -26,28 +28,28 @@ impl Stage {
             self.world().clock().sleep(fault.lasts.0).await;
             server.start();
         }
-        if self.is_alone() && self.wait_until_ready().await {
-            self.make_topics().await;
+        if self.is_single_node() && self.wait_until_ready().await {
+            self.create_topics().await;
         }
     }
 
-    /// An operator says that a broker is gone for good. The one that comes in its place has its id.
+    /// Unregisters the broker, as an operator would. Its replacement reuses the broker id.
     async fn unregister(&self, server: &Server) {
         let mut servers = self.servers().iter().zip(1..);
-        let known = servers.find(|(one, _)| one.node().id() == server.node().id());
-        let admin = consumer::admin(self.judge().start(), &self.bootstrap());
-        if let (Some((_, id)), Some(admin)) = (known, admin) {
-            let asked = async { drop(admin.unregister_broker(id).await) };
-            self.in_time(OPERATOR_PATIENCE, asked).await;
+        let entry = servers.find(|(one, _)| one.node().id() == server.node().id());
+        let admin = consumer::admin(self.checker_node().start(), &self.bootstrap());
+        if let (Some((_, id)), Some(admin)) = (entry, admin) {
+            let request = async { drop(admin.unregister_broker(id).await) };
+            self.with_timeout(UNREGISTER_TIMEOUT, request).await;
         }
     }
 
-    fn tell_all_is_gone(&self, server: &Server) {
-        self.damaged("the disk was replaced".to_owned());
-        let told = Work::DamageTold {
+    fn record_total_data_loss(&self, server: &Server) {
+        self.record_possible_loss("the disk was replaced".to_owned());
+        let event = Work::DamageTold {
             partition: None,
-            how: "an empty disk is a new broker's".to_owned(),
+            how: "the broker restarted on an empty disk".to_owned(),
         };
-        self.world().recorder().work(server.node().id(), told);
+        self.world().recorder().work(server.node().id(), event);
     }
 }

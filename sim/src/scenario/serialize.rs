@@ -1,17 +1,17 @@
-//! Scenarios written as files: nothing is said that holds without being said.
+//! Serializes scenarios as TOML, omitting default values.
 
 use serde::Deserialize;
 use toml::{Table, Value};
 
 use super::{Scenario, tree};
 
-/// The order in which a reader wants the parts; what is not named here comes last.
+/// The order of the sections in a file. Unlisted sections come last.
 const ORDER: [&str; 7] = [
     "seed", "cluster", "topics", "workload", "chaos", "faults", "expect",
 ];
 
 impl Scenario {
-    /// The file that says this scenario, as short as it can be.
+    /// Returns the shortest scenario file that describes this scenario.
     #[must_use]
     pub fn to_toml(&self) -> String {
         let mut table = self.to_table();
@@ -30,14 +30,15 @@ impl Scenario {
         parts.join("\n")
     }
 
-    /// The tree of that file: each key that changes nothing is left out.
+    /// Returns the TOML tree of [`Self::to_toml`]. It omits defaults and never uses key aliases.
     #[must_use]
     pub fn to_table(&self) -> Table {
         let mut table = Table::try_from(self).unwrap_or_default();
-        // From the end, so that what is within goes before what it is within, and no index moves.
-        for place in tree::places(&table).iter().rev() {
+        // Iterate in reverse, so that children are removed before their parents and array indexes
+        // stay valid.
+        for path in tree::paths(&table).iter().rev() {
             let mut without = table.clone();
-            tree::remove(&mut without, place);
+            tree::remove(&mut without, path);
             if Self::deserialize(without.clone()).is_ok_and(|read| read == *self) {
                 table = without;
             }
@@ -45,16 +46,17 @@ impl Scenario {
         table
     }
 
-    /// Reads a tree; false names and the like are refused as those of a file are.
+    /// Builds a scenario from a TOML tree, with the same validation as for a file. Faults that
+    /// cannot occur are dropped.
     #[must_use]
     pub fn from_table(table: Table) -> Option<Self> {
         let mut scenario = Self::deserialize(table).ok()?;
-        scenario.drop_what_cannot_happen();
+        scenario.drop_impossible_faults();
         scenario.checked().ok()
     }
 
-    /// A fault of a node that is no longer there, or after the end, is none.
-    fn drop_what_cannot_happen(&mut self) {
+    /// Drops faults whose node does not exist or that start after the workload ends.
+    fn drop_impossible_faults(&mut self) {
         let (mut nodes, end) = (self.node_names(), self.workload.duration);
         nodes.extend(self.cluster.rack_names());
         self.faults
@@ -67,11 +69,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_written_scenario_says_what_it_said_and_no_default() {
+    fn to_toml_round_trips_and_omits_defaults() {
         for seed in 0..50 {
             let scenario = Scenario {
                 seed: Some(seed),
-                ..Scenario::drawn(seed).with_drawn_faults(seed)
+                ..Scenario::generate(seed).with_generated_faults(seed)
             };
             let text = scenario.to_toml();
             assert_eq!(Scenario::from_toml(&text).unwrap(), scenario, "{text}");
@@ -81,10 +83,10 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_without_a_node_loses_the_faults_of_that_node() {
-        let mut scenario = Scenario::drawn(1);
+    fn from_table_drops_faults_of_removed_nodes() {
+        let mut scenario = Scenario::generate(1);
         scenario.workload.producers = 2;
-        scenario = scenario.with_drawn_faults(1);
+        scenario = scenario.with_generated_faults(1);
         for fault in &mut scenario.faults {
             fault.node = "producer2".to_owned();
         }

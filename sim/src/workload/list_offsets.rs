@@ -1,5 +1,5 @@
-//! A reader that looks for offsets by time (ListOffsets), of now and of a while ago, and for the end; and that sends
-//! several requests at once now and then, and sees in which order they are answered.
+//! A client that sends ListOffsets requests for recent timestamps and for the latest offset. It
+//! also pipelines requests occasionally and records the order of the responses.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use crate::{
     random::SimRandom,
 };
 
-/// How far back it looks.
-const BACK_MAX_MS: u64 = 25_000;
+/// The maximum age of a requested timestamp.
+const MAX_AGE_MS: u64 = 25_000;
 
-/// Looks until told to stop.
-pub async fn look(
+/// Sends random lookups until `stop` is set.
+pub async fn run(
     io: SimIo,
     recorder: Recorder,
     bootstrap: String,
@@ -29,27 +29,27 @@ pub async fn look(
     while !*stop.borrow() {
         let partition = &partitions[random.index(partitions.len())];
         let now = io.now().wall.0;
-        let time = now - random.within(0..=BACK_MAX_MS).cast_signed();
-        // A failed look-up is made again, with another time.
+        let time = now - random.within(0..=MAX_AGE_MS).cast_signed();
+        // Failures are ignored. The next iteration uses a new timestamp.
         let node = io.process().node();
-        recorder.work(node, asked(partition, time));
+        recorder.work(node, request_event(partition, time));
         if let Ok(found) = look_up(&mut raw, partition, time).await {
             recorder.work(node, found);
         }
         if random.chance(1, 2) {
-            let asked = Work::EndAsked {
+            let event = Work::EndAsked {
                 partition: partition.clone(),
                 by: node.0,
             };
-            recorder.work(node, asked);
-            if let Ok(found) = end(&io, &mut raw, partition).await {
+            recorder.work(node, event);
+            if let Ok(found) = look_up_latest(&io, &mut raw, partition).await {
                 recorder.work(node, found);
             }
         }
         if random.chance(1, 4) {
             let wait = random.micros(0..=500_000);
-            let turns = raw.answers_in_turn(partition, wait, 2).await;
-            for (expected, got) in turns.unwrap_or_default() {
+            let ids = raw.pipeline_requests(partition, wait, 2).await;
+            for (expected, got) in ids.unwrap_or_default() {
                 recorder.work(node, Work::Answered { expected, got });
             }
         }
@@ -60,14 +60,14 @@ pub async fn look(
     }
 }
 
-async fn end(
+async fn look_up_latest(
     io: &SimIo,
     raw: &mut RawClient,
     partition: &TopicPartition,
 ) -> Result<Work, RawError> {
-    let asked = io.now().monotonic;
+    let sent_at = io.now().monotonic;
     let (offset, _) = raw.list_offset(partition, LATEST).await?;
-    let took = io.now().monotonic.since(asked).as_millis();
+    let took = io.now().monotonic.since(sent_at).as_millis();
     Ok(Work::EndFound {
         partition: partition.clone(),
         by: io.process().node().0,
@@ -76,20 +76,21 @@ async fn end(
     })
 }
 
-/// What is told before a time is looked for.
+/// The event to record before a timestamp lookup.
 #[must_use]
-pub fn asked(partition: &TopicPartition, time: i64) -> Work {
+pub fn request_event(partition: &TopicPartition, time: i64) -> Work {
     let partition = partition.clone();
     Work::TimeAsked { partition, time }
 }
 
-/// Looks for a time, and what may have been found then.
+/// Looks up a timestamp. The returned event includes the log start offset before and after, which
+/// bounds the valid results.
 pub async fn look_up(
     raw: &mut RawClient,
     partition: &TopicPartition,
     time: i64,
 ) -> Result<Work, RawError> {
-    // Of several brokers the next one may not have deleted yet what this one has.
+    // In a cluster, the next broker may still have records that this one has deleted.
     let deleted = match raw.has_one_broker() {
         true => raw.list_offset(partition, EARLIEST).await?.0,
         false => 0,

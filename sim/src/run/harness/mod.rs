@@ -1,6 +1,6 @@
-//! The stage of a run: its nodes, and the acts in order.
+//! The test harness: owns the nodes of a run and executes its phases in order.
 
-mod ending;
+mod final_phases;
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +12,7 @@ use std::{
 use futures_util::future::{Either, join_all, select};
 use ottla_client::admin::NewTopic;
 
-use self::ending::Stops;
+use self::final_phases::StopSignals;
 use super::{clients::Client, faults::Conditions};
 use crate::{
     app::Main,
@@ -24,16 +24,16 @@ use crate::{
     world::{Node, World},
 };
 
-/// How long the broker may take to serve after its start, and an admin to be answered.
-const READY_PATIENCE: Duration = Duration::from_secs(120);
-/// The group of all readers.
+/// How long a broker may take to become ready after it starts.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+/// The group for which the manually assigned consumers commit offsets.
 pub(super) const READERS: &str = "readers";
-/// The group that divides the partitions among its members.
+/// The group whose members subscribe and rebalance.
 pub(super) const MEMBERS: &str = "members";
 
-/// The nodes of a run. Clones are the same stage.
+/// The brokers and clients of a run. Clones share the same state.
 #[derive(Clone)]
-pub struct Stage {
+pub struct Harness {
     inner: Arc<Inner>,
 }
 
@@ -42,22 +42,23 @@ struct Inner {
     scenario: Scenario,
     servers: Vec<Server>,
     clients: BTreeMap<String, Client>,
-    judge: Node,
+    checker_node: Node,
     conditions: Conditions,
-    stops: Stops,
+    stops: StopSignals,
     progress: GroupProgress,
     own_topics: OwnTopics,
-    /// Where the last reading of each partition began.
+    /// The log start offset that the final read found for each partition.
     starts: Mutex<BTreeMap<TopicPartition, i64>>,
 }
 
-impl Stage {
-    /// The nodes of a scenario in a world, none of them started; `processes` are what an application adds.
+impl Harness {
+    /// Adds a scenario's nodes to `world` without starting them. `processes` are the application's
+    /// processes, by node name.
     pub fn new(world: World, scenario: Scenario, mut processes: BTreeMap<String, Main>) -> Self {
         let servers = Server::all(&world, &scenario.cluster);
         let mut clients = BTreeMap::new();
         for name in scenario.node_names().into_iter().skip(servers.len()) {
-            // A workload of ours has nothing to keep.
+            // The built-in workloads need no disk.
             let disk_bytes = match processes.contains_key(&name) {
                 true => scenario.cluster.disk_bytes,
                 false => 0,
@@ -66,15 +67,15 @@ impl Stage {
             let client = Client::new(&name, node, processes.remove(&name));
             clients.insert(name, client);
         }
-        let judge = world.add_node("judge", 0);
+        let checker_node = world.add_node("judge", 0);
         let inner = Inner {
             world,
             scenario,
             servers,
             clients,
-            judge,
+            checker_node,
             conditions: Conditions::default(),
-            stops: Stops::default(),
+            stops: StopSignals::default(),
             progress: GroupProgress::default(),
             own_topics: OwnTopics::default(),
             starts: Mutex::default(),
@@ -84,38 +85,38 @@ impl Stage {
         }
     }
 
-    /// What the nodes are in.
+    /// The simulated world that contains the nodes.
     pub fn world(&self) -> &World {
         &self.inner.world
     }
 
-    /// The brokers.
+    /// The brokers and controllers, in order of node id.
     pub fn servers(&self) -> &[Server] {
         &self.inner.servers
     }
 
-    /// Whether a broker has this name.
+    /// Whether `name` is a broker or controller rather than a client.
     pub(super) fn is_broker(&self, name: &str) -> bool {
         let mut servers = self.servers().iter();
         servers.any(|server| **server.node().name() == *name)
     }
 
-    /// The broker of a name; the first one for a name that none has.
+    /// The server called `name`, or the first server if there is none.
     pub(super) fn server(&self, name: &str) -> &Server {
         let mut servers = self.servers().iter();
         let named = servers.find(|server| &**server.node().name() == name);
         named.unwrap_or(&self.servers()[0])
     }
 
-    /// Where clients connect.
+    /// The comma-separated addresses of all brokers.
     pub(super) fn bootstrap(&self) -> String {
         let brokers = self.servers().iter().filter(|server| server.is_broker());
         let addresses: Vec<String> = brokers.map(Server::bootstrap).collect();
         addresses.join(",")
     }
 
-    /// Whether what one broker has is all that there is.
-    pub(super) fn is_alone(&self) -> bool {
+    /// Whether the cluster consists of a single node.
+    pub(super) fn is_single_node(&self) -> bool {
         self.servers().len() == 1
     }
 
@@ -123,7 +124,7 @@ impl Stage {
         &self.inner.conditions
     }
 
-    /// The node of a name; a broker's for one that no client has.
+    /// The client or server node called `name`, or the first server if there is none.
     pub fn node(&self, name: &str) -> &Node {
         let client = self.inner.clients.get(name).map(|client| &client.node);
         client.unwrap_or_else(|| self.server(name).node())
@@ -139,7 +140,7 @@ impl Stage {
         others.map(|to| Link { from: node, to }).collect()
     }
 
-    /// Both directions between a node and every other.
+    /// The links in both directions between a node and all other nodes.
     pub(super) fn links_of(&self, name: &str) -> Vec<Link> {
         let node = self.node(name).id();
         [self.links_to(node), self.links_from(node)].concat()
@@ -149,7 +150,7 @@ impl Stage {
         let clients = self.inner.clients.values().map(|client| client.node.id());
         clients
             .chain(self.servers().iter().map(|server| server.node().id()))
-            .chain([self.inner.judge.id()])
+            .chain([self.inner.checker_node.id()])
             .collect()
     }
 
@@ -160,20 +161,20 @@ impl Stage {
             .collect()
     }
 
-    /// The whole run.
-    pub(super) async fn play(&self) {
+    /// Executes all phases of the run.
+    pub(super) async fn run(&self) {
         self.servers().iter().for_each(Server::start);
-        let watcher = madsim::task::spawn(self.clone().keep_running());
-        if self.wait_until_ready().await && self.make_topics().await {
+        let watcher = madsim::task::spawn(self.clone().restart_failed_servers());
+        if self.wait_until_ready().await && self.create_topics().await {
             for client in self.inner.clients.values() {
                 self.start_client(client);
             }
-            self.trouble().await;
+            self.run_fault_phase().await;
             self.stops().admins.send_replace(true);
             if !self.inner.scenario.applications.is_empty() {
-                self.let_applications_end().await;
+                self.stop_applications().await;
             } else if self.finish().await {
-                self.last_act().await;
+                self.verify_after_power_loss().await;
             }
         }
         watcher.abort();
@@ -187,12 +188,12 @@ impl Stage {
         self.inner.scenario.expect.damaged
     }
 
-    pub(super) fn judge(&self) -> &Node {
-        &self.inner.judge
+    pub(super) fn checker_node(&self) -> &Node {
+        &self.inner.checker_node
     }
 
-    /// How many brokers hold a partition where nothing is said.
-    pub(super) fn usual_replicas(&self) -> i16 {
+    /// The replication factor of topics that do not set one.
+    pub(super) fn default_replication_factor(&self) -> i16 {
         let brokers = self.inner.scenario.cluster.brokers;
         i16::try_from(brokers.min(3)).unwrap_or(1)
     }
@@ -205,16 +206,16 @@ impl Stage {
         self.inner.scenario.may_lose_voters()
     }
 
-    pub(super) fn has_voters_in_log(&self) -> bool {
+    pub(super) fn has_dynamic_quorum(&self) -> bool {
         self.inner.scenario.cluster.dynamic_quorum
     }
 
-    /// The rack of the client of this number.
+    /// The rack of the client with this number.
     pub(super) fn rack(&self, number: u32) -> Option<String> {
         self.inner.scenario.cluster.rack(number)
     }
 
-    /// How far the group has read.
+    /// The offsets that the group has consumed.
     pub(super) fn progress(&self) -> &GroupProgress {
         &self.inner.progress
     }
@@ -228,14 +229,14 @@ impl Stage {
         starts.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether records of a topic may be deleted by their age or the log's size.
+    /// Whether the topic has time-based or size-based retention.
     pub(super) fn has_retention(&self, topic: &str) -> bool {
         let mut topics = self.inner.scenario.topics.iter();
         let topic = topics.find(|one| one.name == topic);
         topic.is_some_and(|topic| self.inner.scenario.retention(topic) != (None, None))
     }
 
-    pub(super) fn stops(&self) -> &Stops {
+    pub(super) fn stops(&self) -> &StopSignals {
         &self.inner.stops
     }
 
@@ -257,15 +258,15 @@ impl Stage {
             .collect()
     }
 
-    /// An operator who starts the broker again when it could not start: a full disk may refuse it
-    /// for a while.
-    async fn keep_running(self) {
+    /// Restarts brokers that failed, as an operator would. A full disk can prevent startup for a
+    /// while.
+    async fn restart_failed_servers(self) {
         loop {
             self.world().clock().sleep(Duration::from_secs(1)).await;
-            // Who is no broker says nothing when it has applied something.
-            self.servers().iter().for_each(Server::look);
+            // A controller-only node does not notify listeners when it applies metadata, so poll.
+            self.servers().iter().for_each(Server::observe_metadata);
             for server in self.servers() {
-                let _up = server.faults().lock().await;
+                let _up = server.lifecycle_lock().lock().await;
                 if server.failure().is_some() {
                     server.start();
                 }
@@ -275,17 +276,17 @@ impl Stage {
 
     pub(super) async fn wait_until_ready(&self) -> bool {
         let clock = self.world().clock();
-        let deadline = clock.now() + READY_PATIENCE.as_nanos() as u64;
+        let deadline = clock.now() + READY_TIMEOUT.as_nanos() as u64;
         while let Some(server) = self.servers().iter().find(|server| !server.is_ready()) {
             if clock.now() > deadline {
                 let failure = server.failure();
                 let is_failed = failure.is_some();
-                let why = failure.unwrap_or_else(|| "it only hangs".to_owned());
+                let reason = failure.unwrap_or_else(|| "no error was reported".to_owned());
                 if self.expects_damage() && is_failed {
-                    self.tell_damage(None, why.clone());
+                    self.record_reported_damage(None, reason.clone());
                 }
-                self.stuck(format!(
-                    "the broker does not serve within {READY_PATIENCE:?}: {why}"
+                self.report_stuck(format!(
+                    "the broker is not ready within {READY_TIMEOUT:?}: {reason}"
                 ));
                 return false;
             }
@@ -294,36 +295,38 @@ impl Stage {
         true
     }
 
-    pub(super) async fn make_topics(&self) -> bool {
-        let io = self.inner.judge.start();
+    pub(super) async fn create_topics(&self) -> bool {
+        let io = self.inner.checker_node.start();
         let Some(admin) = consumer::admin(io, &self.bootstrap()) else {
             return false;
         };
-        let usually = self.usual_replicas();
+        let default_replicas = self.default_replication_factor();
         for topic in &self.inner.scenario.topics {
-            let replicas = topic.replicas.unwrap_or(usually);
-            let mut wanted = NewTopic::new(topic.name.as_str(), topic.partitions, replicas);
+            let replicas = topic.replicas.unwrap_or(default_replicas);
+            let mut new_topic = NewTopic::new(topic.name.as_str(), topic.partitions, replicas);
             for (key, value) in &topic.config {
-                wanted = wanted.config(key.as_str(), value.as_str());
+                new_topic = new_topic.config(key.as_str(), value.as_str());
             }
-            if let Err(error) = admin.create_topic(wanted).await {
-                self.stuck(format!("topic {} is not created: {error}", topic.name));
+            if let Err(error) = admin.create_topic(new_topic).await {
+                self.report_stuck(format!("creating topic {} failed: {error}", topic.name));
                 return false;
             }
             if topic.may_lose_records() {
-                self.tell_what_may_be_lost(&topic.name, topic.partitions);
+                self.record_unclean_election_risk(&topic.name, topic.partitions);
             }
             let (ms, bytes) = self.inner.scenario.retention(topic);
             if ms.is_some() || bytes.is_some() {
                 let topic = topic.name.as_str().into();
                 let retained = Work::Retained { topic, ms, bytes };
-                self.world().recorder().work(self.judge().id(), retained);
+                self.world()
+                    .recorder()
+                    .work(self.checker_node().id(), retained);
             }
         }
         true
     }
 
-    pub(super) async fn client_down(&self, fault: &Fault, loses_power: bool) {
+    pub(super) async fn restart_client(&self, fault: &Fault, loses_power: bool) {
         let Some(client) = self.inner.clients.get(&fault.node) else {
             return;
         };
@@ -339,59 +342,65 @@ impl Stage {
         self.start_client(client);
     }
 
-    /// The faults, each at its time, and the rest of the duration.
-    async fn trouble(&self) {
+    /// Injects each fault at its time, and returns after the workload's duration with all faults
+    /// healed.
+    async fn run_fault_phase(&self) {
         let scenario = &self.inner.scenario;
         let mut random = self.world().random(FAULTS_STREAM);
-        let begun = self.world().clock().now();
-        let at = |after: Duration| begun + after.as_nanos() as u64;
+        let start_time = self.world().clock().now();
+        let at = |after: Duration| start_time + after.as_nanos() as u64;
         let end = at(scenario.workload.duration.0);
-        let mut under_way = Vec::new();
+        let mut tasks = Vec::new();
         if let Some(Span(lag_max)) = scenario.expect.metadata_lag_max {
-            under_way.push(madsim::task::spawn(
+            tasks.push(madsim::task::spawn(
                 self.clone().watch_metadata(lag_max, end),
             ));
         }
         for fault in scenario.schedule(&mut random) {
             self.world().clock().sleep_until(at(fault.at.0)).await;
-            let stage = self.clone();
+            let harness = self.clone();
             let cause = format!(
                 "fault {} of {} at {:?}",
                 fault.fault, fault.node, fault.at.0
             );
-            let befall = async move { stage.befall(fault).await };
-            under_way.push(madsim::task::spawn(
-                self.world().recorder().caused(cause, befall),
+            let inject = async move { harness.inject_fault(fault).await };
+            tasks.push(madsim::task::spawn(
+                self.world().recorder().caused(cause, inject),
             ));
         }
-        if scenario.is_calm() {
+        if scenario.is_fault_free() {
             self.watch_syncs(end).await;
         }
         self.world().clock().sleep_until(end).await;
-        // What overlaps must not undo the healing: each ends by itself first.
-        join_all(under_way).await;
+        // Wait for every fault to end first, so that none takes effect after healing.
+        join_all(tasks).await;
         self.heal();
-        self.bring_directories_back().await;
+        self.restore_offline_log_dirs().await;
     }
 
-    /// An operator who starts a broker again that went on without one of its log directories, as one may that still starts now.
-    async fn bring_directories_back(&self) {
+    /// Restarts brokers that have an offline log directory, as an operator would. Waits for startup
+    /// first, because a starting broker may still lose one.
+    async fn restore_offline_log_dirs(&self) {
         self.wait_until_ready().await;
         for server in self.servers() {
-            let _up = server.faults().lock().await;
-            if server.lacks_a_directory() {
+            let _up = server.lifecycle_lock().lock().await;
+            if server.has_offline_log_dir() {
                 self.stop_server(server).await;
                 server.start();
             }
         }
     }
 
-    pub(super) async fn in_time(&self, limit: Duration, future: impl Future<Output = ()>) -> bool {
+    pub(super) async fn with_timeout(
+        &self,
+        limit: Duration,
+        future: impl Future<Output = ()>,
+    ) -> bool {
         let limit = self.world().clock().sleep(limit);
         matches!(select(std::pin::pin!(future), limit).await, Either::Left(_))
     }
 
-    pub(super) fn stuck(&self, text: String) {
+    pub(super) fn report_stuck(&self, text: String) {
         let recorder = self.world().recorder();
         recorder.record(NodeId::WORLD, What::Work(Work::Stuck(text)));
     }

@@ -1,7 +1,7 @@
-//! Scenarios drawn from a seed.
+//! Generates scenarios from a seed.
 //!
-//! Swarm testing: each seed draws which faults, workloads and settings take part at all, so that rare
-//! combinations are common.
+//! This is swarm testing: each seed enables a random subset of faults, workloads and settings, so
+//! that rare combinations occur often.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,35 +11,37 @@ use super::{
 };
 use crate::random::SimRandom;
 
-/// All producers of a run write about so many batches. More of them take the time of a dozen other seeds, and what they
-/// meet are more of the same records, not more faults.
+/// The approximate number of batches that all producers of a run write. More would cost as much as
+/// a dozen other seeds, and would add records but no faults.
 const BATCHES_MAX: u64 = 600;
 
-/// One run in so many may write more.
+/// One run in this many ignores [`BATCHES_MAX`].
 const HEAVY_ONE_IN: u64 = 20;
 
-/// One cluster in so many has a single fault, so that it can be said how long writes may wait.
+/// One cluster in this many has a single fault, which allows a bound on the write outage.
 const ONE_FAULT_ONE_IN: u64 = 12;
 
-/// So long after a single fault at the latest all partitions are written to again. Bytes that a cut has held come up to 3.5 s late.
-const RESUMED_WITHIN: Duration = Duration::from_secs(5);
+/// All partitions must accept writes within this time after a single fault ends. Data blocked by a
+/// network partition arrives up to 3.5 s late.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Scenario {
-    /// A scenario drawn from a seed. Which kinds of fault take part is drawn too (swarm testing),
-    /// so that rare combinations are common.
+    /// Generates a single-broker scenario from a seed. The enabled fault kinds are random too
+    /// (swarm testing), so that rare combinations occur often.
     #[must_use]
-    pub fn drawn(seed: u64) -> Self {
+    pub fn generate(seed: u64) -> Self {
         use FaultKind as K;
         let mut random = SimRandom::new(seed, "scenario");
-        let all = K::SURVIVED.into_iter().chain([K::PowerLoss]);
-        // Each a third of the time, so that few kinds meet often enough to matter.
+        let all = K::SURVIVABLE.into_iter().chain([K::PowerLoss]);
+        // Enable each kind with probability 1/3, so that a few kinds interact often enough to
+        // matter.
         let mut kinds: Vec<K> = all.filter(|_| random.chance(1, 3)).collect();
         if kinds.is_empty() {
             kinds.push(K::PowerLoss);
         }
-        let config = drawn_topic_config(&mut random);
+        let config = random_topic_config(&mut random);
         let cluster = Cluster {
-            config: drawn_broker_config(&mut random),
+            config: random_broker_config(&mut random),
             syncs_alone: SimRandom::new(seed, "syncs").chance(1, 2),
             ..Cluster::default()
         };
@@ -54,8 +56,8 @@ impl Scenario {
                 config,
             }],
             workload: match SimRandom::new(seed, "load").chance(1, HEAVY_ONE_IN) {
-                true => drawn_workload(&mut random),
-                false => lightened(drawn_workload(&mut random)),
+                true => random_workload(&mut random),
+                false => limit_batch_count(random_workload(&mut random)),
             },
             faults: Vec::new(),
             chaos: Some(Chaos {
@@ -66,16 +68,18 @@ impl Scenario {
             applications: Vec::new(),
         };
         if random.chance(1, 3) {
-            scenario.faults = scenario.wrong_clocks(&mut random);
+            scenario.faults = scenario.clock_faults(&mut random);
         }
-        scenario.draw_more(&mut SimRandom::new(seed, "more"));
+        scenario.add_random_features(&mut SimRandom::new(seed, "more"));
         scenario
     }
 
-    /// Some brokers have two log directories, or keep room in reserve, as they do where people run them; and some producers
-    /// write what happened a day ago, longer than they are remembered by their records' times. Some members keep their place
-    /// while they are away.
-    fn draw_more(&mut self, random: &mut SimRandom) {
+    /// Randomly enables further features:
+    ///
+    /// - two log directories, or a disk space reserve, as in production;
+    /// - record timestamps up to 25 hours old, which is longer than the producer id expiration;
+    /// - static group membership.
+    fn add_random_features(&mut self, random: &mut SimRandom) {
         let mut set = |key: &str, value: &str| {
             let config = &mut self.cluster.config;
             config.insert(key.to_owned(), value.to_owned());
@@ -94,37 +98,39 @@ impl Scenario {
         }
     }
 
-    /// A cluster of two to seven nodes in any mix of roles, drawn from a seed, in the same kinds of trouble.
+    /// Generates a cluster of two to seven nodes with any mix of roles, and the same fault kinds as
+    /// [`Self::generate`].
     #[must_use]
-    pub fn drawn_cluster(seed: u64) -> Self {
+    pub fn generate_cluster(seed: u64) -> Self {
         let mut random = SimRandom::new(seed, "cluster");
-        let mut scenario = Self::drawn(seed);
+        let mut scenario = Self::generate(seed);
         scenario.cluster = Cluster {
             config: scenario.cluster.config,
             syncs_alone: scenario.cluster.syncs_alone,
-            ..drawn_members(&mut random)
+            ..random_topology(&mut random)
         };
-        // Runs end before Kafka's half a minute: replicas that lag would never leave the set in sync.
+        // Runs are shorter than Kafka's default of 30 s, so lagging replicas would never leave the
+        // ISR.
         let mut lag = SimRandom::new(seed, "lag");
         if lag.chance(1, 2) {
             let longest = lag.pick(&["1000", "2000", "5000"]).to_owned();
             let key = "replica.lag.time.max.ms".to_owned();
             scenario.cluster.config.insert(key, longest);
         }
-        // And Kafka's five minutes: preferred leaders would never lead again.
+        // With Kafka's default of five minutes, preferred leaders would never be restored.
         if SimRandom::new(seed, "imbalance").chance(1, 2) {
             let key = "leader.imbalance.check.interval.seconds".to_owned();
             scenario.cluster.config.insert(key, "2".to_owned());
         }
         scenario.cluster.config.extend(short_sessions(seed));
-        // They ask one broker for all partitions.
+        // These consumers fetch all partitions from one broker.
         scenario.workload.session_readers = 0;
-        // What a disk had that is gone is copied from the others.
+        // A broker that loses its disk replicates the data from the others.
         let members = scenario.cluster.members().into_iter();
-        // A quorum of two does not survive the loss of one's memory.
+        // A quorum of two voters does not survive the loss of one voter's disk.
         let voters = members.clone().filter(|member| member.is_controller);
-        let may_go = voters.count() > 2;
-        let brokers = members.filter(|member| may_go || !member.is_controller);
+        let can_wipe_voter = voters.count() > 2;
+        let brokers = members.filter(|member| can_wipe_voter || !member.is_controller);
         let brokers: Vec<String> = brokers.map(|member| member.name).collect();
         let loses_a_disk = scenario.cluster.dynamic_quorum && random.chance(1, 4);
         if loses_a_disk && !brokers.is_empty() {
@@ -139,26 +145,26 @@ impl Scenario {
                 },
             }];
         } else if random.chance(1, 3) {
-            scenario.faults = scenario.wrong_clocks(&mut random);
+            scenario.faults = scenario.clock_faults(&mut random);
         } else {
             scenario.faults = Vec::new();
         }
-        // One that is older has other kinds of records, and before 4.1 no eligible leader replicas: there nobody can take the place of
-        // who was in sync last and has lost its disk.
+        // Older releases use other metadata records. Before 4.1 there are no eligible leader
+        // replicas, so no replica can replace a last ISR member that lost its disk.
         let mut release = SimRandom::new(seed, "release");
         if !loses_a_disk && release.chance(1, 4) {
             let release = release.pick(&["3.9", "4.0", "4.0", "4.2"]);
             scenario.cluster.release = Some(release.to_owned());
         }
-        let mut alone = SimRandom::new(seed, "one fault");
-        if alone.chance(1, ONE_FAULT_ONE_IN) {
-            scenario.leave_one_fault(&mut alone);
+        let mut single_fault = SimRandom::new(seed, "one fault");
+        if single_fault.chance(1, ONE_FAULT_ONE_IN) {
+            scenario.use_single_fault(&mut single_fault);
         }
         scenario
     }
 
-    /// One node is killed, cut off or stands still, and nothing else happens.
-    fn leave_one_fault(&mut self, random: &mut SimRandom) {
+    /// Replaces all faults with one kill, network partition or pause of one node.
+    fn use_single_fault(&mut self, random: &mut SimRandom) {
         let nodes = self.cluster.names();
         let lasts = Duration::from_millis(random.within(200..=3_000));
         self.faults = vec![Fault {
@@ -169,13 +175,13 @@ impl Scenario {
             with: Parameters::default(),
         }];
         self.chaos = None;
-        // To move partitions and to remove voters is trouble as well.
+        // Reassignments and voter removals would cause outages too.
         self.workload.admins = 0;
-        self.expect.outage_max = Some(Span(lasts + RESUMED_WITHIN));
+        self.expect.outage_max = Some(Span(lasts + RECOVERY_TIMEOUT));
     }
 
-    /// Wall clocks that are wrong from beginning to end, each in its own way.
-    fn wrong_clocks(&self, random: &mut SimRandom) -> Vec<Fault> {
+    /// Gives each node a random clock skew and drift for the whole run.
+    fn clock_faults(&self, random: &mut SimRandom) -> Vec<Fault> {
         let nodes = self.node_names().into_iter();
         let kinds = nodes.flat_map(|node| {
             [FaultKind::ClockSkew, FaultKind::ClockDrift].map(|fault| (node.clone(), fault))
@@ -186,14 +192,14 @@ impl Scenario {
                 fault,
                 node,
                 lasts: self.workload.duration,
-                with: Parameters::drawn(fault, random),
+                with: Parameters::random(fault, random),
             })
             .collect()
     }
 }
 
-/// Most clusters have three brokers that are controllers as well.
-fn drawn_members(random: &mut SimRandom) -> Cluster {
+/// The most common result is three combined broker and controller nodes.
+fn random_topology(random: &mut SimRandom) -> Cluster {
     let brokers = random.pick(&[2, 3, 3, 3, 3, 3, 4, 5]);
     let controllers = random.pick(&[0, 0, 0, 1, 2, 3]).min(7 - brokers);
     let voters = match controllers {
@@ -210,8 +216,10 @@ fn drawn_members(random: &mut SimRandom) -> Cluster {
     }
 }
 
-/// In one cluster of four, sessions of brokers that end while most faults last. A controller whom nobody follows any more renews them
-/// until it notices, and has to notice before one could have ended elsewhere: the quorum is as quick.
+/// Gives one cluster in four broker sessions that expire during most faults.
+///
+/// A controller that has lost its quorum keeps renewing sessions until it notices. It must notice
+/// before a session can expire on the new controller, so the quorum timeouts are shortened too.
 fn short_sessions(seed: u64) -> BTreeMap<String, String> {
     let mut random = SimRandom::new(seed, "sessions");
     if !random.chance(1, 4) {
@@ -228,7 +236,7 @@ fn short_sessions(seed: u64) -> BTreeMap<String, String> {
     config.into()
 }
 
-fn drawn_workload(random: &mut SimRandom) -> Workload {
+fn random_workload(random: &mut SimRandom) -> Workload {
     let millis = |millis| Span(Duration::from_millis(millis));
     Workload {
         producers: random.within(1..=3) as u32,
@@ -254,23 +262,23 @@ fn drawn_workload(random: &mut SimRandom) -> Workload {
     }
 }
 
-/// The same workload with producers that pause for longer if they would write too much.
-fn lightened(workload: Workload) -> Workload {
-    // From sending a batch to the next one on a network and a disk without faults.
-    const TRIP: u64 = 6;
+/// Lengthens the producers' pauses if they would write more than [`BATCHES_MAX`] batches.
+fn limit_batch_count(workload: Workload) -> Workload {
+    // The milliseconds between two batches on a network and disk without faults.
+    const ROUND_TRIP_MS: u64 = 6;
     let millis = |span: Span| u64::try_from(span.0.as_millis()).unwrap_or(u64::MAX);
     let producers = u64::from(workload.producers + workload.plain_producers);
     let interval = producers * millis(workload.duration) / BATCHES_MAX;
-    let pause_max = Duration::from_millis(2 * interval.saturating_sub(TRIP));
+    let pause_max = Duration::from_millis(2 * interval.saturating_sub(ROUND_TRIP_MS));
     Workload {
         pause_max: workload.pause_max.max(Span(pause_max)),
         ..workload
     }
 }
 
-/// Small segments and dense indexes make common what a large log meets once a day, and short
-/// retention deletes under its readers.
-fn drawn_topic_config(random: &mut SimRandom) -> BTreeMap<String, String> {
+/// Small segments and dense indexes trigger events that a large log sees once a day. Short
+/// retention deletes segments while consumers read them.
+fn random_topic_config(random: &mut SimRandom) -> BTreeMap<String, String> {
     let mut config = BTreeMap::new();
     let mut set = |key: &str, value: &dyn std::fmt::Display| {
         config.insert(key.to_owned(), value.to_string());
@@ -310,11 +318,12 @@ fn drawn_topic_config(random: &mut SimRandom) -> BTreeMap<String, String> {
     config
 }
 
-/// Checkpoints, snapshots and retention within the run, and tiny limits.
-fn drawn_broker_config(random: &mut SimRandom) -> BTreeMap<String, String> {
+/// Makes checkpoints, snapshots and retention happen within the run, and sets very small limits.
+fn random_broker_config(random: &mut SimRandom) -> BTreeMap<String, String> {
     let mut config = BTreeMap::new();
     let mut set = |key: &str, value: u64| config.insert(key.to_owned(), value.to_string());
-    // Often; once a minute, and when a recovery could begin later; or hardly ever, so that much is recovered.
+    // Checkpoint often; or by default (once a minute, and when the recovery point can advance); or
+    // almost never, so that recovery has a lot to scan.
     let interval = match random.within(0..=3) {
         0 | 1 => Some(random.within(200..=5000)),
         2 => None,
@@ -344,7 +353,8 @@ fn drawn_broker_config(random: &mut SimRandom) -> BTreeMap<String, String> {
     }
     let mut groups = random.branch("the groups' log");
     if groups.chance(1, 3) {
-        // Their state is written anew whenever the log has a segment's size and several times its own.
+        // The coordinator rewrites the groups' state when the log reaches the segment size and
+        // several times the state's size.
         set("offsets.topic.segment.bytes", groups.within(2_000..=40_000));
     }
     config

@@ -1,4 +1,4 @@
-//! The names of a disk: looking them up, changing them, making the changes durable.
+//! Directory operations: path lookup, changes to entries, and directory syncs.
 
 use std::{
     collections::BTreeMap,
@@ -14,9 +14,9 @@ use super::{
     state::{DirectoryImages, DiskState, FileImages, Inode, ROOT},
 };
 
-/// A change of names that may not be durable yet.
+/// A change to directory entries that may not be durable yet.
 #[derive(Clone, Debug)]
-pub(super) enum NameChange {
+pub(super) enum DirectoryChange {
     Link {
         directory: u64,
         name: String,
@@ -26,7 +26,7 @@ pub(super) enum NameChange {
         directory: u64,
         name: String,
     },
-    /// Both halves are one: a rename is atomic on every journalling file system.
+    /// A single change, because a rename is atomic on every journaling file system.
     Rename {
         from: u64,
         old: String,
@@ -36,7 +36,7 @@ pub(super) enum NameChange {
     },
 }
 
-impl NameChange {
+impl DirectoryChange {
     pub(super) fn inode(&self) -> Option<u64> {
         match self {
             Self::Link { inode, .. } | Self::Rename { inode, .. } => Some(*inode),
@@ -44,7 +44,7 @@ impl NameChange {
         }
     }
 
-    fn concerns(&self, of: u64) -> bool {
+    fn affects(&self, of: u64) -> bool {
         match self {
             Self::Link { directory, .. } | Self::Unlink { directory, .. } => *directory == of,
             Self::Rename { from, to, .. } => *from == of || *to == of,
@@ -52,8 +52,8 @@ impl NameChange {
     }
 }
 
-/// A directory and a name in it that may or may not be there.
-struct Place {
+/// A resolved path: the parent directory, the last component, and its inode if it exists.
+struct ResolvedPath {
     directory: u64,
     name: String,
     inode: Option<u64>,
@@ -61,11 +61,11 @@ struct Place {
 
 impl DiskState {
     pub(super) fn open(&mut self, path: &Path, mode: OpenMode) -> Result<u64> {
-        let place = self.place(path)?;
-        let inode = match (place.inode, mode) {
+        let resolve = self.resolve(path)?;
+        let inode = match (resolve.inode, mode) {
             (Some(_), OpenMode::CreateNew) => return of_kind(ErrorKind::AlreadyExists),
             (Some(inode), _) => inode,
-            (None, OpenMode::Create | OpenMode::CreateNew) => self.create_file(place),
+            (None, OpenMode::Create | OpenMode::CreateNew) => self.create_file(resolve),
             (None, OpenMode::Read | OpenMode::ReadWrite) => return of_kind(ErrorKind::NotFound),
         };
         match self.file(inode) {
@@ -77,25 +77,25 @@ impl DiskState {
         }
     }
 
-    fn create_file(&mut self, place: Place) -> u64 {
+    fn create_file(&mut self, resolve: ResolvedPath) -> u64 {
         let file = FileImages {
-            named: true,
+            is_linked: true,
             ..FileImages::default()
         };
         let inode = self.add_inode(Inode::File(file));
-        self.apply_cached(NameChange::Link {
-            directory: place.directory,
-            name: place.name,
+        self.apply_cached(DirectoryChange::Link {
+            directory: resolve.directory,
+            name: resolve.name,
             inode,
         });
         inode
     }
 
     pub(super) fn take_lock(&mut self, path: &Path) -> Result<u64> {
-        let place = self.place(path)?;
-        let inode = match place.inode {
+        let resolve = self.resolve(path)?;
+        let inode = match resolve.inode {
             Some(inode) => inode,
-            None => self.create_file(place),
+            None => self.create_file(resolve),
         };
         if self.file(inode).is_none() {
             return of_kind(ErrorKind::IsADirectory);
@@ -123,7 +123,7 @@ impl DiskState {
                 },
                 None => {
                     let inode = self.add_inode(Inode::Directory(DirectoryImages::default()));
-                    self.apply_cached(NameChange::Link {
+                    self.apply_cached(DirectoryChange::Link {
                         directory,
                         name: name.clone(),
                         inode,
@@ -136,12 +136,12 @@ impl DiskState {
     }
 
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> Result<()> {
-        let (source, target) = (self.place(from)?, self.place(to)?);
+        let (source, target) = (self.resolve(from)?, self.resolve(to)?);
         let Some(inode) = source.inode else {
             return of_kind(ErrorKind::NotFound);
         };
         let moves_directory = self.file(inode).is_none();
-        if moves_directory && self.within(target.directory, inode) {
+        if moves_directory && self.is_descendant(target.directory, inode) {
             return of_kind(ErrorKind::InvalidInput);
         }
         if let Some(replaced) = target.inode {
@@ -161,7 +161,7 @@ impl DiskState {
                 _ => {}
             }
         }
-        self.apply_cached(NameChange::Rename {
+        self.apply_cached(DirectoryChange::Rename {
             from: source.directory,
             old: source.name,
             to: target.directory,
@@ -169,37 +169,37 @@ impl DiskState {
             inode,
         });
         if let Some(replaced) = target.inode {
-            self.unname(replaced);
+            self.on_unlinked(replaced);
         }
         Ok(())
     }
 
     pub(super) fn remove_file(&mut self, path: &Path) -> Result<()> {
-        let place = self.place(path)?;
-        let Some(inode) = place.inode else {
+        let resolve = self.resolve(path)?;
+        let Some(inode) = resolve.inode else {
             return of_kind(ErrorKind::NotFound);
         };
         if self.file(inode).is_none() {
             return of_kind(ErrorKind::IsADirectory);
         }
-        self.apply_cached(NameChange::Unlink {
-            directory: place.directory,
-            name: place.name,
+        self.apply_cached(DirectoryChange::Unlink {
+            directory: resolve.directory,
+            name: resolve.name,
         });
-        self.unname(inode);
+        self.on_unlinked(inode);
         Ok(())
     }
 
     pub(super) fn remove_dir_all(&mut self, path: &Path) -> Result<()> {
-        let place = self.place(path)?;
-        let Some(inode) = place.inode else {
+        let resolve = self.resolve(path)?;
+        let Some(inode) = resolve.inode else {
             return of_kind(ErrorKind::NotFound);
         };
         self.directory(inode)?;
         self.remove_contents(inode);
-        self.apply_cached(NameChange::Unlink {
-            directory: place.directory,
-            name: place.name,
+        self.apply_cached(DirectoryChange::Unlink {
+            directory: resolve.directory,
+            name: resolve.name,
         });
         Ok(())
     }
@@ -215,13 +215,13 @@ impl DiskState {
             .collect();
         for (name, inode) in entries {
             self.remove_contents(inode);
-            self.apply_cached(NameChange::Unlink { directory, name });
-            self.unname(inode);
+            self.apply_cached(DirectoryChange::Unlink { directory, name });
+            self.on_unlinked(inode);
         }
     }
 
     pub(super) fn list(&mut self, path: &Path) -> Result<Vec<Entry>> {
-        let Some(inode) = self.place_or_root(path)? else {
+        let Some(inode) = self.lookup_inode(path)? else {
             return of_kind(ErrorKind::NotFound);
         };
         let entries = self.directory(inode)?.cached.clone();
@@ -231,12 +231,12 @@ impl DiskState {
             .collect())
     }
 
-    /// The files of the folders of this name, wherever they are.
-    pub(super) fn folder(&self, name: &str) -> BTreeMap<String, Vec<u8>> {
+    /// The cached contents of the files in every directory called `name`.
+    pub(super) fn dir_contents(&self, name: &str) -> BTreeMap<String, Vec<u8>> {
         let directories = |inode: &u64| self.directory(*inode).ok();
         let parents = self.inodes.keys().filter_map(directories);
-        let folders = parents.filter_map(|it| directories(it.cached.get(name)?));
-        let files = folders.flat_map(|folder| &folder.cached);
+        let dirs = parents.filter_map(|it| directories(it.cached.get(name)?));
+        let files = dirs.flat_map(|dir| &dir.cached);
         let contents = files.filter_map(|(name, inode)| match self.inodes.get(inode)? {
             Inode::File(file) => Some((name.clone(), file.cached.clone())),
             Inode::Directory(_) => None,
@@ -244,20 +244,21 @@ impl DiskState {
         contents.collect()
     }
 
-    /// What the page cache shows of a file; nothing if it is not there.
+    /// The cached contents of a file, or an empty slice if it does not exist.
     pub(super) fn contents(&self, path: &Path) -> &[u8] {
-        let inode = self.place(path).ok().and_then(|place| place.inode);
+        let inode = self.resolve(path).ok().and_then(|resolve| resolve.inode);
         match inode.and_then(|inode| self.inodes.get(&inode)) {
             Some(Inode::File(file)) => &file.cached,
             _ => &[],
         }
     }
 
-    /// The segments of a folder that lies in a folder of the root: the one that holds `from`, and those behind it.
-    pub(super) fn show_log(&self, folder: &str, from: i64, mut see: impl FnMut(&[u8])) {
-        let roots = self.folders_in(ROOT).into_iter();
+    /// Visits the segment that contains offset `from` and all later ones. `dir` is a subdirectory
+    /// of a log directory.
+    pub(super) fn visit_segments(&self, dir: &str, from: i64, mut visit: impl FnMut(&[u8])) {
+        let roots = self.subdirectories(ROOT).into_iter();
         let mut found = roots.filter_map(|(_, root)| {
-            let inode = self.directory(root).ok()?.cached.get(folder)?;
+            let inode = self.directory(root).ok()?.cached.get(dir)?;
             self.directory(*inode).ok()
         });
         let files = found.next().into_iter().flat_map(|found| &found.cached);
@@ -270,29 +271,30 @@ impl DiskState {
         let first = first.map_or(from, |(base, _)| *base);
         for inode in segments.range(first..).map(|(_, inode)| inode) {
             if let Some(Inode::File(file)) = self.inodes.get(inode) {
-                see(&file.cached);
+                visit(&file.cached);
             }
         }
     }
 
-    /// The names of the folders that lie in a folder of the root.
-    pub(super) fn log_folders(&self) -> Vec<String> {
-        let roots = self.folders_in(ROOT).into_iter();
-        let folders = roots.flat_map(|(_, root)| self.folders_in(root));
-        folders.map(|(name, _)| name.clone()).collect()
+    /// The names of the subdirectories of all log directories.
+    pub(super) fn partition_dirs(&self) -> Vec<String> {
+        let roots = self.subdirectories(ROOT).into_iter();
+        let dirs = roots.flat_map(|(_, root)| self.subdirectories(root));
+        dirs.map(|(name, _)| name.clone()).collect()
     }
 
-    /// The segments of partitions' logs that hold something which is not durable, by path, each with the number of the oldest such
-    /// write. Not those of a partition that is on its way out, or not yet there.
+    /// The log segments with unsynced data, by path, each with the sequence number of its oldest
+    /// unsynced write. Skips deleted, future and stray replicas.
     pub(super) fn unsynced_logs(&self) -> BTreeMap<String, u64> {
-        const ASIDE: [&str; 3] = ["-delete", "-future", "-stray"];
-        let roots = self.folders_in(ROOT).into_iter();
-        let folders = roots.flat_map(|(_, root)| self.folders_in(root));
-        let in_use = folders.filter(|(name, _)| !ASIDE.iter().any(|end| name.ends_with(end)));
-        let files = in_use.flat_map(|(folder, inode)| {
+        const INACTIVE_SUFFIXES: [&str; 3] = ["-delete", "-future", "-stray"];
+        let roots = self.subdirectories(ROOT).into_iter();
+        let dirs = roots.flat_map(|(_, root)| self.subdirectories(root));
+        let in_use =
+            dirs.filter(|(name, _)| !INACTIVE_SUFFIXES.iter().any(|end| name.ends_with(end)));
+        let files = in_use.flat_map(|(dir, inode)| {
             let files = self.directory(inode).into_iter();
             let files = files.flat_map(|directory| &directory.cached);
-            files.map(move |(name, inode)| (format!("{folder}/{name}"), inode))
+            files.map(move |(name, inode)| (format!("{dir}/{name}"), inode))
         });
         let logs = files.filter(|(path, _)| path.ends_with(".log"));
         let unsynced = logs.filter_map(|(path, inode)| match self.inodes.get(inode) {
@@ -302,17 +304,17 @@ impl DiskState {
         unsynced.collect()
     }
 
-    fn folders_in(&self, directory: u64) -> Vec<(&String, u64)> {
+    fn subdirectories(&self, directory: u64) -> Vec<(&String, u64)> {
         let Ok(directory) = self.directory(directory) else {
             return Vec::new();
         };
         let entries = directory.cached.iter().map(|(name, inode)| (name, *inode));
-        let folders = entries.filter(|(_, inode)| self.directory(*inode).is_ok());
-        folders.collect()
+        let dirs = entries.filter(|(_, inode)| self.directory(*inode).is_ok());
+        dirs.collect()
     }
 
     pub(super) fn metadata(&mut self, path: &Path) -> Result<Entry> {
-        let Some(inode) = self.place_or_root(path)? else {
+        let Some(inode) = self.lookup_inode(path)? else {
             return of_kind(ErrorKind::NotFound);
         };
         let name = path
@@ -332,61 +334,61 @@ impl DiskState {
         }
     }
 
-    /// Makes the names of a directory durable, as they were at `mark`.
-    pub(super) fn sync_dir(&mut self, path: &Path, mark: u64) -> Result<()> {
-        let Some(inode) = self.place_or_root(path)? else {
+    /// Makes a directory's changes before operation number `barrier` durable.
+    pub(super) fn sync_dir(&mut self, path: &Path, barrier: u64) -> Result<()> {
+        let Some(inode) = self.lookup_inode(path)? else {
             return of_kind(ErrorKind::NotFound);
         };
         self.directory(inode)?;
-        let unsynced = std::mem::take(&mut self.unsynced_names);
+        let unsynced = std::mem::take(&mut self.unsynced_entries);
         for (operation, change) in unsynced {
-            if operation < mark && change.concerns(inode) {
+            if operation < barrier && change.affects(inode) {
                 self.apply_durable(&change);
             } else {
-                self.unsynced_names.push((operation, change));
+                self.unsynced_entries.push((operation, change));
             }
         }
         self.forget_unused();
         Ok(())
     }
 
-    /// Makes the names of all directories durable, as they were at `mark`.
-    pub(super) fn sync_names(&mut self, mark: u64) {
-        let unsynced = std::mem::take(&mut self.unsynced_names);
+    /// Makes all directories' changes before operation number `barrier` durable.
+    pub(super) fn sync_all_dirs(&mut self, barrier: u64) {
+        let unsynced = std::mem::take(&mut self.unsynced_entries);
         for (operation, change) in unsynced {
-            match operation < mark {
+            match operation < barrier {
                 true => self.apply_durable(&change),
-                false => self.unsynced_names.push((operation, change)),
+                false => self.unsynced_entries.push((operation, change)),
             }
         }
         self.forget_unused();
     }
 
-    /// Fails unless there is a directory of this path.
+    /// Fails unless `path` is a directory.
     pub(super) fn check_dir(&self, path: &Path) -> Result<()> {
-        match self.place_or_root(path)? {
+        match self.lookup_inode(path)? {
             Some(inode) => self.directory(inode).map(drop),
             None => of_kind(ErrorKind::NotFound),
         }
     }
 
-    fn apply_cached(&mut self, change: NameChange) {
+    fn apply_cached(&mut self, change: DirectoryChange) {
         self.apply(&change, |directory| &mut directory.cached);
         let operation = self.operation();
-        self.unsynced_names.push((operation, change));
+        self.unsynced_entries.push((operation, change));
     }
 
-    pub(super) fn apply_durable(&mut self, change: &NameChange) {
+    pub(super) fn apply_durable(&mut self, change: &DirectoryChange) {
         self.apply(change, |directory| &mut directory.durable);
     }
 
     fn apply(
         &mut self,
-        change: &NameChange,
+        change: &DirectoryChange,
         image: fn(&mut DirectoryImages) -> &mut BTreeMap<String, u64>,
     ) {
         match change {
-            NameChange::Link {
+            DirectoryChange::Link {
                 directory,
                 name,
                 inode,
@@ -395,12 +397,12 @@ impl DiskState {
                     image(directory).insert(name.clone(), *inode);
                 }
             }
-            NameChange::Unlink { directory, name } => {
+            DirectoryChange::Unlink { directory, name } => {
                 if let Some(directory) = self.directory_mut(*directory) {
                     image(directory).remove(name);
                 }
             }
-            NameChange::Rename {
+            DirectoryChange::Rename {
                 from,
                 old,
                 to,
@@ -426,9 +428,9 @@ impl DiskState {
         }
     }
 
-    fn unname(&mut self, inode: u64) {
+    fn on_unlinked(&mut self, inode: u64) {
         if let Some(file) = self.file(inode) {
-            file.named = false;
+            file.is_linked = false;
         }
         self.release_if_unused(inode);
     }
@@ -441,26 +443,26 @@ impl DiskState {
         }
     }
 
-    /// Whether `directory` is `ancestor` or lies below it.
-    fn within(&self, directory: u64, ancestor: u64) -> bool {
+    /// Whether `directory` is `ancestor` or one of its descendants.
+    fn is_descendant(&self, directory: u64, ancestor: u64) -> bool {
         directory == ancestor
             || match self.inodes.get(&ancestor) {
                 Some(Inode::Directory(images)) => images
                     .cached
                     .values()
-                    .any(|child| self.within(directory, *child)),
+                    .any(|child| self.is_descendant(directory, *child)),
                 _ => false,
             }
     }
 
-    fn place_or_root(&self, path: &Path) -> Result<Option<u64>> {
+    fn lookup_inode(&self, path: &Path) -> Result<Option<u64>> {
         if names(path)?.is_empty() {
             return Ok(Some(ROOT));
         }
-        Ok(self.place(path)?.inode)
+        Ok(self.resolve(path)?.inode)
     }
 
-    fn place(&self, path: &Path) -> Result<Place> {
+    fn resolve(&self, path: &Path) -> Result<ResolvedPath> {
         let mut names = names(path)?;
         let Some(last) = names.pop() else {
             return of_kind(ErrorKind::IsADirectory);
@@ -474,7 +476,7 @@ impl DiskState {
             };
         }
         let inode = self.directory(directory)?.cached.get(&last).copied();
-        Ok(Place {
+        Ok(ResolvedPath {
             directory,
             name: last,
             inode,
@@ -482,7 +484,7 @@ impl DiskState {
     }
 }
 
-/// The names of a path, from the root down. A relative path begins at the root too.
+/// Splits a path into components. Relative paths start at the root too.
 fn names(path: &Path) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for component in path.components() {

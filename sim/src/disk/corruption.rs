@@ -1,13 +1,13 @@
-//! Damage to what is durable: bits that rot at rest, writes that go astray, a disk that is replaced.
+//! Corruption of durable data: bit rot, misdirected writes and disk replacement.
 //!
-//! Nothing of this can be asked of a broker that has one copy only to survive; what can be asked is
-//! that it does not pass damage off as data.
+//! A broker that holds the only replica cannot survive these faults. It must still never serve
+//! corrupt data as valid.
 
 use super::state::{Change, DirectoryImages, DiskState, FileImages, Inode, ROOT, put, usize_of};
 
 const SECTOR: usize = 512;
 
-/// A write that is to go astray.
+/// A pending misdirected write. It affects a file whose path contains `files`.
 #[derive(Clone, Debug)]
 pub(super) struct Misdirection {
     files: String,
@@ -22,8 +22,8 @@ impl Misdirection {
 }
 
 impl FileImages {
-    /// How many bytes from the start no unsynced change touches.
-    fn at_rest(&self) -> usize {
+    /// The length of the file's prefix that no unsynced change touches.
+    fn stable_len(&self) -> usize {
         let touched = self.unsynced.iter().map(|(_, change)| match change {
             Change::Write { at, .. } => usize_of(*at),
             Change::Truncate { len } => usize_of(*len),
@@ -34,17 +34,17 @@ impl FileImages {
 }
 
 impl DiskState {
-    /// The files whose durable path contains `wanted`, in the order of their paths.
-    fn durable_files(&self, wanted: &str) -> Vec<(String, u64)> {
+    /// The files whose durable path contains `pattern`, sorted by path.
+    fn durable_files(&self, pattern: &str) -> Vec<(String, u64)> {
         let mut files = Vec::new();
-        let mut left = vec![(String::new(), ROOT)];
-        while let Some((path, number)) = left.pop() {
+        let mut stack = vec![(String::new(), ROOT)];
+        while let Some((path, number)) = stack.pop() {
             match self.inodes.get(&number) {
                 Some(Inode::Directory(directory)) => {
                     let children = directory.durable.iter().rev();
-                    left.extend(children.map(|(name, child)| (format!("{path}/{name}"), *child)));
+                    stack.extend(children.map(|(name, child)| (format!("{path}/{name}"), *child)));
                 }
-                Some(Inode::File(file)) if file.named && path.contains(wanted) => {
+                Some(Inode::File(file)) if file.is_linked && path.contains(pattern) => {
                     files.push((path, number));
                 }
                 _ => {}
@@ -53,14 +53,14 @@ impl DiskState {
         files
     }
 
-    pub(super) fn rot(&mut self, wanted: &str, bits: u32) -> Vec<(String, u64)> {
-        self.is_suspect = true;
+    pub(super) fn rot(&mut self, pattern: &str, bits: u32) -> Vec<(String, u64)> {
+        self.may_have_failed = true;
         let mut flipped = Vec::new();
         for _ in 0..bits {
-            let files = self.durable_files(wanted);
+            let files = self.durable_files(pattern);
             let sizes: Vec<u64> = files
                 .iter()
-                .map(|(_, inode)| self.file(*inode).map_or(0, |file| file.at_rest() as u64))
+                .map(|(_, inode)| self.file(*inode).map_or(0, |file| file.stable_len() as u64))
                 .collect();
             let total: u64 = sizes.iter().sum();
             if total == 0 {
@@ -84,7 +84,7 @@ impl DiskState {
         flipped
     }
 
-    /// Takes a write to another place, if one is to go astray and there is something that it can hit.
+    /// Redirects a write if a misdirection is pending and a target exists. Returns whether it did.
     pub(super) fn misdirect(&mut self, inode: u64, at: u64, bytes: &[u8]) -> bool {
         let Some(misdirection) = self.misdirection.clone() else {
             return false;
@@ -93,32 +93,32 @@ impl DiskState {
         if !files.iter().any(|(_, number)| *number == inode) {
             return false;
         }
-        let mut places = Vec::new();
+        let mut targets = Vec::new();
         for (_, victim) in files {
             if let Some(file) = self.file(victim)
-                && file.at_rest() >= bytes.len()
+                && file.stable_len() >= bytes.len()
             {
-                places.push((victim, (file.at_rest() - bytes.len()) / SECTOR));
+                targets.push((victim, (file.stable_len() - bytes.len()) / SECTOR));
             }
         }
-        if places.is_empty() {
+        if targets.is_empty() {
             return false;
         }
-        let (victim, last) = places[self.random.index(places.len())];
+        let (victim, last) = targets[self.random.index(targets.len())];
         let sector = usize_of(self.random.within(0..=last as u64));
         if let Some(file) = self.file(victim) {
-            let there = (sector * SECTOR) as u64;
-            put(&mut file.durable, there, bytes);
-            put(&mut file.cached, there, bytes);
+            let position = (sector * SECTOR) as u64;
+            put(&mut file.durable, position, bytes);
+            put(&mut file.cached, position, bytes);
         }
-        // The page cache shows what was meant; the device never gets it there.
+        // The page cache shows the intended write, but the device never stores it at that position.
         let before = self.len(inode);
         if let Some(file) = self.file(inode) {
             put(&mut file.cached, at, bytes);
         }
         self.used = (self.used + self.len(inode)).saturating_sub(before);
         self.misdirection = None;
-        self.is_suspect = true;
+        self.may_have_failed = true;
         true
     }
 
@@ -126,10 +126,10 @@ impl DiskState {
         self.inodes.clear();
         self.inodes
             .insert(ROOT, Inode::Directory(DirectoryImages::default()));
-        self.unsynced_names.clear();
+        self.unsynced_entries.clear();
         self.unused.clear();
         self.locks.clear();
         self.used = 0;
-        self.is_suspect = true;
+        self.may_have_failed = true;
     }
 }

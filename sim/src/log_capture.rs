@@ -1,4 +1,4 @@
-//! What brokers and clients say themselves, with the time of their world.
+//! Prints the logs of the simulated brokers and clients, with virtual timestamps.
 
 use std::fmt;
 
@@ -8,9 +8,10 @@ use tracing_subscriber::{
     fmt::{format::Writer, time::FormatTime},
 };
 
-/// Prints it beside the timeline; `RUST_LOG` says which, or else `otherwise`. Who says it stands there with `madsim=error`.
-pub(crate) fn to_standard_error(otherwise: &str) {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| otherwise.into());
+/// Logs to stderr, alongside the timeline. The filter is `RUST_LOG`, or else `default_filter`. Add
+/// `madsim=error` to show each line's node.
+pub(crate) fn init(default_filter: &str) {
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| default_filter.into());
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)

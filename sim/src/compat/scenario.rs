@@ -1,0 +1,62 @@
+//! Released names of `scenario`.
+
+use crate::scenario::{FaultKind, Scenario, Span, Workload};
+
+impl Scenario {
+    #[deprecated(note = "use `generate`")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn drawn(seed: u64) -> Self {
+        Self::generate(seed)
+    }
+
+    #[deprecated(note = "use `generate_cluster`")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn drawn_cluster(seed: u64) -> Self {
+        Self::generate_cluster(seed)
+    }
+
+    #[deprecated(note = "use `with_generated_faults`")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_drawn_faults(&self, seed: u64) -> Self {
+        self.with_generated_faults(seed)
+    }
+
+    #[deprecated(note = "use `is_fault_free`")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_calm(&self) -> bool {
+        self.is_fault_free()
+    }
+}
+
+impl FaultKind {
+    #[deprecated(note = "use `SURVIVABLE`")]
+    #[doc(hidden)]
+    pub const SURVIVED: [Self; 23] = Self::SURVIVABLE;
+
+    #[deprecated(note = "use `is_clock_fault`")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_of_clocks(self) -> bool {
+        self.is_clock_fault()
+    }
+
+    #[deprecated(note = "use `is_broker_only`")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_brokers(self) -> bool {
+        self.is_broker_only()
+    }
+}
+
+impl Workload {
+    #[deprecated(note = "use `empty`")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn nobody(duration: Span) -> Self {
+        Self::empty(duration)
+    }
+}

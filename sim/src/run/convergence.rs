@@ -1,0 +1,321 @@
+//! Checks that a cluster converges after the faults end.
+//!
+//! Every partition must have a leader and a full ISR. After the admin clients stop, all
+//! reassignments must complete. If leader balancing is enabled, each partition must be led by its
+//! preferred replica.
+
+use std::{cell::RefCell, collections::BTreeMap, sync::Arc, time::Duration};
+
+use ottla_client::{
+    Partition, Topic,
+    admin::{Admin, ElectionType, Reassignment},
+};
+
+use super::harness::Harness;
+use crate::{
+    event::{Replica, TopicPartition, Work, parting},
+    io::SimIo,
+    workload::consumer,
+};
+
+/// The time allowed for convergence. A lagging replica must leave and rejoin the ISR, and a broker
+/// session may have to expire.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The number of consecutive healthy Metadata responses required, because one broker's metadata may
+/// be stale.
+const HEALTHY_RESPONSES: u32 = 10;
+/// How long a partition may be leaderless before the operator checks for a replaced disk.
+const UNCLEAN_ELECTION_DELAY: Duration = Duration::from_secs(20);
+
+/// The on-disk state of all replicas of a partition.
+struct PartitionReplicas {
+    partition: TopicPartition,
+    replicas: Vec<Replica>,
+    /// The ISR.
+    in_sync: Vec<i32>,
+}
+
+impl PartitionReplicas {
+    /// Whether all replicas are identical and in the ISR.
+    fn is_fully_replicated(&self) -> bool {
+        parting(&self.replicas).is_none() && self.in_sync.len() == self.replicas.len()
+    }
+}
+
+impl Harness {
+    /// Waits until every partition has a leader and a full ISR. Reports a violation on timeout.
+    pub(super) async fn wait_for_full_isr(&self) {
+        let pending = RefCell::new(String::new());
+        if !self.is_single_node()
+            && !self
+                .with_timeout(CONVERGENCE_TIMEOUT, self.all_in_sync(&pending))
+                .await
+        {
+            let pending = pending.into_inner();
+            self.report_stuck(format!(
+                "{CONVERGENCE_TIMEOUT:?} after the faults ended, a replica is not in sync: {pending}"
+            ));
+        }
+    }
+
+    /// Waits until reassignments and leader balancing are complete. Reports a violation on timeout.
+    /// The admin clients must have stopped.
+    pub(super) async fn wait_for_reassignments(&self) {
+        let pending = RefCell::new(String::new());
+        if !self.is_single_node()
+            && !self
+                .with_timeout(CONVERGENCE_TIMEOUT, self.all_reassigned(&pending))
+                .await
+        {
+            let pending = pending.into_inner();
+            self.report_stuck(format!(
+                "{CONVERGENCE_TIMEOUT:?} after the last admin client stopped, {pending}"
+            ));
+        }
+    }
+
+    /// Records the contents of all replicas, including those of internal topics, once they are
+    /// identical and in the ISR.
+    ///
+    /// Replication catches up quickly after the producers stop, so replicas that still differ at
+    /// the timeout have diverged permanently.
+    pub(super) async fn read_replicas(&self, admin: &Admin<SimIo>) {
+        if self.is_single_node() || self.expects_damage() {
+            return;
+        }
+        let clock = self.world().clock();
+        let deadline = clock.now() + CONVERGENCE_TIMEOUT.as_nanos() as u64;
+        loop {
+            let topics = admin.list_topics().await.unwrap_or_default();
+            let found: Vec<_> = topics
+                .iter()
+                .flat_map(|one| self.replicas_of(one))
+                .collect();
+            let are_same = found.iter().all(PartitionReplicas::is_fully_replicated);
+            if !found.is_empty() && are_same || clock.now() > deadline {
+                for found in found {
+                    let work = Work::ReplicasRead {
+                        partition: found.partition,
+                        replicas: found.replicas.into(),
+                        in_sync: found.in_sync.into(),
+                    };
+                    self.world().recorder().work(self.checker_node().id(), work);
+                }
+                return;
+            }
+            clock.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn replicas_of(&self, topic: &Topic) -> Vec<PartitionReplicas> {
+        let name: Arc<str> = Arc::from(&*topic.name);
+        let partitions = topic.partitions.iter().map(|one| {
+            let partition = TopicPartition {
+                topic: Arc::clone(&name),
+                partition: one.index,
+            };
+            let dir = partition.to_string();
+            // Broker ids are positions in the list, starting at 1.
+            let servers = self.servers().iter().zip(1..);
+            let servers = servers.filter(|(_, id)| one.replicas.contains(id));
+            let replicas = servers.map(|(server, id)| {
+                let files = server.node().disk().dir_contents(&dir);
+                Replica::parse(id, files.iter().map(|(name, bytes)| (&**name, &**bytes)))
+            });
+            PartitionReplicas {
+                partition,
+                replicas: replicas.collect(),
+                in_sync: one.isr.clone(),
+            }
+        });
+        partitions.collect()
+    }
+
+    /// Completes when all ISRs are full. Until then, `pending` describes a partition whose ISR is
+    /// not.
+    async fn all_in_sync(&self, pending: &RefCell<String>) {
+        let io = self.checker_node().start();
+        let Some(admin) = consumer::admin(io, &self.bootstrap()) else {
+            return;
+        };
+        let clock = self.world().clock();
+        let unclean_election_at = clock.now() + UNCLEAN_ELECTION_DELAY.as_nanos() as u64;
+        let mut seen = 0;
+        while seen < HEALTHY_RESPONSES {
+            if clock.now() > unclean_election_at {
+                self.elect_unclean_after_wipe(&admin).await;
+            }
+            let topics = admin.list_topics().await.unwrap_or_default();
+            let under_replicated = topics.iter().find_map(find_under_replicated);
+            seen = match under_replicated.is_none() && !topics.is_empty() {
+                true => seen + 1,
+                false => 0,
+            };
+            pending.replace(
+                under_replicated.unwrap_or_else(|| "no topic metadata is available".to_owned()),
+            );
+            self.world().clock().sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    /// Completes when reassignments and leader balancing are done. Until then, `pending` describes
+    /// the remaining work.
+    async fn all_reassigned(&self, pending: &RefCell<String>) {
+        let io = self.checker_node().start();
+        let Some(admin) = consumer::admin(io, &self.bootstrap()) else {
+            return;
+        };
+        while let Some(change) = find_pending_change(&admin, self.balances_leaders()).await {
+            pending.replace(change);
+            self.world().clock().sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Requests an unclean election for leaderless partitions after a disk replacement.
+    ///
+    /// If the last ISR member lost its disk, no replica is eligible to lead. The operator knows
+    /// that the disk will not return, and accepts the data loss.
+    async fn elect_unclean_after_wipe(&self, admin: &Admin<SimIo>) {
+        if !self.world().recorder().lock().faults().contains_key("wipe") {
+            return;
+        }
+        let mut offline = Vec::new();
+        for topic in admin.list_topics().await.unwrap_or_default() {
+            let leaderless = topic.partitions.iter().filter(|one| one.leader.is_none());
+            let name = |index| ottla_client::TopicPartition::new(topic.name.clone(), index);
+            offline.extend(leaderless.map(|one| name(one.index)));
+        }
+        if offline.is_empty() {
+            return;
+        }
+        self.record_possible_loss("the disk of the last ISR member was replaced".to_owned());
+        for one in &offline {
+            let partition = TopicPartition {
+                topic: Arc::from(&*one.topic),
+                partition: one.partition,
+            };
+            // Lost offset commits can affect any partition.
+            let partition = Some(&partition).filter(|one| !one.topic.starts_with("__"));
+            self.record_reported_damage(
+                partition,
+                "the operator requested an unclean election".to_owned(),
+            );
+        }
+        // The caller's loop retries on failure.
+        let _ = admin
+            .elect_leaders(ElectionType::Unclean, Some(&offline))
+            .await;
+    }
+
+    /// Notifies the checkers that a topic allows unclean leader election and may lose records. They
+    /// still check that group members detect the truncation.
+    pub(super) fn record_unclean_election_risk(&self, topic: &str, partitions: i32) {
+        self.record_possible_loss(format!("{topic} allows unclean leader election"));
+        for partition in 0..partitions {
+            let partition = TopicPartition {
+                topic: topic.into(),
+                partition,
+            };
+            let how = "unclean.leader.election.enable".to_owned();
+            self.record_reported_damage(Some(&partition), how);
+        }
+    }
+}
+
+/// Describes the topic's first partition that has no leader or an incomplete ISR.
+fn find_under_replicated(topic: &Topic) -> Option<String> {
+    let is_fully_replicated =
+        |one: &Partition| one.leader.is_some() && one.isr.len() == one.replicas.len();
+    let one = topic
+        .partitions
+        .iter()
+        .find(|one| !is_fully_replicated(one))?;
+    let (name, index, leader) = (&topic.name, one.index, one.leader);
+    let (replicas, isr) = (&one.replicas, &one.isr);
+    Some(format!(
+        "{name}-{index} has leader {leader:?} and ISR {isr:?} of replicas {replicas:?}"
+    ))
+}
+
+/// Describes a pending reassignment or, with `balances_leaders`, a partition without its preferred
+/// leader.
+async fn find_pending_change(admin: &Admin<SimIo>, balances_leaders: bool) -> Option<String> {
+    let reassignments = match admin.list_reassignments().await {
+        Ok(reassignments) => reassignments,
+        Err(error) => return Some(format!("listing reassignments failed: {error}")),
+    };
+    if !reassignments.is_empty() || !balances_leaders {
+        return find_reassignment(&reassignments);
+    }
+    match admin.list_topics().await {
+        Ok(topics) => topics.iter().find_map(find_non_preferred_leader),
+        Err(error) => Some(format!("listing topics failed: {error}")),
+    }
+}
+
+/// Describes the first reassignment in progress.
+fn find_reassignment(
+    reassignments: &BTreeMap<ottla_client::TopicPartition, Reassignment>,
+) -> Option<String> {
+    let (name, reassignment) = reassignments.first_key_value()?;
+    let (adding, removing) = (&reassignment.adding, &reassignment.removing);
+    Some(format!(
+        "{name} is still being reassigned (adding {adding:?}, removing {removing:?})"
+    ))
+}
+
+/// Describes the topic's first partition whose leader is not the preferred (first) replica.
+fn find_non_preferred_leader(topic: &Topic) -> Option<String> {
+    let is_led_by_first = |one: &Partition| one.leader == one.replicas.first().copied();
+    let mut partitions = topic.partitions.iter();
+    let one = partitions.find(|one| !is_led_by_first(one))?;
+    let (name, index, leader) = (&topic.name, one.index, one.leader);
+    let replicas = &one.replicas;
+    Some(format!(
+        "{name}-{index} has leader {leader:?}, not the preferred replica of {replicas:?}"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reassignment_with_replicas_left_to_remove_is_pending() {
+        let reassignment = Reassignment {
+            replicas: vec![4, 1],
+            adding: vec![],
+            removing: vec![1],
+        };
+        let name = ottla_client::TopicPartition::new("t", 0);
+        assert_eq!(find_reassignment(&BTreeMap::new()), None);
+        let found = find_reassignment(&BTreeMap::from([(name, reassignment)]));
+        assert!(found.is_some_and(|found| found.starts_with("t-0 is still being reassigned")));
+    }
+
+    #[test]
+    fn non_preferred_leader_is_reported() {
+        let led_by = |leader| {
+            let partition = Partition {
+                index: 0,
+                leader: Some(leader),
+                leader_epoch: 0,
+                replicas: vec![2, 1],
+                isr: vec![1, 2],
+                offline: vec![],
+            };
+            let topic = Topic {
+                name: "t".into(),
+                id: ottla_client::Uuid::ZERO,
+                is_internal: false,
+                partitions: vec![partition],
+            };
+            find_non_preferred_leader(&topic).is_some()
+        };
+        assert!(!led_by(2));
+        assert!(led_by(1));
+    }
+}

@@ -1,0 +1,382 @@
+//! The final reads of all logs and committed offsets.
+//!
+//! The first pass is the checkers' ground truth. The second pass follows a power loss and must find
+//! the same data.
+
+use std::time::Duration;
+
+use ottla_client::{TopicPartition as ClientPartition, admin::Admin};
+use ottla_io::Clock;
+use ottla_wire::ErrorCode;
+
+use super::harness::{Harness, MEMBERS, READERS};
+use crate::{
+    event::{Stored, TopicPartition, Work},
+    io::SimIo,
+    workload::{
+        consumer, list_offsets,
+        member::GroupProgress,
+        producer::{self, Burst},
+        raw::{EARLIEST, Fetched, LATEST, RawClient, RawError},
+    },
+};
+
+/// The back-off before retrying a failed request.
+const RETRY_BACKOFF: Duration = Duration::from_millis(500);
+/// The number of error responses after which an error counts as permanent.
+const MAX_ERRORS: u32 = 20;
+/// The number of pipelined requests. It exceeds the number that a connection serves in a row.
+const PIPELINED_REQUESTS: u32 = 150;
+const PIPELINE_ATTEMPTS: u32 = 5;
+/// The number of timestamp lookups per partition on the idle cluster.
+const TIMESTAMP_LOOKUPS: u64 = 20;
+
+/// The first producer number for the writes that follow the workload.
+const LAST_PRODUCERS: u32 = 900_000;
+
+/// Identifies one of the two final passes over all logs.
+#[derive(Clone, Copy)]
+pub(super) enum ReadPass {
+    /// On the idle cluster. This is the checkers' ground truth.
+    Final,
+    /// After the final power loss.
+    AfterPowerLoss,
+}
+
+impl ReadPass {
+    fn start(self, partition: &TopicPartition, offset: i64, now: i64) -> Work {
+        let partition = partition.clone();
+        match self {
+            Self::Final => Work::FinalStart {
+                partition,
+                offset,
+                now,
+            },
+            Self::AfterPowerLoss => Work::AgainStart { partition, offset },
+        }
+    }
+
+    fn record(self, partition: &TopicPartition, fetched: Fetched) -> Work {
+        let (partition, offset, contents) = (partition.clone(), fetched.offset, fetched.contents);
+        match self {
+            Self::Final => Work::Final {
+                partition,
+                offset,
+                timestamp: fetched.timestamp,
+                contents,
+            },
+            Self::AfterPowerLoss => Work::Again {
+                partition,
+                offset,
+                contents,
+            },
+        }
+    }
+
+    fn end(self, partition: &TopicPartition, offset: i64) -> Work {
+        let partition = partition.clone();
+        match self {
+            Self::Final => Work::FinalEnd { partition, offset },
+            Self::AfterPowerLoss => Work::AgainEnd { partition, offset },
+        }
+    }
+}
+
+impl Harness {
+    pub(super) async fn read_all_logs(&self, pass: ReadPass) {
+        let io = self.checker_node().start();
+        let mut raw = RawClient::new(io.clone(), self.bootstrap());
+        let Some(admin) = consumer::admin(io.clone(), &self.bootstrap()) else {
+            return;
+        };
+        self.servers()[0].record_truncations();
+        for partition in self.partitions() {
+            self.read_log(&mut raw, &partition, pass).await;
+            self.read_commits(&admin, &partition).await;
+            if matches!(pass, ReadPass::Final) {
+                self.look_up_timestamps(&io, &mut raw, &partition).await;
+                self.record_log_size(&admin, &partition).await;
+            }
+            self.read_files(&partition);
+        }
+        if matches!(pass, ReadPass::Final) && !self.expects_damage() {
+            self.check_pipelining(&mut raw).await;
+        }
+        for partition in self.own_topics().partitions() {
+            self.read_log(&mut raw, &partition, pass).await;
+        }
+        self.read_replicas(&admin).await;
+    }
+
+    /// Records the state of idle logs with retention. Call this before further writes, which would
+    /// refresh the active segment's timestamp.
+    pub(super) async fn record_idle_retention(&self) {
+        if !self.is_single_node() {
+            return;
+        }
+        let mut raw = RawClient::new(self.checker_node().start(), self.bootstrap());
+        for partition in self.partitions() {
+            if self.has_retention(partition.name())
+                && let Ok((start, _)) = raw.list_offset(&partition, EARLIEST).await
+            {
+                self.record_event(ReadPass::Final.start(
+                    &partition,
+                    start,
+                    self.broker_wall_time(),
+                ));
+                self.read_files(&partition);
+            }
+        }
+    }
+
+    /// The first broker's wall clock, in milliseconds.
+    fn broker_wall_time(&self) -> i64 {
+        let wall = self.servers()[0].node().wall();
+        wall.at(self.world().clock().now())
+    }
+
+    /// Produces a few more records to each partition. Otherwise a fully consumed partition that has
+    /// no owner in the group would go unnoticed.
+    pub(super) async fn write_to_every_partition(&self) {
+        let io = self.checker_node().start();
+        let (recorder, bootstrap) = (self.world().recorder(), self.bootstrap());
+        let mut random = self.world().random("what is written last");
+        for (producer, partition) in (LAST_PRODUCERS..).zip(self.partitions()) {
+            let burst = Burst {
+                producer,
+                partition,
+                records: 2,
+            };
+            producer::burst(&io, recorder, &bootstrap, burst, &mut random).await;
+        }
+    }
+
+    async fn back_off(&self) {
+        self.world().clock().sleep(RETRY_BACKOFF).await;
+    }
+
+    fn record_event(&self, work: Work) {
+        self.world().recorder().work(self.checker_node().id(), work);
+    }
+
+    async fn read_log(&self, raw: &mut RawClient, partition: &TopicPartition, pass: ReadPass) {
+        let mut at = None;
+        let mut errors = 0;
+        loop {
+            let Some(offset) = at else {
+                match raw.list_offset(partition, EARLIEST).await {
+                    Ok((start, _)) => {
+                        let start = self.retained_from(partition, start, pass);
+                        self.record_event(pass.start(partition, start, self.broker_wall_time()));
+                        at = Some(start);
+                    }
+                    Err(error) => {
+                        if self.is_permanent_error(&mut errors, partition, &error) {
+                            return;
+                        }
+                        self.back_off().await;
+                    }
+                }
+                continue;
+            };
+            match raw.fetch(partition, offset, Duration::ZERO).await {
+                Ok(page) => {
+                    for fetched in &page.records {
+                        self.record_event(pass.record(partition, *fetched));
+                    }
+                    at = Some(page.next_offset);
+                    if let Some(how) = page.damage {
+                        self.record_reported_damage(Some(partition), how);
+                        return;
+                    }
+                    // A new leader's high watermark may lag behind the committed offset. An empty
+                    // fetch confirms the end.
+                    let is_confirmed = self.is_single_node() || page.next_offset == offset;
+                    if page.next_offset >= page.high_watermark && is_confirmed {
+                        self.record_event(pass.end(partition, page.next_offset));
+                        return;
+                    }
+                }
+                // Retention advanced the log start offset.
+                Err(RawError::Answered(ErrorCode::OffsetOutOfRange)) => at = None,
+                Err(error) => {
+                    if self.is_permanent_error(&mut errors, partition, &error) {
+                        return;
+                    }
+                    self.back_off().await;
+                }
+            }
+        }
+    }
+
+    /// The offset at which to start reading. Each broker applies retention independently, so a
+    /// later leader may still have records that an earlier one deleted. That is not a violation.
+    fn retained_from(&self, partition: &TopicPartition, start: i64, pass: ReadPass) -> i64 {
+        let mut starts = self.starts();
+        let before = *starts.entry(partition.clone()).or_insert(start);
+        let may_reappear = matches!(pass, ReadPass::AfterPowerLoss)
+            && !self.is_single_node()
+            && self.has_retention(partition.name());
+        match may_reappear {
+            true => start.max(before),
+            false => start,
+        }
+    }
+
+    /// Whether to stop retrying. If the scenario expects corruption, a permanent error counts as
+    /// the broker's report of it.
+    fn is_permanent_error(
+        &self,
+        errors: &mut u32,
+        partition: &TopicPartition,
+        error: &RawError,
+    ) -> bool {
+        *errors += u32::from(matches!(error, RawError::Answered(_)));
+        let is_permanent = self.expects_damage() && *errors >= MAX_ERRORS;
+        if is_permanent {
+            self.record_reported_damage(Some(partition), error.to_string());
+        }
+        is_permanent
+    }
+
+    pub(super) fn record_reported_damage(&self, partition: Option<&TopicPartition>, how: String) {
+        let partition = partition.cloned();
+        self.record_event(Work::DamageTold { partition, how });
+    }
+
+    async fn read_commits(&self, admin: &Admin<SimIo>, partition: &TopicPartition) {
+        for group in self.groups() {
+            let mut errors = 0;
+            let offset = loop {
+                match consumer::committed(admin, group, partition).await {
+                    Ok(offset) => break offset,
+                    Err(error) => {
+                        errors += 1;
+                        if self.expects_damage() && errors >= MAX_ERRORS {
+                            self.record_reported_damage(Some(partition), error);
+                            return;
+                        }
+                        self.back_off().await;
+                    }
+                }
+            };
+            self.record_event(Work::CommitFound {
+                group: group.into(),
+                consumer: 0,
+                partition: partition.clone(),
+                offset,
+            });
+        }
+    }
+
+    /// The groups that commit offsets in this run.
+    fn groups(&self) -> impl Iterator<Item = &'static str> {
+        let workload = self.workload();
+        let groups = [(READERS, workload.consumers), (MEMBERS, workload.members)];
+        groups
+            .into_iter()
+            .filter(|(_, size)| *size > 0)
+            .map(|(group, _)| group)
+    }
+
+    async fn look_up_timestamps(
+        &self,
+        io: &SimIo,
+        raw: &mut RawClient,
+        partition: &TopicPartition,
+    ) {
+        let span = self.world().clock().now() / 1_000_000;
+        for step in 0..TIMESTAMP_LOOKUPS {
+            let time = io.now().wall.0 - (span * step / TIMESTAMP_LOOKUPS).cast_signed();
+            self.record_event(list_offsets::request_event(partition, time));
+            if let Ok(found) = list_offsets::look_up(raw, partition, time).await {
+                self.record_event(found);
+            }
+        }
+    }
+
+    /// Checks that pipelined requests are all answered in order, without further requests to wake
+    /// the broker.
+    async fn check_pipelining(&self, raw: &mut RawClient) {
+        let Some(partition) = self.partitions().into_iter().next() else {
+            return;
+        };
+        for _ in 0..PIPELINE_ATTEMPTS {
+            let ids = raw.pipeline_requests(&partition, Duration::ZERO, PIPELINED_REQUESTS);
+            if let Ok(ids) = ids.await {
+                for (expected, got) in ids {
+                    self.record_event(Work::Answered { expected, got });
+                }
+                return;
+            }
+            self.back_off().await;
+        }
+        self.report_stuck(format!(
+            "some of {PIPELINED_REQUESTS} pipelined requests got no response"
+        ));
+    }
+
+    /// Records the on-disk state that the broker would recover from.
+    fn read_files(&self, partition: &TopicPartition) {
+        // In a cluster it is unknown which broker's files match the data that was read.
+        if self.expects_damage() || !self.is_single_node() {
+            return;
+        }
+        let files = self.servers()[0]
+            .node()
+            .disk()
+            .dir_contents(&partition.to_string());
+        let files = files.iter().map(|(name, bytes)| (&**name, &**bytes));
+        let stored = Box::new(Stored::parse(files));
+        self.record_event(Work::FilesRead {
+            partition: partition.clone(),
+            stored,
+        });
+    }
+
+    async fn record_log_size(&self, admin: &Admin<SimIo>, partition: &TopicPartition) {
+        if !self.is_single_node() {
+            return;
+        }
+        let named = ClientPartition::new(partition.name(), partition.partition);
+        let Ok(responses) = admin.describe_log_dirs(&[1]).await else {
+            return;
+        };
+        let dirs = responses.into_values().flatten().flatten();
+        for dir in dirs {
+            if let Some(replica) = dir.replicas.get(&named)
+                && !replica.is_future
+            {
+                self.record_event(Work::FinalSize {
+                    partition: partition.clone(),
+                    bytes: replica.size,
+                });
+            }
+        }
+    }
+
+    /// Waits until `progress` reaches the end of every partition.
+    pub(super) async fn wait_until_consumed(&self, progress: &GroupProgress) {
+        let io = self.checker_node().start();
+        let mut raw = RawClient::new(io, self.bootstrap());
+        for partition in self.partitions() {
+            let mut errors = 0;
+            loop {
+                let start = raw.list_offset(&partition, EARLIEST).await;
+                let end = raw.list_offset(&partition, LATEST).await;
+                if let Err(error) = &end
+                    && self.is_permanent_error(&mut errors, &partition, error)
+                {
+                    break;
+                }
+                // A log is empty if its last record was deleted.
+                if let (Ok((start, _)), Ok((end, _))) = (start, end)
+                    && (start >= end || progress.has_reached(&partition, end))
+                {
+                    break;
+                }
+                self.world().clock().sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}
