@@ -5,7 +5,6 @@
 //! the other drivers, and [`broker`] puts them together. The binary (`main.rs`) adds the command line and the real backend; the simulator
 //! starts the same [`broker::Broker`] on its own.
 
-mod at_disk;
 pub mod broker;
 mod compat;
 pub mod config;
@@ -19,6 +18,7 @@ mod membership;
 pub mod metadata;
 pub mod metrics;
 pub mod net;
+mod parallel_io;
 pub mod quorum;
 mod replication;
 pub mod settings;

@@ -1,12 +1,13 @@
-//! A broker's life in its cluster (KIP-631): it registers with the controller, says that it is there, and takes its leave.
+//! The broker lifecycle (KIP-631): registration, heartbeats and controlled shutdown.
 //!
-//! A broker serves clients from when the controller lets it, which is when it has the metadata, and has opened what it holds. One
-//! that may have lost records registers anew, as one does that was started again.
+//! A broker serves clients once the controller unfences it, which requires that it has caught up on
+//! metadata and opened its partitions. A broker that may have lost records registers again, as if
+//! it had restarted.
 
 use std::{sync::Arc, time::Duration};
 
 use ottla_core::{
-    controller::{AnswerError, Request, Response, SelfRegistration, clock_field},
+    controller::{RequestError, Request, Response, SelfRegistration, clock_field},
     limits::{BROKER_FENCED_HEARTBEAT, BROKER_LEAVE_MAX, BROKER_REGISTRATION_RETRY},
     metadata::{Endpoint, SupportedVersions},
     time::Instant,
@@ -27,66 +28,65 @@ use tracing::field::display;
 
 use crate::metadata::{ClusterSettings, Metadata, Published};
 
-/// A broker that takes part in its cluster.
+/// A handle to the task that registers this broker and sends its heartbeats.
 pub(crate) struct Membership {
-    /// Whether it is to take its leave.
-    leaves: watch::Sender<bool>,
-    /// Whether it has.
-    left: watch::Receiver<bool>,
-    /// The epoch of its registration, if it has one since it started.
+    /// Set to start controlled shutdown.
+    shutting_down: watch::Sender<bool>,
+    /// Becomes true when the task has ended.
+    stopped: watch::Receiver<bool>,
+    /// The broker epoch, while the broker is registered.
     registered: watch::Receiver<Option<i64>>,
 }
 
-struct Life<I: Io> {
+struct LifecycleTask<I: Io> {
     io: I,
     metadata: Metadata<I>,
     settings: ClusterSettings,
     endpoints: Vec<Endpoint>,
-    leaves: watch::Receiver<bool>,
+    shutting_down: watch::Receiver<bool>,
     registered: watch::Sender<Option<i64>>,
 }
 
-/// Whether the controllers answer a broker, as far as whoever runs it is told: a change of the one that leads takes a moment, and is
-/// no news.
-struct Answers {
-    last: Instant,
-    is_silence_told: bool,
+/// Logs controller outages. A failover takes only a moment and is not logged.
+struct OutageLogger {
+    last_response: Instant,
+    is_outage_logged: bool,
 }
 
-impl Answers {
-    fn came(&mut self, now: Instant) {
-        self.last = now;
-        if std::mem::take(&mut self.is_silence_told) {
-            tracing::info!("a controller answers again");
+impl OutageLogger {
+    fn on_response(&mut self, now: Instant) {
+        self.last_response = now;
+        if std::mem::take(&mut self.is_outage_logged) {
+            tracing::info!("heartbeats to the controller succeed again");
         }
     }
 
-    /// After a while of `patience` nothing that needs the controllers can be done.
-    fn failed(&mut self, now: Instant, patience: Duration, error: &AnswerError) {
-        if now.since(self.last) >= patience && !std::mem::replace(&mut self.is_silence_told, true) {
-            // That says no more than that nobody leads.
+    /// Warns once if no controller has responded for `timeout`.
+    fn on_failure(&mut self, now: Instant, timeout: Duration, error: &RequestError) {
+        if now.since(self.last_response) >= timeout && !std::mem::replace(&mut self.is_outage_logged, true) {
+            // NOT_CONTROLLER only means that there is no leader, so it is not worth logging.
             let error = (error.code != ErrorCode::NotController).then(|| display(error));
             tracing::warn!(
                 error,
-                "no controller answers: are most of them running, and can this node reach them?"
+                "no controller responds to heartbeats: check that a majority of the controllers is running and reachable"
             );
         }
     }
 }
 
-/// Why a registration does not hold any more.
-enum Ended {
-    /// The broker has taken its leave.
-    Left,
-    /// It must register anew.
-    Forgotten,
-    /// It has lost records, or cannot use them, and says so by registering anew.
-    GivenUp,
+/// Why a registration ended.
+enum RegistrationEnd {
+    /// Controlled shutdown is complete.
+    ShutDown,
+    /// The controller does not recognize this broker epoch.
+    Unregistered,
+    /// The broker has lost records or cannot use them, and reports that by registering again.
+    DataLoss,
 }
 
 impl Membership {
-    /// Registers the broker, reached at `endpoints`. `previous_epoch` is that of its last registration if it has lost nothing
-    /// since, or -1.
+    /// Starts the task, which registers the broker with `endpoints`. `previous_epoch` is the last
+    /// broker epoch if no records were lost since, or -1.
     pub(crate) fn start<I: Io>(
         io: &I,
         metadata: Metadata<I>,
@@ -94,87 +94,91 @@ impl Membership {
         endpoints: Vec<Endpoint>,
         previous_epoch: i64,
     ) -> Self {
-        let (leaves, asked) = watch::channel(false);
-        let (told, left) = watch::channel(false);
+        let (shutting_down, shutdown_receiver) = watch::channel(false);
+        let (stopped_sender, stopped) = watch::channel(false);
         let (sender, registered) = watch::channel(None);
-        let mut life = Life {
+        let mut task = LifecycleTask {
             io: io.clone(),
             metadata,
             settings,
             endpoints,
-            leaves: asked,
+            shutting_down: shutdown_receiver,
             registered: sender,
         };
-        let living = async move {
-            life.live(previous_epoch).await;
-            told.send_replace(true);
+        let running = async move {
+            task.run(previous_epoch).await;
+            stopped_sender.send_replace(true);
         };
-        io.spawn_detached("membership", Box::pin(living));
+        io.spawn_detached("membership", Box::pin(running));
         Self {
-            leaves,
-            left,
+            shutting_down,
+            stopped,
             registered,
         }
     }
 
-    /// The epoch under which it is registered; none if it is not since it started, or has lost records since.
+    /// The current broker epoch; `None` before registration, and after data loss until the broker
+    /// has registered again.
     pub(crate) fn epoch(&self) -> Option<i64> {
         *self.registered.borrow()
     }
 
-    /// Hands over what the broker leads, and leaves. It is bounded: a cluster without a controller cannot let it go.
+    /// Performs controlled shutdown. The wait is bounded, because it cannot complete without an
+    /// active controller.
     pub(crate) async fn leave<I: Io>(&self, io: &I) {
-        self.leaves.send_replace(true);
-        let mut left = self.left.clone();
-        let gone = async { left.wait_for(|left| *left).await.is_ok() };
-        if io.timeout(BROKER_LEAVE_MAX, gone).await.is_none() {
+        self.shutting_down.send_replace(true);
+        let mut stopped = self.stopped.clone();
+        let done = async { stopped.wait_for(|stopped| *stopped).await.is_ok() };
+        if io.timeout(BROKER_LEAVE_MAX, done).await.is_none() {
             tracing::warn!(
-                "no controller lets this broker go: others are to notice that it is gone"
+                "controlled shutdown timed out; stopping anyway. Leadership will move when the controller fences this broker"
             );
         }
     }
 }
 
-impl<I: Io> Life<I> {
-    async fn live(&mut self, mut previous_epoch: i64) {
+impl<I: Io> LifecycleTask<I> {
+    async fn run(&mut self, mut previous_epoch: i64) {
         loop {
             let Some(epoch) = self.register(previous_epoch).await else {
                 return;
             };
             self.registered.send_replace(Some(epoch));
-            let ended = self.stay(epoch).await;
-            // Others lead if it was forgotten, and soon if it steps back.
+            let ended = self.heartbeat_loop(epoch).await;
+            // Leadership has moved if the registration is gone, and will move soon after fencing.
             self.metadata.end_lease();
-            if let Ended::Left = ended {
+            if let RegistrationEnd::ShutDown = ended {
                 return;
             }
             self.registered.send_replace(None);
             previous_epoch = -1;
-            if let Ended::GivenUp = ended {
-                self.step_back(epoch).await;
+            if let RegistrationEnd::DataLoss = ended {
+                self.request_fencing(epoch).await;
             }
         }
     }
 
-    /// Has others lead at once. Nobody is taken in anew while the controller still hears of him: without this that would be
-    /// until his session ends.
-    async fn step_back(&self, epoch: i64) {
+    /// Asks the controller to fence this broker, so that leadership moves now. The controller
+    /// rejects a new registration while the old session is live; without this the broker would wait
+    /// for the session timeout.
+    async fn request_fencing(&self, epoch: i64) {
         let request = BrokerHeartbeatRequest {
             want_fence: true,
             ..self.heartbeat(epoch)
         };
         if let Err(error) = self.metadata.submit(Request::Heartbeat(request)).await {
-            tracing::debug!(%error, "the controller does not fence this broker");
+            tracing::debug!(%error, "the request to fence this broker failed");
         }
     }
 
-    /// Registers until it is taken in. None if it is to leave before that, or the node is to end: it is refused again and again.
+    /// Retries registration until it succeeds. Returns `None` if shutdown starts first, or if the
+    /// controller keeps rejecting the broker, which stops the node.
     async fn register(&mut self, previous_epoch: i64) -> Option<i64> {
         let mut bytes = [0; 16];
         self.io.fill_random(&mut bytes);
         let registration = self.metadata.registration(Uuid::from_random(bytes));
-        let (mut told, mut refused) = (None, None);
-        while !*self.leaves.borrow() {
+        let (mut logged_code, mut rejected_since) = (None, None);
+        while !*self.shutting_down.borrow() {
             let request = self.registration(&registration, previous_epoch);
             match self
                 .metadata
@@ -188,17 +192,18 @@ impl<I: Io> Life<I> {
                 Ok(_) => return None,
                 Err(error) => {
                     let now = self.io.now().monotonic;
-                    // While no controller answers, one may yet take it in.
-                    refused = is_refused(error.code).then(|| refused.unwrap_or(now));
-                    let patience = self.settings.registration_timeout;
-                    if refused.is_some_and(|since| now.since(since) >= patience) {
-                        let why = format!("the controllers refuse this broker: {error}");
+                    // Only rejections count towards the timeout: an unavailable controller may
+                    // still accept the broker.
+                    rejected_since = is_rejection(error.code).then(|| rejected_since.unwrap_or(now));
+                    let timeout = self.settings.registration_timeout;
+                    if rejected_since.is_some_and(|since| now.since(since) >= timeout) {
+                        let why = format!("the controller rejected this broker's registration: {error}");
                         self.metadata.fail(why);
                         return None;
                     }
-                    // Said once for each reason: it may take the others a while to start.
-                    if told.replace(error.code) != Some(error.code) {
-                        tracing::warn!(%error, "this broker is not taken in yet");
+                    // Log each cause once: the controllers may take a while to start.
+                    if logged_code.replace(error.code) != Some(error.code) {
+                        tracing::warn!(%error, "broker registration failed; retrying");
                     }
                 }
             }
@@ -207,71 +212,74 @@ impl<I: Io> Life<I> {
         None
     }
 
-    /// Says that the broker is there, until the controller does not know it any more or lets it go.
-    async fn stay(&mut self, epoch: i64) -> Ended {
-        let mut news = News(self.metadata.subscribe());
-        let mut answers = Answers {
-            last: self.io.now().monotonic,
-            is_silence_told: false,
+    /// Sends heartbeats until the registration ends.
+    async fn heartbeat_loop(&mut self, epoch: i64) -> RegistrationEnd {
+        let mut broker_changes = BrokerChanges(self.metadata.subscribe());
+        let mut outages = OutageLogger {
+            last_response: self.io.now().monotonic,
+            is_outage_logged: false,
         };
         loop {
-            let leaves = *self.leaves.borrow_and_update();
-            if leaves {
-                // Others lead as soon as the controller has heard of it, and this broker may hear of them much later.
+            let shutting_down = *self.shutting_down.borrow_and_update();
+            if shutting_down {
+                // Leadership moves as soon as the controller gets this heartbeat, and this broker
+                // may learn of that much later.
                 self.metadata.end_lease();
             }
             let request = BrokerHeartbeatRequest {
-                want_shut_down: leaves,
+                want_shut_down: shutting_down,
                 ..self.heartbeat(epoch)
             };
             let sent = self.io.now().monotonic;
-            let answer = self.metadata.submit(Request::Heartbeat(request)).await;
-            let state = match answer {
+            let response = self.metadata.submit(Request::Heartbeat(request)).await;
+            let state = match response {
                 Ok(Response::Heartbeat(state)) => Some(state),
                 Ok(_) => None,
-                Err(error) if is_forgotten(error.code) => {
-                    tracing::warn!(%error, "the controller does not know this broker any more");
-                    return Ended::Forgotten;
+                Err(error) if is_unregistered(error.code) => {
+                    tracing::warn!(%error, "the controller does not recognize this broker's registration; registering again");
+                    return RegistrationEnd::Unregistered;
                 }
                 Err(error) => {
                     let now = self.io.now().monotonic;
-                    answers.failed(now, self.metadata.session_timeout(), &error);
-                    // A firewall that refuses connections looks like a process that has ended, and others soon lead.
+                    outages.on_failure(now, self.metadata.session_timeout(), &error);
+                    // A firewall that refuses connections looks like a dead process, so leadership
+                    // may move soon.
                     self.metadata.end_lease();
                     None
                 }
             };
             if let Some(state) = &state {
-                answers.came(self.io.now().monotonic);
-                if !state.is_fenced && !leaves {
+                outages.on_response(self.io.now().monotonic);
+                if !state.is_fenced && !shutting_down {
                     self.metadata.heartbeat_answered(sent);
                 }
-                if leaves && state.should_shut_down {
-                    return Ended::Left;
+                if shutting_down && state.should_shut_down {
+                    return RegistrationEnd::ShutDown;
                 }
-                self.metadata.admit(!state.is_fenced && !leaves);
+                self.metadata.admit(!state.is_fenced && !shutting_down);
             }
-            let pause = self.io.sleep(self.pause(state.as_ref(), leaves));
+            let delay = self.io.sleep(self.heartbeat_delay(state.as_ref(), shutting_down));
             tokio::select! {
                 biased;
-                () = self.metadata.is_to_rejoin() => return Ended::GivenUp,
-                _ = self.leaves.changed() => {}
-                // A controller that does not hear of this broker soon takes it for lost.
+                () = self.metadata.is_to_rejoin() => return RegistrationEnd::DataLoss,
+                _ = self.shutting_down.changed() => {}
+                // The controller soon fences a broker whose connection it has lost.
                 () = self.metadata.controller_moved() => self.metadata.end_lease(),
-                // One that leaves waits until the others know who leads instead.
-                () = news.of_brokers() => {}
-                () = pause => {}
+                // Controlled shutdown waits until the other brokers know the new leaders.
+                () = broker_changes.next() => {}
+                () = delay => {}
             }
         }
     }
 
-    /// One that waits for something asks often, and one with a short session often enough that it may always answer alone.
-    fn pause(&self, state: Option<&BrokerHeartbeatResponse>, leaves: bool) -> Duration {
+    /// The delay before the next heartbeat. It is short while the broker is fenced or shutting
+    /// down. With a short session timeout it is reduced so that the lease never lapses.
+    fn heartbeat_delay(&self, state: Option<&BrokerHeartbeatResponse>, shutting_down: bool) -> Duration {
         match state {
-            Some(state) if !state.is_fenced && !leaves => {
-                let often = self.metadata.session_timeout() / 3;
-                let often = often.max(BROKER_FENCED_HEARTBEAT);
-                self.settings.heartbeat_interval.min(often)
+            Some(state) if !state.is_fenced && !shutting_down => {
+                let delay_max = self.metadata.session_timeout() / 3;
+                let delay_max = delay_max.max(BROKER_FENCED_HEARTBEAT);
+                self.settings.heartbeat_interval.min(delay_max)
             }
             _ => BROKER_FENCED_HEARTBEAT.min(self.settings.heartbeat_interval),
         }
@@ -322,12 +330,12 @@ impl<I: Io> Life<I> {
     }
 }
 
-/// What the metadata says of other brokers.
-struct News(broadcast::Receiver<Arc<Published>>);
+/// Watches the metadata for changes to broker registrations.
+struct BrokerChanges(broadcast::Receiver<Arc<Published>>);
 
-impl News {
-    /// Completes when one has come, gone, or begun to go.
-    async fn of_brokers(&mut self) {
+impl BrokerChanges {
+    /// Completes when a broker registers, is fenced or unfenced, or starts controlled shutdown.
+    async fn next(&mut self) {
         loop {
             match self.0.recv().await {
                 Ok(published) if published.delta.brokers.is_empty() => {}
@@ -338,8 +346,8 @@ impl News {
     }
 }
 
-/// Whether a registration is refused for what the broker is.
-fn is_refused(code: ErrorCode) -> bool {
+/// Whether the error rejects this broker itself, rather than reporting an unavailable controller.
+fn is_rejection(code: ErrorCode) -> bool {
     matches!(
         code,
         ErrorCode::DuplicateBrokerRegistration
@@ -350,7 +358,7 @@ fn is_refused(code: ErrorCode) -> bool {
     )
 }
 
-fn is_forgotten(code: ErrorCode) -> bool {
+fn is_unregistered(code: ErrorCode) -> bool {
     matches!(
         code,
         ErrorCode::StaleBrokerEpoch | ErrorCode::BrokerIdNotRegistered

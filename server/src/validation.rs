@@ -19,7 +19,7 @@ use tokio::sync::{Semaphore, oneshot};
 /// What one request may do on its connection's task: about half a millisecond.
 const INLINE_BUDGET: WorkBudget = WorkBudget::new(512 << 10).without_compression();
 
-/// What one hand-over to another thread may do: some tens of milliseconds.
+/// The work of one offloaded task: some tens of milliseconds.
 const OFFLOAD_BUDGET: WorkBudget = WorkBudget::new(32 << 20);
 
 /// Threads for work within [`OFFLOAD_BUDGET`]: Kafka's default `num.io.threads`.

@@ -106,7 +106,7 @@ impl Simulation {
                 seed: None,
                 cluster: Cluster::default(),
                 topics: Vec::new(),
-                workload: Workload::nobody(Span(Duration::from_secs(20))),
+                workload: Workload::empty(Span(Duration::from_secs(20))),
                 faults: Vec::new(),
                 chaos: None,
                 expect: Expect {

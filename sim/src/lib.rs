@@ -27,6 +27,8 @@ pub mod cli;
 #[cfg(madsim)]
 pub mod clock;
 #[cfg(madsim)]
+mod compat;
+#[cfg(madsim)]
 pub mod counts;
 #[cfg(madsim)]
 pub mod disk;
@@ -36,6 +38,8 @@ pub mod event;
 pub mod hash;
 #[cfg(madsim)]
 pub mod io;
+#[cfg(madsim)]
+mod log_capture;
 #[cfg(all(madsim, target_env = "musl"))]
 mod musl;
 #[cfg(madsim)]
@@ -60,8 +64,6 @@ pub mod shrink;
 pub mod timeline;
 #[cfg(madsim)]
 pub mod wall;
-#[cfg(madsim)]
-mod words;
 #[cfg(madsim)]
 pub mod workload;
 #[cfg(madsim)]

@@ -15,7 +15,7 @@ const STD_IN_CORE: [&str; 3] = [
 ];
 
 /// Where a wait in real time is what is meant.
-const SLEEPS: [&str; 2] = ["sim/src/cli/child.rs", "xtask/src/chaos/trouble.rs"];
+const SLEEPS: [&str; 2] = ["sim/src/cli/child.rs", "xtask/src/chaos/fault.rs"];
 
 /// A file that does not fit in the head is split.
 const LINES_MAX: usize = 650;

@@ -5,7 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use ottla_client::{
     OffsetSpec,
-    load::{Layout, OnUnfit},
+    load::{Layout, OnInvalid},
 };
 use url::Url;
 
@@ -24,7 +24,7 @@ use crate::{decode::Kind, encoding::Codec};
   ottla-load verify --topic page-views --to hdfs://namenode:8020/topics")]
 pub(crate) struct Cli {
     #[command(flatten)]
-    pub(crate) place: Option<PlaceArgs>,
+    pub(crate) target: Option<TargetArgs>,
     #[command(flatten)]
     pub(crate) load: LoadArgs,
     #[command(subcommand)]
@@ -34,7 +34,7 @@ pub(crate) struct Cli {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Compare the files with the log, offset by offset: tell what is missing and what is there twice.
-    Verify(PlaceArgs),
+    Verify(TargetArgs),
     /// Writes manual pages and completion scripts: what `cargo xtask dist` packs.
     #[command(hide = true)]
     HelpFiles {
@@ -45,7 +45,7 @@ pub(crate) enum Command {
 
 /// What is loaded, and where it stands.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct PlaceArgs {
+pub(crate) struct TargetArgs {
     /// Brokers to ask first.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     #[arg(default_value = "localhost:9092")]
@@ -55,7 +55,7 @@ pub(crate) struct PlaceArgs {
     pub(crate) topic: Vec<String>,
     /// The folder above the topics' own: hdfs://HOST:PORT/PATH, s3://BUCKET/PATH, gs:// or az:// likewise, or one of this
     /// machine.
-    #[arg(long, value_name = "URL", value_parser = place)]
+    #[arg(long, value_name = "URL", value_parser = target)]
     pub(crate) to: String,
 }
 
@@ -128,7 +128,7 @@ pub(crate) struct LoadArgs {
     pub(crate) on_gap: OnGap,
     /// What to do with records that do not fit the format: set-aside writes them to files below _dead.
     #[arg(long, value_enum, default_value_t)]
-    pub(crate) on_unfit: OnUnfitArg,
+    pub(crate) on_invalid: OnInvalidArg,
     /// Say how far the load is at http://HOST:PORT/metrics, for Prometheus.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) metrics: Option<String>,
@@ -187,7 +187,7 @@ pub(crate) enum OnGap {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum OnUnfitArg {
+pub(crate) enum OnInvalidArg {
     /// Stop and say so.
     #[default]
     Stop,
@@ -195,11 +195,11 @@ pub(crate) enum OnUnfitArg {
     SetAside,
 }
 
-impl From<OnUnfitArg> for OnUnfit {
-    fn from(arg: OnUnfitArg) -> Self {
+impl From<OnInvalidArg> for OnInvalid {
+    fn from(arg: OnInvalidArg) -> Self {
         match arg {
-            OnUnfitArg::Stop => Self::Stop,
-            OnUnfitArg::SetAside => Self::SetAside,
+            OnInvalidArg::Stop => Self::Stop,
+            OnInvalidArg::SetAside => Self::SetAside,
         }
     }
 }
@@ -216,7 +216,7 @@ fn origin(text: &str) -> Result<OffsetSpec, String> {
 }
 
 /// A URL or a folder. Hadoop also writes its URLs with a single slash (`hdfs:/topics`), which would be a folder named for them.
-fn place(text: &str) -> Result<String, String> {
+fn target(text: &str) -> Result<String, String> {
     if text.trim().is_empty() {
         return Err("expected a URL or a folder".into());
     }
@@ -290,11 +290,11 @@ mod tests {
         Cli::command().debug_assert();
         let load = |line: &str| Cli::try_parse_from(line.split(' '));
         let cli = load("ottla-load --topic a,b --to /data").unwrap();
-        assert_eq!(cli.place.unwrap().topic.len(), 2);
+        assert_eq!(cli.target.unwrap().topic.len(), 2);
         let cli = load("ottla-load --topic a --to /data --utc-offset -05:30").unwrap();
         assert_eq!(cli.load.utc_offset, -330);
         let cli = load("ottla-load verify --topic a --to /data").unwrap();
-        assert!(cli.place.is_none() && cli.command.is_some());
+        assert!(cli.target.is_none() && cli.command.is_some());
         assert!(load("ottla-load --topic a").is_err());
         assert!(load("ottla-load").is_err());
         let some = load("ottla-load --topic a --to /data --partition 1,2").unwrap();
@@ -307,7 +307,7 @@ mod tests {
     fn a_url_with_one_slash_is_the_one_that_is_meant_or_is_refused_and_never_a_folder() {
         let to = |to: &str| {
             let load = Cli::try_parse_from(["ottla-load", "--topic", "a", "--to", to])?;
-            Ok::<_, clap::Error>(load.place.map(|place| place.to).unwrap_or_default())
+            Ok::<_, clap::Error>(load.target.map(|target| target.to).unwrap_or_default())
         };
         for (given, meant) in [
             ("hdfs:/topics", "hdfs:///topics"),
@@ -324,7 +324,7 @@ mod tests {
         assert!(to("").is_err() && to(" ").is_err());
         let verify = "ottla-load verify --topic a --to hdfs:/topics";
         let verify = Cli::try_parse_from(verify.split(' ')).unwrap().command;
-        assert!(matches!(verify, Some(Command::Verify(place)) if place.to == "hdfs:///topics"));
+        assert!(matches!(verify, Some(Command::Verify(target)) if target.to == "hdfs:///topics"));
     }
 
     #[test]

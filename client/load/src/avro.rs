@@ -7,7 +7,7 @@ use bytes::Bytes;
 use ottla_client::{
     Header,
     consumer::ConsumerRecord,
-    load::{Format, Rows, StoreError, Unfit},
+    load::{Format, Rows, StoreError, EncodeError},
 };
 use serde::{Serialize, Serializer};
 
@@ -83,7 +83,7 @@ impl<'a> Pair<'a> {
 
 impl<'a> Cell<'a> {
     /// A key or a value, if it fits.
-    fn new(decoder: &Decoder, bytes: Option<&'a Bytes>) -> Result<Option<Self>, Unfit> {
+    fn new(decoder: &Decoder, bytes: Option<&'a Bytes>) -> Result<Option<Self>, EncodeError> {
         decoder.check(bytes)?;
         Ok(bytes.map(|bytes| match decoder.kind() {
             Kind::Text => Self::Text(std::str::from_utf8(bytes).unwrap_or_default()),
@@ -212,13 +212,13 @@ impl Format for Avro {
     }
 }
 
-fn unfit(error: impl ToString) -> Unfit {
-    Unfit(error.to_string())
+fn encode_error(error: impl ToString) -> EncodeError {
+    EncodeError(error.to_string())
 }
 
 impl AvroRows {
     /// The writer, which begins with the first record.
-    fn take_writer(&mut self) -> Result<Writer<'static, Vec<u8>>, Unfit> {
+    fn take_writer(&mut self) -> Result<Writer<'static, Vec<u8>>, EncodeError> {
         if let Some(writer) = self.writer.take() {
             return Ok(writer);
         }
@@ -227,22 +227,22 @@ impl AvroRows {
             Codec::Snappy => apache_avro::Codec::Snappy,
             Codec::None => apache_avro::Codec::Null,
         };
-        let columns = self.columns.as_ref().map_err(unfit)?;
+        let columns = self.columns.as_ref().map_err(encode_error)?;
         let writer = Writer::builder()
             .schema(columns.schema)
             .writer(Vec::new())
             .codec(codec)
             .block_size(BLOCK_BYTES);
-        writer.build().map_err(unfit)
+        writer.build().map_err(encode_error)
     }
 
-    fn writer(&mut self) -> Result<&mut Writer<'static, Vec<u8>>, Unfit> {
+    fn writer(&mut self) -> Result<&mut Writer<'static, Vec<u8>>, EncodeError> {
         let writer = self.take_writer()?;
         Ok(self.writer.insert(writer))
     }
 
     /// A row whose key and value are as they are.
-    fn add_plain(&mut self, record: &ConsumerRecord) -> Result<usize, Unfit> {
+    fn add_plain(&mut self, record: &ConsumerRecord) -> Result<usize, EncodeError> {
         let Avro { keys, values, .. } = &self.format;
         let row = Row {
             key: Cell::new(keys, record.key.as_ref())?,
@@ -254,13 +254,13 @@ impl AvroRows {
             timestamp_type: timestamp_type(record),
             headers: record.headers.iter().map(Pair::new).collect(),
         };
-        self.writer()?.append_ser(row).map_err(unfit)
+        self.writer()?.append_ser(row).map_err(encode_error)
     }
 
     /// The same with what is in them.
-    fn add_fields(&mut self, record: &ConsumerRecord) -> Result<usize, Unfit> {
+    fn add_fields(&mut self, record: &ConsumerRecord) -> Result<usize, EncodeError> {
         let (Avro { keys, values, .. }, columns) = (&self.format, &self.columns);
-        let columns = columns.as_ref().map_err(unfit)?;
+        let columns = columns.as_ref().map_err(encode_error)?;
         let key = keys.decode(record.key.as_ref(), &columns.keys)?;
         let value = values.decode(record.value.as_ref(), &columns.values)?;
         let text = |text: &str| Value::String(text.to_owned());
@@ -291,12 +291,12 @@ impl AvroRows {
         ]));
         self.writer()?
             .append_value(Value::Record(row))
-            .map_err(unfit)
+            .map_err(encode_error)
     }
 }
 
 impl Rows for AvroRows {
-    fn push(&mut self, record: &ConsumerRecord) -> Result<(), Unfit> {
+    fn push(&mut self, record: &ConsumerRecord) -> Result<(), EncodeError> {
         let added = match self.format.has_fields() {
             true => self.add_fields(record),
             false => self.add_plain(record),
@@ -309,7 +309,7 @@ impl Rows for AvroRows {
         Ok(())
     }
 
-    fn goes_on(&self) -> bool {
+    fn can_append(&self) -> bool {
         let Avro { keys, values, .. } = &self.format;
         let columns = self.columns.as_ref();
         columns.is_ok_and(|columns| columns.are(&keys.columns(), &values.columns()))
@@ -334,17 +334,17 @@ impl Rows for AvroRows {
         }
     }
 
-    fn settle(&mut self) -> Result<(), Unfit> {
+    fn settle(&mut self) -> Result<(), EncodeError> {
         self.pending = 0;
         match self.writer.as_mut().map(Writer::flush) {
-            Some(Err(error)) => Err(unfit(error)),
+            Some(Err(error)) => Err(encode_error(error)),
             _ => Ok(()),
         }
     }
 
-    fn finish(mut self) -> Result<Vec<Bytes>, Unfit> {
+    fn finish(mut self) -> Result<Vec<Bytes>, EncodeError> {
         let rest = self.take_writer()?.into_inner();
-        Ok(vec![rest.map_err(unfit)?.into()])
+        Ok(vec![rest.map_err(encode_error)?.into()])
     }
 }
 

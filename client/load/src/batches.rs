@@ -5,7 +5,7 @@ use bytes::Bytes;
 use ottla_client::{
     Header,
     consumer::ConsumerRecord,
-    load::{Format, Rows, Unfit},
+    load::{Format, Rows, EncodeError},
 };
 use ottla_wire::records::{
     BatchBuilder, Compression, RecordHeader, RecordIter, TimestampType, batches,
@@ -88,11 +88,11 @@ impl BatchRows {
     }
 
     /// Ends the batch.
-    fn seal(&mut self) -> Result<(), Unfit> {
+    fn seal(&mut self) -> Result<(), EncodeError> {
         let batch = std::mem::take(&mut self.batch);
         if !batch.is_empty() {
             let batch = batch.build_compressed(self.codec, None);
-            let batch = batch.map_err(|error| Unfit(error.to_string()))?;
+            let batch = batch.map_err(|error| EncodeError(error.to_string()))?;
             self.complete += batch.len() as u64;
             self.ready.push(batch);
         }
@@ -100,7 +100,7 @@ impl BatchRows {
     }
 
     /// Ends the batch, and begins one for this record.
-    fn begin_with(&mut self, record: &ConsumerRecord) -> Result<(), Unfit> {
+    fn begin_with(&mut self, record: &ConsumerRecord) -> Result<(), EncodeError> {
         self.seal()?;
         self.kind = Kind::of(record);
         let batch = BatchBuilder::new().base_offset(record.offset);
@@ -114,7 +114,7 @@ impl BatchRows {
 }
 
 impl Rows for BatchRows {
-    fn push(&mut self, record: &ConsumerRecord) -> Result<(), Unfit> {
+    fn push(&mut self, record: &ConsumerRecord) -> Result<(), EncodeError> {
         let headers: Vec<_> = record.headers.iter().map(header).collect();
         let (key, value) = (record.key.as_deref(), record.value.as_deref());
         let full = self.batch.size_with(key, value, &headers) > BATCH_BYTES;
@@ -130,7 +130,7 @@ impl Rows for BatchRows {
             // Too far from the batch's first, in offsets or time.
             self.begin_with(record)?;
             let added = self.batch.push_at(offset, time, key, value, &headers);
-            added.map_err(|error| Unfit(error.to_string()))?;
+            added.map_err(|error| EncodeError(error.to_string()))?;
         }
         Ok(())
     }
@@ -148,11 +148,11 @@ impl Rows for BatchRows {
         std::mem::take(&mut self.ready)
     }
 
-    fn settle(&mut self) -> Result<(), Unfit> {
+    fn settle(&mut self) -> Result<(), EncodeError> {
         self.seal()
     }
 
-    fn finish(mut self) -> Result<Vec<Bytes>, Unfit> {
+    fn finish(mut self) -> Result<Vec<Bytes>, EncodeError> {
         self.seal()?;
         Ok(self.ready)
     }

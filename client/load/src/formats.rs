@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ottla_client::{
     consumer::ConsumerRecord,
-    load::{Format, Rows, StoreError, Unfit},
+    load::{Format, Rows, StoreError, EncodeError},
 };
 
 use crate::{
@@ -87,7 +87,7 @@ impl Format for AnyFormat {
 }
 
 impl Rows for AnyRows {
-    fn push(&mut self, record: &ConsumerRecord) -> Result<(), Unfit> {
+    fn push(&mut self, record: &ConsumerRecord) -> Result<(), EncodeError> {
         match self {
             Self::Parquet(rows) => rows.push(record),
             Self::Avro(rows) => rows.push(record),
@@ -96,10 +96,10 @@ impl Rows for AnyRows {
         }
     }
 
-    fn goes_on(&self) -> bool {
+    fn can_append(&self) -> bool {
         match self {
-            Self::Parquet(rows) => rows.goes_on(),
-            Self::Avro(rows) => rows.goes_on(),
+            Self::Parquet(rows) => rows.can_append(),
+            Self::Avro(rows) => rows.can_append(),
             _ => true,
         }
     }
@@ -131,7 +131,7 @@ impl Rows for AnyRows {
         }
     }
 
-    fn settle(&mut self) -> Result<(), Unfit> {
+    fn settle(&mut self) -> Result<(), EncodeError> {
         match self {
             Self::Parquet(rows) => rows.settle(),
             Self::Avro(rows) => rows.settle(),
@@ -140,7 +140,7 @@ impl Rows for AnyRows {
         }
     }
 
-    fn finish(self) -> Result<Vec<Bytes>, Unfit> {
+    fn finish(self) -> Result<Vec<Bytes>, EncodeError> {
         match self {
             Self::Parquet(rows) => rows.finish(),
             Self::Avro(rows) => rows.finish(),

@@ -85,14 +85,14 @@ impl Hdfs {
         let attempts = ("dfs.client.failover.max.attempts", "2");
         let client = builder.with_config([(lenient, "true"), attempts]).build();
         Ok(Self {
-            client: client.map_err(|error| StoreError::lasting(format!("use {url}"), error))?,
+            client: client.map_err(|error| StoreError::permanent(format!("use {url}"), error))?,
             root: format!("/{}", path.trim_matches('/')).into(),
             made: Arc::default(),
         })
     }
 
     /// Removes what killed loaders have left of a topic's small files. What cannot be removed now is for the next load.
-    pub(crate) async fn tidy(&self, topic: &str, now: Timestamp) {
+    pub(crate) async fn remove_abandoned_files(&self, topic: &str, now: Timestamp) {
         for folder in UNTENDED {
             let path = self.path(&format!("{topic}/{folder}"));
             let files = self.client.list_status(&path, folder != SETTINGS).await;

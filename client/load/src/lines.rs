@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ottla_client::{
     consumer::ConsumerRecord,
-    load::{Format, Lines, LinesRows, Rows, StoreError, Unfit},
+    load::{Format, Lines, LinesRows, Rows, StoreError, EncodeError},
 };
 
 use crate::decode::{Decoder, Kind, kind_names};
@@ -63,7 +63,7 @@ impl Format for JsonLines {
 }
 
 impl Rows for JsonRows {
-    fn push(&mut self, record: &ConsumerRecord) -> Result<(), Unfit> {
+    fn push(&mut self, record: &ConsumerRecord) -> Result<(), EncodeError> {
         let key = self.format.keys.to_json(record.key.as_ref())?;
         let value = self.format.values.to_json(record.value.as_ref())?;
         self.lines
@@ -83,11 +83,11 @@ impl Rows for JsonRows {
         self.lines.take()
     }
 
-    fn settle(&mut self) -> Result<(), Unfit> {
+    fn settle(&mut self) -> Result<(), EncodeError> {
         self.lines.settle()
     }
 
-    fn finish(self) -> Result<Vec<Bytes>, Unfit> {
+    fn finish(self) -> Result<Vec<Bytes>, EncodeError> {
         self.lines.finish()
     }
 }
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
     use crate::testing::{decoder, records};
 
-    fn line(kind: Kind, value: &'static [u8]) -> Result<String, Unfit> {
+    fn line(kind: Kind, value: &'static [u8]) -> Result<String, EncodeError> {
         let [record, ..] = records();
         let record = ConsumerRecord {
             value: Some(Bytes::from_static(value)),
@@ -106,7 +106,7 @@ mod tests {
         let mut rows = JsonLines::new(decoder(Kind::Bytes), decoder(kind)).begin();
         rows.push(&record)?;
         let text = rows.finish()?.concat();
-        let text = String::from_utf8(text).map_err(|error| Unfit(error.to_string()))?;
+        let text = String::from_utf8(text).map_err(|error| EncodeError(error.to_string()))?;
         let (_, value) = text.split_once("\"value\":").unwrap_or_default();
         Ok(value.replace(",\"headers\":[]}\n", ""))
     }

@@ -5,11 +5,11 @@
 
 mod args;
 mod avro;
-mod bars;
+mod progress_bars;
 mod batches;
 mod decode;
 mod encoding;
-mod folders;
+mod field_partitioning;
 mod formats;
 mod hdfs;
 mod iceberg;
@@ -17,7 +17,7 @@ mod lines;
 mod metrics;
 mod objects;
 mod parquet;
-mod parts;
+mod sparse_file;
 mod stores;
 mod terminal;
 #[cfg(test)]
@@ -47,11 +47,11 @@ use ottla_io::{
 };
 
 use crate::{
-    args::{Cli, Command, Folders, FormatName, LoadArgs, OnGap, PlaceArgs},
+    args::{Cli, Command, Folders, FormatName, LoadArgs, OnGap, TargetArgs},
     avro::Avro,
     batches::Batches,
     decode::{Catalog, Decoder, Kind},
-    folders::InFolders,
+    field_partitioning::FieldPartitioned,
     formats::AnyFormat,
     iceberg::AvroManifests,
     lines::JsonLines,
@@ -62,7 +62,7 @@ use crate::{
 /// How long the store may take for one step: a data node that hangs is not told from a slow one before.
 const STORE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a load that ends goes on trying what fails.
-const PATIENCE: Duration = Duration::from_secs(120);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a load may take to remove what others have left: it is of no use to it.
 const TIDY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the first comparison of a schema file with the stored columns may take.
@@ -99,13 +99,13 @@ fn main() -> ExitCode {
     terminal::init_log();
     objects::prepare_tls();
     let ended = real::run(|io| async move {
-        match (cli.command, cli.place) {
-            (Some(Command::Verify(place)), _) => {
-                verify::verify(&io, &AnyStore::open(&io, &place.to)?, &place).await
+        match (cli.command, cli.target) {
+            (Some(Command::Verify(target)), _) => {
+                verify::verify(&io, &AnyStore::open(&io, &target.to)?, &target).await
             }
             (Some(Command::HelpFiles { folder }), _) => Ok(help_files(&folder)?),
-            (None, Some(place)) => {
-                load(&io, AnyStore::open(&io, &place.to)?, &place, &cli.load).await
+            (None, Some(target)) => {
+                load(&io, AnyStore::open(&io, &target.to)?, &target, &cli.load).await
             }
             // The command line asks for one of them.
             (None, None) => Ok(()),
@@ -132,10 +132,10 @@ fn help_files(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn options(place: &PlaceArgs, args: &LoadArgs) -> LoadOptions {
+fn options(target: &TargetArgs, args: &LoadArgs) -> LoadOptions {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     LoadOptions {
-        bootstrap: place.bootstrap_server.clone(),
+        bootstrap: target.bootstrap_server.clone(),
         consumer: ConsumerConfig {
             group_id: args.group.as_deref().map(Into::into),
             // A poll's records are encoded together.
@@ -144,7 +144,7 @@ fn options(place: &PlaceArgs, args: &LoadArgs) -> LoadOptions {
             isolation_level: IsolationLevel::ReadCommitted,
             ..ConsumerConfig::default()
         },
-        target: place.to.clone(),
+        target: target.to.clone(),
         follow: args.follow,
         partitions: args.partition.iter().copied().collect(),
         origin: args.from,
@@ -161,8 +161,8 @@ fn options(place: &PlaceArgs, args: &LoadArgs) -> LoadOptions {
         layout: args.folders.layout(args.utc_offset),
         parallel: args.parallel.unwrap_or(2 * processors),
         store_timeout: STORE_TIMEOUT,
-        patience: args.patience.or((!args.follow).then_some(PATIENCE)),
-        unfit: args.on_unfit.into(),
+        patience: args.patience.or((!args.follow).then_some(RETRY_TIMEOUT)),
+        encode_error: args.on_invalid.into(),
     }
 }
 
@@ -181,14 +181,14 @@ async fn format(
     store: &AnyStore,
     topic: &str,
     args: &LoadArgs,
-) -> Result<InFolders<AnyFormat>, Box<dyn Error + Send + Sync>> {
+) -> Result<FieldPartitioned<AnyFormat>, Box<dyn Error + Send + Sync>> {
     let decoder = async |kind, what, schema: &Option<PathBuf>| {
         let registry = args.schema_registry.as_ref().map(|address| (io, address));
         let decoder = Decoder::new(kind, what, topic, registry)?;
         let decoder = match args.format {
             // What has no columns has none to agree on.
             FormatName::Parquet | FormatName::Avro => {
-                decoder.agreeing(Catalog::new(store.clone(), topic, what))
+                decoder.with_catalog(Catalog::new(store.clone(), topic, what))
             }
             _ => decoder,
         };
@@ -243,13 +243,13 @@ async fn format(
         FormatName::Log => AnyFormat::Batches(Batches(args.compression)),
     };
     let field = args.folder_field.as_deref();
-    Ok(InFolders::new(format, fields, field))
+    Ok(FieldPartitioned::new(format, fields, field))
 }
 
-async fn load(io: &RealIo, store: AnyStore, place: &PlaceArgs, args: &LoadArgs) -> Outcome {
-    let options = Arc::new(options(place, args));
+async fn load(io: &RealIo, store: AnyStore, target: &TargetArgs, args: &LoadArgs) -> Outcome {
+    let options = Arc::new(options(target, args));
     if args.dry_run {
-        return plan(io, &store, args, &options, place).await;
+        return plan(io, &store, args, &options, target).await;
     }
     let (progress, stop) = (Progress::default(), Stop::default());
     let mut termination = io.termination()?;
@@ -257,9 +257,9 @@ async fn load(io: &RealIo, store: AnyStore, place: &PlaceArgs, args: &LoadArgs) 
         let served = metrics::serve(io, address, progress.clone()).await;
         served.map_err(|error| format!("--metrics {address}: {error}"))?;
     }
-    let bars = bars::Bars::new(&place.topic, progress.clone());
+    let bars = progress_bars::ProgressBars::new(&target.topic, progress.clone());
     let mut formats = Vec::new();
-    for topic in &place.topic {
+    for topic in &target.topic {
         formats.push((topic, format(io, &store, topic, args).await?));
     }
     let is_alone = formats.len() == 1;
@@ -267,7 +267,7 @@ async fn load(io: &RealIo, store: AnyStore, place: &PlaceArgs, args: &LoadArgs) 
         let (store, options, progress, stop) = (&store, &options, &progress, &stop);
         async move {
             let loaded = load_topic(io, topic, store, format, options, progress, stop);
-            let tidied = io.timeout(TIDY_TIMEOUT, store.tidy(topic, io.now().wall));
+            let tidied = io.timeout(TIDY_TIMEOUT, store.remove_abandoned_files(topic, io.now().wall));
             let (loaded, _) = join(loaded, tidied).await;
             if let Err(error) = &loaded
                 && !is_alone
@@ -280,7 +280,7 @@ async fn load(io: &RealIo, store: AnyStore, place: &PlaceArgs, args: &LoadArgs) 
         }
     });
     let loads = join_all(loads);
-    let tables = tables(io, &store, place, args)?;
+    let tables = tables(io, &store, target, args)?;
     let every = args.file_age.min(TABLE_INTERVAL);
     let following = Table::follow(io, &tables, every);
     tokio::pin!(loads, following);
@@ -308,7 +308,7 @@ async fn load(io: &RealIo, store: AnyStore, place: &PlaceArgs, args: &LoadArgs) 
         };
         ended = ended.and(loaded.map_err(Into::into));
         if let Some(table) = tables.get(at).filter(|_| is_there) {
-            let settled = settle(table, args.patience.unwrap_or(PATIENCE)).await;
+            let settled = settle(table, args.patience.unwrap_or(RETRY_TIMEOUT)).await;
             if let (Err(_), Err(error)) = (&ended, &settled) {
                 tracing::error!(topic = table.topic(), %error, "new files are not in the table");
             }
@@ -333,19 +333,19 @@ async fn settle(table: &Table<RealIo, AnyStore, AvroManifests>, patience: Durati
 fn tables(
     io: &RealIo,
     store: &AnyStore,
-    place: &PlaceArgs,
+    target: &TargetArgs,
     args: &LoadArgs,
 ) -> io::Result<Vec<Table<RealIo, AnyStore, AvroManifests>>> {
     if args.table.is_none() {
         return Ok(Vec::new());
     }
-    let url = iceberg::url(&place.to)?;
+    let url = iceberg::url(&target.to)?;
     let table = |topic: &String| {
         let (io, store) = (io.clone(), store.clone());
         let table = Table::new(io, store, STORE_TIMEOUT, AvroManifests, topic, &url);
         table.skipping_gaps(args.on_gap == OnGap::Skip)
     };
-    Ok(place.topic.iter().map(table).collect())
+    Ok(target.topic.iter().map(table).collect())
 }
 
 /// Tells what a load would do.
@@ -354,13 +354,13 @@ async fn plan(
     store: &AnyStore,
     args: &LoadArgs,
     options: &LoadOptions,
-    place: &PlaceArgs,
+    target: &TargetArgs,
 ) -> Outcome {
     let mut lines = vec![format!(
         "{:<40} {:>16} {:>16} {:>16}",
         "partition", "loaded up to", "ends at", "left"
     )];
-    for topic in &place.topic {
+    for topic in &target.topic {
         let format = format(io, store, topic, args).await?;
         for plan in plan_topic(io, topic, store, &format, options).await? {
             let loaded = match plan.loaded {
@@ -382,7 +382,7 @@ async fn plan(
             }
         }
     }
-    lines.push(format!("They would go to {}.", place.to));
+    lines.push(format!("They would go to {}.", target.to));
     for line in &lines {
         terminal::print(line);
     }

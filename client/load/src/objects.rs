@@ -85,18 +85,18 @@ impl Objects {
     /// Of a URL such as `s3://bucket/topics`. Who may do what there, and where it is if not at its maker's, the
     /// environment says, in the names that the stores' own tools know (`AWS_ACCESS_KEY_ID`, `AWS_ENDPOINT_URL`, ...).
     pub(crate) fn new(url: &str) -> Result<Self, StoreError> {
-        let lasting =
-            |why: &dyn ToString| StoreError::lasting(format!("use {url}"), why.to_string());
-        let parsed = Url::parse(url).map_err(|error| lasting(&error))?;
-        let (scheme, root) = ObjectStoreScheme::parse(&parsed).map_err(|error| lasting(&error))?;
-        let store = open(&scheme, url).map_err(|error| lasting(&reason(&error)))?;
-        let store = store.ok_or_else(|| lasting(&"hdfs, s3, gs, az, abfs and file are known"))?;
+        let permanent =
+            |why: &dyn ToString| StoreError::permanent(format!("use {url}"), why.to_string());
+        let parsed = Url::parse(url).map_err(|error| permanent(&error))?;
+        let (scheme, root) = ObjectStoreScheme::parse(&parsed).map_err(|error| permanent(&error))?;
+        let store = open(&scheme, url).map_err(|error| permanent(&reason(&error)))?;
+        let store = store.ok_or_else(|| permanent(&"hdfs, s3, gs, az, abfs and file are known"))?;
         Ok(Self { store, root })
     }
 
     fn path(&self, name: &str) -> Result<Path, StoreError> {
         let path = format!("{}/{name}", self.root);
-        Path::parse(&path).map_err(|error| StoreError::lasting(format!("use {path}"), error))
+        Path::parse(&path).map_err(|error| StoreError::permanent(format!("use {path}"), error))
     }
 
     /// How many bytes an object has, if it is there.
@@ -176,15 +176,15 @@ fn failed(verb: &str, path: &Path) -> impl Fn(Error) -> StoreError {
         let why = reason(&error);
         match &error {
             Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => {
-                StoreError::lasting(&what, format!("access is denied: {why}"))
+                StoreError::permanent(&what, format!("access is denied: {why}"))
             }
             // Nothing is asked for that need be there, but the bucket.
             Error::NotFound { .. } | Error::NotImplemented { .. } | Error::NotSupported { .. } => {
-                StoreError::lasting(&what, why)
+                StoreError::permanent(&what, why)
             }
-            _ if LASTING.iter().any(|code| why.ends_with(code)) => StoreError::lasting(&what, why),
-            _ if is_silence(&error) => StoreError::silence(&what, why),
-            _ => StoreError::passing(&what, why),
+            _ if LASTING.iter().any(|code| why.ends_with(code)) => StoreError::permanent(&what, why),
+            _ if is_silence(&error) => StoreError::unreachable(&what, why),
+            _ => StoreError::transient(&what, why),
         }
     }
 }
@@ -254,7 +254,7 @@ impl Store for Objects {
     }
 
     /// Some that speak S3's protocol pass over the condition.
-    fn must_be_tried(&self) -> bool {
+    fn needs_conditional_put_check(&self) -> bool {
         true
     }
 

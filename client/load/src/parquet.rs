@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use ottla_client::{
     consumer::ConsumerRecord,
-    load::{Format, Rows, StoreError, Unfit},
+    load::{Format, Rows, StoreError, EncodeError},
 };
 use parquet::{
     basic::{Compression, ZstdLevel},
@@ -148,7 +148,7 @@ impl ParquetRows {
 }
 
 impl Rows for ParquetRows {
-    fn push(&mut self, record: &ConsumerRecord) -> std::result::Result<(), Unfit> {
+    fn push(&mut self, record: &ConsumerRecord) -> std::result::Result<(), EncodeError> {
         let encoder = self.encoder();
         let format = &encoder.format;
         let key = format.keys.decode(record.key.as_ref(), &encoder.keys)?;
@@ -164,7 +164,7 @@ impl Rows for ParquetRows {
         Ok(())
     }
 
-    fn goes_on(&self) -> bool {
+    fn can_append(&self) -> bool {
         let encoder = self.lock();
         let (keys, values) = (&encoder.format.keys, &encoder.format.values);
         Arc::ptr_eq(&encoder.keys, &keys.columns())
@@ -188,17 +188,17 @@ impl Rows for ParquetRows {
         self.encoder().take()
     }
 
-    fn settle(&mut self) -> std::result::Result<(), Unfit> {
+    fn settle(&mut self) -> std::result::Result<(), EncodeError> {
         let encoder = self.encoder();
         encoder.encode_pending();
         encoder
             .end_group()
-            .map_err(|error| Unfit(error.to_string()))
+            .map_err(|error| EncodeError(error.to_string()))
     }
 
-    fn finish(self) -> std::result::Result<Vec<Bytes>, Unfit> {
+    fn finish(self) -> std::result::Result<Vec<Bytes>, EncodeError> {
         let encoder = self.0.into_inner().unwrap_or_else(PoisonError::into_inner);
-        encoder.finish().map_err(|error| Unfit(error.to_string()))
+        encoder.finish().map_err(|error| EncodeError(error.to_string()))
     }
 }
 
@@ -588,7 +588,7 @@ mod tests {
         let mut text = of(Kind::Text, Codec::None).begin();
         assert_eq!(
             text.push(&strange),
-            Err(Unfit("has a value that is not UTF-8".into()))
+            Err(EncodeError("has a value that is not UTF-8".into()))
         );
         let mut bytes = of(Kind::Bytes, Codec::None).begin();
         assert_eq!(bytes.push(&strange), Ok(()));

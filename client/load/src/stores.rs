@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use ottla_client::load::{Folder, FolderFile, Store, StoreError, StoreFile};
+use ottla_client::load::{LocalStore, LocalFile, Store, StoreError, StoreFile};
 use ottla_core::time::Timestamp;
 use ottla_io::real::RealIo;
 
@@ -17,14 +17,14 @@ use crate::{
 pub(crate) enum AnyStore {
     Hdfs(Hdfs),
     Objects(Objects),
-    Folder(Folder<RealIo>),
+    LocalStore(LocalStore<RealIo>),
 }
 
 /// A file of one of them.
 pub(crate) enum AnyFile {
     Hdfs(Box<HdfsFile>),
     Objects(Box<ObjectFile>),
-    Folder(FolderFile<RealIo>),
+    LocalStore(LocalFile<RealIo>),
 }
 
 impl AnyStore {
@@ -32,16 +32,16 @@ impl AnyStore {
     pub(crate) fn open(io: &RealIo, url: &str) -> Result<Self, StoreError> {
         match url.split_once("://") {
             Some(("hdfs", _)) => Ok(Self::Hdfs(Hdfs::new(url)?)),
-            Some(("file", path)) => Ok(Self::Folder(Folder::new(io.clone(), path))),
+            Some(("file", path)) => Ok(Self::LocalStore(LocalStore::new(io.clone(), path))),
             Some(_) => Ok(Self::Objects(Objects::new(url)?)),
-            None => Ok(Self::Folder(Folder::new(io.clone(), url))),
+            None => Ok(Self::LocalStore(LocalStore::new(io.clone(), url))),
         }
     }
 
     /// Removes what killed loaders have left of a topic's small files, where they can be there in part.
-    pub(crate) async fn tidy(&self, topic: &str, now: Timestamp) {
+    pub(crate) async fn remove_abandoned_files(&self, topic: &str, now: Timestamp) {
         if let Self::Hdfs(store) = self {
-            store.tidy(topic, now).await;
+            store.remove_abandoned_files(topic, now).await;
         }
     }
 }
@@ -53,7 +53,7 @@ impl Store for AnyStore {
         Ok(match self {
             Self::Hdfs(store) => AnyFile::Hdfs(Box::new(store.create(name).await?)),
             Self::Objects(store) => AnyFile::Objects(Box::new(store.create(name).await?)),
-            Self::Folder(store) => AnyFile::Folder(store.create(name).await?),
+            Self::LocalStore(store) => AnyFile::LocalStore(store.create(name).await?),
         })
     }
 
@@ -61,7 +61,7 @@ impl Store for AnyStore {
         match self {
             Self::Hdfs(store) => store.read(name).await,
             Self::Objects(store) => store.read(name).await,
-            Self::Folder(store) => store.read(name).await,
+            Self::LocalStore(store) => store.read(name).await,
         }
     }
 
@@ -69,7 +69,7 @@ impl Store for AnyStore {
         match self {
             Self::Hdfs(store) => store.read_part(name, part).await,
             Self::Objects(store) => store.read_part(name, part).await,
-            Self::Folder(store) => store.read_part(name, part).await,
+            Self::LocalStore(store) => store.read_part(name, part).await,
         }
     }
 
@@ -77,7 +77,7 @@ impl Store for AnyStore {
         match self {
             Self::Hdfs(store) => store.put_new(name, contents).await,
             Self::Objects(store) => store.put_new(name, contents).await,
-            Self::Folder(store) => store.put_new(name, contents).await,
+            Self::LocalStore(store) => store.put_new(name, contents).await,
         }
     }
 
@@ -85,15 +85,15 @@ impl Store for AnyStore {
         match self {
             Self::Hdfs(store) => store.replace(name, contents).await,
             Self::Objects(store) => store.replace(name, contents).await,
-            Self::Folder(store) => store.replace(name, contents).await,
+            Self::LocalStore(store) => store.replace(name, contents).await,
         }
     }
 
-    fn must_be_tried(&self) -> bool {
+    fn needs_conditional_put_check(&self) -> bool {
         match self {
-            Self::Hdfs(store) => store.must_be_tried(),
-            Self::Objects(store) => store.must_be_tried(),
-            Self::Folder(store) => store.must_be_tried(),
+            Self::Hdfs(store) => store.needs_conditional_put_check(),
+            Self::Objects(store) => store.needs_conditional_put_check(),
+            Self::LocalStore(store) => store.needs_conditional_put_check(),
         }
     }
 
@@ -101,7 +101,7 @@ impl Store for AnyStore {
         match self {
             Self::Hdfs(store) => store.copies(),
             Self::Objects(store) => store.copies(),
-            Self::Folder(store) => store.copies(),
+            Self::LocalStore(store) => store.copies(),
         }
     }
 
@@ -109,7 +109,7 @@ impl Store for AnyStore {
         match self {
             Self::Hdfs(store) => store.rename(from, to).await,
             Self::Objects(store) => store.rename(from, to).await,
-            Self::Folder(store) => store.rename(from, to).await,
+            Self::LocalStore(store) => store.rename(from, to).await,
         }
     }
 
@@ -117,7 +117,7 @@ impl Store for AnyStore {
         match self {
             Self::Hdfs(store) => store.list(folder).await,
             Self::Objects(store) => store.list(folder).await,
-            Self::Folder(store) => store.list(folder).await,
+            Self::LocalStore(store) => store.list(folder).await,
         }
     }
 
@@ -125,7 +125,7 @@ impl Store for AnyStore {
         match self {
             Self::Hdfs(store) => store.remove(name).await,
             Self::Objects(store) => store.remove(name).await,
-            Self::Folder(store) => store.remove(name).await,
+            Self::LocalStore(store) => store.remove(name).await,
         }
     }
 }
@@ -135,7 +135,7 @@ impl StoreFile for AnyFile {
         match self {
             Self::Hdfs(file) => file.write(pieces).await,
             Self::Objects(file) => file.write(pieces).await,
-            Self::Folder(file) => file.write(pieces).await,
+            Self::LocalStore(file) => file.write(pieces).await,
         }
     }
 
@@ -143,7 +143,7 @@ impl StoreFile for AnyFile {
         match self {
             Self::Hdfs(file) => file.close().await,
             Self::Objects(file) => file.close().await,
-            Self::Folder(file) => file.close().await,
+            Self::LocalStore(file) => file.close().await,
         }
     }
 }

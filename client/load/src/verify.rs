@@ -15,12 +15,12 @@ use ottla_core::load::{DEAD_LETTER_DIR, migrated_dead_letter_name};
 use ottla_io::real::RealIo;
 
 use crate::{
-    Outcome, args::PlaceArgs, formats::offsets, parquet, parts::Parts, stores::AnyStore,
+    Outcome, args::TargetArgs, formats::offsets, parquet, sparse_file::SparseFile, stores::AnyStore,
     terminal::print,
 };
 
 /// How long to wait for records that the log should have.
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(30);
+const RETRY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -132,7 +132,7 @@ async fn read(
 ) -> Result<bool, Failure> {
     let bytes = bytes.filter(|_| name.ends_with(".parquet"));
     if let Some(bytes) = bytes
-        && let Ok(Some((footer, mut parts))) = Parts::footer(store, name, bytes).await
+        && let Ok(Some((footer, mut parts))) = SparseFile::footer(store, name, bytes).await
     {
         let wanted = ["partition", "offset"];
         if parts.read_columns(store, name, &footer, &wanted).await? {
@@ -217,10 +217,10 @@ fn behind(decisions: &[Decision], offset: i64) -> Option<i64> {
 }
 
 /// Tells what is missing and what is there twice, and fails if anything is.
-pub(crate) async fn verify(io: &RealIo, store: &AnyStore, place: &PlaceArgs) -> Outcome {
+pub(crate) async fn verify(io: &RealIo, store: &AnyStore, target: &TargetArgs) -> Outcome {
     let mut wrong = 0;
-    for topic in &place.topic {
-        wrong += verify_topic(io, store, topic, place).await?;
+    for topic in &target.topic {
+        wrong += verify_topic(io, store, topic, target).await?;
     }
     match wrong {
         0 => Ok(()),
@@ -232,13 +232,13 @@ async fn verify_topic(
     io: &RealIo,
     store: &AnyStore,
     topic: &str,
-    place: &PlaceArgs,
+    target: &TargetArgs,
 ) -> Result<usize, Failure> {
     // First, so that the files of a load that goes on meanwhile are not missed.
     let loaded = decided(store, topic, &BTreeMap::new()).await?;
     let lost = lost(store, topic).await?;
     if loaded.is_empty() {
-        return Err(format!("nothing of {topic} was loaded into {}", place.to).into());
+        return Err(format!("nothing of {topic} was loaded into {}", target.to).into());
     }
     let mut names = list(store, topic).await?;
     let files: usize = names.values().map(Vec::len).sum();
@@ -275,7 +275,7 @@ async fn verify_topic(
             tally.has_gaps = true;
             print(&format!("{partition}: {line}"));
         }
-        verify_partition(io, place, &partition, stored, decisions, &mut tally).await?;
+        verify_partition(io, target, &partition, stored, decisions, &mut tally).await?;
     }
     let (records, verdict) = (tally.records, tally.verdict());
     print(&format!(
@@ -287,7 +287,7 @@ async fn verify_topic(
 /// Compares a partition's stored offsets with its log, and prints the differences.
 async fn verify_partition(
     io: &RealIo,
-    place: &PlaceArgs,
+    target: &TargetArgs,
     partition: &TopicPartition,
     mut stored: Stored,
     decisions: &[Decision],
@@ -324,7 +324,7 @@ async fn verify_partition(
             missing.add(offset);
         }
     };
-    read_log(io, place, partition, first..end, decisions, compare).await?;
+    read_log(io, target, partition, first..end, decisions, compare).await?;
     report(missing.0, "missing");
     if let Some(first) = stored.dead.0.first() {
         tally.has_dead_letters = true;
@@ -340,7 +340,7 @@ async fn verify_partition(
 /// Transaction markers, aborted records and compacted offsets are not records.
 async fn read_log(
     io: &RealIo,
-    place: &PlaceArgs,
+    target: &TargetArgs,
     partition: &TopicPartition,
     Range { start: first, end }: Range<i64>,
     decisions: &[Decision],
@@ -353,7 +353,7 @@ async fn read_log(
         isolation_level: IsolationLevel::ReadCommitted,
         ..ConsumerConfig::default()
     };
-    let mut consumer = Consumer::new(io.clone(), &place.bootstrap_server, config)?;
+    let mut consumer = Consumer::new(io.clone(), &target.bootstrap_server, config)?;
     let wanted = BTreeMap::from([(partition.clone(), OffsetSpec::Earliest)]);
     let start = consumer.list_offsets(&wanted).await.remove(partition);
     let start = start.transpose()?.map_or(0, |start| start.offset);
@@ -363,7 +363,7 @@ async fn read_log(
         .position(partition)?
         .is_some_and(|position| position < end)
     {
-        let polled = consumer.poll(PATIENCE).await;
+        let polled = consumer.poll(RETRY_TIMEOUT).await;
         if let Err(ConsumerError::Corrupt {
             offset,
             next,
@@ -385,7 +385,7 @@ async fn read_log(
         if records.is_empty() && position < Some(end) {
             // Some brokers give nothing of what is damaged, and do not say so.
             let Some(next) = position.and_then(|position| behind(decisions, position)) else {
-                let seconds = PATIENCE.as_secs();
+                let seconds = RETRY_TIMEOUT.as_secs();
                 return Err(format!("{partition} gave no records for {seconds} s").into());
             };
             consumer.seek(partition, next)?;

@@ -65,9 +65,9 @@ pub(crate) struct Topic {
     /// Partitions of which no fetch gets anything.
     pub(crate) silent: BTreeSet<i32>,
     /// Answers that are left until one says that there is no such topic, as a broker does that has just started.
-    pub(crate) forgets_after: Option<usize>,
+    pub(crate) unknown_topic_after: Option<usize>,
     /// Answers that are left which tell of a former topic of the name, with a partition less.
-    pub(crate) former_for: usize,
+    pub(crate) stale_metadata_responses: usize,
     /// Fetches of single batches.
     pub(crate) looks: usize,
     /// Answers that told of the topic.
@@ -75,11 +75,11 @@ pub(crate) struct Topic {
     /// Where a group loads partitions to that it does not load into memory.
     pub(crate) places: BTreeMap<i32, &'static str>,
     /// How often it was asked what a group has committed.
-    pub(crate) group_asked: usize,
+    pub(crate) offset_fetches: usize,
     /// Which of those times the group was not ready.
-    pub(crate) group_away: Range<usize>,
+    pub(crate) coordinator_loading: Range<usize>,
     /// What whoever would join the group is told: it takes no members here.
-    pub(crate) no_members: ErrorCode,
+    pub(crate) join_error: ErrorCode,
 }
 
 impl Topic {
@@ -129,14 +129,14 @@ impl Broker {
             refused: None,
             throttled: BTreeSet::new(),
             silent: BTreeSet::new(),
-            forgets_after: None,
-            former_for: 0,
+            unknown_topic_after: None,
+            stale_metadata_responses: 0,
             looks: 0,
             told: 0,
             places: BTreeMap::new(),
-            group_asked: 0,
-            group_away: 0..0,
-            no_members: ErrorCode::CoordinatorLoadInProgress,
+            offset_fetches: 0,
+            coordinator_loading: 0..0,
+            join_error: ErrorCode::CoordinatorLoadInProgress,
         };
         let broker = Self {
             port: listener.local_addr().unwrap().port(),
@@ -203,7 +203,7 @@ impl Broker {
             ApiKey::OffsetFetch => (encode(to, &self.committed()), false),
             ApiKey::JoinGroup => {
                 let response = JoinGroupResponse {
-                    error_code: self.topic().no_members as i16,
+                    error_code: self.topic().join_error as i16,
                     ..Default::default()
                 };
                 (encode(to, &response), false)
@@ -226,8 +226,8 @@ impl Broker {
     fn metadata(&self) -> MetadataResponse {
         let mut topic = self.topic();
         topic.told += 1;
-        let forgotten = topic.forgets_after.take_if(|left| *left == 0);
-        topic.forgets_after = topic.forgets_after.map(|left| left - 1);
+        let forgotten = topic.unknown_topic_after.take_if(|left| *left == 0);
+        topic.unknown_topic_after = topic.unknown_topic_after.map(|left| left - 1);
         let refused = forgotten.map(|_| ErrorCode::UnknownTopicOrPartition);
         let partition = |partition_index| MetadataResponsePartition {
             partition_index,
@@ -239,8 +239,8 @@ impl Broker {
             name: Some(TOPIC.into()),
             ..Default::default()
         };
-        let is_former = topic.former_for > 0;
-        topic.former_for -= usize::from(is_former);
+        let is_former = topic.stale_metadata_responses > 0;
+        topic.stale_metadata_responses -= usize::from(is_former);
         match refused.or(topic.refused) {
             None if is_former => {
                 told.topic_id = Uuid::from_parts(1, 2);
@@ -262,8 +262,8 @@ impl Broker {
     /// What any group has committed: that everything is loaded.
     fn committed(&self) -> OffsetFetchResponse {
         let mut topic = self.topic();
-        let is_away = topic.group_away.contains(&topic.group_asked);
-        topic.group_asked += 1;
+        let is_away = topic.coordinator_loading.contains(&topic.offset_fetches);
+        topic.offset_fetches += 1;
         if is_away {
             return OffsetFetchResponse {
                 error_code: ErrorCode::CoordinatorLoadInProgress as i16,

@@ -3,7 +3,7 @@
 use ottla_core::load::{ParseError, Stopped};
 use ottla_wire::{ErrorCode, Str};
 
-use super::{Unfit, settings::Differs, store::StoreError};
+use super::{EncodeError, settings::SettingsMismatch, store::StoreError};
 use crate::{
     BrokerError, ConnectError, PartitionError, TopicError, TopicPartition, admin::AdminError,
     consumer::ConsumerError,
@@ -20,7 +20,7 @@ pub enum LoadError {
         /// Its offset.
         offset: i64,
         /// What is wrong with it.
-        why: Unfit,
+        why: EncodeError,
     },
     /// The load of a partition cannot go on.
     #[error("{partition}: {why}")]
@@ -35,7 +35,7 @@ pub enum LoadError {
     Store(#[from] StoreError),
     /// What was loaded before was loaded otherwise.
     #[error(transparent)]
-    Settings(#[from] Differs),
+    Settings(#[from] SettingsMismatch),
     /// What stands in the store is no decision.
     #[error("{name}: {why}")]
     Decision {
@@ -135,17 +135,17 @@ impl LoadError {
             Self::Store(error) => error.is_final(),
             Self::Consumer(error) => match error {
                 ConsumerError::TimedOut => false,
-                ConsumerError::Partition { error, .. } => is_refused(error),
+                ConsumerError::Partition { error, .. } => is_permanent_partition_error(error),
                 ConsumerError::Topics {
                     error: TopicError::Broker(error),
                     ..
-                } => is_refusal(error),
+                } => is_permanent_error(error),
                 ConsumerError::Topics { .. } => false,
                 ConsumerError::Group { error, .. } => !error.is_retriable(),
                 _ => true,
             },
-            Self::Offsets(error) => is_refused(error),
-            Self::Admin(AdminError::Broker(error)) => is_refusal(error),
+            Self::Offsets(error) => is_permanent_partition_error(error),
+            Self::Admin(AdminError::Broker(error)) => is_permanent_error(error),
             Self::Admin(_) | Self::Unread { .. } | Self::Mixed(_) => false,
             _ => true,
         }
@@ -162,7 +162,7 @@ impl LoadError {
             | Self::TooLarge { .. }
             | Self::Unread { .. } => true,
             Self::Offsets(error) | Self::Consumer(ConsumerError::Partition { error, .. }) => {
-                !is_refused(error) && !matches!(error, PartitionError::Request(_))
+                !is_permanent_partition_error(error) && !matches!(error, PartitionError::Request(_))
             }
             Self::Consumer(error) => matches!(
                 error,
@@ -178,7 +178,7 @@ impl LoadError {
     pub(super) fn may_be_stale(&self) -> bool {
         match self {
             Self::NoPartition(_) => true,
-            Self::Settings(differs) => differs.is_of_another_topic(),
+            Self::Settings(differs) => differs.is_topic_id_mismatch(),
             _ => false,
         }
     }
@@ -193,12 +193,12 @@ impl LoadError {
     }
 }
 
-fn is_refused(error: &PartitionError) -> bool {
-    matches!(error, PartitionError::Broker(error) if is_refusal(error))
+fn is_permanent_partition_error(error: &PartitionError) -> bool {
+    matches!(error, PartitionError::Broker(error) if is_permanent_error(error))
 }
 
 /// Whether a broker will say the same until somebody does something about it: no rights, or a name that no topic can have.
-pub(super) fn is_refusal(error: &BrokerError) -> bool {
+pub(super) fn is_permanent_error(error: &BrokerError) -> bool {
     matches!(
         error.code,
         ErrorCode::TopicAuthorizationFailed

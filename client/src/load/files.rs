@@ -11,8 +11,8 @@ use ottla_core::{
 use ottla_io::Io;
 
 use super::{
-    Format, LinesRows, LoadError, OnUnfit, Rows, Store, StoreFile, Unfit,
-    store::{StoreError, in_time, together},
+    Format, LinesRows, LoadError, OnInvalid, Rows, Store, StoreFile, EncodeError,
+    store::{StoreError, with_timeout, run_concurrently},
 };
 use crate::{Header, TopicPartition, consumer::ConsumerRecord};
 
@@ -28,19 +28,19 @@ const OPENED_MAX: usize = 100;
 
 /// What a range's files have in common.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct RangeSpec {
     pub(super) partition: TopicPartition,
     pub(super) start: i64,
     pub(super) attempt: u64,
     pub(super) layout: Layout,
-    pub(super) unfit: OnUnfit,
+    pub(super) unfit: OnInvalid,
     /// How many files it may have.
     pub(super) most: usize,
 }
 
 /// The files of a range.
 pub(super) struct Files<S: Store, F: Format> {
-    place: Place,
+    place: RangeSpec,
     store: S,
     format: F,
     /// The format's generation when the range started.
@@ -89,8 +89,8 @@ async fn opened<S: Store>(
     }
 }
 
-fn unfit(path: &str, why: Unfit) -> StoreError {
-    StoreError::lasting(format!("encode {path}"), why)
+fn unfit(path: &str, why: EncodeError) -> StoreError {
+    StoreError::permanent(format!("encode {path}"), why)
 }
 
 impl<S: Store, R: Rows> File<S, R> {
@@ -114,7 +114,7 @@ impl<S: Store, R: Rows> File<S, R> {
         }
         let bytes = writer.close().await?;
         if bytes != written {
-            return Err(StoreError::passing(
+            return Err(StoreError::transient(
                 format!("close {path}"),
                 format!("it has {bytes} bytes, {written} were written"),
             ));
@@ -145,7 +145,7 @@ fn detached(record: &ConsumerRecord) -> ConsumerRecord {
 }
 
 impl<S: Store, F: Format> Files<S, F> {
-    pub(super) fn new(place: Place, store: S, format: F) -> Self {
+    pub(super) fn new(place: RangeSpec, store: S, format: F) -> Self {
         Self {
             place,
             store,
@@ -234,7 +234,7 @@ impl<S: Store, F: Format> Files<S, F> {
     /// Writes records to their files and returns how many it wrote. The range must end before the
     /// others: the next one needs a new file, or is invalid.
     ///
-    /// With [`OnUnfit::Stop`], an invalid record fails only the range that starts with it. So the
+    /// With [`OnInvalid::Stop`], an invalid record fails only the range that starts with it. So the
     /// loader commits every record before it first.
     pub(super) async fn write(&mut self, records: &[ConsumerRecord]) -> Result<usize, LoadError> {
         let mut written = 0;
@@ -242,9 +242,9 @@ impl<S: Store, F: Format> Files<S, F> {
             match (self.push(record), self.place.unfit) {
                 (Ok(true), _) => {}
                 (Ok(false), _) => break,
-                (Err(why), OnUnfit::SetAside) => self.dead_letter(record, &why),
-                (Err(_), OnUnfit::Stop) if self.records > 0 => break,
-                (Err(why), OnUnfit::Stop) => {
+                (Err(why), OnInvalid::SetAside) => self.dead_letter(record, &why),
+                (Err(_), OnInvalid::Stop) if self.records > 0 => break,
+                (Err(why), OnInvalid::Stop) => {
                     return Err(LoadError::Unfit {
                         partition: record.topic_partition(),
                         offset: record.offset,
@@ -292,12 +292,12 @@ impl<S: Store, F: Format> Files<S, F> {
     /// Adds a record to its data file. Returns false if the range must end before the record.
     ///
     /// A file is created with its first valid record, so no data file is empty.
-    fn push(&mut self, record: &ConsumerRecord) -> Result<bool, Unfit> {
+    fn push(&mut self, record: &ConsumerRecord) -> Result<bool, EncodeError> {
         let time = Timestamp(record.timestamp);
         let slot = (self.place.layout.slot(time), self.format.folder(record)?);
         let has_several = self.open.len() > 1;
         if let Some(file) = self.open.get_mut(&slot) {
-            if !file.rows.goes_on() {
+            if !file.rows.can_append() {
                 return Ok(false);
             }
             let own = has_several.then(|| detached(record));
@@ -308,7 +308,7 @@ impl<S: Store, F: Format> Files<S, F> {
         if self.records > 0 && self.begun >= self.place.most {
             return Ok(false);
         }
-        let spare = self.spare.take().filter(Rows::goes_on);
+        let spare = self.spare.take().filter(Rows::can_append);
         let mut rows = spare.unwrap_or_else(|| self.format.begin());
         if let Err(why) = rows.push(&detached(record)) {
             self.spare = Some(rows);
@@ -322,7 +322,7 @@ impl<S: Store, F: Format> Files<S, F> {
         Ok(true)
     }
 
-    fn dead_letter(&mut self, record: &ConsumerRecord, why: &Unfit) {
+    fn dead_letter(&mut self, record: &ConsumerRecord, why: &EncodeError) {
         let mut file = self.dead.take().unwrap_or_else(|| {
             let extension = dead_letter_extension(self.format.extension());
             self.begin(self.path(DEAD_LETTER_DIR, extension), LinesRows::default())
@@ -340,12 +340,12 @@ impl<S: Store, F: Format> Files<S, F> {
     ) -> Result<Vec<Loaded>, StoreError> {
         let mut closing = Vec::new();
         for file in self.open.into_values() {
-            closing.push(in_time(io, timeout, file.close()).boxed());
+            closing.push(with_timeout(io, timeout, file.close()).boxed());
         }
         if let Some(file) = self.dead {
-            closing.push(in_time(io, timeout, file.close()).boxed());
+            closing.push(with_timeout(io, timeout, file.close()).boxed());
         }
-        let mut closed = together(closing).await?;
+        let mut closed = run_concurrently(closing).await?;
         closed.sort_by_key(|(number, _)| *number);
         Ok(closed.into_iter().map(|(_, file)| file).collect())
     }
@@ -358,7 +358,7 @@ mod tests {
     use ottla_wire::records::TimestampType;
 
     use super::*;
-    use crate::load::{Lines, store::AT_ONCE, testing::Memory};
+    use crate::load::{Lines, store::MAX_CONCURRENT_OPS, testing::MemoryStore};
 
     const HOUR: i64 = 3_600_000;
 
@@ -379,13 +379,13 @@ mod tests {
         (0..hours).map(record).collect()
     }
 
-    fn files(store: &Memory) -> Files<Memory, Lines> {
-        let place = Place {
+    fn files(store: &MemoryStore) -> Files<MemoryStore, Lines> {
+        let place = RangeSpec {
             partition: TopicPartition::new("t", 0),
             start: 0,
             attempt: 1,
             layout: Layout::Hour { offset_minutes: 0 },
-            unfit: OnUnfit::Stop,
+            unfit: OnInvalid::Stop,
             most: 744,
         };
         Files::new(place, store.clone(), Lines)
@@ -393,23 +393,23 @@ mod tests {
 
     #[test]
     fn a_month_of_hours_is_in_one_range_and_few_of_its_files_are_open_in_the_store() {
-        let store = Memory::default();
+        let store = MemoryStore::default();
         let mut files = files(&store);
         let records = records(744, 10);
         let written = files.write(&records).now_or_never();
         assert_eq!(written.unwrap().unwrap(), 744);
-        assert_eq!(store.kept().files.len(), 0);
+        assert_eq!(store.inner().files.len(), 0);
         let closed = real::run(|io| async move { files.close(&io, Duration::from_secs(60)).await });
         let closed = closed.unwrap().unwrap();
         assert_eq!(closed.len(), 744);
         assert!(closed[7].path.starts_with("date=1970-01-01/hour=07/"));
-        let kept = store.kept();
-        assert_eq!((kept.open, kept.most_open), (0, AT_ONCE));
+        let inner = store.inner();
+        assert_eq!((inner.open, inner.most_open), (0, MAX_CONCURRENT_OPS));
     }
 
     #[test]
     fn a_range_is_full_with_a_hundred_files_that_are_open_in_the_store_and_opens_no_more() {
-        let store = Memory::default();
+        let store = MemoryStore::default();
         let mut files = files(&store);
         let records = records(109, 1 << 20);
         let (few, more) = records.split_at(50);
@@ -417,14 +417,14 @@ mod tests {
             assert!(!files.is_full());
             let written = files.write(records).now_or_never();
             assert_eq!(written.unwrap().unwrap(), records.len());
-            assert_eq!(store.kept().open, open);
+            assert_eq!(store.inner().open, open);
         }
         assert!(files.is_full());
     }
 
     #[test]
     fn what_many_open_files_hold_together_has_a_bound() {
-        let store = Memory::default();
+        let store = MemoryStore::default();
         let mut files = files(&store);
         let records = records(700, 100_000);
         let written = files.write(&records).now_or_never();
@@ -433,6 +433,6 @@ mod tests {
         assert!(held.sum::<u64>() <= HELD_BYTES);
         assert!(files.bytes() > HELD_BYTES);
         // No more is written before its time than need be.
-        assert!(store.kept().files.len() < 100);
+        assert!(store.inner().files.len() < 100);
     }
 }

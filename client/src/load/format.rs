@@ -24,7 +24,7 @@ pub trait Format: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// If there is none for it.
-    fn folder(&self, record: &ConsumerRecord) -> Result<String, Unfit> {
+    fn folder(&self, record: &ConsumerRecord) -> Result<String, EncodeError> {
         let _ = record;
         Ok(String::new())
     }
@@ -57,10 +57,10 @@ pub trait Rows: Send + Sync + 'static {
     ///
     /// # Errors
     /// If it does not fit the format; nothing was added then.
-    fn push(&mut self, record: &ConsumerRecord) -> Result<(), Unfit>;
+    fn push(&mut self, record: &ConsumerRecord) -> Result<(), EncodeError>;
 
     /// Whether what comes next can be in this file. If not the file ends before it, or is begun anew if it has no record.
-    fn goes_on(&self) -> bool {
+    fn can_append(&self) -> bool {
         true
     }
 
@@ -82,19 +82,19 @@ pub trait Rows: Send + Sync + 'static {
     ///
     /// # Errors
     /// If it cannot be encoded: nothing of the file is of use then.
-    fn settle(&mut self) -> Result<(), Unfit>;
+    fn settle(&mut self) -> Result<(), EncodeError>;
 
     /// Ends the file: the last of its bytes.
     ///
     /// # Errors
     /// If the file cannot be encoded: nothing of it is of use then.
-    fn finish(self) -> Result<Vec<Bytes>, Unfit>;
+    fn finish(self) -> Result<Vec<Bytes>, EncodeError>;
 }
 
 /// Why a record does not fit a format, to be read behind "the record at offset 5 of x-0".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Unfit(pub String);
+pub struct EncodeError(pub String);
 
 /// Lines of JSON: topic, partition, offset, timestamp, key, value and headers. Keys and values are strings where they are
 /// UTF-8, else `{"base64": ...}`.
@@ -166,7 +166,7 @@ impl LinesRows {
 }
 
 impl Rows for LinesRows {
-    fn push(&mut self, record: &ConsumerRecord) -> Result<(), Unfit> {
+    fn push(&mut self, record: &ConsumerRecord) -> Result<(), EncodeError> {
         self.push_line(record, None);
         Ok(())
     }
@@ -187,11 +187,11 @@ impl Rows for LinesRows {
         }
     }
 
-    fn settle(&mut self) -> Result<(), Unfit> {
+    fn settle(&mut self) -> Result<(), EncodeError> {
         Ok(())
     }
 
-    fn finish(mut self) -> Result<Vec<Bytes>, Unfit> {
+    fn finish(mut self) -> Result<Vec<Bytes>, EncodeError> {
         Ok(self.take())
     }
 }

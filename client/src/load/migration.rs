@@ -16,7 +16,7 @@
 use futures_util::{FutureExt as _, future::try_join3};
 use ottla_core::load::{DEAD_LETTER_DIR, migrated_dead_letter_name};
 
-use super::{ColumnHistory, Store, StoreError, settings, store::together};
+use super::{ColumnHistory, Store, StoreError, settings, store::run_concurrently};
 
 /// Brings a topic's directory to the current format version. The caller has checked its settings.
 pub(super) async fn migrate<S: Store>(
@@ -61,5 +61,5 @@ async fn rename_dead_letters<S: Store>(
             renames.push(async move { store.rename(&from, &to).await }.boxed());
         }
     }
-    together(renames).await.map(drop)
+    run_concurrently(renames).await.map(drop)
 }

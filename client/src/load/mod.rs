@@ -10,14 +10,14 @@ pub(crate) mod broker;
 mod columns;
 mod error;
 mod files;
-mod folder;
+mod local_store;
 mod format;
 mod migration;
 mod partition;
 mod plan;
 mod progress;
 mod settings;
-mod share;
+mod member;
 mod source;
 mod start;
 mod store;
@@ -27,20 +27,20 @@ mod testing;
 #[cfg(test)]
 mod tests;
 mod topic;
-mod trial;
-mod turns;
-mod unread;
+mod store_check;
+mod scheduler;
+mod stall_probe;
 
 pub use columns::ColumnHistory;
 pub use error::LoadError;
-pub use folder::{Folder, FolderFile};
-pub use format::{Format, Lines, LinesRows, Rows, Unfit};
+pub use local_store::{LocalStore, LocalFile};
+pub use format::{Format, Lines, LinesRows, Rows, EncodeError};
 pub use ottla_core::load::{
     Decision, Layout, LoadConfig, Loaded, Stopped, decision_name, field_folder,
 };
 pub use plan::{PartitionPlan, decided, lost, plan_topic};
 pub use progress::{PartitionProgress, Progress};
-pub use settings::Differs;
+pub use settings::SettingsMismatch;
 pub use store::{Store, StoreError, StoreFile};
 pub use table::{Manifest, Manifests, PlainManifests, Table, TableError, TableFile};
 pub use topic::load_topic;
@@ -77,12 +77,12 @@ pub struct LoadOptions {
     /// How long to try again what fails in a row; for ever if there is none.
     pub patience: Option<Duration>,
     /// What to do with records that do not fit the format.
-    pub unfit: OnUnfit,
+    pub unfit: OnInvalid,
 }
 
 /// What becomes of a record that cannot be written in the format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum OnUnfit {
+pub enum OnInvalid {
     /// The load commits the records before it, then stops the partition with its offset.
     #[default]
     Stop,

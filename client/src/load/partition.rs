@@ -19,12 +19,12 @@ use ottla_wire::records::BatchError;
 
 use super::{
     Format, LoadError, LoadOptions, PartitionProgress, Stop, Store, StoreError,
-    files::{Files, Place},
+    files::{Files, RangeSpec},
     plan,
     source::Source,
-    store::{LONG_TIMES, in_time, together},
-    turns::{Crowd, Reached, Turn},
-    unread::{Found, Look, Stuck},
+    store::{SLOW_OP_TIMEOUT_FACTOR, with_timeout, run_concurrently},
+    scheduler::{Contention, RunResult, RunSpec},
+    stall_probe::{ProbeResult, StallProbe, Stall},
 };
 use crate::{
     OffsetSpec, PartitionError, TopicPartition,
@@ -63,7 +63,7 @@ pub(super) struct PartitionLoad<I: Io, S: Store, F: Format> {
     progress: Arc<PartitionProgress>,
     stop: Stop,
     /// Whether others wait for the place that this load has.
-    crowd: Crowd,
+    contention: Contention,
     /// When the topic was last known to be there.
     seen: Instant,
     /// Where it begins if nobody has loaded it yet.
@@ -79,7 +79,7 @@ pub(super) struct PartitionLoad<I: Io, S: Store, F: Format> {
     /// What was said of the last batch that could not be read.
     damage: Option<LoadError>,
     /// Where nothing comes though the log goes on.
-    stuck: Option<Stuck>,
+    stall: Option<Stall>,
 }
 
 impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
@@ -91,7 +91,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         format: F,
         progress: Arc<PartitionProgress>,
         stop: Stop,
-        crowd: Crowd,
+        contention: Contention,
     ) -> Self {
         let (io, options) = (source.io.clone(), Arc::clone(&source.options));
         let partition = TopicPartition::new(source.topic.clone(), partition);
@@ -116,26 +116,26 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
             options,
             progress,
             stop,
-            crowd,
+            contention,
             origin,
             files: None,
             sweeps: true,
             decided: false,
             newest: None,
             damage: None,
-            stuck: None,
+            stall: None,
         }
     }
 
     /// Loads up to where its turn ends, or until it is stopped or gives way to others. Says how far it has come.
-    pub(super) async fn run(mut self, turn: Turn) -> Result<Reached, LoadError> {
+    pub(super) async fn run(mut self, turn: RunSpec) -> Result<RunResult, LoadError> {
         // Whoever was here before has left nothing behind.
         self.sweeps = turn.newest.is_none();
         self.newest = turn.newest;
         if self.newest.is_none() {
             let newest = plan::newest(&self.store, &self.partition.topic, self.partition.partition);
             // Without it the chain is followed from its first link.
-            self.newest = self.in_time(newest).await.unwrap_or(None);
+            self.newest = self.with_timeout(newest).await.unwrap_or(None);
         }
         let seed = self.io.random_u64();
         let mut load = Load::new(self.options.ranges, turn.target, self.newest, seed);
@@ -147,7 +147,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
             let input = match step {
                 Step::End => break,
                 // It has had its range.
-                Step::Load { .. } if self.decided && self.crowd.waits() => break,
+                Step::Load { .. } if self.decided && self.contention.waits() => break,
                 Step::Stop(why) => {
                     let partition = self.partition;
                     return Err(match (why, self.damage) {
@@ -175,7 +175,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
                             true => i64::MAX,
                             false => furthest.max(self.progress.read.load(Ordering::Relaxed)),
                         };
-                        if !self.goes_on(error, since)? {
+                        if !self.should_retry(error, since)? {
                             // What it leaves of the range is for the next turn to remove.
                             self.newest = None;
                             break;
@@ -199,7 +199,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         }
         // Nothing is committed by this consumer: there is nothing that can be lost.
         let _ = self.consumer.close().await;
-        Ok(Reached {
+        Ok(RunResult {
             loaded: load.loaded(),
             newest: self.newest,
         })
@@ -207,7 +207,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
 
     /// Whether to try again what has failed since some time. If not, the next load of the partition begins the range anew. Fails if
     /// there is to be none.
-    fn goes_on(&mut self, error: LoadError, since: Instant) -> Result<bool, LoadError> {
+    fn should_retry(&mut self, error: LoadError, since: Instant) -> Result<bool, LoadError> {
         let lasts = self.io.now().monotonic.since(since);
         let patience = self.options.patience;
         if error.is_final() || patience.is_some_and(|patience| lasts >= patience) {
@@ -225,7 +225,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
 
     /// Whether others are to go on while this partition cannot. Whoever has patience for ever would keep its place for as long.
     fn gives_way(&self) -> bool {
-        self.options.patience.is_none() && self.crowd.waits()
+        self.options.patience.is_none() && self.contention.waits()
     }
 
     /// Makes the machine read the range again. The next commit removes its temporary files.
@@ -239,11 +239,11 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         format!("{}/{name}", self.partition.topic)
     }
 
-    async fn in_time<T: Send, E: From<StoreError> + Send>(
+    async fn with_timeout<T: Send, E: From<StoreError> + Send>(
         &self,
         step: impl Future<Output = Result<T, E>> + Send,
     ) -> Result<T, E> {
-        in_time(&self.io, self.options.store_timeout, step).await
+        with_timeout(&self.io, self.options.store_timeout, step).await
     }
 
     async fn perform(&mut self, step: Step, target: Option<i64>) -> Result<Input, LoadError> {
@@ -251,7 +251,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
             Step::Read(start) => {
                 let partition = self.partition.partition;
                 let read = plan::read(&self.store, &self.partition.topic, partition, start);
-                Ok(Input::Read(self.in_time(read).await?))
+                Ok(Input::Read(self.with_timeout(read).await?))
             }
             Step::Measure => {
                 let measured = self.measure().await;
@@ -266,7 +266,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
                 attempt,
                 epoch,
             } => {
-                let place = Place {
+                let place = RangeSpec {
                     partition: self.partition.clone(),
                     start,
                     attempt,
@@ -290,7 +290,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
                 self.look_for_the_topic(self.io.now().monotonic).await?;
                 let read = self.consumer.topic_id(&self.partition)?;
                 self.source.compare(read).await?;
-                self.in_time(files.freeze_columns()).await?;
+                self.with_timeout(files.freeze_columns()).await?;
                 if files.is_obsolete() {
                     return Ok(self.discard_range());
                 }
@@ -300,7 +300,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
             Step::Decide(decision) => {
                 let name = self.name(&decision_name(self.partition.partition, decision.start));
                 let put = self.store.put_new(&name, decision.format().into());
-                let put = self.in_time(put).await?;
+                let put = self.with_timeout(put).await?;
                 if put {
                     self.progress.count(&decision);
                     self.tell_of_gap(&decision);
@@ -404,7 +404,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         };
         if !records.is_empty() {
             self.seen = self.io.now().monotonic;
-            self.stuck = None;
+            self.stall = None;
         } else if self.io.now().monotonic.since(self.seen) >= LOOK_INTERVAL {
             let stop = self.stop.clone();
             let looked = tokio::select! {
@@ -422,12 +422,12 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
             let wanted = |record: &ConsumerRecord| record.offset < target;
             records.truncate(records.partition_point(wanted));
         }
-        self.in_time(self.format.prepare(&records)).await?;
+        self.with_timeout(self.format.prepare(&records)).await?;
         let Some(mut files) = self.files.take() else {
             return Ok(Input::Failed);
         };
         let written = files.write(&records);
-        let written = self.in_time(written).await;
+        let written = self.with_timeout(written).await;
         // Checked first: a record may be invalid only for the column types that were replaced.
         if files.is_obsolete() {
             return Ok(self.discard_range());
@@ -478,18 +478,18 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
             end = asked.and_then(Result::ok).unwrap_or(end);
         }
         if offset >= end {
-            self.stuck = None;
+            self.stall = None;
             return Ok(None);
         }
         let now = self.io.now().monotonic;
-        let stuck = self.stuck.filter(|stuck| stuck.offset == offset);
-        let stuck = *self.stuck.insert(stuck.unwrap_or(Stuck::new(offset, now)));
+        let stall = self.stall.filter(|stall| stall.offset == offset);
+        let stall = *self.stall.insert(stall.unwrap_or(Stall::new(offset, now)));
         let error = match self.look_for_damage(offset, end).await {
             Err(error) if !error.is_final() => error,
             found => return found,
         };
         let patience = self.options.patience;
-        if patience.is_none_or(|patience| now.since(stuck.since) < patience) {
+        if patience.is_none_or(|patience| now.since(stall.since) < patience) {
             tracing::warn!(partition = %self.partition, %error, "the load waits for it");
             return Ok(self.gives_way().then_some(Input::Finish));
         }
@@ -500,11 +500,11 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
 
     /// Whether what comes next is damaged. Fails if that cannot be said.
     async fn look_for_damage(&mut self, offset: i64, end: i64) -> Result<Option<Input>, LoadError> {
-        let look = Look::new(&self.io, &self.partition, &self.options)?;
-        let Found::Damage(why) = look.at(offset).await? else {
+        let look = StallProbe::new(&self.io, &self.partition, &self.options)?;
+        let ProbeResult::Damage(why) = look.at(offset).await? else {
             return Err(look.unread(offset, "it is there, but a reader does not get it"));
         };
-        let looks = self.stuck.as_mut().map_or(0, Stuck::count);
+        let looks = self.stall.as_mut().map_or(0, Stall::count);
         if looks < LOOKS_AT_DAMAGE {
             return Ok(None);
         }
@@ -572,7 +572,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         };
         let name = self.name(&lost_name(self.partition.partition, to));
         let put = self.store.put_new(&name, lost.format().into());
-        self.in_time(put).await?;
+        self.with_timeout(put).await?;
         tracing::warn!(partition = %self.partition, start = from, end = to, "the log has lost what was loaded; what it has there now is left out");
         Ok(())
     }
@@ -585,7 +585,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
             let from = temporary_name(partition, decision.start, decision.attempt, number);
             naming.push(self.publish(from, &file.path).boxed());
         }
-        together(naming).await?;
+        run_concurrently(naming).await?;
         if self.sweeps {
             self.sweep(decision.start).await;
             // Behind the last range of others, one that died may have begun the next.
@@ -613,10 +613,10 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
 
     /// Renames a file below the topic's directory. Returns whether the target exists.
     async fn rename(&self, from: &str, to: &str) -> Result<bool, StoreError> {
-        let times = if self.store.copies() { LONG_TIMES } else { 1 };
+        let times = if self.store.copies() { SLOW_OP_TIMEOUT_FACTOR } else { 1 };
         let timeout = self.options.store_timeout * times;
         let (from, to) = (self.name(from), self.name(to));
-        in_time(&self.io, timeout, self.store.rename(&from, &to)).await
+        with_timeout(&self.io, timeout, self.store.rename(&from, &to)).await
     }
 
     /// Removes what loaders have left behind that died: files of ranges up to `start` that were not decided on, and parts of
@@ -628,14 +628,14 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
             decision_name(partition, Decision::ORIGIN),
         ] {
             let folder = self.name(inside.rsplit_once('/').map_or("", |(folder, _)| folder));
-            let names = self.in_time(self.store.list(&folder)).await;
+            let names = self.with_timeout(self.store.list(&folder)).await;
             for name in names.unwrap_or_default() {
                 let of = name
                     .split_once('-')
                     .and_then(|(of, _)| of.parse::<i64>().ok());
                 if of.is_some_and(|of| of <= start) || name.ends_with(".tmp") {
                     let _ = self
-                        .in_time(self.store.remove(&format!("{folder}/{name}")))
+                        .with_timeout(self.store.remove(&format!("{folder}/{name}")))
                         .await;
                 }
             }

@@ -7,7 +7,7 @@ use ottla_core::load::{Decision, decision_name, lost_name};
 use ottla_io::Io;
 use ottla_wire::Str;
 
-use super::{Format, LoadError, LoadOptions, Store, settings, store::together, topic};
+use super::{Format, LoadError, LoadOptions, Store, settings, store::run_concurrently, topic};
 use crate::OffsetSpec;
 
 /// What is loaded of a partition, and what is left.
@@ -77,7 +77,7 @@ pub(super) async fn partitions<I: Io, S: Store>(
         let loaded = loaded(store, topic, partition);
         asked.push(loaded.map_ok(move |loaded| (partition, loaded)).boxed());
     }
-    let loaded: BTreeMap<_, _> = together(asked).await?.into_iter().collect();
+    let loaded: BTreeMap<_, _> = run_concurrently(asked).await?.into_iter().collect();
     let mut plans = Vec::new();
     for &partition in wanted {
         let of = |offsets: &BTreeMap<i32, i64>| offsets.get(&partition).copied();

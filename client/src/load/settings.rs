@@ -28,7 +28,7 @@ const VERSION_1: &str = "ottla-load 1\n";
 #[error(
     "{topic} was loaded here with {before:?}, now it is {now:?}: load it into another folder, or as before"
 )]
-pub struct Differs {
+pub struct SettingsMismatch {
     /// The topic.
     pub topic: Str,
     /// What it was.
@@ -37,9 +37,9 @@ pub struct Differs {
     pub now: String,
 }
 
-impl Differs {
+impl SettingsMismatch {
     /// Whether it is the topic's id.
-    pub(super) fn is_of_another_topic(&self) -> bool {
+    pub(super) fn is_topic_id_mismatch(&self) -> bool {
         self.before.starts_with("topic ")
     }
 }
@@ -62,7 +62,7 @@ pub(super) async fn agree<S: Store, F: Format>(
     match before {
         Some(before) => differs(&before, topic, format, options),
         // Nothing is loaded before it is known how.
-        None => Err(StoreError::passing(format!("read {name}"), "it was written just now").into()),
+        None => Err(StoreError::transient(format!("read {name}"), "it was written just now").into()),
     }
 }
 
@@ -146,7 +146,7 @@ fn differs<F: Format>(
     let mut lines = before.lines().zip(now.lines());
     match lines.find(|(before, now)| before != now) {
         None => Ok(()),
-        Some((before, now)) => Err(Differs {
+        Some((before, now)) => Err(SettingsMismatch {
             topic: topic.name.clone(),
             before: before.to_owned(),
             now: now.to_owned(),

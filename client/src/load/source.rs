@@ -38,7 +38,7 @@ pub(super) struct Source<I: Io> {
 }
 
 /// What a load that goes on hears of its topic now and then.
-pub(super) struct News {
+pub(super) struct TopicUpdate {
     /// The partitions that are to be loaded.
     pub(super) wanted: BTreeSet<i32>,
     /// Where they end, as far as their leaders say so. Nothing if all of them have places.
@@ -73,9 +73,9 @@ impl<I: Io> Source<I> {
 
     /// The topic as a broker has it now. Fails if there is none any more, or another one of its name.
     pub(super) async fn describe(&self) -> Result<Topic, LoadError> {
-        for answers in 0..topic::ANSWERS {
+        for answers in 0..topic::METADATA_CONFIRMATIONS {
             if answers > 0 {
-                self.io.sleep(topic::ANSWER_INTERVAL).await;
+                self.io.sleep(topic::CONFIRMATION_BACKOFF).await;
             }
             let found = match topic::describe(&self.io, &self.topic, &self.options).await {
                 Err(LoadError::NoTopic(topic)) => return Err(LoadError::Deleted(topic)),
@@ -89,14 +89,14 @@ impl<I: Io> Source<I> {
     }
 
     /// What is new of the topic, for a load that has so many places.
-    pub(super) async fn news(&self, places: usize) -> Result<News, LoadError> {
+    pub(super) async fn update(&self, places: usize) -> Result<TopicUpdate, LoadError> {
         let wanted = topic::wanted(&self.describe().await?, &self.options)?;
         let asked = self.io.now().monotonic;
         let ends = match wanted.len() > places {
             true => self.offsets(&wanted, OffsetSpec::Latest).await,
             false => BTreeMap::new(),
         };
-        Ok(News {
+        Ok(TopicUpdate {
             wanted,
             ends,
             asked,

@@ -15,9 +15,9 @@ use ottla_wire::{Str, Uuid};
 
 use super::{
     Format, LoadError, LoadOptions, Stop, Store, migration, settings,
-    share::Share,
-    store::{InTime, in_time},
-    topic, trial,
+    member::GroupMember,
+    store::{TimeoutStore, with_timeout},
+    topic, store_check,
 };
 use crate::OffsetSpec;
 
@@ -31,7 +31,7 @@ const RETRY_MAX: Duration = Duration::from_secs(5);
 const ADDRESS_PATIENCE: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 20 });
 
 /// What a load has to know before it begins.
-pub(super) struct Begun {
+pub(super) struct StartupState {
     pub(super) wanted: BTreeSet<i32>,
     /// Where each ends, if the load does.
     pub(super) targets: BTreeMap<i32, i64>,
@@ -41,7 +41,7 @@ pub(super) struct Begun {
 }
 
 /// First steps, which are tried again as long as that may be of use.
-pub(super) struct Start<'a, I: Io> {
+pub(super) struct Startup<'a, I: Io> {
     io: &'a I,
     topic: &'a Str,
     options: &'a LoadOptions,
@@ -54,7 +54,7 @@ pub(super) struct Start<'a, I: Io> {
     met: bool,
 }
 
-impl<'a, I: Io> Start<'a, I> {
+impl<'a, I: Io> Startup<'a, I> {
     pub(super) fn new(io: &'a I, topic: &'a Str, options: &'a LoadOptions, stop: &'a Stop) -> Self {
         Self {
             io,
@@ -73,7 +73,7 @@ impl<'a, I: Io> Start<'a, I> {
         &mut self,
         store: &S,
         format: &F,
-    ) -> Result<Begun, LoadError> {
+    ) -> Result<StartupState, LoadError> {
         loop {
             match self.learn(store, format).await {
                 Ok(begun) => return Ok(begun),
@@ -85,11 +85,11 @@ impl<'a, I: Io> Start<'a, I> {
     /// Makes sure that a group loads to this place.
     pub(super) async fn join(
         &mut self,
-        share: &Share<I>,
+        member: &GroupMember<I>,
         wanted: &BTreeSet<i32>,
     ) -> Result<(), LoadError> {
         loop {
-            match share.claimed(wanted).await {
+            match member.claimed(wanted).await {
                 Ok(_) => return Ok(()),
                 Err(error) => self.pause(error).await?,
             }
@@ -100,17 +100,17 @@ impl<'a, I: Io> Start<'a, I> {
         &mut self,
         store: &S,
         format: &F,
-    ) -> Result<Begun, LoadError> {
+    ) -> Result<StartupState, LoadError> {
         let (io, topic, options) = (self.io, self.topic, self.options);
         let timeout = options.store_timeout;
         let described = topic::describe(io, topic, options).await?;
         let wanted = topic::wanted(&described, options)?;
-        in_time(io, timeout, trial::meet(store, topic)).await?;
+        with_timeout(io, timeout, store_check::meet(store, topic)).await?;
         self.met = true;
-        in_time(io, timeout, trial::hold(store, topic)).await?;
+        with_timeout(io, timeout, store_check::hold(store, topic)).await?;
         let agreed = settings::agree(store, &described, format, options);
-        in_time(io, timeout, agreed).await?;
-        let timed = InTime {
+        with_timeout(io, timeout, agreed).await?;
+        let timed = TimeoutStore {
             io: io.clone(),
             store: store.clone(),
             timeout,
@@ -119,12 +119,12 @@ impl<'a, I: Io> Start<'a, I> {
             .boxed()
             .await?;
         let first = settings::first_partitions(store, &described);
-        let first = in_time(io, timeout, first).await?;
+        let first = with_timeout(io, timeout, first).await?;
         let targets = match options.follow {
             true => BTreeMap::new(),
             false => topic::ends(io, topic, &wanted, OffsetSpec::Latest, options).await?,
         };
-        Ok(Begun {
+        Ok(StartupState {
             wanted,
             targets,
             first,
@@ -136,8 +136,8 @@ impl<'a, I: Io> Start<'a, I> {
     async fn pause(&mut self, error: LoadError) -> Result<(), LoadError> {
         if error.may_be_stale() && !self.stop.is_set() {
             self.doubts += 1;
-            if self.doubts < topic::ANSWERS {
-                let wait = topic::ANSWER_INTERVAL;
+            if self.doubts < topic::METADATA_CONFIRMATIONS {
+                let wait = topic::CONFIRMATION_BACKOFF;
                 let _ = self.io.timeout(wait, self.stop.wait()).await;
                 return Ok(());
             }

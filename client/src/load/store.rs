@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream}
 use ottla_io::Io;
 
 /// Files that something is done with at once, where a range has many: a store may be far away.
-pub(super) const AT_ONCE: usize = 16;
+pub(super) const MAX_CONCURRENT_OPS: usize = 16;
 
 /// A place for files, with names of several parts (`a/b/c`). Folders come with the files in them.
 pub trait Store: Clone + Send + Sync + 'static {
@@ -57,7 +57,7 @@ pub trait Store: Clone + Send + Sync + 'static {
     }
 
     /// Whether [`Store::put_new`] rests on a condition that not every place of this kind keeps: a load tries it before it begins.
-    fn must_be_tried(&self) -> bool {
+    fn needs_conditional_put_check(&self) -> bool {
         false
     }
 
@@ -98,7 +98,7 @@ pub trait StoreFile: Send + Sync + 'static {
 }
 
 /// Does something with a store for no longer than `timeout`. A store may hang: HDFS does, on a data node that was stopped.
-pub(super) async fn in_time<I: Io, T: Send, E: From<StoreError> + Send>(
+pub(super) async fn with_timeout<I: Io, T: Send, E: From<StoreError> + Send>(
     io: &I,
     timeout: Duration,
     step: impl Future<Output = Result<T, E>> + Send,
@@ -107,32 +107,32 @@ pub(super) async fn in_time<I: Io, T: Send, E: From<StoreError> + Send>(
         Some(outcome) => outcome,
         None => {
             let why = format!("no answer for {} s", timeout.as_secs());
-            Err(StoreError::silence("the store", why).into())
+            Err(StoreError::unreachable("the store", why).into())
         }
     }
 }
 
 /// How many times as long as for other steps a store has for a list, which may be of very many names, and for the copy of a file.
-pub(super) const LONG_TIMES: u32 = 10;
+pub(super) const SLOW_OP_TIMEOUT_FACTOR: u32 = 10;
 
 /// A store that has only so long for each step.
 #[derive(Clone)]
-pub(super) struct InTime<I, S> {
+pub(super) struct TimeoutStore<I, S> {
     pub(super) io: I,
     pub(super) store: S,
     pub(super) timeout: Duration,
 }
 
-impl<I: Io, S: Store> InTime<I, S> {
+impl<I: Io, S: Store> TimeoutStore<I, S> {
     async fn step<T: Send>(
         &self,
         step: impl Future<Output = Result<T, StoreError>> + Send,
     ) -> Result<T, StoreError> {
-        in_time(&self.io, self.timeout, step).await
+        with_timeout(&self.io, self.timeout, step).await
     }
 }
 
-impl<I: Io, S: Store> Store for InTime<I, S> {
+impl<I: Io, S: Store> Store for TimeoutStore<I, S> {
     type File = S::File;
 
     async fn create(&self, name: &str) -> Result<S::File, StoreError> {
@@ -155,8 +155,8 @@ impl<I: Io, S: Store> Store for InTime<I, S> {
         self.step(self.store.replace(name, contents)).await
     }
 
-    fn must_be_tried(&self) -> bool {
-        self.store.must_be_tried()
+    fn needs_conditional_put_check(&self) -> bool {
+        self.store.needs_conditional_put_check()
     }
 
     fn copies(&self) -> bool {
@@ -164,13 +164,13 @@ impl<I: Io, S: Store> Store for InTime<I, S> {
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<bool, StoreError> {
-        let times = if self.copies() { LONG_TIMES } else { 1 };
-        in_time(&self.io, self.timeout * times, self.store.rename(from, to)).await
+        let times = if self.copies() { SLOW_OP_TIMEOUT_FACTOR } else { 1 };
+        with_timeout(&self.io, self.timeout * times, self.store.rename(from, to)).await
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
-        let timeout = self.timeout * LONG_TIMES;
-        in_time(&self.io, timeout, self.store.list(folder)).await
+        let timeout = self.timeout * SLOW_OP_TIMEOUT_FACTOR;
+        with_timeout(&self.io, timeout, self.store.list(folder)).await
     }
 
     async fn remove(&self, name: &str) -> Result<(), StoreError> {
@@ -178,9 +178,9 @@ impl<I: Io, S: Store> Store for InTime<I, S> {
     }
 }
 
-/// Does all of this, [`AT_ONCE`] at a time. Gives what comes of it in any order.
-pub(super) async fn together<T, E>(steps: Vec<BoxFuture<'_, Result<T, E>>>) -> Result<Vec<T>, E> {
-    let steps = stream::iter(steps).buffer_unordered(AT_ONCE);
+/// Does all of this, [`MAX_CONCURRENT_OPS`] at a time. Gives what comes of it in any order.
+pub(super) async fn run_concurrently<T, E>(steps: Vec<BoxFuture<'_, Result<T, E>>>) -> Result<Vec<T>, E> {
+    let steps = stream::iter(steps).buffer_unordered(MAX_CONCURRENT_OPS);
     steps.try_collect().await
 }
 
@@ -199,7 +199,7 @@ pub struct StoreError {
 
 impl StoreError {
     /// One that may go away.
-    pub fn passing(what: impl fmt::Display, why: impl fmt::Display) -> Self {
+    pub fn transient(what: impl fmt::Display, why: impl fmt::Display) -> Self {
         Self {
             what: what.to_string(),
             why: why.to_string(),
@@ -209,18 +209,18 @@ impl StoreError {
     }
 
     /// One of a store that nobody has reached.
-    pub fn silence(what: impl fmt::Display, why: impl fmt::Display) -> Self {
+    pub fn unreachable(what: impl fmt::Display, why: impl fmt::Display) -> Self {
         Self {
             is_silence: true,
-            ..Self::passing(what, why)
+            ..Self::transient(what, why)
         }
     }
 
     /// One that stays until somebody does something about it.
-    pub fn lasting(what: impl fmt::Display, why: impl fmt::Display) -> Self {
+    pub fn permanent(what: impl fmt::Display, why: impl fmt::Display) -> Self {
         Self {
             is_final: true,
-            ..Self::passing(what, why)
+            ..Self::transient(what, why)
         }
     }
 

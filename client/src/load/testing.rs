@@ -14,10 +14,10 @@ use crate::sync::lock;
 
 /// What it has. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct Memory(Arc<Mutex<Kept>>);
+pub(super) struct MemoryStore(Arc<Mutex<MemoryState>>);
 
 #[derive(Default)]
-pub(super) struct Kept {
+pub(super) struct MemoryState {
     pub(super) files: BTreeMap<String, Vec<u8>>,
     /// Names of small files, in the order in which they were put in place.
     pub(super) put: Vec<String>,
@@ -44,44 +44,44 @@ pub(super) struct Kept {
 }
 
 pub(super) struct MemoryFile {
-    store: Memory,
+    store: MemoryStore,
     name: String,
 }
 
-impl Memory {
-    pub(super) fn kept(&self) -> MutexGuard<'_, Kept> {
+impl MemoryStore {
+    pub(super) fn inner(&self) -> MutexGuard<'_, MemoryState> {
         lock(&self.0)
     }
 
     fn fail(&self, name: &str) -> Result<(), StoreError> {
-        let error = self.kept().failing.get_mut(name).and_then(Vec::pop);
+        let error = self.inner().failing.get_mut(name).and_then(Vec::pop);
         error.map_or(Ok(()), Err)
     }
 
     /// Does what a request asks for, and answers it, or not.
-    fn answer<T>(&self, act: impl Fn(&mut Kept) -> T) -> Result<T, StoreError> {
-        let mut kept = self.kept();
-        kept.requests += 1;
-        let number = kept.requests;
-        let unanswered = kept.unanswered.filter(|(which, _)| *which == number);
-        if kept.repeats || matches!(unanswered, Some((_, true))) {
-            act(&mut kept);
+    fn answer<T>(&self, act: impl Fn(&mut MemoryState) -> T) -> Result<T, StoreError> {
+        let mut inner = self.inner();
+        inner.requests += 1;
+        let number = inner.requests;
+        let unanswered = inner.unanswered.filter(|(which, _)| *which == number);
+        if inner.repeats || matches!(unanswered, Some((_, true))) {
+            act(&mut inner);
         }
         match unanswered {
-            Some(_) => Err(StoreError::passing("ask", "no answer came")),
-            None => Ok(act(&mut kept)),
+            Some(_) => Err(StoreError::transient("ask", "no answer came")),
+            None => Ok(act(&mut inner)),
         }
     }
 }
 
-impl Store for Memory {
+impl Store for MemoryStore {
     type File = MemoryFile;
 
     async fn create(&self, name: &str) -> Result<MemoryFile, StoreError> {
-        let mut kept = self.kept();
-        kept.open += 1;
-        kept.most_open = kept.most_open.max(kept.open);
-        kept.files.insert(name.to_owned(), Vec::new());
+        let mut inner = self.inner();
+        inner.open += 1;
+        inner.most_open = inner.most_open.max(inner.open);
+        inner.files.insert(name.to_owned(), Vec::new());
         Ok(MemoryFile {
             store: self.clone(),
             name: name.to_owned(),
@@ -89,61 +89,61 @@ impl Store for Memory {
     }
 
     async fn read(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
-        if self.kept().hangs {
+        if self.inner().hangs {
             pending::<()>().await;
         }
         self.fail(name)?;
-        self.answer(|kept| kept.files.get(name).cloned().map(Bytes::from))
+        self.answer(|inner| inner.files.get(name).cloned().map(Bytes::from))
     }
 
     async fn put_new(&self, name: &str, contents: Bytes) -> Result<bool, StoreError> {
         self.fail(name)?;
-        if let Some(error) = self.kept().failing_puts.remove(name) {
+        if let Some(error) = self.inner().failing_puts.remove(name) {
             return Err(error);
         }
-        self.answer(|kept| {
-            let is_new = kept.replaces || !kept.files.contains_key(name);
+        self.answer(|inner| {
+            let is_new = inner.replaces || !inner.files.contains_key(name);
             if is_new {
-                kept.files.insert(name.to_owned(), contents.to_vec());
-                kept.put.push(name.to_owned());
+                inner.files.insert(name.to_owned(), contents.to_vec());
+                inner.put.push(name.to_owned());
             }
             is_new
         })
     }
 
     async fn replace(&self, name: &str, contents: Bytes) -> Result<(), StoreError> {
-        self.answer(|kept| drop(kept.files.insert(name.to_owned(), contents.to_vec())))
+        self.answer(|inner| drop(inner.files.insert(name.to_owned(), contents.to_vec())))
     }
 
-    fn must_be_tried(&self) -> bool {
+    fn needs_conditional_put_check(&self) -> bool {
         true
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<bool, StoreError> {
-        self.answer(|kept| {
-            let file = kept.files.remove(from);
-            kept.files.extend(file.map(|file| (to.to_owned(), file)));
-            kept.files.contains_key(to)
+        self.answer(|inner| {
+            let file = inner.files.remove(from);
+            inner.files.extend(file.map(|file| (to.to_owned(), file)));
+            inner.files.contains_key(to)
         })
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
         let below = |name: &String| Some(name.strip_prefix(folder)?.strip_prefix('/')?.to_owned());
-        self.answer(|kept| match &kept.listed {
+        self.answer(|inner| match &inner.listed {
             Some(names) => names.iter().filter_map(below).collect(),
-            None => kept.files.keys().filter_map(below).collect(),
+            None => inner.files.keys().filter_map(below).collect(),
         })
     }
 
     async fn remove(&self, name: &str) -> Result<(), StoreError> {
-        self.answer(|kept| drop(kept.files.remove(name)))
+        self.answer(|inner| drop(inner.files.remove(name)))
     }
 }
 
 impl StoreFile for MemoryFile {
     async fn write(&mut self, pieces: Vec<Bytes>) -> Result<(), StoreError> {
-        let mut kept = self.store.kept();
-        let file = kept.files.entry(self.name.clone()).or_default();
+        let mut inner = self.store.inner();
+        let file = inner.files.entry(self.name.clone()).or_default();
         pieces
             .iter()
             .for_each(|piece| file.extend_from_slice(piece));
@@ -161,8 +161,8 @@ impl StoreFile for MemoryFile {
             }
         })
         .await;
-        let mut kept = self.store.kept();
-        kept.open -= 1;
-        Ok(kept.files.get(&self.name).map_or(0, Vec::len) as u64)
+        let mut inner = self.store.inner();
+        inner.open -= 1;
+        Ok(inner.files.get(&self.name).map_or(0, Vec::len) as u64)
     }
 }

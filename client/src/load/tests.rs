@@ -27,13 +27,13 @@ use ottla_wire::{
 use super::{
     broker::{Broker, Piece, TOPIC, batch, stretched},
     source::Source,
-    testing::Memory,
+    testing::MemoryStore,
     *,
 };
 use crate::IsolationLevel;
 
 /// Whoever waits in vain for so long has failed.
-const LONG: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Loads what the topic has, one partition at a time.
 fn options(broker: &Broker) -> LoadOptions {
@@ -54,30 +54,30 @@ fn options(broker: &Broker) -> LoadOptions {
         parallel: 1,
         store_timeout: Duration::from_secs(10),
         patience: Some(Duration::from_secs(30)),
-        unfit: OnUnfit::Stop,
+        unfit: OnInvalid::Stop,
     }
 }
 
-async fn load(io: &RealIo, store: &Memory, options: LoadOptions) -> Result<(), LoadError> {
+async fn load(io: &RealIo, store: &MemoryStore, options: LoadOptions) -> Result<(), LoadError> {
     load_as(io, store, &Lines, options).await
 }
 
 async fn load_as<F: Format>(
     io: &RealIo,
-    store: &Memory,
+    store: &MemoryStore,
     format: &F,
     options: LoadOptions,
 ) -> Result<(), LoadError> {
     let (progress, stop) = (Progress::default(), Stop::default());
     let options = Arc::new(options);
     let load = load_topic(io, TOPIC, store, format, &options, &progress, &stop);
-    io.timeout(LONG, load).await.expect("the load has an end")
+    io.timeout(TEST_TIMEOUT, load).await.expect("the load has an end")
 }
 
 /// The offsets that the files of readers have.
-fn loaded(store: &Memory) -> Vec<i64> {
-    let kept = store.kept();
-    let files = kept.files.iter().filter(|(name, _)| !name.contains("/_"));
+fn loaded(store: &MemoryStore) -> Vec<i64> {
+    let inner = store.inner();
+    let files = inner.files.iter().filter(|(name, _)| !name.contains("/_"));
     let text = files.map(|(_, file)| String::from_utf8_lossy(file).into_owned());
     let text: String = text.collect();
     let offset = |line: &str| {
@@ -88,7 +88,7 @@ fn loaded(store: &Memory) -> Vec<i64> {
 }
 
 /// What was left out of the first partition.
-async fn gaps(store: &Memory) -> Vec<(i64, i64)> {
+async fn gaps(store: &MemoryStore) -> Vec<(i64, i64)> {
     let decided = decided(store, TOPIC, &BTreeMap::new()).await.unwrap();
     let gaps = decided[&0].iter().filter(|decision| decision.gap);
     gaps.map(|gap| (gap.start, gap.end)).collect()
@@ -98,22 +98,22 @@ async fn gaps(store: &Memory) -> Vec<(i64, i64)> {
 fn a_load_begins_though_its_store_fails_at_first_unless_that_will_not_pass() {
     let told = real::run(|io| async move {
         let broker = Broker::start(&io, 1, vec![batch(0, 3)]).await;
-        let store = Memory::default();
+        let store = MemoryStore::default();
         for name in ["first", "load", "partitions"] {
-            let error = StoreError::passing("read", "a data node is gone");
+            let error = StoreError::transient("read", "a data node is gone");
             let name = format!("{TOPIC}/_ottla/{name}");
-            store.kept().failing.insert(name, vec![error]);
+            store.inner().failing.insert(name, vec![error]);
         }
         load(&io, &store, options(&broker)).await.unwrap();
         assert_eq!(loaded(&store), [0, 1, 2]);
-        assert!(store.kept().failing.values().all(Vec::is_empty));
-        let refusing = Memory::default();
-        let error = StoreError::lasting("write t", "access is denied");
+        assert!(store.inner().failing.values().all(Vec::is_empty));
+        let refusing = MemoryStore::default();
+        let error = StoreError::permanent("write t", "access is denied");
         let name = format!("{TOPIC}/_ottla/load");
-        refusing.kept().failing.insert(name.clone(), vec![error]);
+        refusing.inner().failing.insert(name.clone(), vec![error]);
         let refused = load(&io, &refusing, options(&broker)).await;
         // It was not tried again.
-        assert!(!refusing.kept().files.contains_key(&name));
+        assert!(!refusing.inner().files.contains_key(&name));
         refused.unwrap_err().to_string()
     });
     assert_eq!(told.unwrap(), "write t: access is denied");
@@ -126,7 +126,7 @@ fn a_topic_that_brokers_refuse_ends_a_load_before_its_patience_does() {
         broker.topic().refused = Some(ErrorCode::TopicAuthorizationFailed);
         let mut patient = options(&broker);
         patient.patience = None;
-        let refused = load(&io, &Memory::default(), patient).await;
+        let refused = load(&io, &MemoryStore::default(), patient).await;
         refused.unwrap_err().to_string()
     });
     let wanted = "the brokers refuse topic t: TOPIC_AUTHORIZATION_FAILED";
@@ -137,8 +137,8 @@ fn a_topic_that_brokers_refuse_ends_a_load_before_its_patience_does() {
 fn a_load_into_a_store_that_replaces_files_does_not_begin() {
     let told = real::run(|io| async move {
         let broker = Broker::start(&io, 1, vec![batch(0, 3)]).await;
-        let store = Memory::default();
-        store.kept().replaces = true;
+        let store = MemoryStore::default();
+        store.inner().replaces = true;
         let refused = load(&io, &store, options(&broker)).await;
         assert!(loaded(&store).is_empty());
         refused.unwrap_err().to_string()
@@ -153,7 +153,7 @@ fn a_batch_whose_length_is_damaged_is_told_or_passed_over_whoever_finds_it_out()
         let log = vec![batch(0, 2), damaged, batch(5, 7)];
         real::run(|io| async move {
             let broker = Broker::start(&io, 1, log).await;
-            let store = Memory::default();
+            let store = MemoryStore::default();
             let stopped = load(&io, &store, options(&broker)).await.unwrap_err();
             assert!(stopped.to_string().starts_with(unread), "{stopped}");
             assert_eq!(loaded(&store), [0, 1]);
@@ -175,7 +175,7 @@ fn all_good_batches_are_loaded_between_damaged_ones_though_the_broker_gives_noth
         let log = vec![damaged(4), batch(4, 7), damaged(10), batch(10, 18)];
         let broker = Broker::start(&io, 1, log).await;
         broker.topic().throttled = [4, 10].into();
-        let store = Memory::default();
+        let store = MemoryStore::default();
         let mut skipping = options(&broker);
         skipping.ranges.skip_gaps = true;
         load(&io, &store, skipping).await.unwrap();
@@ -223,7 +223,7 @@ fn of_transactions_what_is_committed_is_loaded_and_what_compaction_has_left_wher
             let broker = Broker::start(&io, 1, log.clone()).await;
             broker.topic().aborted = vec![(1, 0..8)];
             broker.topic().open = Some(15);
-            let store = Memory::default();
+            let store = MemoryStore::default();
             let mut small = options(&broker);
             small.consumer.isolation_level = IsolationLevel::ReadCommitted;
             small.consumer.max_poll_records = records;
@@ -243,7 +243,7 @@ async fn looked(io: &RealIo, broker: &Broker, looks: usize) {
             io.sleep(Duration::from_millis(1)).await;
         }
     };
-    io.timeout(LONG, looked).await.expect("somebody looks");
+    io.timeout(TEST_TIMEOUT, looked).await.expect("somebody looks");
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn a_broker_that_gives_nothing_for_a_while_does_not_end_a_load_that_has_patience
     real::run(|io| async move {
         let log = vec![batch(0, 2), (6, Ok(Default::default()))];
         let broker = Broker::start(&io, 1, log).await;
-        let store = Memory::default();
+        let store = MemoryStore::default();
         let recovers = async {
             looked(&io, &broker, 5).await;
             broker.topic().log[1] = batch(2, 6);
@@ -268,14 +268,14 @@ fn what_is_before_a_place_that_a_broker_cannot_read_is_loaded_and_then_the_load_
     real::run(|io| async move {
         let log = vec![batch(0, 2), (5, Err(ErrorCode::KafkaStorageError))];
         let broker = Broker::start(&io, 1, log).await;
-        let store = Memory::default();
+        let store = MemoryStore::default();
         // The second one begins there.
         for _ in 0..2 {
-            let mut hasty = options(&broker);
-            hasty.patience = Some(Duration::from_secs(2));
+            let mut short_timeout = options(&broker);
+            short_timeout.patience = Some(Duration::from_secs(2));
             // It may be good again tomorrow.
-            hasty.ranges.skip_gaps = true;
-            let ended = load(&io, &store, hasty).await.unwrap_err().to_string();
+            short_timeout.ranges.skip_gaps = true;
+            let ended = load(&io, &store, short_timeout).await.unwrap_err().to_string();
             let wanted = "nothing can be read at offset 2 of t-0: KAFKA_STORAGE_ERROR";
             assert_eq!(ended, wanted);
             assert_eq!(loaded(&store), [0, 1]);
@@ -289,14 +289,14 @@ fn a_load_ends_though_the_log_has_lost_its_tail_meanwhile() {
     real::run(|io| async move {
         let log = vec![batch(0, 2), (6, Ok(Default::default()))];
         let broker = Broker::start(&io, 1, log).await;
-        let store = Memory::default();
+        let store = MemoryStore::default();
         let loses = async {
             looked(&io, &broker, 1).await;
             broker.topic().log.pop();
         };
-        let mut hasty = options(&broker);
-        hasty.patience = Some(Duration::from_secs(2));
-        let (ended, ()) = join(load(&io, &store, hasty), loses).await;
+        let mut short_timeout = options(&broker);
+        short_timeout.patience = Some(Duration::from_secs(2));
+        let (ended, ()) = join(load(&io, &store, short_timeout), loses).await;
         let ended = ended.unwrap_err().to_string();
         assert!(ended.ends_with("the log ends at offset 2 now"), "{ended}");
         assert_eq!(loaded(&store), [0, 1]);
@@ -310,12 +310,12 @@ fn a_broker_that_does_not_know_a_topic_yet_does_not_end_a_load() {
         let broker = Broker::start(&io, 1, vec![batch(0, 2)]).await;
         // Each of the answers that a load gets, in turn.
         for answer in 0.. {
-            broker.topic().forgets_after = Some(answer);
-            let store = Memory::default();
+            broker.topic().unknown_topic_after = Some(answer);
+            let store = MemoryStore::default();
             let ended = load(&io, &store, options(&broker)).await;
             assert!(ended.is_ok(), "answer {answer}: {ended:?}");
             assert_eq!(loaded(&store), [0, 1]);
-            if broker.topic().forgets_after.is_some() {
+            if broker.topic().unknown_topic_after.is_some() {
                 assert!(answer > 2);
                 break;
             }
@@ -328,16 +328,16 @@ fn a_broker_that_does_not_know_a_topic_yet_does_not_end_a_load() {
 fn a_broker_that_still_knows_a_former_topic_does_not_keep_a_load_from_beginning() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 2, vec![batch(0, 2)]).await;
-        let store = Memory::default();
+        let store = MemoryStore::default();
         // The former topic lacks the partition, and then it is not the one that was loaded.
         for partitions in [BTreeSet::from([1]), BTreeSet::new()] {
-            broker.topic().former_for = 3;
+            broker.topic().stale_metadata_responses = 3;
             let wanted = LoadOptions {
                 partitions,
                 ..options(&broker)
             };
             load(&io, &store, wanted).await.unwrap();
-            assert_eq!(broker.topic().former_for, 0);
+            assert_eq!(broker.topic().stale_metadata_responses, 0);
         }
         assert_eq!(loaded(&store), [0, 1, 0, 1]);
     })
@@ -349,16 +349,16 @@ fn a_topic_is_taken_for_another_only_when_it_is_told_again_and_again() {
     real::run(|io| async move {
         let log = vec![batch(0, 2), (6, Ok(Default::default()))];
         let broker = Broker::start(&io, 1, log).await;
-        let store = Memory::default();
+        let store = MemoryStore::default();
         let recovers = async {
             looked(&io, &broker, 1).await;
-            broker.topic().former_for = 3;
+            broker.topic().stale_metadata_responses = 3;
             let told = async {
-                while broker.topic().former_for > 0 {
+                while broker.topic().stale_metadata_responses > 0 {
                     io.sleep(Duration::from_millis(1)).await;
                 }
             };
-            io.timeout(LONG, told).await.expect("somebody asks again");
+            io.timeout(TEST_TIMEOUT, told).await.expect("somebody asks again");
             broker.topic().log[1] = batch(2, 6);
         };
         let (ended, ()) = join(load(&io, &store, options(&broker)), recovers).await;
@@ -401,13 +401,13 @@ fn a_store_that_says_not_now_is_waited_for_longer_than_one_that_says_nothing() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 1, vec![batch(0, 2)]).await;
         let (standby, absent) = (
-            StoreError::passing("read", "the name nodes are in standby"),
-            StoreError::silence("read", "connection refused"),
+            StoreError::transient("read", "the name nodes are in standby"),
+            StoreError::unreachable("read", "connection refused"),
         );
         for (error, begins) in [(standby, true), (absent, false)] {
-            let store = Memory::default();
+            let store = MemoryStore::default();
             let name = format!("{TOPIC}/_ottla/first");
-            store.kept().failing.insert(name, vec![error; 5]);
+            store.inner().failing.insert(name, vec![error; 5]);
             let ended = load(&io, &store, options(&broker)).await;
             assert_eq!(ended.is_ok(), begins, "{ended:?}");
         }
@@ -421,7 +421,7 @@ fn partitions_that_wait_for_their_turn_count_in_what_is_left_and_a_topic_that_go
         // Nothing comes of the rest for as long as it takes to look why.
         let log = vec![batch(0, 2), (6, Ok(Default::default()))];
         let broker = Broker::start(&io, 3, log).await;
-        let store = Memory::default();
+        let store = MemoryStore::default();
         let done = Decision {
             start: Decision::ORIGIN,
             end: 1,
@@ -432,7 +432,7 @@ fn partitions_that_wait_for_their_turn_count_in_what_is_left_and_a_topic_that_go
         };
         let name = format!("{TOPIC}/{}", decision_name(2, Decision::ORIGIN));
         let text = done.format().into_bytes();
-        store.kept().files.insert(name, text);
+        store.inner().files.insert(name, text);
         let (progress, stop) = (Progress::default(), Stop::default());
         let (seen, options) = (progress.clone(), Arc::new(options(&broker)));
         let other = io.clone();
@@ -448,7 +448,7 @@ fn partitions_that_wait_for_their_turn_count_in_what_is_left_and_a_topic_that_go
                 io.sleep(Duration::from_millis(1)).await;
             }
         };
-        io.timeout(LONG, counted).await.expect("all are counted");
+        io.timeout(TEST_TIMEOUT, counted).await.expect("all are counted");
         let begun = seen.partitions().into_values();
         let begun = begun.filter(|partition| partition.taken.load(Ordering::Relaxed) > 0);
         assert_eq!(begun.count(), 1);
@@ -467,13 +467,13 @@ fn a_group_that_does_not_answer_in_time_does_not_end_a_load_that_has_patience() 
     real::run(|io| async move {
         let broker = Broker::start(&io, 2, vec![batch(0, 2)]).await;
         // It is there when the load begins, and again after a few requests have had no more time.
-        broker.topic().group_away = 1..6;
-        let store = Memory::default();
+        broker.topic().coordinator_loading = 1..6;
+        let store = MemoryStore::default();
         let mut shared = options(&broker);
         shared.consumer.group_id = Some("loaders".into());
         shared.consumer.client.api_timeout = Duration::from_millis(300);
         load(&io, &store, shared).await.unwrap();
-        assert!(broker.topic().group_asked > 6);
+        assert!(broker.topic().offset_fetches > 6);
         assert_eq!(loaded(&store), [0, 1, 0, 1]);
     })
     .unwrap();
@@ -489,7 +489,7 @@ fn a_range_ends_before_a_record_that_needs_one_file_more_than_there_may_be() {
     let log = vec![(25, Ok(hourly.build()))];
     real::run(|io| async move {
         let broker = Broker::start(&io, 1, log).await;
-        let store = Memory::default();
+        let store = MemoryStore::default();
         let mut in_folders = options(&broker);
         in_folders.layout = Layout::Hour { offset_minutes: 0 };
         load(&io, &store, in_folders).await.unwrap();
@@ -513,7 +513,7 @@ fn following(broker: &Broker) -> LoadOptions {
 /// Has a load go on until it has come far enough.
 async fn follow(
     io: &RealIo,
-    store: &Memory,
+    store: &MemoryStore,
     options: LoadOptions,
     mut is_enough: impl FnMut() -> bool + Send,
 ) -> Result<(), LoadError> {
@@ -527,7 +527,7 @@ async fn follow(
         stop.stop();
         Ok(())
     };
-    let ended = io.timeout(LONG, try_join(load, watch)).await;
+    let ended = io.timeout(TEST_TIMEOUT, try_join(load, watch)).await;
     ended.expect("it comes so far").map(drop)
 }
 
@@ -535,7 +535,7 @@ async fn follow(
 fn partitions_that_are_followed_give_their_places_to_the_others_behind_each_range() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 3, vec![batch(0, 3)]).await;
-        let store = Memory::default();
+        let store = MemoryStore::default();
         let mut small = following(&broker);
         small.consumer.max_poll_records = 1;
         small.ranges.file_bytes = 1;
@@ -547,10 +547,10 @@ fn partitions_that_are_followed_give_their_places_to_the_others_behind_each_rang
                 in_turn.push(format!("{TOPIC}/{}", decision_name(partition, start)));
             }
         }
-        let kept = store.kept();
-        let decided = kept.put.iter().filter(|name| in_turn.contains(name));
-        assert!(decided.eq(&in_turn), "{:?}", kept.put);
-        assert_eq!(kept.most_open, 1);
+        let inner = store.inner();
+        let decided = inner.put.iter().filter(|name| in_turn.contains(name));
+        assert!(decided.eq(&in_turn), "{:?}", inner.put);
+        assert_eq!(inner.most_open, 1);
     })
     .unwrap();
 }
@@ -559,7 +559,7 @@ fn partitions_that_are_followed_give_their_places_to_the_others_behind_each_rang
 fn partitions_that_take_turns_have_one_file_of_what_came_since_the_last() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 5, vec![batch(0, 2)]).await;
-        let store = Memory::default();
+        let store = MemoryStore::default();
         let mut has_grown = false;
         let is_enough = || {
             let loaded = loaded(&store).len();
@@ -571,8 +571,8 @@ fn partitions_that_take_turns_have_one_file_of_what_came_since_the_last() {
         };
         let options = following(&broker);
         follow(&io, &store, options, is_enough).await.unwrap();
-        let kept = store.kept();
-        let files = kept.files.keys().filter(|name| !name.contains("/_"));
+        let inner = store.inner();
+        let files = inner.files.keys().filter(|name| !name.contains("/_"));
         assert_eq!(files.count(), 10);
     })
     .unwrap();
@@ -583,7 +583,7 @@ fn a_partition_of_which_nothing_comes_does_not_keep_the_others_from_their_turns(
     real::run(|io| async move {
         let broker = Broker::start(&io, 2, vec![batch(0, 2)]).await;
         broker.topic().silent.insert(0);
-        let store = Memory::default();
+        let store = MemoryStore::default();
         let is_enough = || {
             let loaded = loaded(&store).len();
             if loaded == 2 {
@@ -601,7 +601,7 @@ fn a_partition_of_which_nothing_comes_does_not_keep_the_others_from_their_turns(
 fn a_topic_that_goes_while_no_partition_has_its_turn_ends_a_load_that_follows_it() {
     let told = real::run(|io| async move {
         let broker = Broker::start(&io, 2, vec![batch(0, 2)]).await;
-        let store = Memory::default();
+        let store = MemoryStore::default();
         let goes = || {
             if loaded(&store).len() == 4 {
                 broker.topic().refused = Some(ErrorCode::UnknownTopicOrPartition);

@@ -14,13 +14,13 @@ use ottla_wire::{ErrorCode, Str};
 
 use super::{
     Format, LoadError, LoadOptions, PartitionPlan, Progress, Stop, Store,
-    error::is_refusal,
+    error::is_permanent_error,
     partition::{Origin, PartitionLoad},
     plan, settings,
-    share::Share,
-    source::{News, Source},
-    start::{Begun, Start},
-    turns::{Crowd, Reached, Turn, Turns},
+    member::GroupMember,
+    source::{TopicUpdate, Source},
+    start::{StartupState, Startup},
+    scheduler::{Contention, RunResult, RunSpec, Scheduler},
 };
 use crate::{
     Client, ClientConfig, ConnectError, OffsetSpec, PartitionError, TopicPartition,
@@ -41,10 +41,10 @@ const STANDSTILL: Duration = Duration::from_secs(10);
 
 /// Answers in a row that must say the same before a load ends with it: a broker that has just started may not know the topic
 /// yet, or know a former one of its name, or fewer partitions.
-pub(super) const ANSWERS: u32 = 4;
+pub(super) const METADATA_CONFIRMATIONS: u32 = 4;
 
 /// The time between two of them. Tests wait for it.
-pub(super) const ANSWER_INTERVAL: Duration =
+pub(super) const CONFIRMATION_BACKOFF: Duration =
     Duration::from_millis(if cfg!(test) { 100 } else { 2_000 });
 
 /// Loads a topic: up to where it ends now, or until it is stopped, as [`LoadOptions::follow`] has it.
@@ -62,8 +62,8 @@ pub async fn load_topic<I: Io, S: Store, F: Format>(
     stop: &Stop,
 ) -> Result<(), LoadError> {
     let topic = Str::from(topic);
-    let mut start = Start::new(io, &topic, options, stop);
-    let Begun {
+    let mut start = Startup::new(io, &topic, options, stop);
+    let StartupState {
         wanted,
         targets,
         first,
@@ -71,9 +71,9 @@ pub async fn load_topic<I: Io, S: Store, F: Format>(
     } = start.begin(store, format).await?;
     let source = Source::new(io, &topic, topic_id, options)?;
     let origins = source.origins(&wanted).await;
-    let mut share = Share::new(io, &topic, options)?;
-    if let Some(share) = &share {
-        start.join(share, &wanted).await?;
+    let mut member = GroupMember::new(io, &topic, options)?;
+    if let Some(member) = &member {
+        start.join(member, &wanted).await?;
     }
     let mut load = TopicLoad {
         io: io.clone(),
@@ -84,7 +84,7 @@ pub async fn load_topic<I: Io, S: Store, F: Format>(
         progress: progress.clone(),
         source: Arc::new(source),
         // Alone, all are ours.
-        mine: if share.is_none() {
+        assigned: if member.is_none() {
             wanted.clone()
         } else {
             BTreeSet::new()
@@ -97,19 +97,19 @@ pub async fn load_topic<I: Io, S: Store, F: Format>(
         done: BTreeSet::new(),
         given_up: BTreeSet::new(),
         running: BTreeMap::new(),
-        turns: Turns::new(options.ranges.file_age),
-        crowd: Crowd::default(),
+        scheduler: Scheduler::new(options.ranges.file_age),
+        contention: Contention::default(),
         tasks: FuturesUnordered::new(),
         still: None,
         unheard: None,
         left_out: None,
         failed: None,
     };
-    load.run(&mut share, stop).await;
-    if let Some(share) = share {
+    load.run(&mut member, stop).await;
+    if let Some(member) = member {
         // Whoever has made room for another place must not claim the group for its own again.
         let is_elsewhere = matches!(load.failed, Some(LoadError::Group { .. }));
-        share.leave((!is_elsewhere).then_some(progress)).await;
+        member.leave((!is_elsewhere).then_some(progress)).await;
     }
     load.failed.or(load.left_out).map_or(Ok(()), Err)
 }
@@ -136,17 +136,17 @@ pub(super) async fn describe<I: Io>(
         _ => false,
     };
     let mut described = admin.describe_topic(topic.clone()).await;
-    for _ in 1..ANSWERS {
+    for _ in 1..METADATA_CONFIRMATIONS {
         if !described.as_ref().is_err_and(is_missing) {
             break;
         }
-        io.sleep(ANSWER_INTERVAL).await;
+        io.sleep(CONFIRMATION_BACKOFF).await;
         described = admin.describe_topic(topic.clone()).await;
     }
     admin.close().await;
     described.map_err(|error| match error {
         error if is_missing(&error) => LoadError::NoTopic(topic.clone()),
-        AdminError::Broker(error) if is_refusal(&error) => LoadError::Refused {
+        AdminError::Broker(error) if is_permanent_error(&error) => LoadError::Refused {
             topic: topic.clone(),
             error,
         },
@@ -194,7 +194,7 @@ pub(super) async fn ends<I: Io>(
 }
 
 /// What a partition's task ends with: its number, and how far it has come.
-type Ended = (i32, Result<Reached, LoadError>);
+type Ended = (i32, Result<RunResult, LoadError>);
 
 struct TopicLoad<I: Io, S: Store, F: Format> {
     io: I,
@@ -206,7 +206,7 @@ struct TopicLoad<I: Io, S: Store, F: Format> {
     source: Arc<Source<I>>,
     wanted: BTreeSet<i32>,
     /// Those that are to be loaded here.
-    mine: BTreeSet<i32>,
+    assigned: BTreeSet<i32>,
     /// Where each ends, if the load does.
     targets: BTreeMap<i32, i64>,
     /// Where those begin that nobody has loaded yet, as far as that was known when the load began.
@@ -221,8 +221,8 @@ struct TopicLoad<I: Io, S: Store, F: Format> {
     given_up: BTreeSet<i32>,
     running: BTreeMap<i32, Stop>,
     /// Whose turn it is, if they take turns.
-    turns: Turns,
-    crowd: Crowd,
+    scheduler: Scheduler,
+    contention: Contention,
     tasks: FuturesUnordered<Task<Ended>>,
     /// Since when it only waits for others.
     still: Option<Instant>,
@@ -235,22 +235,22 @@ struct TopicLoad<I: Io, S: Store, F: Format> {
 }
 
 impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
-    async fn run(&mut self, share: &mut Option<Share<I>>, stop: &Stop) {
+    async fn run(&mut self, member: &mut Option<GroupMember<I>>, stop: &Stop) {
         let mut stopping = false;
         let mut survey = pin!(self.survey());
         // Nobody waits where all are loaded at once.
         let mut surveyed = self.wanted.len() <= self.places();
-        let at_first = match self.take_turns() {
+        let at_first = match self.is_time_sliced() {
             true => Duration::ZERO,
             false => LOOK_INTERVAL,
         };
-        let mut news = pin!(self.news(at_first));
+        let mut update = pin!(self.update(at_first));
         loop {
             stopping |= stop.is_set() || self.failed.is_some();
             if stopping {
                 // They decide on what they have.
                 self.running.values().for_each(Stop::stop);
-            } else if let Err(error) = self.begin_more(share).await {
+            } else if let Err(error) = self.begin_more(member).await {
                 self.failed = Some(error);
                 continue;
             }
@@ -262,25 +262,25 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
                 Some(ended) = self.tasks.next() => self.ended(ended),
                 () = stop.wait(), if !stopping => {}
                 // Also while it stops: what looks may hold what partitions wait for that have yet to decide.
-                heard = &mut news, if self.options.follow => {
+                heard = &mut update, if self.options.follow => {
                     if !stopping {
-                        self.hear(heard, share.is_none());
+                        self.hear(heard, member.is_none());
                     }
                     let [least, most] = TURN_INTERVAL;
-                    let next = match self.take_turns() {
+                    let next = match self.is_time_sliced() {
                         true => self.options.ranges.file_age.clamp(least, most),
                         false => LOOK_INTERVAL,
                     };
-                    news.set(self.news(next));
+                    update.set(self.update(next));
                 }
                 plans = &mut survey, if !surveyed => {
                     surveyed = true;
                     self.plans = plans;
                     self.count_waiting();
                 }
-                turned = turn(share, &self.wanted, &self.progress), if !stopping => {
-                    let mine = match turned {
-                        Ok(mine) => mine,
+                turned = turn(member, &self.wanted, &self.progress), if !stopping => {
+                    let assigned = match turned {
+                        Ok(assigned) => assigned,
                         Err(error) => {
                             self.failed = Some(error);
                             continue;
@@ -288,12 +288,12 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
                     };
                     for (partition, stop) in &self.running {
                         // Whoever has it now begins where the last decision ends.
-                        if self.mine.contains(partition) && !mine.contains(partition) {
+                        if self.assigned.contains(partition) && !assigned.contains(partition) {
                             stop.stop();
                         }
                     }
-                    self.turns.keep(&mine);
-                    self.mine = mine;
+                    self.scheduler.keep(&assigned);
+                    self.assigned = assigned;
                     self.count_waiting();
                 }
             }
@@ -330,7 +330,7 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
     fn count_waiting(&self) {
         for plan in &self.plans {
             let partition = plan.partition;
-            if self.mine.contains(&partition) {
+            if self.assigned.contains(&partition) {
                 // A load that goes on has no end of its own.
                 let end = self.targets.get(&partition).copied();
                 let left = plan.next().max(plan.log_start)..end.unwrap_or(plan.end);
@@ -347,26 +347,26 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
     }
 
     /// Whether partitions are loaded in turns. Otherwise each that is begun keeps its place for as long as it is to be loaded here.
-    fn take_turns(&self) -> bool {
+    fn is_time_sliced(&self) -> bool {
         self.options.follow && self.wanted.len() > self.places()
     }
 
     /// Looks for what is new of the topic after a while, beside the load.
-    fn news(
+    fn update(
         &self,
         after: Duration,
-    ) -> impl Future<Output = Result<News, LoadError>> + use<I, S, F> {
+    ) -> impl Future<Output = Result<TopicUpdate, LoadError>> + use<I, S, F> {
         let (source, places) = (Arc::clone(&self.source), self.places());
         async move {
             source.io.sleep(after).await;
-            source.news(places).await
+            source.update(places).await
         }
     }
 
     /// Takes in what is new: partitions that the topic has got, and records of those that wait for their turn.
-    fn hear(&mut self, heard: Result<News, LoadError>, alone: bool) {
-        let news = match heard {
-            Ok(news) => news,
+    fn hear(&mut self, heard: Result<TopicUpdate, LoadError>, alone: bool) {
+        let update = match heard {
+            Ok(update) => update,
             // Perhaps no partition has its turn that would notice it.
             Err(error) if error.is_final() && !error.may_be_stale() => {
                 self.failed = Some(error);
@@ -377,33 +377,33 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
                 return;
             }
         };
-        let took_turns = self.take_turns();
-        self.wanted.extend(news.wanted);
+        let was_time_sliced = self.is_time_sliced();
+        self.wanted.extend(update.wanted);
         if alone {
-            self.mine.clone_from(&self.wanted);
+            self.assigned.clone_from(&self.wanted);
         }
-        if self.take_turns() && !took_turns {
+        if self.is_time_sliced() && !was_time_sliced {
             // There were places for all of them, and they would keep theirs for ever.
             self.running.values().for_each(Stop::stop);
         }
-        for (partition, end) in &news.ends {
-            if self.mine.contains(partition) && !self.running.contains_key(partition) {
+        for (partition, end) in &update.ends {
+            if self.assigned.contains(partition) && !self.running.contains_key(partition) {
                 self.progress.grow(&self.topic, *partition, *end);
             }
         }
-        self.turns.look(&news.ends, news.asked);
+        self.scheduler.look(&update.ends, update.asked);
     }
 
     /// Begins what is to be loaded here, as far as there is room.
-    async fn begin_more(&mut self, share: &Option<Share<I>>) -> Result<(), LoadError> {
-        let take_turns = self.take_turns();
-        let mut next = match take_turns {
-            true => self.turns.waiting(&self.mine, self.io.now().monotonic),
-            false => self.left(share).await?.into_iter().collect(),
+    async fn begin_more(&mut self, member: &Option<GroupMember<I>>) -> Result<(), LoadError> {
+        let is_time_sliced = self.is_time_sliced();
+        let mut next = match is_time_sliced {
+            true => self.scheduler.waiting(&self.assigned, self.io.now().monotonic),
+            false => self.left(member).await?.into_iter().collect(),
         };
         next.retain(|one| !self.running.contains_key(one) && !self.given_up.contains(one));
         let free = self.places().saturating_sub(self.running.len());
-        self.crowd.set(take_turns && next.len() > free);
+        self.contention.set(is_time_sliced && next.len() > free);
         for partition in next.into_iter().take(free) {
             self.begin(partition);
         }
@@ -411,17 +411,17 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
     }
 
     /// What is left to be loaded here.
-    async fn left(&mut self, share: &Option<Share<I>>) -> Result<BTreeSet<i32>, LoadError> {
-        let mut next: BTreeSet<i32> = self.mine.intersection(&self.wanted).copied().collect();
+    async fn left(&mut self, member: &Option<GroupMember<I>>) -> Result<BTreeSet<i32>, LoadError> {
+        let mut next: BTreeSet<i32> = self.assigned.intersection(&self.wanted).copied().collect();
         next.retain(|one| !self.done.contains(one) && !self.given_up.contains(one));
         if next.is_empty()
             && !self.options.follow
-            && let Some(share) = share
+            && let Some(member) = member
         {
             // The others say that they are done. Their word is checked as the next load would: by loading what is left.
             let left: BTreeSet<i32> = self.wanted.difference(&self.done).copied().collect();
             let asked = self.io.now().monotonic;
-            let claimed = match share.claimed(&self.wanted).await {
+            let claimed = match member.claimed(&self.wanted).await {
                 Ok(claimed) => claimed,
                 Err(error) => return self.wait_for_the_group(error, asked),
             };
@@ -463,7 +463,7 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
             return;
         }
         self.still = None;
-        let ours = self.mine.intersection(&self.done).copied().collect();
+        let ours = self.assigned.intersection(&self.done).copied().collect();
         let latest = OffsetSpec::Latest;
         let ends = ends(&self.io, &self.topic, &ours, latest, &self.options).await;
         // If nobody answers they are asked again after a while.
@@ -492,11 +492,11 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
             self.format.clone(),
             self.progress.partition(&self.topic, partition),
             stop.clone(),
-            self.crowd.clone(),
+            self.contention.clone(),
         );
-        let turn = match self.take_turns() {
-            true => self.turns.begin(partition),
-            false => Turn {
+        let turn = match self.is_time_sliced() {
+            true => self.scheduler.begin(partition),
+            false => RunSpec {
                 target: self.targets.get(&partition).copied(),
                 newest: None,
             },
@@ -516,11 +516,11 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
         };
         self.running.remove(&partition);
         match loaded {
-            Ok(reached) => {
+            Ok(result) => {
                 let now = self.io.now().monotonic;
-                self.turns.ended(partition, reached, now);
+                self.scheduler.ended(partition, result, now);
                 let target = self.targets.get(&partition);
-                if target.is_some_and(|target| reached.loaded >= *target) {
+                if target.is_some_and(|target| result.loaded >= *target) {
                     self.done.insert(partition);
                 }
             }
@@ -536,12 +536,12 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
 
 /// What is ours, once that may have changed; never if nobody shares.
 async fn turn<I: Io>(
-    share: &mut Option<Share<I>>,
+    member: &mut Option<GroupMember<I>>,
     all: &BTreeSet<i32>,
     progress: &Progress,
 ) -> Result<BTreeSet<i32>, LoadError> {
-    match share {
-        Some(share) => share.turn(all, progress).await,
+    match member {
+        Some(member) => member.turn(all, progress).await,
         None => std::future::pending().await,
     }
 }

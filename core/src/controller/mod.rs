@@ -25,6 +25,7 @@ mod configs;
 mod directories;
 mod elect_leaders;
 mod features;
+mod invariants;
 pub(crate) mod leadership;
 mod names;
 mod partitions;
@@ -350,6 +351,9 @@ impl Controller {
                     self.append_in_parts(records, None, out)?;
                 }
             }
+        }
+        if cfg!(debug_assertions) {
+            self.assert_invariants();
         }
         Ok(())
     }

@@ -22,6 +22,7 @@ use crate::time::Instant;
 mod admin;
 mod classic;
 mod config;
+mod invariants;
 mod join;
 mod member;
 mod offsets;

@@ -63,7 +63,7 @@ impl Group {
 
 /// The shard's lifecycle. Only an active shard serves requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+pub(super) enum Phase {
     Loading,
     Active,
     Unloaded,
@@ -81,7 +81,7 @@ pub struct GroupShard {
     pub(super) config: GroupConfig,
     pub(super) groups: BTreeMap<Str, Group>,
     pub(super) timers: Timers,
-    phase: Phase,
+    pub(super) phase: Phase,
     /// Appends in flight, oldest first.
     pub(super) pending: VecDeque<Pending>,
     /// Appends that wait for a rewrite to begin.
@@ -211,6 +211,9 @@ impl GroupShard {
         }
         if self.phase == Phase::Active {
             self.maybe_rewrite(now, out);
+        }
+        if cfg!(debug_assertions) {
+            self.assert_invariants();
         }
     }
 

@@ -88,7 +88,7 @@ pub(super) struct Write {
 /// An append in flight.
 #[derive(Clone, Debug)]
 pub(super) struct Pending {
-    sequence: u64,
+    pub(super) sequence: u64,
     pub(super) write: Write,
     records: i64,
     bytes: usize,

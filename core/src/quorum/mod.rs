@@ -27,6 +27,7 @@
 
 mod empty_voter;
 mod history;
+mod invariants;
 mod request;
 #[cfg(test)]
 mod tests;
@@ -163,6 +164,14 @@ impl Election {
     /// Handles one input and appends the resulting outputs to `out`. `log` is the end of the local
     /// log.
     pub fn step(&mut self, now: Instant, log: LogEnd, input: Input, out: &mut Vec<Output>) {
+        let before = self.state;
+        self.handle(now, log, input, out);
+        if cfg!(debug_assertions) {
+            self.assert_invariants(before);
+        }
+    }
+
+    fn handle(&mut self, now: Instant, log: LogEnd, input: Input, out: &mut Vec<Output>) {
         match input {
             Input::Asked { from, request } => {
                 let answer = self.on_request(now, log, &request, out);

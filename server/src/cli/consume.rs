@@ -104,7 +104,7 @@ pub(crate) fn run(args: ConsumeArgs) -> ExitCode {
         }
         let read = tokio::select! {
             biased;
-            () = termination.asked() => Ok(()),
+            () = termination.requested() => Ok(()),
             read = read(&mut consumer, &args) => read,
         };
         let closed = consumer.close().await.map_err(failure);

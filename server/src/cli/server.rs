@@ -120,7 +120,7 @@ async fn serve(io: RealIo, config: BrokerConfig, settings: BrokerSettings) -> Ex
     }
     let code = tokio::select! {
         biased;
-        () = termination.asked() => ExitCode::SUCCESS,
+        () = termination.requested() => ExitCode::SUCCESS,
         reason = running.failed() => {
             error!(%reason, "this node cannot go on, and ends");
             ExitCode::FAILURE

@@ -158,11 +158,11 @@ impl<I: Io> Groups<I> {
             Some(shard) => {
                 // What is read from memory may be another's to say by now.
                 let reads = matches!(request, Request::OffsetFetch(_));
-                let refused = reads.then(|| request.refused(GroupError::NotCoordinator));
+                let refused = reads.then(|| request.error_response(GroupError::NotCoordinator));
                 let answer = shard.ask(client, request).await;
                 refused.filter(|_| !shard.leads()).unwrap_or(answer)
             }
-            None => request.refused(GroupError::NotCoordinator),
+            None => request.error_response(GroupError::NotCoordinator),
         }
     }
 

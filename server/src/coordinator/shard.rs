@@ -136,7 +136,7 @@ impl<I: Io> Shard<I> {
 
     /// Whether it still speaks for its groups. It is stopped a while after the partition is led elsewhere.
     pub(super) fn leads(&self) -> bool {
-        self.shared.handle.is_led_under(self.leader_epoch())
+        self.shared.handle.is_leader_in_epoch(self.leader_epoch())
     }
 
     /// Whether it is over the partition of this topic.
@@ -207,12 +207,12 @@ impl<I: Io> Shard<I> {
     /// gets COORDINATOR_LOAD_IN_PROGRESS: consumers know no other error there that has them ask again (KAFKA-17267).
     pub(super) async fn ask(&self, client: Client, request: Request) -> Response {
         let (sender, mut answer) = oneshot::channel();
-        let lost = request.refused(GroupError::NotCoordinator);
+        let lost = request.error_response(GroupError::NotCoordinator);
         let too_late = match request {
             Request::OffsetFetch(_) => GroupError::CoordinatorLoadInProgress,
             _ => GroupError::CoordinatorNotAvailable,
         };
-        let late = waits_for_the_log(&request).then(|| request.refused(too_late));
+        let late = waits_for_the_log(&request).then(|| request.error_response(too_late));
         let assignment = match &request {
             Request::Sync(sync) => Some((sync.group_id.detach(), sync.generation_id)),
             _ => None,

@@ -76,7 +76,7 @@ fn with(
 async fn ask(shard: &Shard<RealIo>, request: Request) -> Response {
     loop {
         let answer = shard.ask(Client::default(), request.clone()).await;
-        if answer != request.refused(GroupError::CoordinatorLoadInProgress) {
+        if answer != request.error_response(GroupError::CoordinatorLoadInProgress) {
             return answer;
         }
         tokio::task::yield_now().await;
@@ -289,7 +289,7 @@ fn a_shard_that_panicked_is_loaded_again() {
         shard.break_down();
         // Until its task has seen it nobody coordinates these groups; then they are being loaded.
         let list = Request::List(ListGroups::default());
-        let nobody = list.refused(GroupError::NotCoordinator);
+        let nobody = list.error_response(GroupError::NotCoordinator);
         while ask(&shard, list.clone()).await == nobody {
             tokio::task::yield_now().await;
         }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use ottla_core::controller::{AnswerError, Request, Response};
+use ottla_core::controller::{RequestError, Request, Response};
 use ottla_io::Io;
 use ottla_wire::{
     ErrorCode, Str,
@@ -141,7 +141,7 @@ pub async fn allocate_producer_ids<I: Io>(
     }
 }
 
-fn code(outcome: &Result<Response, AnswerError>) -> i16 {
+fn code(outcome: &Result<Response, RequestError>) -> i16 {
     match outcome {
         Err(error) => error.code as i16,
         Ok(_) => ErrorCode::UnknownServerError as i16,

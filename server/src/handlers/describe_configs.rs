@@ -11,7 +11,7 @@ use ottla_core::{
         BROKER_KEYS, Entries, Key, Kind, Layers, Source, TOPIC_KEYS, Update, broker_key,
         dynamic_broker_key, synonyms,
     },
-    controller::{CLIENT_METRICS_KEYS, GROUP_KEYS, SmallKey, validate_topic_name},
+    controller::{CLIENT_METRICS_KEYS, GROUP_KEYS, ResourceConfigKey, validate_topic_name},
     metadata::{ConfigResource, MetadataImage, ResourceType},
 };
 use ottla_io::Io;
@@ -267,7 +267,7 @@ impl Describer<'_> {
             .collect())
     }
 
-    fn small_key(&self, key: &SmallKey, set: &Entries, own: i8) -> DescribeConfigsResourceResult {
+    fn small_key(&self, key: &ResourceConfigKey, set: &Entries, own: i8) -> DescribeConfigsResourceResult {
         let given = set.get(key.name).map(|text| key.canonical(text));
         let mut places: Vec<(String, Option<String>, i8)> = Vec::new();
         places.extend(given.map(|value| (key.name.to_owned(), Some(value), own)));

@@ -38,7 +38,7 @@ pub async fn handle<I: Io>(
             && wanted.as_ref().is_none_or(|wanted| wanted.contains(&name))
     };
     // Before that the controller places replicas as if there were none.
-    let minds_cordons = broker.metadata.image().knows_cordoned_directories();
+    let minds_cordons = broker.metadata.image().supports_cordoned_directories();
     let mut results = Vec::new();
     for directory in broker.storage.directories() {
         let disk = broker.io.disk();
@@ -103,7 +103,7 @@ pub async fn handle<I: Io>(
             ..Default::default()
         });
     }
-    let lost = broker.storage.lost_directories().iter();
+    let lost = broker.storage.offline_directories().iter();
     results.extend(lost.map(|path| DescribeLogDirsResult {
         error_code: ErrorCode::KafkaStorageError as i16,
         log_dir: Str::from(path.to_string_lossy().as_ref()),

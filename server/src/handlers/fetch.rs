@@ -20,7 +20,7 @@ use futures_util::{
     future::{Either, join_all, select},
     stream::FuturesUnordered,
 };
-use ottla_core::fetch::{Context, Request, SessionError, Sessions, Told, Wanted};
+use ottla_core::fetch::{Context, Request, SessionError, Sessions, PartitionResponseSummary, PartitionRequest};
 use ottla_io::Io;
 use ottla_wire::{
     ErrorCode, Str, Uuid,
@@ -87,7 +87,7 @@ impl FetchSessions {
 /// A partition that is fetched from.
 pub(super) struct Reader<I: Io> {
     pub(super) partition: Result<PartitionHandle<I>, ErrorCode>,
-    pub(super) wanted: Wanted,
+    pub(super) wanted: PartitionRequest,
     isolation: Isolation,
     /// Whether its log has no record, and what it tells as the epoch of its last is that of what lies before it.
     is_bare: bool,
@@ -141,7 +141,7 @@ pub async fn handle<I: Io>(
         .iter()
         .map(|(key, wanted)| Reader {
             partition: find(broker, context, key, by_id),
-            wanted: Wanted {
+            wanted: PartitionRequest {
                 max_bytes: match wanted.max_bytes {
                     // Kafka's controllers say only how much they want in all.
                     0 if context.connection.is_for_controllers => request.max_bytes,
@@ -194,7 +194,7 @@ pub async fn handle<I: Io>(
         _ => memory.take(&broker.io, wanted, patience).await,
     };
     // It may know by the time that it has read.
-    let is_open = context.connection.is_for_controllers && broker.metadata.log().has_open_end();
+    let is_open = context.connection.is_for_controllers && broker.metadata.log().is_high_watermark_unknown();
     let mut answers = read_all(&readers, limit, room).await;
     if !is_replica && tells_only_of_a_disk(&answers) {
         let pause = max_wait(&request).min(STORAGE_ERROR_PAUSE);
@@ -227,7 +227,7 @@ fn session_request(request: &FetchRequest, by_id: bool, is_replica: bool) -> Req
     };
     let partitions = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(move |partition| {
-            let wanted = Wanted {
+            let wanted = PartitionRequest {
                 fetch_offset: partition.fetch_offset,
                 max_bytes: partition.partition_max_bytes,
                 current_leader_epoch: partition.current_leader_epoch,
@@ -308,14 +308,14 @@ impl<I: Io> Reader<I> {
     /// in vain.
     fn is_in_full_segment(&self, plan: &ReadPlan) -> bool {
         let offset = self.wanted.fetch_offset;
-        let is_there = |partition: &PartitionHandle<I>| partition.is_in_full_segment(offset);
+        let is_there = |partition: &PartitionHandle<I>| partition.is_in_sealed_segment(offset);
         self.gets_records() && !plan.is_empty() && self.partition.as_ref().is_ok_and(is_there)
     }
 
     /// Has what is written synced, for one who does not wait and asks again instead.
     fn hurry(&self) {
         if let Ok(partition) = &self.partition
-            && let Some(offsets) = partition.opened()
+            && let Some(offsets) = partition.offsets_if_open()
             && self.wanted.fetch_offset >= offsets.high_watermark
             && offsets.high_watermark < offsets.log_end
         {
@@ -330,7 +330,7 @@ impl<I: Io> Reader<I> {
     /// Whether this is a replica that does not know how far its log is settled.
     fn is_behind(&self, plan: &ReadPlan) -> bool {
         let (end, known) = (self.wanted.fetch_offset, self.wanted.high_watermark);
-        self.isolation == Isolation::LogEnd && plan.offsets.is_news_to(end, known)
+        self.isolation == Isolation::LogEnd && plan.offsets.follower_needs_high_watermark(end, known)
     }
 
     /// What this reader waits for: more than the plan that it was shown.
@@ -340,12 +340,12 @@ impl<I: Io> Reader<I> {
     ) -> impl Iterator<Item = impl Future<Output = Result<(), QueryError>>> {
         // Where this node follows, more is there for consumers when more is settled.
         let more = match self.anywhere && !shown.by_leader {
-            true => (shown.offsets.high_watermark, Isolation::Settled),
+            true => (shown.offsets.high_watermark, Isolation::LocalHighWatermark),
             false => (shown.end, self.isolation),
         };
         let known = self.wanted.high_watermark;
         let hears_of_more = self.isolation == Isolation::LogEnd && known < self.wanted.fetch_offset;
-        let settled = hears_of_more.then_some((known, Isolation::Settled));
+        let settled = hears_of_more.then_some((known, Isolation::LocalHighWatermark));
         let wanted = [Some(more), settled].into_iter().flatten();
         let partition = self.partition.as_ref().ok();
         wanted.filter_map(move |(end, isolation)| Some(partition?.wait_beyond(end, isolation)))
@@ -428,7 +428,7 @@ async fn read_all<I: Io>(
     readers: &[Reader<I>],
     limit: usize,
     mut room: Option<Room>,
-) -> Vec<(PartitionData, Told)> {
+) -> Vec<(PartitionData, PartitionResponseSummary)> {
     let mut left = room.as_ref().map_or(0, |room| limit.min(room.bytes()));
     let mut is_empty = room.is_some();
     let mut answers = Vec::with_capacity(readers.len());
@@ -453,7 +453,7 @@ async fn read_all<I: Io>(
 async fn doubt_ends<I: Io>(
     broker: &Broker<I>,
     readers: &[Reader<I>],
-    answers: &mut [(PartitionData, Told)],
+    answers: &mut [(PartitionData, PartitionResponseSummary)],
 ) {
     let is_leased = broker.metadata.is_leased(broker.io.now().monotonic);
     let confirmed = readers
@@ -473,7 +473,7 @@ async fn doubt_ends<I: Io>(
 }
 
 /// Whether there are no records, and a disk is at fault.
-fn tells_only_of_a_disk(answers: &[(PartitionData, Told)]) -> bool {
+fn tells_only_of_a_disk(answers: &[(PartitionData, PartitionResponseSummary)]) -> bool {
     let is_at_fault = |code| code == ErrorCode::KafkaStorageError as i16;
     answers.iter().all(|(_, told)| told.record_bytes == 0)
         && answers.iter().any(|(data, _)| is_at_fault(data.error_code))
@@ -483,10 +483,10 @@ async fn read<I: Io>(
     reader: &Reader<I>,
     max_bytes: usize,
     at_least_one: bool,
-) -> Result<(PartitionData, Told), ErrorCode> {
+) -> Result<(PartitionData, PartitionResponseSummary), ErrorCode> {
     let plan = reader.plan(max_bytes, at_least_one)?;
     if let Some(nearest) = reader.nearest {
-        let told = Told {
+        let told = PartitionResponseSummary {
             record_bytes: 0,
             high_watermark: plan.offsets.high_watermark,
             log_start: plan.offsets.log_start,
@@ -499,7 +499,7 @@ async fn read<I: Io>(
     let code = |error: ReadError| {
         let is_news = match &error {
             ReadError::Query(_) => false,
-            ReadError::Io(_) => partition.found_unreadable(reader.wanted.fetch_offset),
+            ReadError::Io(_) => partition.on_read_error(reader.wanted.fetch_offset),
             ReadError::Damaged(_) => true,
         };
         if is_news {
@@ -516,7 +516,7 @@ async fn read<I: Io>(
         _ => None,
     };
     let offsets = plan.offsets;
-    let told = Told {
+    let told = PartitionResponseSummary {
         record_bytes: records.len(),
         high_watermark: offsets.high_watermark,
         log_start: offsets.log_start,
@@ -549,7 +549,7 @@ async fn read<I: Io>(
     Ok((data, told))
 }
 
-fn error_data(code: ErrorCode) -> (PartitionData, Told) {
+fn error_data(code: ErrorCode) -> (PartitionData, PartitionResponseSummary) {
     let data = PartitionData {
         error_code: code as i16,
         high_watermark: -1,
@@ -558,7 +558,7 @@ fn error_data(code: ErrorCode) -> (PartitionData, Told) {
         records: Some(Bytes::new()),
         ..Default::default()
     };
-    let told = Told {
+    let told = PartitionResponseSummary {
         record_bytes: 0,
         high_watermark: -1,
         log_start: -1,
@@ -572,9 +572,9 @@ fn error_data(code: ErrorCode) -> (PartitionData, Told) {
 fn answer<I: Io>(
     broker: &Arc<Broker<I>>,
     session: &Context<Key>,
-    answers: Vec<(PartitionData, Told)>,
+    answers: Vec<(PartitionData, PartitionResponseSummary)>,
 ) -> FetchResponse {
-    let told: Vec<Told> = answers.iter().map(|(_, told)| *told).collect();
+    let told: Vec<PartitionResponseSummary> = answers.iter().map(|(_, told)| *told).collect();
     let bytes: usize = told.iter().map(|told| told.record_bytes).sum();
     broker.metrics.records.fetched_bytes.inc_by(bytes as u64);
     let (now, random) = (broker.io.now().monotonic, broker.io.random_u64());

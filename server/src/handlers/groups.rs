@@ -28,7 +28,7 @@ pub(super) async fn ask<I: Io>(
         connected: context.connection.since,
     };
     let refused = matches!(request, Request::OffsetFetch(_))
-        .then(|| request.refused(GroupError::NotCoordinator));
+        .then(|| request.error_response(GroupError::NotCoordinator));
     let answer = broker.groups.ask(group_id, client, request).await;
     let Some(refused) = refused else {
         return answer;

@@ -1,4 +1,5 @@
-//! Who leads instead: a client that asked the wrong broker finds the right one without asking for the metadata (KIP-951).
+//! Leader hints (KIP-951): a client that contacted the wrong broker finds the leader without a
+//! Metadata request.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +14,13 @@ use ottla_wire::{
 
 use crate::{broker::Broker, context::RequestContext};
 
-/// The first version of Produce that has room for it.
+/// The first Produce version with a `current_leader` field.
 const PRODUCE_VERSION: i16 = 10;
 
-/// The first version of Fetch in which clients are told.
+/// The first Fetch version that returns leader hints to clients.
 const FETCH_VERSION: i16 = 16;
 
-/// The leaders that an answer names, and where they are.
+/// Collects the endpoints of the leaders that a response names.
 struct Hints<'a, I: Io> {
     broker: &'a Broker<I>,
     listener: &'a str,
@@ -32,8 +33,8 @@ struct Node {
     rack: Option<Str>,
 }
 
-/// Whether a partition's answer says that another broker leads, or under another epoch.
-fn is_elsewhere(code: i16) -> bool {
+/// Whether the error means that the client's leader or leader epoch is stale.
+fn is_stale_leader_error(code: i16) -> bool {
     matches!(
         ErrorCode::from(code),
         ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch
@@ -49,7 +50,8 @@ impl<'a, I: Io> Hints<'a, I> {
         }
     }
 
-    /// The leader of a partition, -1 for none, and its epoch.
+    /// Returns a partition's leader (-1 for none) and leader epoch, and records the leader's
+    /// endpoint.
     fn leader(&mut self, name: &Str, id: Uuid, partition: i32) -> Option<(i32, i32)> {
         let image = self.broker.metadata.image();
         let topic: Option<&TopicImage> = match id.is_zero() {
@@ -67,7 +69,7 @@ impl<'a, I: Io> Hints<'a, I> {
     }
 }
 
-/// Where the leader of the quorum is.
+/// The endpoint of the active controller.
 fn controller<I: Io>(broker: &Broker<I>) -> Option<fetch::NodeEndpoint> {
     let quorum = broker.metadata.quorum()?;
     let node_id = quorum.leader().borrow().id?;
@@ -101,7 +103,7 @@ pub(super) fn add_to_produce<I: Io>(
     let mut hints = Hints::new(broker, context);
     for topic in &mut response.responses {
         for partition in &mut topic.partition_responses {
-            if is_elsewhere(partition.error_code)
+            if is_stale_leader_error(partition.error_code)
                 && let Some((leader_id, leader_epoch)) =
                     hints.leader(&topic.name, topic.topic_id, partition.index)
             {
@@ -126,7 +128,7 @@ pub(super) fn add_to_produce<I: Io>(
     response.node_endpoints = nodes.collect();
 }
 
-/// Adds the same to the answer to a fetch request.
+/// Adds leader hints to a Fetch response.
 pub(super) fn add_to_fetch<I: Io>(
     broker: &Broker<I>,
     context: &RequestContext,
@@ -142,7 +144,7 @@ pub(super) fn add_to_fetch<I: Io>(
     let mut hints = Hints::new(broker, context);
     for topic in &mut response.responses {
         for data in &mut topic.partitions {
-            if is_elsewhere(data.error_code)
+            if is_stale_leader_error(data.error_code)
                 && let Some((leader_id, leader_epoch)) =
                     hints.leader(&topic.topic, topic.topic_id, data.partition_index)
             {

@@ -50,7 +50,7 @@ fn nearest<I: Io>(
         return None;
     }
     let others = partition
-        .others_with(reader.wanted.fetch_offset)
+        .read_replica_candidates(reader.wanted.fetch_offset)
         .into_iter();
     let near = others.filter(|(id, _)| image.broker(*id).is_some_and(fits));
     near.max_by_key(|(id, end)| (*end, -id)).map(|(id, _)| id)

@@ -32,18 +32,18 @@ use crate::{
     validation::{Job, Verdict},
 };
 
-/// From this version on topics are named by id.
+/// The first version that identifies topics by id.
 const TOPIC_IDS: i16 = 13;
 
-/// How long an append with acks=all to a partition with one replica is waited for at least. A request's time-out is for
-/// others to follow: what is left to wait for is this node's own sync.
-const SYNC_PATIENCE_MIN: Duration = Duration::from_secs(30);
+/// The minimum wait for an acks=all append to a partition with one replica. The request's timeout
+/// bounds the wait for followers; such a partition only waits for the local sync.
+const LOCAL_SYNC_TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
-/// The client that may write to internal topics: Kafka's own tools.
+/// The client id of Kafka's own tools, which may write to internal topics.
 const ADMIN_CLIENT: &str = "__admin_client";
 
 /// A partition's response, or the append that will produce it.
-enum Answer {
+enum PartitionResult {
     Ready(PartitionProduceResponse),
     Waiting {
         index: i32,
@@ -65,18 +65,18 @@ struct Target<I: Io> {
 }
 
 /// A partition's index, and its target or the reason why there is none.
-type Resolved<I> = (i32, Result<Target<I>, Refusal>);
+type Resolved<I> = (i32, Result<Target<I>, Rejection>);
 
-/// Why a partition's records are refused before the log sees them.
+/// Why a partition's records are rejected before they reach the log.
 #[derive(Clone)]
-struct Refusal {
+struct Rejection {
     code: ErrorCode,
     message: String,
-    /// The records that are wrong, with what is wrong with each.
+    /// The invalid records, each with its violation.
     records: Vec<RecordViolation>,
 }
 
-impl Refusal {
+impl Rejection {
     fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self {
             code,
@@ -86,17 +86,17 @@ impl Refusal {
     }
 }
 
-impl From<ValidationError> for Refusal {
+impl From<ValidationError> for Rejection {
     fn from(error: ValidationError) -> Self {
-        let mut refusal = Self::new(error.code(), error.to_string());
+        let mut rejection = Self::new(error.code(), error.to_string());
         if let ValidationError::Violations(records) = error {
-            refusal.records = records;
+            rejection.records = records;
         }
-        refusal
+        rejection
     }
 }
 
-/// Answers a request. For one with acks=0 nobody reads the answer, but an error in it closes the
+/// Handles a Produce request. With acks=0 the response is not sent, but an error in it closes the
 /// connection.
 pub async fn handle<I: Io>(
     broker: &Arc<Broker<I>>,
@@ -115,27 +115,27 @@ pub async fn handle<I: Io>(
     let (topics, jobs) = resolve(broker, context, request, acks, now.wall);
     let connection = context.connection.id;
     let (verdicts, turn) = broker.validation.run(&broker.io, connection, jobs).await;
-    let begun = append_all(broker, topics, verdicts);
+    let started_topics = append_all(broker, topics, verdicts);
     drop(turn);
-    let patience = match acks {
+    let request_timeout = match acks {
         Some(Acks::All) => broker.io.sleep(timeout).left_future(),
         _ => pending().right_future(),
     };
-    let mut deadline = pin!(patience.fuse());
-    let mut is_late = false;
-    let mut responses = Vec::with_capacity(begun.len());
-    for (name, topic_id, answers) in begun {
-        let mut partition_responses = Vec::with_capacity(answers.len());
-        for answer in answers {
-            partition_responses.push(match answer {
-                Answer::Ready(response) => response,
-                Answer::Waiting {
+    let mut deadline = pin!(request_timeout.fuse());
+    let mut timed_out = false;
+    let mut responses = Vec::with_capacity(started_topics.len());
+    for (name, topic_id, results) in started_topics {
+        let mut partition_responses = Vec::with_capacity(results.len());
+        for entry in results {
+            partition_responses.push(match entry {
+                PartitionResult::Ready(response) => response,
+                PartitionResult::Waiting {
                     index,
                     bytes,
                     timestamp_violations,
                     appended,
                 } => {
-                    let waited = match is_late {
+                    let waited = match timed_out {
                         true => Err(appended),
                         false => match select(appended, &mut deadline).await {
                             Either::Left((result, _)) => Ok(result),
@@ -145,13 +145,13 @@ pub async fn handle<I: Io>(
                     let result = match waited {
                         Ok(result) => Some(result),
                         Err(appended) => {
-                            is_late = true;
-                            let place = (&name, topic_id, index);
-                            let more = patience_left(broker, since, place);
+                            timed_out = true;
+                            let key = (&name, topic_id, index);
+                            let more = extra_sync_timeout(broker, since, key);
                             broker.io.timeout(more, appended).await
                         }
                     };
-                    count(broker, since, bytes, result.as_ref());
+                    record_metrics(broker, since, bytes, result.as_ref());
                     respond(index, result, timestamp_violations)
                 }
             });
@@ -183,11 +183,11 @@ fn resolve<I: Io>(
     now: Timestamp,
 ) -> (Vec<Topic<Resolved<I>>>, Vec<Job>) {
     let acks = match acks {
-        None => Err(Refusal::new(
+        None => Err(Rejection::new(
             ErrorCode::InvalidRequiredAcks,
             format!("acks is {}, expected -1, 0 or 1", request.acks),
         )),
-        Some(_) if names_twice(&request) => Err(Refusal::new(
+        Some(_) if has_duplicate_partition(&request) => Err(Rejection::new(
             ErrorCode::InvalidRequest,
             "the request names a partition twice",
         )),
@@ -204,7 +204,7 @@ fn resolve<I: Io>(
                 .clone()
                 .map(|name| TopicPartition::new(name, data.index))
                 .and_then(|name| topics::held(broker, &name, topic.topic_id))
-                .map_err(|code| Refusal::new(code, ""))?;
+                .map_err(|code| Rejection::new(code, ""))?;
             let records = data.records.unwrap_or_default();
             let (bytes, rules) = (records.len(), rules(&partition, context, now));
             jobs.push(Job { records, rules });
@@ -236,14 +236,14 @@ fn append_all<I: Io>(
     broker: &Arc<Broker<I>>,
     topics: Vec<Topic<Resolved<I>>>,
     verdicts: Vec<Verdict>,
-) -> Vec<Topic<Answer>> {
+) -> Vec<Topic<PartitionResult>> {
     let mut verdicts = verdicts.into_iter();
     let mut start = |index, target: Target<I>| {
-        let aborted = || Refusal::new(ErrorCode::RequestTimedOut, "validation was aborted");
+        let aborted = || Rejection::new(ErrorCode::RequestTimedOut, "validation was aborted");
         let verdict = verdicts.next().ok_or_else(aborted)?;
         let validated =
             verdict.inspect_err(|_| _ = broker.metrics.records.refused_batches.inc())?;
-        Ok(Answer::Waiting {
+        Ok(PartitionResult::Waiting {
             index,
             bytes: target.bytes,
             timestamp_violations: validated.timestamp_violations,
@@ -253,18 +253,19 @@ fn append_all<I: Io>(
                 .boxed(),
         })
     };
-    let mut answer = |(index, target): Resolved<I>| {
+    let mut entry = |(index, target): Resolved<I>| {
         let started = target.and_then(|target| start(index, target));
-        started.unwrap_or_else(|refusal| Answer::Ready(refused(index, refusal)))
+        started.unwrap_or_else(|rejection| PartitionResult::Ready(error_response(index, rejection)))
     };
     let topics = topics.into_iter();
     topics
-        .map(|(name, id, partitions)| (name, id, partitions.into_iter().map(&mut answer).collect()))
+        .map(|(name, id, partitions)| (name, id, partitions.into_iter().map(&mut entry).collect()))
         .collect()
 }
 
-/// Whether a partition is named more than once. Kafka takes the last of them alone, and nobody would know which.
-fn names_twice(request: &ProduceRequest) -> bool {
+/// Whether the request lists a partition more than once. Kafka appends only the last entry, and the
+/// client cannot tell which one was appended.
+fn has_duplicate_partition(request: &ProduceRequest) -> bool {
     let named = request.topic_data.iter().flat_map(|topic| {
         let partitions = topic.partition_data.iter();
         partitions.map(|data| (topic.topic_id, topic.name.as_str(), data.index))
@@ -274,8 +275,9 @@ fn names_twice(request: &ProduceRequest) -> bool {
     !is_one && !topics::twice(named).is_empty()
 }
 
-/// How much longer than its request's time-out an append may take: only this node's own sync is waited for longer.
-fn patience_left<I: Io>(
+/// How long to keep waiting after the request's timeout. Only the local sync of a partition with
+/// one replica gets extra time.
+fn extra_sync_timeout<I: Io>(
     broker: &Arc<Broker<I>>,
     since: Instant,
     (name, id, index): (&Str, Uuid, i32),
@@ -284,12 +286,12 @@ fn patience_left<I: Io>(
     let topic = image.topic_by_id(id).or_else(|| image.topic(name));
     let partition = topic.and_then(|topic| topic.partition(index));
     match partition.is_some_and(|partition| partition.replicas.len() == 1) {
-        true => SYNC_PATIENCE_MIN.saturating_sub(broker.io.now().monotonic.since(since)),
+        true => LOCAL_SYNC_TIMEOUT_MIN.saturating_sub(broker.io.now().monotonic.since(since)),
         false => Duration::ZERO,
     }
 }
 
-/// Whether clients may write to the topic.
+/// Rejects writes to internal topics, except from [`ADMIN_CLIENT`].
 fn check_topic(context: &RequestContext, name: Arc<str>) -> Result<Arc<str>, ErrorCode> {
     let is_internal = matches!(
         name.as_ref(),
@@ -301,8 +303,8 @@ fn check_topic(context: &RequestContext, name: Arc<str>) -> Result<Arc<str>, Err
     Ok(name)
 }
 
-/// Counts what became of an append.
-fn count<I: Io>(
+/// Records the outcome of an append. `None` is a timeout.
+fn record_metrics<I: Io>(
     broker: &Arc<Broker<I>>,
     since: Instant,
     bytes: usize,
@@ -326,7 +328,7 @@ fn respond(
     timestamp_violations: Vec<RecordViolation>,
 ) -> PartitionProduceResponse {
     match result {
-        None => refused(index, Refusal::new(ErrorCode::RequestTimedOut, "")),
+        None => error_response(index, Rejection::new(ErrorCode::RequestTimedOut, "")),
         Some(Ok(appended)) => PartitionProduceResponse {
             index,
             error_code: ErrorCode::None as i16,
@@ -336,17 +338,17 @@ fn respond(
             ..Default::default()
         },
         Some(Err(error)) => {
-            let mut refusal = Refusal::new(errors::of_append(&error), error.to_string());
-            if refusal.code == ErrorCode::InvalidTimestamp {
-                refusal.records = timestamp_violations;
+            let mut rejection = Rejection::new(errors::of_append(&error), error.to_string());
+            if rejection.code == ErrorCode::InvalidTimestamp {
+                rejection.records = timestamp_violations;
             }
-            refused(index, refusal)
+            error_response(index, rejection)
         }
     }
 }
 
-fn refused(index: i32, refusal: Refusal) -> PartitionProduceResponse {
-    let record_errors = refusal
+fn error_response(index: i32, rejection: Rejection) -> PartitionProduceResponse {
+    let record_errors = rejection
         .records
         .into_iter()
         .map(|record| BatchIndexAndErrorMessage {
@@ -356,17 +358,18 @@ fn refused(index: i32, refusal: Refusal) -> PartitionProduceResponse {
         });
     PartitionProduceResponse {
         index,
-        error_code: refusal.code as i16,
+        error_code: rejection.code as i16,
         base_offset: -1,
         log_append_time_ms: -1,
         log_start_offset: -1,
         record_errors: record_errors.collect(),
-        error_message: (!refusal.message.is_empty()).then(|| Str::from(refusal.message.as_str())),
+        error_message: (!rejection.message.is_empty())
+            .then(|| Str::from(rejection.message.as_str())),
         ..Default::default()
     }
 }
 
-/// Whether anything in an answer is an error.
+/// Whether any partition of the response has an error code.
 #[must_use]
 pub fn has_errors(response: &ProduceResponse) -> bool {
     let partitions = response

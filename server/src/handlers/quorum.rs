@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ottla_core::{
     limits::EPOCH_LEAP_MAX,
-    quorum::{Answer, ReplicaKey, Request},
+    quorum::{ElectionResponse, ReplicaKey, Request},
 };
 use ottla_io::Io;
 use ottla_wire::{
@@ -211,12 +211,12 @@ async fn ask<I: Io>(
     cluster_id: Option<&Str>,
     voter: (i32, Uuid),
     request: Option<Request>,
-) -> Result<(i32, Answer), ErrorCode> {
+) -> Result<(i32, ElectionResponse), ErrorCode> {
     let (quorum, request) = admit(broker, cluster_id, voter, request)?;
     put(quorum, request).await
 }
 
-async fn put<I: Io>(quorum: &Quorum<I>, request: Request) -> Result<(i32, Answer), ErrorCode> {
+async fn put<I: Io>(quorum: &Quorum<I>, request: Request) -> Result<(i32, ElectionResponse), ErrorCode> {
     let epoch = request.epoch();
     let answer = quorum.ask(request).await;
     Ok((epoch, answer.ok_or(ErrorCode::BrokerNotAvailable)?))
@@ -245,7 +245,7 @@ fn admit<'a, I: Io>(
     Ok((quorum, request))
 }
 
-fn code(epoch: i32, answer: &Answer) -> i16 {
+fn code(epoch: i32, answer: &ElectionResponse) -> i16 {
     let code = match answer.accepted {
         true => ErrorCode::None,
         false if answer.epoch > epoch => ErrorCode::FencedLeaderEpoch,

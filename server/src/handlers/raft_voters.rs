@@ -2,7 +2,7 @@
 
 use std::{cmp::Ordering, sync::Arc, time::Duration};
 
-use ottla_core::{controller::AnswerError, quorum::ReplicaKey};
+use ottla_core::{controller::RequestError, quorum::ReplicaKey};
 use ottla_io::Io;
 use ottla_wire::{
     ApiRequest, ErrorCode, Str,
@@ -68,12 +68,12 @@ pub async fn add<I: Io>(
 /// What a leader waits for. Completes at once when it is none, or is none any more: only a leader hears how far others are.
 async fn while_leading<I: Io>(
     quorum: &Quorum<I>,
-    work: impl Future<Output = Result<(), AnswerError>>,
-) -> Result<(), AnswerError> {
+    work: impl Future<Output = Result<(), RequestError>>,
+) -> Result<(), RequestError> {
     let (mut leader, me) = (quorum.leader(), quorum.settings().me.id);
     tokio::select! {
         biased;
-        _ = leader.wait_for(|leader| leader.id != Some(me)) => Err(AnswerError::not_controller()),
+        _ = leader.wait_for(|leader| leader.id != Some(me)) => Err(RequestError::not_controller()),
         done = work => done,
     }
 }
@@ -84,7 +84,7 @@ async fn prepare<I: Io>(
     quorum: &Quorum<I>,
     (new, endpoints): (ReplicaKey, &[ControllerEndpoint]),
     (answered, patience): (Answered, Duration),
-) -> Result<(), AnswerError> {
+) -> Result<(), RequestError> {
     let voters = quorum.voters();
     if voters.record().is_none() || voters.find(new.id).is_some() {
         return Ok(());
@@ -196,7 +196,7 @@ fn leader<I: Io>(quorum: &Quorum<I>) -> CurrentLeader {
     }
 }
 
-fn check_cluster<I: Io>(broker: &Broker<I>, id: Option<&Str>) -> Result<(), AnswerError> {
+fn check_cluster<I: Io>(broker: &Broker<I>, id: Option<&Str>) -> Result<(), RequestError> {
     match id.is_none_or(|id| *id == *broker.metadata.cluster_id()) {
         true => Ok(()),
         false => Err(OTHER_CLUSTER),
@@ -204,7 +204,7 @@ fn check_cluster<I: Io>(broker: &Broker<I>, id: Option<&Str>) -> Result<(), Answ
 }
 
 /// Whether a request to the leader of an epoch is for this node now. What a voter said long ago may be true no more.
-fn check_epoch<I: Io>(broker: &Broker<I>, epoch: i32) -> Result<(), AnswerError> {
+fn check_epoch<I: Io>(broker: &Broker<I>, epoch: i32) -> Result<(), RequestError> {
     let Some(quorum) = broker.metadata.quorum() else {
         return Ok(());
     };
@@ -213,7 +213,7 @@ fn check_epoch<I: Io>(broker: &Broker<I>, epoch: i32) -> Result<(), AnswerError>
         Ordering::Less => Err(FORMER_EPOCH),
         Ordering::Greater => Err(UNKNOWN_EPOCH),
         Ordering::Equal if quorum.is_leader() => Ok(()),
-        Ordering::Equal => Err(AnswerError::not_controller()),
+        Ordering::Equal => Err(RequestError::not_controller()),
     }
 }
 
@@ -225,7 +225,7 @@ fn endpoint(name: &Str, host: &Str, port: u16) -> ControllerEndpoint {
     }
 }
 
-fn fields(outcome: Result<(), AnswerError>) -> (i16, Option<Str>) {
+fn fields(outcome: Result<(), RequestError>) -> (i16, Option<Str>) {
     match outcome {
         Ok(()) => (ErrorCode::None as i16, None),
         Err(error) => {
@@ -239,23 +239,23 @@ fn fields(outcome: Result<(), AnswerError>) -> (i16, Option<Str>) {
     }
 }
 
-const OTHER_CLUSTER: AnswerError = AnswerError {
+const OTHER_CLUSTER: RequestError = RequestError {
     code: ErrorCode::InconsistentClusterId,
     message: "The request is for another cluster.",
 };
-const FORMER_EPOCH: AnswerError = AnswerError {
+const FORMER_EPOCH: RequestError = RequestError {
     code: ErrorCode::FencedLeaderEpoch,
     message: "Another epoch of the quorum has begun since.",
 };
-const UNKNOWN_EPOCH: AnswerError = AnswerError {
+const UNKNOWN_EPOCH: RequestError = RequestError {
     code: ErrorCode::UnknownLeaderEpoch,
     message: "This controller does not know of that epoch yet.",
 };
-const UNREACHABLE: AnswerError = AnswerError {
+const UNREACHABLE: RequestError = RequestError {
     code: ErrorCode::RequestTimedOut,
     message: "The new voter does not answer where the request says that it is reached.",
 };
-const NO_LISTENER: AnswerError = AnswerError {
+const NO_LISTENER: RequestError = RequestError {
     code: ErrorCode::InvalidRequest,
     message: "The request does not say where the voter is reached.",
 };

@@ -3,7 +3,7 @@
 use std::sync::{Arc, MutexGuard, PoisonError};
 
 use ottla_core::{
-    fetch::{Told, Wanted},
+    fetch::{PartitionResponseSummary, PartitionRequest},
     quorum::ReplicaKey,
     replication::Throttle,
 };
@@ -139,7 +139,7 @@ pub(super) fn throttle<I: Io>(broker: &Broker<I>, replica: &Replica, readers: &m
 pub(super) fn count<I: Io>(
     broker: &Broker<I>,
     readers: &[Reader<I>],
-    answers: &[(PartitionData, Told)],
+    answers: &[(PartitionData, PartitionResponseSummary)],
 ) {
     let answers = readers.iter().zip(answers);
     let counted = answers.filter(|(reader, _)| reader.pace == Pace::Counted);
@@ -162,7 +162,7 @@ pub(super) fn name_leader<I: Io>(
     broker: &Arc<Broker<I>>,
     readers: &[Reader<I>],
     is_open: bool,
-    answers: &mut [(PartitionData, Told)],
+    answers: &mut [(PartitionData, PartitionResponseSummary)],
 ) {
     let Some(quorum) = broker.metadata.quorum() else {
         return;
@@ -185,7 +185,7 @@ pub(super) fn name_leader<I: Io>(
 
 /// Whether what a replica of the metadata has ends where the log begins, or a snapshot ends that is here, too. Both have the
 /// same there.
-pub(super) fn is_bare<I: Io>(broker: &Arc<Broker<I>>, wanted: &Wanted) -> bool {
+pub(super) fn is_bare<I: Io>(broker: &Arc<Broker<I>>, wanted: &PartitionRequest) -> bool {
     let end = SnapshotId {
         end_offset: wanted.fetch_offset,
         epoch: wanted.last_fetched_epoch,
@@ -197,7 +197,7 @@ pub(super) fn is_bare<I: Io>(broker: &Arc<Broker<I>>, wanted: &Wanted) -> bool {
 pub(super) fn offer_snapshot<I: Io>(
     broker: &Arc<Broker<I>>,
     readers: &[Reader<I>],
-    answers: &mut [(PartitionData, Told)],
+    answers: &mut [(PartitionData, PartitionResponseSummary)],
 ) {
     let snapshot = broker.metadata.quorum().and_then(Quorum::snapshot);
     let Some(SnapshotId { end_offset, epoch }) = snapshot else {
@@ -205,7 +205,7 @@ pub(super) fn offer_snapshot<I: Io>(
     };
     for (reader, (data, _)) in readers.iter().zip(answers) {
         let partition = reader.partition.as_ref().ok();
-        let offsets = partition.and_then(PartitionHandle::opened);
+        let offsets = partition.and_then(PartitionHandle::offsets_if_open);
         if data.error_code == ErrorCode::OffsetOutOfRange as i16
             && let Some(offsets) = offsets
             && reader.needs_snapshot()

@@ -72,7 +72,7 @@ pub(super) fn held<I: Io>(
         let known = topic.and_then(|topic| topic.partition(name.partition));
         match known {
             None => ErrorCode::UnknownTopicOrPartition,
-            Some(_) if broker.storage.has_lost(name) => ErrorCode::KafkaStorageError,
+            Some(_) if broker.storage.is_replica_offline(name) => ErrorCode::KafkaStorageError,
             Some(_) => ErrorCode::NotLeaderOrFollower,
         }
     })
@@ -89,7 +89,7 @@ impl Unserved {
     pub(super) fn by<I: Io>(broker: &Broker<I>) -> Self {
         Self {
             node_id: broker.metadata.node_id(),
-            replicas: broker.storage.lost_replicas(),
+            replicas: broker.storage.offline_replicas(),
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use ottla_core::controller::{AnswerError, Request, Response};
+use ottla_core::controller::{RequestError, Request, Response};
 use ottla_io::Io;
 use ottla_wire::{
     ErrorCode, Str,
@@ -118,7 +118,7 @@ pub async fn create_partitions<I: Io>(
 
 /// The fields of an answer for a request that was refused as a whole. An answer of another kind is
 /// a fault of ours.
-pub(super) fn refusal(outcome: &Result<Response, AnswerError>) -> (i16, Option<Str>) {
+pub(super) fn refusal(outcome: &Result<Response, RequestError>) -> (i16, Option<Str>) {
     match outcome {
         Err(error) => (error.code as i16, Some(Str::from_static(error.message))),
         Ok(_) => (ErrorCode::UnknownServerError as i16, None),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ottla_core::controller::{AnswerError, Request, Response};
+use ottla_core::controller::{RequestError, Request, Response};
 use ottla_io::Io;
 use ottla_wire::{
     ErrorCode,
@@ -39,7 +39,7 @@ pub async fn handle<I: Io>(
     }
 }
 
-const ONLY_ONE: AnswerError = AnswerError {
+const ONLY_ONE: RequestError = RequestError {
     code: ErrorCode::InvalidRequest,
     message: "This broker is the only one, and it is running: it cannot be unregistered.",
 };

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use ottla_core::{
-    controller::{AnswerError, Request, Response},
+    controller::{RequestError, Request, Response},
     metadata::features::KRAFT_VERSION,
 };
 use ottla_io::Io;
@@ -85,7 +85,7 @@ async fn update<I: Io>(
     context: &RequestContext,
     request: &UpdateFeaturesRequest,
     validate_only: bool,
-) -> Result<UpdateFeaturesResponse, AnswerError> {
+) -> Result<UpdateFeaturesResponse, RequestError> {
     let voters = broker.metadata.quorum().map(Quorum::voters);
     let request = Request::UpdateFeatures {
         request: UpdateFeaturesRequest {

@@ -1,68 +1,68 @@
-//! Telling that this node's clock is wrong, by the times that controllers write into the metadata log. Apache Kafka's write
-//! something every `metadata.max.idle.interval.ms` (500 ms) at least; Ottla's when something changes, as it does when a node starts.
+//! Detects clock skew from the timestamps that controllers write to the metadata log. Apache Kafka
+//! controllers write at least every `metadata.max.idle.interval.ms` (500 ms). Ottla controllers
+//! write only on changes, which include a node's start.
 
 use std::time::Duration;
 
 use ottla_core::time::{Instant, Now};
 
-/// Clocks that are further apart are wrong.
-const APART_MAX_MS: i64 = 60_000;
+/// The largest clock difference that is tolerated.
+const SKEW_MAX_MS: i64 = 60_000;
 
-/// For how long everything has to be old when it comes before a clock is said to be ahead. A node that catches up gets
-/// old records too, but reaches the new ones long before.
+/// How long records must keep arriving with old timestamps before the local clock is reported as
+/// ahead. A node that catches up also gets old records, but reaches recent ones much sooner.
 const LATE_MIN: Duration = Duration::from_secs(60);
 
-/// How a clock is wrong, and by how much.
+/// The direction and size of the local clock's skew.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wrong {
-    /// Records come from a time that has yet to come here.
+pub(super) enum ClockSkew {
+    /// Record timestamps are in the local future.
     Behind { seconds: i64 },
-    /// Records are old when they come, and stay so.
+    /// Record timestamps are consistently old on arrival.
     Ahead { seconds: i64 },
 }
 
-/// Compares this node's clock with those of controllers.
+/// Compares the local clock with the controllers' clocks.
 #[derive(Debug, Default)]
-pub(super) struct ClockWatch {
-    is_told: bool,
-    /// Since when every record has been too old.
+pub(super) struct ClockSkewDetector {
+    is_reported: bool,
+    /// The start of the current run of old records.
     late_since: Option<Instant>,
 }
 
-impl ClockWatch {
-    /// A record that was written at `written` (milliseconds since 1970) has come. Says once that the clock is wrong, and again
-    /// after it was right.
-    pub(super) fn came(&mut self, written: i64, now: Now) -> Option<Wrong> {
+impl ClockSkewDetector {
+    /// Checks a record's timestamp (`written`, in Unix milliseconds). Returns a skew once, and
+    /// again only after the clock was correct in between.
+    pub(super) fn observe(&mut self, written: i64, now: Now) -> Option<ClockSkew> {
         let late = now.wall.0.saturating_sub(written);
-        if late.saturating_abs() <= APART_MAX_MS {
+        if late.saturating_abs() <= SKEW_MAX_MS {
             *self = Self::default();
             return None;
         }
         let seconds = late.saturating_abs() / 1000;
-        let wrong = if late < 0 {
+        let skew = if late < 0 {
             self.late_since = None;
-            Wrong::Behind { seconds }
+            ClockSkew::Behind { seconds }
         } else {
             let since = *self.late_since.get_or_insert(now.monotonic);
             if now.monotonic.since(since) < LATE_MIN {
                 return None;
             }
-            Wrong::Ahead { seconds }
+            ClockSkew::Ahead { seconds }
         };
-        (!std::mem::replace(&mut self.is_told, true)).then_some(wrong)
+        (!std::mem::replace(&mut self.is_reported, true)).then_some(skew)
     }
 }
 
-/// Logs what is wrong with the clock.
-pub(super) fn tell(wrong: Wrong) {
-    match wrong {
-        Wrong::Behind { seconds } => tracing::error!(
+pub(super) fn log_skew(skew: ClockSkew) {
+    match skew {
+        ClockSkew::Behind { seconds } => tracing::error!(
             seconds,
-            "this node's clock is behind that of a controller: retention and timestamps go by it"
+            "this node's clock is behind a controller's clock; retention and timestamps depend on it"
         ),
-        Wrong::Ahead { seconds } => tracing::error!(
+        ClockSkew::Ahead { seconds } => tracing::error!(
             seconds,
-            "this node's clock is ahead of that of the controllers: retention goes by it, and deletes records too early"
+            "this node's clock is ahead of the controllers' clocks; retention will delete records too early"
         ),
     }
 }
@@ -75,47 +75,48 @@ mod tests {
 
     const HOUR_MS: i64 = 3_600_000;
 
-    /// What is said where a record comes each second, written by a clock that is `ahead_ms` ahead of this node's.
-    fn said(watch: &mut ClockWatch, from: u64, seconds: u64, ahead_ms: i64) -> Vec<Wrong> {
+    /// Feeds one record per second from a clock that is `ahead_ms` ahead of the local one, and
+    /// returns the reports.
+    fn reports(watch: &mut ClockSkewDetector, from: u64, seconds: u64, ahead_ms: i64) -> Vec<ClockSkew> {
         let each = (from..from + seconds).filter_map(|second| {
             let wall = i64::try_from(second * 1000).unwrap();
             let now = Now {
                 monotonic: Instant(0).after(Duration::from_secs(second)),
                 wall: Timestamp(wall),
             };
-            watch.came(wall + ahead_ms, now)
+            watch.observe(wall + ahead_ms, now)
         });
         each.collect()
     }
 
     #[test]
-    fn clock_that_is_behind_is_told_of_at_once_and_once() {
-        let told = said(&mut ClockWatch::default(), 0, 600, HOUR_MS);
-        assert_eq!(told, [Wrong::Behind { seconds: 3600 }]);
+    fn slow_clock_is_reported_immediately_and_only_once() {
+        let reported = reports(&mut ClockSkewDetector::default(), 0, 600, HOUR_MS);
+        assert_eq!(reported, [ClockSkew::Behind { seconds: 3600 }]);
     }
 
     #[test]
-    fn clock_that_is_ahead_is_told_of_when_nothing_new_has_come_for_a_minute() {
-        let mut watch = ClockWatch::default();
-        assert_eq!(said(&mut watch, 0, 60, -HOUR_MS), []);
+    fn fast_clock_is_reported_after_a_minute_of_old_records() {
+        let mut watch = ClockSkewDetector::default();
+        assert_eq!(reports(&mut watch, 0, 60, -HOUR_MS), []);
         assert_eq!(
-            said(&mut watch, 60, 600, -HOUR_MS),
-            [Wrong::Ahead { seconds: 3600 }]
+            reports(&mut watch, 60, 600, -HOUR_MS),
+            [ClockSkew::Ahead { seconds: 3600 }]
         );
-        assert_eq!(said(&mut watch, 660, 1, 0), []);
+        assert_eq!(reports(&mut watch, 660, 1, 0), []);
         assert_eq!(
-            said(&mut watch, 661, 600, -HOUR_MS),
-            [Wrong::Ahead { seconds: 3600 }]
+            reports(&mut watch, 661, 600, -HOUR_MS),
+            [ClockSkew::Ahead { seconds: 3600 }]
         );
     }
 
     #[test]
-    fn node_that_catches_up_is_told_nothing_of_its_clock() {
-        let mut watch = ClockWatch::default();
-        // Days of records within half a minute, and then what is written now; and so again after an hour's pause.
+    fn catching_up_is_not_reported_as_clock_skew() {
+        let mut watch = ClockSkewDetector::default();
+        // Days of records within half a minute, then current ones; repeated after an hour's pause.
         for from in [0, 3600] {
-            assert_eq!(said(&mut watch, from, 30, -100 * HOUR_MS), []);
-            assert_eq!(said(&mut watch, from + 30, 600, -100), []);
+            assert_eq!(reports(&mut watch, from, 30, -100 * HOUR_MS), []);
+            assert_eq!(reports(&mut watch, from + 30, 600, -100), []);
         }
     }
 }

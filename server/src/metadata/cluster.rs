@@ -1,4 +1,4 @@
-//! What the metadata of a node knows of the others in its cluster.
+//! The metadata state of a node in a multi-node cluster: quorum, registration, fencing and lease.
 
 use std::sync::{
     Mutex, PoisonError, RwLockReadGuard,
@@ -8,7 +8,7 @@ use std::sync::{
 use bytes::Bytes;
 use ottla_core::{
     config::Value,
-    controller::{AnswerError, Request, Response, SelfRegistration},
+    controller::{RequestError, Request, Response, SelfRegistration},
     metadata::{BrokerRegistration, MetadataImage},
     quorum::{LogEnd, ReplicaKey},
     time::{Duration, Instant},
@@ -19,54 +19,55 @@ use tokio::sync::{Notify, watch};
 
 use super::{
     Metadata, Shared,
-    missed::Missed,
-    probe::{Probes, look_for_the_dead},
+    suspected_brokers::SuspectedBrokers,
+    probe::{Probes, probe_for_exits},
 };
 use crate::{context::RequestContext, quorum::Quorum};
 
-/// What only a node has that lives with others.
+/// State that a standalone node does not have.
 pub(super) struct Cluster<I: Io> {
     pub(super) quorum: Quorum<I>,
-    /// Tells this run of the broker from others, once it has begun to register.
+    /// The incarnation id of the current registration attempt; zero before the first.
     incarnation: Mutex<Uuid>,
-    /// Its partitions follow the metadata.
+    /// Whether metadata changes are applied to the local partitions.
     is_live: AtomicBool,
-    /// It has to register anew.
+    /// Notified when the broker must register again.
     rejoin: Notify,
-    /// The controller has let it in.
-    admitted: watch::Sender<bool>,
-    /// Until when the controller has no other broker lead what this one leads: see [`Metadata::is_leased`].
+    /// Whether the controller has unfenced this broker.
+    unfenced: watch::Sender<bool>,
+    /// When the lease expires, on the monotonic clock; see [`Metadata::is_leased`].
     lease: AtomicU64,
-    missed: Missed,
+    suspected: SuspectedBrokers,
     pub(super) probes: Probes,
-    unwritten: watch::Sender<Unwritten>,
-    /// The epoch of the last record that this node has replayed.
+    unpersisted: watch::Sender<Unwritten>,
+    /// The leader epoch of the last replayed record.
     replayed_epoch: AtomicI32,
 }
 
-/// What the leader's metadata log has behind this node's, which has no room or cannot be written.
+/// Records from the leader's metadata log that the local log cannot store, because its disk is full
+/// or unwritable.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Unwritten {
-    /// The offset that was asked for.
+    /// The fetch offset.
     pub(crate) from: i64,
-    /// Whole batches from there on.
+    /// Complete batches from that offset on.
     pub(crate) records: Bytes,
-    /// What lies before this offset is settled.
+    /// The leader's high watermark.
     pub(crate) high_watermark: i64,
 }
 
 impl<I: Io> Cluster<I> {
-    pub(super) fn new(quorum: Quorum<I>, unwritten: watch::Sender<Unwritten>) -> Self {
+    pub(super) fn new(quorum: Quorum<I>, unpersisted: watch::Sender<Unwritten>) -> Self {
         Self {
             quorum,
             incarnation: Mutex::new(Uuid::ZERO),
             is_live: AtomicBool::new(false),
             rejoin: Notify::new(),
-            admitted: watch::channel(false).0,
+            unfenced: watch::channel(false).0,
             lease: AtomicU64::new(0),
-            missed: Missed::default(),
+            suspected: SuspectedBrokers::default(),
             probes: Probes::default(),
-            unwritten,
+            unpersisted,
             replayed_epoch: AtomicI32::new(0),
         }
     }
@@ -88,7 +89,7 @@ impl<I: Io> Shared<I> {
         self.image.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the image holds what this run of the broker has registered.
+    /// Whether the image contains the registration of this broker incarnation.
     pub(super) fn is_registered(&self) -> bool {
         let image = self.image();
         let broker = image.broker(self.settings.node_id);
@@ -98,7 +99,7 @@ impl<I: Io> Shared<I> {
         })
     }
 
-    /// This node has replayed a record of this epoch.
+    /// Records the leader epoch of the last replayed record.
     pub(super) fn replayed(&self, epoch: i32) {
         if let Some(cluster) = &self.cluster {
             cluster.replayed_epoch.store(epoch, Ordering::Release);
@@ -111,7 +112,7 @@ impl<I: Io> Shared<I> {
         }
     }
 
-    /// Whether this node's partitions follow the metadata.
+    /// Whether metadata changes are applied to the local partitions.
     pub(super) fn is_live(&self) -> bool {
         let cluster = self.cluster.as_ref();
         cluster.is_none_or(|cluster| cluster.is_live.load(Ordering::Acquire))
@@ -119,25 +120,26 @@ impl<I: Io> Shared<I> {
 }
 
 impl<I: Io> Metadata<I> {
-    /// This node's part in the quorum; none where it is all of it.
+    /// The metadata quorum; `None` on a standalone node.
     #[must_use]
     pub fn quorum(&self) -> Option<&Quorum<I>> {
         self.shared.quorum()
     }
 
-    /// As [`Metadata::submit`], for a request that came over a connection. Who asks a controller means this one.
+    /// Like [`Metadata::submit`], for a request from the network. A request on a controller
+    /// listener is never forwarded.
     pub async fn submit_for(
         &self,
         context: &RequestContext,
         request: Request,
-    ) -> Result<Response, AnswerError> {
+    ) -> Result<Response, RequestError> {
         match context.connection.is_for_controllers {
             true => self.decide(request).await,
             false => self.submit(request).await,
         }
     }
 
-    /// This node's replica of the metadata log.
+    /// The key of the local metadata log replica.
     pub(crate) fn replica_key(&self) -> ReplicaKey {
         match self.quorum() {
             Some(quorum) => quorum.settings().me,
@@ -148,7 +150,7 @@ impl<I: Io> Metadata<I> {
         }
     }
 
-    /// The epoch of this broker's registration; -1 before the metadata has it.
+    /// This broker's epoch; -1 until the image contains its registration.
     #[must_use]
     pub fn broker_epoch(&self) -> i64 {
         let image = self.image();
@@ -157,27 +159,27 @@ impl<I: Io> Metadata<I> {
             .map_or(-1, |broker| broker.epoch)
     }
 
-    /// Where a controller is reached.
     pub(crate) fn controller_address(&self, id: i32) -> Option<(String, u16)> {
         self.quorum()?.address_of(id)
     }
 
-    /// The leader of the quorum has answered this node's fetch. So much of its log is settled, if it has said that.
-    pub(crate) fn controller_answered(&self, epoch: i32, settled: Option<i64>) {
+    /// Handles a fetch response from the quorum leader. `committed` is its high watermark, if it
+    /// sent one.
+    pub(crate) fn controller_answered(&self, epoch: i32, committed: Option<i64>) {
         if let Some(quorum) = self.quorum() {
-            quorum.leader_answered(epoch, settled);
+            quorum.leader_answered(epoch, committed);
         }
     }
 
-    /// The leader of the quorum has records that this node cannot write down: it goes by them all the same. It would answer
-    /// for topics that are deleted, and could not make room by deleting them.
-    pub(crate) fn told_unwritten(&self, unwritten: Unwritten) {
+    /// Applies records from the quorum leader that the local log cannot store. Otherwise this node
+    /// would keep serving deleted topics, and could not free space by deleting them.
+    pub(crate) fn told_unwritten(&self, unpersisted: Unwritten) {
         if let Some(cluster) = &self.shared.cluster {
-            cluster.unwritten.send_replace(unwritten);
+            cluster.unpersisted.send_replace(unpersisted);
         }
     }
 
-    /// Where the metadata that this node goes by ends: behind its log, if that cannot be written.
+    /// The end of the replayed metadata. It is past the local log end if that log is unwritable.
     pub(crate) fn replayed_end(&self) -> LogEnd {
         let cluster = self.shared.cluster.as_ref();
         let epoch = cluster.map(|cluster| cluster.replayed_epoch.load(Ordering::Acquire));
@@ -187,14 +189,14 @@ impl<I: Io> Metadata<I> {
         }
     }
 
-    /// The leader of the quorum does not answer.
+    /// Reports that the quorum leader of `epoch` is unreachable.
     pub(crate) fn controller_lost(&self, epoch: i32) {
         if let Some(quorum) = self.quorum() {
             quorum.leader_lost(epoch);
         }
     }
 
-    /// Completes when another controller leads, or the connection to the one that does has ended.
+    /// Completes when the active controller changes or the connection to it closes.
     pub(crate) async fn controller_moved(&self) {
         match self.quorum() {
             Some(quorum) => quorum.leader_moved().await,
@@ -202,26 +204,28 @@ impl<I: Io> Metadata<I> {
         }
     }
 
-    /// Some node has said who leads the quorum.
+    /// Handles another node's report of the quorum's epoch and leader.
     pub(crate) fn heard_of_controller(&self, epoch: i32, leader: Option<i32>) {
         if let Some(quorum) = self.quorum() {
             quorum.heard_of(epoch, leader);
         }
     }
 
-    /// Whether this node's partitions follow the metadata: before, it would answer for what is not open yet.
+    /// Whether metadata changes are applied to the local partitions. Until then, the broker would
+    /// serve partitions that are not open yet.
     pub(crate) fn is_live(&self) -> bool {
         self.shared.is_live()
     }
 
-    /// Has this broker register anew: it cannot use replicas that others have, and leads nothing before that.
+    /// Makes this broker register again, because it cannot use some replicated partitions. It leads
+    /// no partition until then.
     pub(crate) fn rejoin(&self) {
         if let Some(cluster) = &self.shared.cluster {
             cluster.rejoin.notify_one();
         }
     }
 
-    /// Completes when [`Metadata::rejoin`] was called.
+    /// Completes after a call to [`Metadata::rejoin`].
     pub(crate) async fn is_to_rejoin(&self) {
         match &self.shared.cluster {
             Some(cluster) => cluster.rejoin.notified().await,
@@ -229,12 +233,12 @@ impl<I: Io> Metadata<I> {
         }
     }
 
-    /// This node cannot go on, and is to end.
+    /// Reports a fatal error, which stops the node.
     pub(crate) fn fail(&self, why: String) {
         self.shared.failed.send_replace(Some(why.into()));
     }
 
-    /// What this run of the broker registers, or with a new `incarnation` the next.
+    /// Makes `incarnation` the current incarnation id, and returns the registration to send.
     pub(crate) fn registration(&self, incarnation: Uuid) -> SelfRegistration {
         if let Some(cluster) = &self.shared.cluster {
             *cluster
@@ -248,37 +252,36 @@ impl<I: Io> Metadata<I> {
         }
     }
 
-    /// Which of this broker's log directories get no new replicas, as soon as all controllers understand that.
+    /// This broker's cordoned log directories; `None` until the metadata version supports them.
     pub(crate) fn cordoned_log_dirs(&self) -> Option<Vec<Uuid>> {
-        let is_known = self.image().knows_cordoned_directories();
+        let is_known = self.image().supports_cordoned_directories();
         is_known.then(|| self.shared.registration.cordoned_log_dirs.clone())
     }
 
-    /// Says whether the controller lets this broker serve.
-    pub(crate) fn admit(&self, admitted: bool) {
+    pub(crate) fn admit(&self, unfenced: bool) {
         if let Some(cluster) = &self.shared.cluster {
             cluster
-                .admitted
-                .send_if_modified(|now| std::mem::replace(now, admitted) != admitted);
+                .unfenced
+                .send_if_modified(|now| std::mem::replace(now, unfenced) != unfenced);
         }
     }
 
-    /// Whether the controller lets this broker serve.
+    /// Whether the controller has unfenced this broker. Always true on a standalone node.
     #[must_use]
     pub fn is_admitted(&self) -> bool {
         let cluster = self.shared.cluster.as_ref();
-        cluster.is_none_or(|cluster| *cluster.admitted.borrow())
+        cluster.is_none_or(|cluster| *cluster.unfenced.borrow())
     }
 
-    /// Completes once the controller has let this broker serve: at once where it is alone.
-    pub async fn admitted(&self) {
+    /// Completes once the controller has unfenced this broker; immediately on a standalone node.
+    pub async fn wait_until_unfenced(&self) {
         if let Some(cluster) = &self.shared.cluster {
-            let mut admitted = cluster.admitted.subscribe();
-            let _ = admitted.wait_for(|admitted| *admitted).await;
+            let mut unfenced = cluster.unfenced.subscribe();
+            let _ = unfenced.wait_for(|unfenced| *unfenced).await;
         }
     }
 
-    /// How long the controller waits for a heartbeat before it has others lead.
+    /// How long the controller waits for a heartbeat before it fences a broker.
     pub(crate) fn session_timeout(&self) -> Duration {
         match self.broker_value("broker.session.timeout.ms") {
             Some(Value::Integer(ms)) => Duration::from_millis(ms.max(0).cast_unsigned()),
@@ -286,49 +289,52 @@ impl<I: Io> Metadata<I> {
         }
     }
 
-    /// The controller has answered a heartbeat that was sent at `sent`.
+    /// Renews the lease after a successful heartbeat that was sent at `sent`.
     pub(crate) fn heartbeat_answered(&self, sent: Instant) {
         let Some(cluster) = &self.shared.cluster else {
             return;
         };
         let session = self.session_timeout();
-        // A controller that another one has replaced answers until it has noticed.
-        let unnoticed = cluster.quorum.settings().timing.fetch * 3 / 2;
-        let lease = session.saturating_sub(unnoticed).max(session / 2);
+        // A deposed controller keeps responding until it notices that it has lost leadership.
+        let deposed_window = cluster.quorum.settings().timing.fetch * 3 / 2;
+        let lease = session.saturating_sub(deposed_window).max(session / 2);
         cluster.lease.store(sent.after(lease).0, Ordering::Release);
     }
 
-    /// The controller may have others lead at any time from now on: this broker asks for that, or is registered no more.
+    /// Ends the lease: this broker is asking to be fenced or has lost its registration, so
+    /// leadership may move at any time.
     pub(crate) fn end_lease(&self) {
         if let Some(cluster) = &self.shared.cluster {
             cluster.lease.store(0, Ordering::Release);
         }
     }
 
-    /// Whether the controller has nobody take this broker's place yet. A broker that cannot be reached does not hear that it has
-    /// been replaced; but unless it asks to go, that is only when its session has ended, and it knows when that may be.
+    /// Whether this broker's lease is valid. An isolated broker is not notified when it loses
+    /// leadership, but the controller waits for its session to expire, and the lease expires first.
+    /// Controlled shutdown ends the lease early.
     #[must_use]
     pub fn is_leased(&self, now: Instant) -> bool {
         let cluster = self.shared.cluster.as_ref();
         cluster.is_none_or(|cluster| now.0 < cluster.lease.load(Ordering::Acquire))
     }
 
-    /// A broker that this one follows has ended its connection, or does not answer.
+    /// Marks a partition leader as suspected: it closed the fetch connection or did not respond.
     pub(crate) fn leader_missed(&self, now: Instant, broker_id: i32) {
         let epoch = self.image().broker(broker_id).map(|broker| broker.epoch);
         if let (Some(cluster), Some(epoch)) = (&self.shared.cluster, epoch) {
-            cluster.missed.note(now, broker_id, epoch);
+            cluster.suspected.insert(now, broker_id, epoch);
         }
     }
 
-    /// Whether a broker did not answer this one a moment ago, and is about to lose what it leads if it is gone.
+    /// Whether a broker recently failed to respond. If it is dead, its leaderships are about to
+    /// move.
     pub(crate) fn is_missed(&self, now: Instant, broker: &BrokerRegistration) -> bool {
         let cluster = self.shared.cluster.as_ref();
-        cluster.is_some_and(|cluster| cluster.missed.has(now, broker.id, broker.epoch))
+        cluster.is_some_and(|cluster| cluster.suspected.contains(now, broker.id, broker.epoch))
     }
 
-    /// Has the controller, if that is this node, look whether a broker is gone whose connection ended.
+    /// On the active controller, probes a broker whose connection has closed.
     pub(crate) fn broker_lost(&self, io: &I, broker_id: i32) {
-        look_for_the_dead(io, &self.shared, Some(broker_id));
+        probe_for_exits(io, &self.shared, Some(broker_id));
     }
 }

@@ -31,10 +31,10 @@ pub(crate) fn warn_of_configs(node_id: i32, image: &MetadataImage, delta: &Metad
             }
             ResourceType::Broker if name.is_empty() || name.parse() == Ok(node_id) => {
                 let ignored = entries.iter().filter(|(key, value)| !acts_on(key, value));
-                let keys: Vec<_> = ignored.map(|(key, _)| key).collect();
+                let keys: Vec<_> = ignored.map(|(key, _)| key.as_str()).collect();
                 if !keys.is_empty() {
                     warn!(
-                        ?keys,
+                        keys = %keys.join(","),
                         "dynamic broker configuration has no effect in this version"
                     );
                 }
@@ -46,7 +46,7 @@ pub(crate) fn warn_of_configs(node_id: i32, image: &MetadataImage, delta: &Metad
         let count = topics.len();
         topics.truncate(TOPICS_NAMED_MAX);
         warn!(
-            ?topics,
+            topics = %topics.join(","),
             count, "topic configuration {key} has no effect in this version: {why}"
         );
     }

@@ -1,4 +1,4 @@
-//! The task that performs what the controller decides.
+//! The metadata task: steps the controller and executes its outputs.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -10,7 +10,7 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use ottla_core::{
-    controller::{AnswerError, Controller, Input, Output, Refusal, Request, Response, Seed},
+    controller::{RequestError, Controller, Input, Output, AppendRejection, Request, Response, Seed},
     limits::METADATA_BATCH_BYTES_MAX,
     marks,
     metadata::ReplayError,
@@ -22,7 +22,7 @@ use ottla_wire::{metadata::MetadataRecord, raft::VotersRecord};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
-    Asked, Shared,
+    ControllerEvent, Shared,
     effects::Effects,
     load::LoadError,
     member::Member,
@@ -37,21 +37,19 @@ use crate::{
     storage::{Acks, AppendError, AppendOptions, Appended, Origin, ReadError, Storage},
 };
 
-/// How many snapshots are kept: the newest, and the one before it in case the newest is damaged.
+/// The latest snapshot is kept, and the previous one in case the latest is corrupt.
 const SNAPSHOTS_KEPT: usize = 2;
 
-/// Why the driver ends.
+/// A fatal error of the metadata task.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DriveError {
-    /// The log holds, or the controller made, what cannot be.
+    /// A record from the log or from the controller is inconsistent with the image.
     #[error(transparent)]
     Replay(#[from] ReplayError),
-    /// A record that the log gave cannot be replayed.
+    /// A record read from the log cannot be replayed.
     #[error("the metadata log: the record at offset {offset}: {error}")]
     Record {
-        /// Its offset.
         offset: i64,
-        /// What is wrong.
         error: ReplayError,
     },
     /// Records cannot be encoded.
@@ -60,66 +58,64 @@ pub(super) enum DriveError {
     /// The log cannot be written.
     #[error("the metadata log cannot be written: {0}")]
     Append(#[from] AppendError),
-    /// What is settled in the log cannot be read.
+    /// Committed records cannot be read.
     #[error("the metadata log cannot be read: {0}")]
     Read(#[from] ReadError),
-    /// The snapshot that this node got instead of the log cannot be loaded.
-    #[error("the metadata cannot be loaded anew: {0}")]
+    /// A snapshot fetched from the leader cannot be loaded.
+    #[error("cannot reload the metadata from a snapshot: {0}")]
     Load(#[from] LoadError),
-    /// What is settled in the log makes no sense.
+    /// Committed records cannot be decoded.
     #[error("the metadata log: {0}")]
     Decode(#[from] DecodeBatchError),
-    /// The log gave another offset than the controller reckoned with.
-    #[error("the metadata log gave offset {got}, expected {expected}")]
+    /// The log assigned a different base offset than the controller expected.
+    #[error("the metadata log assigned offset {got}, expected {expected}")]
     Offset {
-        /// What the controller reckoned with.
         expected: i64,
-        /// What the log gave.
         got: i64,
     },
 }
 
-/// What became of an append.
-struct Done {
+/// The result of an append, with its expected base offset and its size.
+struct AppendOutcome {
     result: Result<Appended, AppendError>,
     expected: i64,
     bytes: u64,
 }
 
-/// A batch that is made and not yet given to the log.
+/// An encoded batch that is waiting to be appended.
 pub(super) struct Batch {
     pub(super) base_offset: i64,
     pub(super) bytes: Bytes,
-    /// The voters that it names, and the offset of the record that does.
+    /// The batch's VotersRecord and its offset, if it has one.
     pub(super) voters: Option<(i64, VotersRecord)>,
 }
 
-/// A snapshot on its way to the disk.
-type Writing = Task<Result<SnapshotId, SnapshotError>>;
+/// A snapshot write in progress.
+type SnapshotTask = Task<Result<SnapshotId, SnapshotError>>;
 
-type Waiting = oneshot::Sender<Result<Response, AnswerError>>;
+type Responder = oneshot::Sender<Result<Response, RequestError>>;
 
 pub(super) struct Driver<I: Io> {
     pub(super) io: I,
     pub(super) shared: Arc<Shared<I>>,
     pub(super) controller: Controller,
     pub(super) publisher: Publisher<I>,
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
     pub(super) last_timestamp: i64,
-    /// Under which this node leads.
+    /// The epoch in which this node is or was leader.
     pub(super) epoch: i32,
-    /// The one append under way. The batches that are made meanwhile wait, and go together: none may
-    /// be in the log that rests on one which the log refused.
-    appending: Option<BoxFuture<'static, Done>>,
+    /// The only append in flight. Later batches wait and are appended together, so that the log
+    /// never holds a batch that depends on a rejected one.
+    appending: Option<BoxFuture<'static, AppendOutcome>>,
     pub(super) batches: VecDeque<Batch>,
-    /// The log refused the last append: said once, not for every request.
-    is_refusing: bool,
-    waiting: BTreeMap<Ticket, Waiting>,
+    /// The log rejected the last append. The error is logged once, not for every request.
+    is_rejecting: bool,
+    waiting: BTreeMap<Ticket, Responder>,
     pub(super) voter_changes: VoterChanges,
     next_ticket: u64,
-    pub(super) snapshot: Option<Writing>,
+    pub(super) snapshot: Option<SnapshotTask>,
     pub(super) effects: Effects,
-    /// Whether changes go to this node's partitions; not while the node starts.
+    /// Whether changes are applied to the local partitions; false during startup.
     pub(super) is_live: bool,
 }
 
@@ -129,7 +125,7 @@ impl<I: Io> Driver<I> {
         shared: Arc<Shared<I>>,
         controller: Controller,
         publisher: Publisher<I>,
-        folder: PathBuf,
+        dir: PathBuf,
         (last_timestamp, epoch): (i64, i32),
     ) -> Self {
         Self {
@@ -137,12 +133,12 @@ impl<I: Io> Driver<I> {
             shared,
             controller,
             publisher,
-            folder,
+            dir,
             last_timestamp,
             epoch,
             appending: None,
             batches: VecDeque::new(),
-            is_refusing: false,
+            is_rejecting: false,
             waiting: BTreeMap::new(),
             voter_changes: VoterChanges::default(),
             next_ticket: 0,
@@ -152,9 +148,9 @@ impl<I: Io> Driver<I> {
         }
     }
 
-    /// Performs an input and everything that follows from it, to the end. Only for the start, when
-    /// nobody else asks: a node that cannot write its own first records cannot go on.
-    pub(super) async fn settle(&mut self, input: Input) -> Result<(), DriveError> {
+    /// Steps the controller and waits for all resulting appends and effects. Only for startup, when
+    /// there are no other requests. A failed append is fatal here.
+    pub(super) async fn step_and_drain(&mut self, input: Input) -> Result<(), DriveError> {
         self.step(input)?;
         while let Some(appending) = &mut self.appending {
             let done = appending.await;
@@ -166,22 +162,22 @@ impl<I: Io> Driver<I> {
         self.finish_effects().await
     }
 
-    /// As [`Driver::settle`], for a request; gives its answer.
-    pub(super) async fn ask(
+    /// Like [`Driver::step_and_drain`], for a request. Returns its response.
+    pub(super) async fn call(
         &mut self,
         request: Request,
-    ) -> Result<Result<Response, AnswerError>, DriveError> {
+    ) -> Result<Result<Response, RequestError>, DriveError> {
         let (sender, mut answer) = oneshot::channel();
         let input = self.request(request, sender);
-        self.settle(input).await?;
+        self.step_and_drain(input).await?;
         Ok(answer
             .try_recv()
-            .unwrap_or_else(|_| Err(AnswerError::not_controller())))
+            .unwrap_or_else(|_| Err(RequestError::not_controller())))
     }
 
-    /// Serves requests until there is nobody left who could ask, or the log fails; in turn with others where the quorum
-    /// has more members.
-    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Asked>, member: Option<Member>) {
+    /// Serves requests until all senders are dropped or the log fails. With `member`, the node
+    /// alternates between following and leading the quorum.
+    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<ControllerEvent>, member: Option<Member>) {
         let mut guard = EndGuard {
             shared: Arc::clone(&self.shared),
             is_ended: false,
@@ -190,15 +186,15 @@ impl<I: Io> Driver<I> {
         guard.is_ended = true;
     }
 
-    async fn run_to_end(&mut self, requests: &mut mpsc::Receiver<Asked>, member: Option<Member>) {
+    async fn run_to_end(&mut self, requests: &mut mpsc::Receiver<ControllerEvent>, member: Option<Member>) {
         let ended = match member {
             None => self.serve(requests, None).await,
-            Some(mut member) => self.take_part(&mut member, requests).await,
+            Some(mut member) => self.run_member(&mut member, requests).await,
         };
-        // What is committed counts, whatever ended.
+        // Committed changes must be applied, whatever ended the loop.
         let ended = ended.and(self.finish_effects().await);
         if let Err(error) = ended {
-            tracing::error!(%error, "the metadata cannot be changed any more");
+            tracing::error!(%error, "the metadata task failed; this node must stop");
             let mut out = Vec::new();
             let _ = self
                 .controller
@@ -211,18 +207,19 @@ impl<I: Io> Driver<I> {
             self.shared
                 .failed
                 .send_replace(Some(error.to_string().into()));
-            self.voter_changes.give_up();
+            self.voter_changes.abort();
             requests.close();
-            while let Some(asked) = requests.recv().await {
-                asked.refuse();
+            while let Some(event) = requests.recv().await {
+                event.reject();
             }
         }
     }
 
-    /// Decides what is asked, until there is nobody who could ask or, under an epoch of a quorum, it is over.
+    /// Serves requests as the active controller, until all senders are dropped or this node loses
+    /// leadership of the epoch in `led`.
     pub(super) async fn serve(
         &mut self,
-        requests: &mut mpsc::Receiver<Asked>,
+        requests: &mut mpsc::Receiver<ControllerEvent>,
         mut led: Option<(&mut watch::Receiver<Leader>, i32)>,
     ) -> Result<(), DriveError> {
         let node_id = self.shared.settings.node_id;
@@ -235,38 +232,38 @@ impl<I: Io> Driver<I> {
                     None => std::future::pending().await,
                 }
             };
-            let over = async {
+            let deposed = async {
                 match &mut led {
                     Some((leader, epoch)) => {
-                        let over = |now: &Leader| (now.epoch, now.id) != (*epoch, Some(node_id));
-                        let _ = leader.wait_for(over).await;
+                        let deposed = |now: &Leader| (now.epoch, now.id) != (*epoch, Some(node_id));
+                        let _ = leader.wait_for(deposed).await;
                     }
                     None => std::future::pending().await,
                 }
             };
-            let snapshot = written(&mut self.snapshot);
+            let snapshot = snapshot_finished(&mut self.snapshot);
             tokio::select! {
                 biased;
-                () = over => return Ok(()),
+                () = deposed => return Ok(()),
                 done = appending => self.appended(done)?,
-                unopened = self.effects.followed() => self.followed(unopened)?,
-                asked = requests.recv() => {
-                    let input = match asked {
+                unopened = self.effects.partitions_updated() => self.on_partitions_updated(unopened)?,
+                event = requests.recv() => {
+                    let input = match event {
                         None => return Ok(()),
-                        Some(Asked::Voters(change, answered, sender)) => {
-                            self.voter_changes.ask(change, answered, sender);
+                        Some(ControllerEvent::Voters(change, ack, sender)) => {
+                            self.voter_changes.enqueue(change, ack, sender);
                             self.start_voter_change()?;
                             self.start_append();
                             continue;
                         }
-                        Some(Asked::Request(request, sender)) => {
-                            if !has_room_for(&request, &self.publisher.storage).await {
-                                self.refuse_for_room(sender);
+                        Some(ControllerEvent::Request(request, sender)) => {
+                            if !has_space_for(&request, &self.publisher.storage).await {
+                                self.reject_disk_full(sender);
                                 continue;
                             }
                             self.request(request, sender)
                         }
-                        Some(Asked::BrokerLost(broker_id, is_gone)) => {
+                        Some(ControllerEvent::BrokerLost(broker_id, is_gone)) => {
                             Input::BrokerLost { broker_id, is_gone }
                         }
                     };
@@ -279,7 +276,7 @@ impl<I: Io> Driver<I> {
         }
     }
 
-    /// Completes at `at`; never for none.
+    /// Completes at `at`; never if it is `None`.
     pub(super) fn sleep_until(
         &self,
         at: Option<Instant>,
@@ -293,16 +290,16 @@ impl<I: Io> Driver<I> {
         }
     }
 
-    /// Another controller may have more room.
-    fn refuse_for_room(&self, sender: Waiting) {
-        // A requester that is gone needs no answer.
-        let _ = sender.send(Err(AnswerError::refused(Refusal::Full)));
+    /// Rejects a request and yields leadership: another controller may have more disk space.
+    fn reject_disk_full(&self, sender: Responder) {
+        // The requester may be gone.
+        let _ = sender.send(Err(RequestError::append_rejected(AppendRejection::Full)));
         if let Some(quorum) = self.shared.quorum() {
             quorum.yield_lead();
         }
     }
 
-    fn request(&mut self, request: Request, sender: Waiting) -> Input {
+    fn request(&mut self, request: Request, sender: Responder) -> Input {
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;
         self.waiting.insert(ticket, sender);
@@ -314,18 +311,18 @@ impl<I: Io> Driver<I> {
         }
     }
 
-    fn appended(&mut self, done: Done) -> Result<(), DriveError> {
+    fn appended(&mut self, done: AppendOutcome) -> Result<(), DriveError> {
         self.appending = None;
-        let Done {
+        let AppendOutcome {
             result,
             expected,
             bytes,
         } = done;
         let appended = match result {
             Ok(appended) => appended,
-            Err(error) => return self.refused(error),
+            Err(error) => return self.on_append_rejected(error),
         };
-        self.is_refusing = false;
+        self.is_rejecting = false;
         if appended.base_offset != expected {
             return Err(DriveError::Offset {
                 expected,
@@ -336,25 +333,26 @@ impl<I: Io> Driver<I> {
         self.step(Input::Committed { last_offset, bytes })
     }
 
-    /// The log took nothing of an append. What waits behind it rests on it, so it goes as well.
-    fn refused(&mut self, error: AppendError) -> Result<(), DriveError> {
+    /// Handles a rejected append. Queued batches depend on it, so they are dropped too.
+    fn on_append_rejected(&mut self, error: AppendError) -> Result<(), DriveError> {
         let why = match error {
-            AppendError::Full => Refusal::Full,
-            AppendError::Batch(_) | AppendError::Log(_) => Refusal::Invalid,
+            AppendError::Full => AppendRejection::Full,
+            AppendError::Batch(_) | AppendError::Log(_) => AppendRejection::Invalid,
             error => return Err(error.into()),
         };
-        if !std::mem::replace(&mut self.is_refusing, true) {
-            tracing::error!(%error, "changes of the metadata are refused");
+        if !std::mem::replace(&mut self.is_rejecting, true) {
+            tracing::error!(%error, "the metadata log rejected an append; metadata changes are failing");
         }
-        self.forget_batches();
+        self.drop_batches();
         self.step(Input::AppendRefused { why })?;
-        if let (Refusal::Full, Some(quorum)) = (why, self.shared.quorum()) {
+        if let (AppendRejection::Full, Some(quorum)) = (why, self.shared.quorum()) {
             quorum.yield_lead();
         }
         Ok(())
     }
 
-    /// Has the controller take a step, and performs what comes of it. Nothing is waited for: others ask meanwhile.
+    /// Steps the controller and executes its outputs. It never blocks, so other requests are served
+    /// meanwhile.
     pub(super) fn step(&mut self, input: Input) -> Result<(), DriveError> {
         let mut out = Vec::new();
         self.controller.step(self.io.now(), input, &mut out)?;
@@ -365,14 +363,14 @@ impl<I: Io> Driver<I> {
                     base_offset,
                     records,
                 } => self.append(base_offset, &records)?,
-                // It rests on nothing that may still be under way.
+                // This response depends on no earlier output of the step.
                 Output::Reply { ticket, answer } if effects.is_empty() => {
                     self.reply(ticket, answer);
                 }
                 output => effects.push(output),
             }
         }
-        self.take_effect(effects)?;
+        self.enqueue_effects(effects)?;
         self.start_voter_change()?;
         self.start_append();
         Ok(())
@@ -396,7 +394,7 @@ impl<I: Io> Driver<I> {
         Ok(())
     }
 
-    /// Gives the log the batches that wait, as many as one append may hold, if nothing is under way.
+    /// Appends as many queued batches as fit in one append, unless one is in flight.
     pub(super) fn start_append(&mut self) {
         if self.appending.is_some() {
             return;
@@ -405,22 +403,22 @@ impl<I: Io> Driver<I> {
             return;
         };
         let expected = first.base_offset;
-        let mut named: Vec<_> = first.voters.into_iter().collect();
+        let mut voter_records: Vec<_> = first.voters.into_iter().collect();
         let mut all = BytesMut::from(first.bytes);
         while let Some(next) = self
             .batches
             .pop_front_if(|next| all.len() + next.bytes.len() <= METADATA_BATCH_BYTES_MAX)
         {
             all.extend_from_slice(&next.bytes);
-            named.extend(next.voters);
+            voter_records.extend(next.voters);
         }
         let bytes = all.len() as u64;
-        let appending = self.write_under(self.epoch, all.freeze());
-        if let Some(quorum) = self.shared.quorum().filter(|_| !named.is_empty()) {
-            quorum.log_goes_on(expected, named);
+        let appending = self.append_as_leader(self.epoch, all.freeze());
+        if let Some(quorum) = self.shared.quorum().filter(|_| !voter_records.is_empty()) {
+            quorum.log_goes_on(expected, voter_records);
         }
         self.appending = Some(Box::pin(async move {
-            Done {
+            AppendOutcome {
                 result: appending.await,
                 expected,
                 bytes,
@@ -428,8 +426,8 @@ impl<I: Io> Driver<I> {
         }));
     }
 
-    /// Writes to the log what belongs to an epoch that this node leads. Another one may have begun meanwhile.
-    pub(super) fn write_under(
+    /// Appends batches as leader of `epoch`. The append fails if another epoch has started.
+    pub(super) fn append_as_leader(
         &self,
         epoch: i32,
         batches: Bytes,
@@ -442,36 +440,36 @@ impl<I: Io> Driver<I> {
         self.shared.log.append_with(batches, options)
     }
 
-    /// What was appended is no concern of this node any more.
-    pub(super) fn forget_appends(&mut self) {
+    /// Abandons the append in flight and all queued batches.
+    pub(super) fn abandon_appends(&mut self) {
         self.appending = None;
-        self.forget_batches();
+        self.drop_batches();
     }
 
-    fn forget_batches(&mut self) {
+    fn drop_batches(&mut self) {
         self.batches.clear();
-        if let Some(offset) = self.voter_changes.give_up()
+        if let Some(offset) = self.voter_changes.abort()
             && let Some(quorum) = self.shared.quorum()
         {
-            // They count if the record is in the log after all.
+            // The new voter set stays in effect if its record did reach the log.
             quorum.log_is_cut(offset);
         }
     }
 
-    pub(super) fn reply(&mut self, ticket: Ticket, answer: Result<Response, AnswerError>) {
+    pub(super) fn reply(&mut self, ticket: Ticket, answer: Result<Response, RequestError>) {
         if let Some(sender) = self.waiting.remove(&ticket) {
-            // A requester that is gone needs no answer.
+            // The requester may be gone.
             let _ = sender.send(answer);
         }
     }
 
     pub(super) fn start_snapshot(&mut self, end_offset: i64) {
-        // Of a transaction that is open the image has nothing yet, and a snapshot would end it.
+        // The image has nothing of an open metadata transaction, so a snapshot would lose it.
         let is_open = self.publisher.transactions.open_since().is_some();
         let Some(epoch) = self.shared.log.epoch_of(end_offset - 1) else {
             return;
         };
-        // A start would find a gap between the log, which could not be written, and the snapshot.
+        // If the log is unwritable, a restart would find a gap between the log and the snapshot.
         let is_ahead = end_offset > self.shared.log.log_end();
         if self.snapshot.is_some() || is_open || is_ahead {
             return;
@@ -490,7 +488,7 @@ impl<I: Io> Driver<I> {
                 metadata_version: image.metadata_version(),
             }
         };
-        let (io, path) = (self.io.clone(), self.folder.join(id.file_name()));
+        let (io, path) = (self.io.clone(), self.dir.join(id.file_name()));
         self.snapshot = Some(self.io.spawn("metadata-snapshot", async move {
             let now = io.now().wall.0;
             write_snapshot(io.disk(), &path, &contents, id.epoch, now).await?;
@@ -498,7 +496,8 @@ impl<I: Io> Driver<I> {
         }));
     }
 
-    /// A snapshot that cannot be written costs only a longer start: it is tried again later.
+    /// Handles the end of a snapshot write. A failure only slows the next startup, and is retried
+    /// later.
     pub(super) async fn snapshot_done(
         &mut self,
         outcome: Option<Result<SnapshotId, SnapshotError>>,
@@ -516,35 +515,37 @@ impl<I: Io> Driver<I> {
                 self.clean().await;
             }
             Some(Err(error)) => tracing::error!(%error, "a metadata snapshot cannot be written"),
-            None => tracing::error!("the writing of a metadata snapshot was cut short"),
+            None => tracing::error!("the metadata snapshot task was aborted"),
         }
         Ok(())
     }
 
-    /// Removes old snapshots, and the log that no kept snapshot needs.
+    /// Deletes old snapshots, and the log prefix that no retained snapshot needs.
     fn clean(&self) -> impl Future<Output = ()> + Send + use<I> {
         clean(
             self.io.clone(),
-            self.folder.clone(),
+            self.dir.clone(),
             Arc::clone(&self.shared),
         )
     }
 }
 
-/// What was in reserve is for deletions and configurations, which make room, and not for what adds to what is there.
-async fn has_room_for<I: Io>(request: &Request, storage: &Storage<I>) -> bool {
+/// Whether there is disk space for a request. The reserve is for deletions and configuration
+/// changes, which can free space, and not for requests that add data.
+async fn has_space_for<I: Io>(request: &Request, storage: &Storage<I>) -> bool {
     let adds = match request {
         Request::CreateTopics(request) => !request.validate_only,
         Request::CreatePartitions(request) => !request.validate_only,
         Request::AllocateProducerIds { .. } => true,
         _ => false,
     };
-    !adds || storage.has_room_for_more().await
+    !adds || storage.can_metadata_grow().await
 }
 
-/// Completes when the snapshot is written; never for none. Without an outcome its writing was cut short.
-pub(super) async fn written(
-    snapshot: &mut Option<Writing>,
+/// Completes when the snapshot write ends; never if there is none. `None` means that its task was
+/// aborted.
+pub(super) async fn snapshot_finished(
+    snapshot: &mut Option<SnapshotTask>,
 ) -> Option<Result<SnapshotId, SnapshotError>> {
     match snapshot {
         Some(task) => task.await.ok(),
@@ -552,8 +553,8 @@ pub(super) async fn written(
     }
 }
 
-/// Says that the metadata failed if its task ends without having said why: a fault of ours, after
-/// which no change would ever be answered.
+/// Reports a fatal error if the metadata task ends unexpectedly. After such a bug no request would
+/// ever get a response.
 struct EndGuard<I: Io> {
     shared: Arc<Shared<I>>,
     is_ended: bool,
@@ -562,14 +563,14 @@ struct EndGuard<I: Io> {
 impl<I: Io> Drop for EndGuard<I> {
     fn drop(&mut self) {
         if !self.is_ended {
-            let why = "the metadata's task ended unexpectedly";
+            let why = "the metadata task ended unexpectedly";
             self.shared.failed.send_replace(Some(why.into()));
         }
     }
 }
 
-async fn clean<I: Io>(io: I, folder: PathBuf, shared: Arc<Shared<I>>) {
-    let snapshots = match list_snapshots(io.disk(), &folder).await {
+async fn clean<I: Io>(io: I, dir: PathBuf, shared: Arc<Shared<I>>) {
+    let snapshots = match list_snapshots(io.disk(), &dir).await {
         Ok(snapshots) => snapshots,
         Err(error) => {
             tracing::warn!(%error, "the metadata snapshots cannot be listed");
@@ -583,11 +584,11 @@ async fn clean<I: Io>(io: I, folder: PathBuf, shared: Arc<Shared<I>>) {
     if oldest > shared.log.log_start()
         && let Err(error) = shared.log.delete_records(oldest).await
     {
-        tracing::warn!(%error, "the start of the metadata log cannot be moved");
+        tracing::warn!(%error, "cannot advance the metadata log start offset");
         return;
     }
     for id in &snapshots[..kept_from] {
-        let path = folder.join(id.file_name());
+        let path = dir.join(id.file_name());
         if let Err(error) = io.disk().remove_file(&path).await {
             tracing::warn!(path = %path.display(), %error, "an old snapshot cannot be removed");
         }

@@ -1,6 +1,7 @@
-//! What is committed takes effect on this node in its order: the image, this node's partitions, whoever follows the
-//! metadata, and then those who asked for it are answered. To make ten thousand partitions takes seconds, in which the
-//! controller goes on deciding, and answers heartbeats: only what rests on their being there waits.
+//! Applies committed changes on this node, in order: first the image, then the local partitions,
+//! then the metadata listeners, and last the responses. Creating ten thousand partitions takes
+//! seconds. Meanwhile the controller keeps handling requests and heartbeats; only outputs that
+//! depend on those partitions wait.
 
 use std::{
     collections::VecDeque,
@@ -14,35 +15,35 @@ use ottla_io::Io;
 use super::{
     Published,
     driver::{DriveError, Driver},
-    publish::{Following, Unopened},
+    publish::{PartitionUpdate, Unopened},
 };
 
-/// What is committed and not yet in effect.
+/// Committed changes that are not fully applied yet.
 #[derive(Default)]
 pub(super) struct Effects {
-    /// The change that this node's partitions are following.
-    under_way: Option<(Change, Following)>,
-    /// What comes after it.
+    /// The change that is being applied to the local partitions.
+    in_flight: Option<(Change, PartitionUpdate)>,
+    /// Outputs queued after that change.
     waiting: VecDeque<Output>,
 }
 
-/// A change that this node's partitions follow.
+/// A metadata change to apply to the local partitions.
 struct Change {
     delta: MetadataDelta,
-    why: Why,
+    trigger: Trigger,
 }
 
-enum Why {
-    /// The node has started, and this is all that there is.
+enum Trigger {
+    /// Startup: the delta covers the whole image.
     Start,
-    /// It was published, up to this offset.
+    /// New records were published, up to this offset.
     New(i64),
-    /// It could not be followed before, and waited so long.
-    Again(Duration),
+    /// A retry of partitions that failed to open, after this back-off.
+    Retry(Duration),
 }
 
 impl Effects {
-    /// The offset up to which everything is in effect or waits here.
+    /// The last offset of the last queued publication.
     fn last_offset(&self) -> Option<i64> {
         self.waiting.iter().rev().find_map(|output| match output {
             Output::Publish { last_offset, .. } => Some(*last_offset),
@@ -50,23 +51,23 @@ impl Effects {
         })
     }
 
-    /// Completes when the partitions have followed the change under way; never if there is none.
-    pub(super) async fn followed(&mut self) -> Vec<Unopened> {
-        match &mut self.under_way {
-            Some((_, following)) => following.await,
+    /// Completes when the change in flight is applied to the partitions; never if there is none.
+    pub(super) async fn partitions_updated(&mut self) -> Vec<Unopened> {
+        match &mut self.in_flight {
+            Some((_, update)) => update.await,
             None => std::future::pending().await,
         }
     }
 }
 
 impl<I: Io> Driver<I> {
-    /// Performs these after all that waits, as far as that goes now.
-    pub(super) fn take_effect(
+    /// Queues `outputs`, and executes queued outputs until one has to wait for the partitions.
+    pub(super) fn enqueue_effects(
         &mut self,
         outputs: impl IntoIterator<Item = Output>,
     ) -> Result<(), DriveError> {
         self.effects.waiting.extend(outputs);
-        while self.effects.under_way.is_none()
+        while self.effects.in_flight.is_none()
             && let Some(output) = self.effects.waiting.pop_front()
         {
             match output {
@@ -81,7 +82,7 @@ impl<I: Io> Driver<I> {
                     let delta = self
                         .publisher
                         .replay(&self.shared.image, &records, last_offset)?;
-                    self.act_on(last_offset, delta);
+                    self.apply_change(last_offset, delta);
                 }
                 Output::Reply { ticket, answer } => self.reply(ticket, answer),
                 Output::Snapshot { end_offset } => self.start_snapshot(end_offset),
@@ -90,103 +91,105 @@ impl<I: Io> Driver<I> {
         Ok(())
     }
 
-    /// Has this node's partitions, and whoever follows the metadata, act on what has changed in the image.
-    pub(super) fn act_on(&mut self, last_offset: i64, delta: MetadataDelta) {
+    /// Applies a change of the image to the local partitions and the metadata listeners.
+    pub(super) fn apply_change(&mut self, last_offset: i64, delta: MetadataDelta) {
         self.shared.applied.store(last_offset, Ordering::Release);
-        self.voters_settled(last_offset);
+        self.on_voters_committed(last_offset);
         if self.is_live && !delta.is_empty() {
-            let why = Why::New(last_offset);
-            self.follow_change(Change { delta, why });
+            let trigger = Trigger::New(last_offset);
+            self.start_change(Change { delta, trigger });
         } else if !self.is_live && self.shared.is_registered() {
-            // What was before the metadata knew of this run of the node says who led then.
+            // Metadata from before this incarnation registered names stale leaders, so it was not
+            // applied.
             self.go_live();
         }
     }
 
-    /// Has this node's partitions follow every change from now on. The first one is all that there is.
+    /// Starts applying changes to the local partitions, beginning with the whole image.
     pub(super) fn go_live(&mut self) {
         self.is_live = true;
         let mut delta = MetadataDelta::default();
         delta.mark_all(&self.shared.image());
-        let why = Why::Start;
-        self.follow_change(Change { delta, why });
+        let trigger = Trigger::Start;
+        self.start_change(Change { delta, trigger });
     }
 
-    fn follow_change(&mut self, change: Change) {
+    fn start_change(&mut self, change: Change) {
         let (io, image) = (&self.io, &self.shared.image);
-        let following = match change.why {
-            Why::Start => self.publisher.follow_all(io, image),
-            Why::New(_) | Why::Again(_) => self.publisher.follow(io, image, &change.delta),
+        let update = match change.trigger {
+            Trigger::Start => self.publisher.apply_image(io, image),
+            Trigger::New(_) | Trigger::Retry(_) => self.publisher.apply_delta(io, image, &change.delta),
         };
-        match following {
-            Some(following) => self.effects.under_way = Some((change, following)),
-            None => self.is_followed(change, Vec::new()),
+        match update {
+            Some(update) => self.effects.in_flight = Some((change, update)),
+            None => self.finish_change(change, Vec::new()),
         }
     }
 
-    /// This node's partitions have followed the change under way, all but some: others are told, and what waited goes on.
-    pub(super) fn followed(&mut self, unopened: Vec<Unopened>) -> Result<(), DriveError> {
-        if let Some((change, _)) = self.effects.under_way.take() {
-            self.is_followed(change, unopened);
+    /// Finishes the change in flight: notifies the listeners and resumes the queued outputs.
+    /// `unopened` are the partitions that failed to open.
+    pub(super) fn on_partitions_updated(&mut self, unopened: Vec<Unopened>) -> Result<(), DriveError> {
+        if let Some((change, _)) = self.effects.in_flight.take() {
+            self.finish_change(change, unopened);
         }
-        self.take_effect([])
+        self.enqueue_effects([])
     }
 
-    fn is_followed(&mut self, change: Change, unopened: Vec<Unopened>) {
-        let Change { mut delta, why } = change;
-        match why {
-            Why::Start => {
-                self.publisher.keep(&self.io, unopened, None);
+    fn finish_change(&mut self, change: Change, unopened: Vec<Unopened>) {
+        let Change { mut delta, trigger } = change;
+        match trigger {
+            Trigger::Start => {
+                self.publisher.schedule_retry(&self.io, unopened, None);
                 self.shared.go_live();
-                self.shared.tell_followers(&delta);
+                self.shared.notify_listeners(&delta);
             }
-            Why::New(offset) => {
-                self.publisher.keep(&self.io, unopened, None);
-                self.shared.tell_followers(&delta);
-                // Nobody subscribed is fine.
+            Trigger::New(offset) => {
+                self.publisher.schedule_retry(&self.io, unopened, None);
+                self.shared.notify_listeners(&delta);
+                // There may be no subscriber.
                 let _ = self
                     .shared
                     .published
                     .send(Arc::new(Published { offset, delta }));
             }
-            Why::Again(waited) => {
+            Trigger::Retry(waited) => {
                 for (id, index) in &unopened {
                     delta.unmark_partition(*id, *index);
                 }
-                self.publisher.keep(&self.io, unopened, Some(waited));
+                self.publisher.schedule_retry(&self.io, unopened, Some(waited));
                 if !delta.is_empty() {
-                    self.shared.tell_followers(&delta);
+                    self.shared.notify_listeners(&delta);
                 }
             }
         }
     }
 
-    /// Waits until everything that is committed is in effect.
+    /// Waits until all committed changes are applied.
     pub(super) async fn finish_effects(&mut self) -> Result<(), DriveError> {
-        while self.effects.under_way.is_some() {
-            let unopened = self.effects.followed().await;
-            self.followed(unopened)?;
+        while self.effects.in_flight.is_some() {
+            let unopened = self.effects.partitions_updated().await;
+            self.on_partitions_updated(unopened)?;
         }
         Ok(())
     }
 
-    /// The offset after the last record that was given to this node's image, or is about to be.
+    /// The offset after the last record that is in the image or queued for it.
     pub(super) fn next_to_publish(&self) -> i64 {
         let applied = self.shared.applied.load(Ordering::Acquire);
         self.effects.last_offset().unwrap_or(applied) + 1
     }
 
-    /// When [`Driver::reopen`] is wanted.
+    /// When [`Driver::reopen`] is due.
     pub(super) fn next_reopen(&self) -> Option<Instant> {
-        let is_free = self.effects.under_way.is_none();
+        let is_free = self.effects.in_flight.is_none();
         self.publisher.next_reopen().filter(|_| is_free)
     }
 
-    /// Tries again to open what could not be opened.
+    /// Retries the partitions that failed to open.
     pub(super) fn reopen(&mut self) {
-        if let Some((delta, waited)) = self.publisher.try_again(&self.shared.image) {
-            let why = Why::Again(waited);
-            self.follow_change(Change { delta, why });
+        if let Some((delta, waited)) = self.publisher.take_retries(&self.shared.image) {
+            let trigger = Trigger::Retry(waited);
+            self.start_change(Change { delta, trigger });
         }
     }
 }

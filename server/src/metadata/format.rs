@@ -1,5 +1,5 @@
-//! Formatting: what `kafka-storage.sh format --standalone` puts into an empty directory, beside the
-//! `meta.properties` that [`crate::storage`] writes.
+//! Writes the files that `kafka-storage.sh format --standalone` puts in an empty metadata
+//! directory, except for the `meta.properties` that [`crate::storage`] writes.
 
 use std::{
     io,
@@ -20,14 +20,14 @@ use super::{
     quorum::quorum_records,
     snapshot::{SnapshotContents, SnapshotError, SnapshotId, write_snapshot},
 };
-use crate::quorum::{Voter, written};
+use crate::quorum::{Voter, voter_entry};
 
-/// The file with the records that a new cluster begins with.
+/// The name of the file that holds a new cluster's first records.
 pub const BOOTSTRAP: &str = "bootstrap.checkpoint";
-/// The metadata partition's folder.
+/// The name of the metadata log's partition directory.
 pub const METADATA_FOLDER: &str = "__cluster_metadata-0";
 
-/// The records that a new cluster begins with: the level of each feature that it has.
+/// A new cluster's first records: one FeatureLevelRecord for each enabled feature.
 #[must_use]
 pub fn bootstrap_records(levels: &Levels) -> Vec<MetadataRecord> {
     let record = |(name, feature_level)| {
@@ -38,35 +38,36 @@ pub fn bootstrap_records(levels: &Levels) -> Vec<MetadataRecord> {
         }
         .into()
     };
-    let switched_on = levels.iter().filter(|(_, level)| *level > 0);
-    switched_on.map(record).collect()
+    let enabled = levels.iter().filter(|(_, level)| *level > 0);
+    enabled.map(record).collect()
 }
 
-/// What a node is formatted for.
+/// The initial state that formatting writes for a new cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Beginning {
-    /// Who votes at first.
+    /// The initial voter set.
     pub voters: FirstVoters,
-    /// The features of a new cluster.
+    /// The initial feature levels.
     pub levels: Levels,
-    /// Users who are known to a new cluster.
+    /// The initial SCRAM credentials.
     pub credentials: Vec<UserScramCredentialRecord>,
 }
 
-/// Who votes in a dynamic quorum when it begins (KIP-853).
+/// The initial voter set of a dynamic quorum (KIP-853).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum FirstVoters {
-    /// This node, if it is all of its cluster. Else it learns from others who votes.
+    /// This node, if it is configured to form a cluster by itself. Otherwise it learns the voters
+    /// from the leader.
     #[default]
     Configured,
-    /// This node.
+    /// This node is the only voter (`--standalone`).
     Standalone,
-    /// These: all of them are formatted alike.
+    /// These voters (`--initial-controllers`). Each must be formatted with the same list.
     Named(Vec<Voter>),
 }
 
 impl FirstVoters {
-    /// As the log's first snapshot names them; none if it does not.
+    /// The VotersRecord for the log's first snapshot; `None` if that snapshot has no voters.
     pub(super) fn record(
         &self,
         settings: &MetadataSettings,
@@ -77,9 +78,9 @@ impl FirstVoters {
         let voters = match self {
             _ if settings.is_static_quorum => return None,
             Self::Configured if !settings.begins_alone => return None,
-            Self::Configured | Self::Standalone => vec![written(me, slice::from_ref(endpoint))],
+            Self::Configured | Self::Standalone => vec![voter_entry(me, slice::from_ref(endpoint))],
             Self::Named(voters) => {
-                let voter = |voter: &Voter| written(voter.key, slice::from_ref(&voter.endpoint));
+                let voter = |voter: &Voter| voter_entry(voter.key, slice::from_ref(&voter.endpoint));
                 voters.iter().map(voter).collect()
             }
         };
@@ -90,37 +91,37 @@ impl FirstVoters {
     }
 }
 
-/// What a metadata directory is formatted for.
+/// The inputs for formatting a metadata directory.
 #[derive(Clone, Debug)]
 pub struct FormatSettings {
     /// `metadata.log.dir`.
     pub directory: PathBuf,
-    /// Who votes at first, where the log is to say so.
+    /// The initial voter set of a dynamic quorum; `None` to write no voters.
     pub voters: Option<VotersRecord>,
-    /// The features of a new cluster.
+    /// The initial feature levels.
     pub levels: Levels,
-    /// Users who are known to a new cluster.
+    /// The initial SCRAM credentials.
     pub credentials: Vec<UserScramCredentialRecord>,
 }
 
-/// Formats a metadata directory, unless it is formatted or was run. True if it did.
+/// Formats a metadata directory unless it has a bootstrap file or a log. Returns whether it did.
 pub async fn format_if_needed<I: Io>(
     io: &I,
     settings: &FormatSettings,
 ) -> Result<bool, SnapshotError> {
     let disk = io.disk();
-    let folder = settings.directory.join(METADATA_FOLDER);
+    let dir = settings.directory.join(METADATA_FOLDER);
     let bootstrap = settings.directory.join(BOOTSTRAP);
     let fail = |path: &Path| {
         let path = path.to_owned();
         move |source: io::Error| SnapshotError::Io { path, source }
     };
     if exists(disk, &bootstrap).await.map_err(fail(&bootstrap))?
-        || has_log(disk, &folder).await.map_err(fail(&folder))?
+        || has_log(disk, &dir).await.map_err(fail(&dir))?
     {
         return Ok(false);
     }
-    disk.create_dir_all(&folder).await.map_err(fail(&folder))?;
+    disk.create_dir_all(&dir).await.map_err(fail(&dir))?;
     disk.sync_dir(&settings.directory)
         .await
         .map_err(fail(&settings.directory))?;
@@ -132,13 +133,13 @@ pub async fn format_if_needed<I: Io>(
             records: Vec::new(),
             metadata_version: settings.levels.metadata_version(),
         };
-        let path = folder.join(SnapshotId::EMPTY.file_name());
+        let path = dir.join(SnapshotId::EMPTY.file_name());
         write_snapshot(disk, &path, &contents, 0, now).await?;
     }
     let users = settings.credentials.iter().cloned();
     let mut records = bootstrap_records(&settings.levels);
     records.extend(users.map(MetadataRecord::from));
-    // The bootstrap file comes last: while it is missing, the formatting is done anew.
+    // Write the bootstrap file last, so that an interrupted format is repeated.
     let contents = SnapshotContents {
         last_contained_timestamp: 0,
         quorum: Vec::new(),
@@ -157,9 +158,9 @@ async fn exists<D: Disk>(disk: &D, path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Whether a metadata log has anything in it.
-async fn has_log<D: Disk>(disk: &D, folder: &Path) -> io::Result<bool> {
-    match disk.list(folder).await {
+/// Whether the partition directory has a non-empty segment.
+async fn has_log<D: Disk>(disk: &D, dir: &Path) -> io::Result<bool> {
+    match disk.list(dir).await {
         Ok(entries) => Ok(entries
             .iter()
             .any(|e| e.name.ends_with(".log") && e.len > 0)),

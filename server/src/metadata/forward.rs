@@ -1,8 +1,9 @@
-//! Asking the controller that leads, on another node: each request goes as Kafka's own of its kind.
+//! Forwards controller requests to the active controller on another node, each as the matching
+//! Kafka API.
 
 use std::time::Duration;
 
-use ottla_core::controller::{AnswerError, ProducerIdBlock, Request, Response};
+use ottla_core::controller::{RequestError, ProducerIdBlock, Request, Response};
 use ottla_io::Io;
 use ottla_wire::{
     ApiRequest, ErrorCode, Str,
@@ -14,19 +15,20 @@ use ottla_wire::{
 
 use crate::quorum::Quorum;
 
-/// How long the controller may take with what users ask for: Kafka's `request.timeout.ms` of an admin.
+/// The timeout for forwarded admin requests: the default `request.timeout.ms` of Kafka's admin
+/// client.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Asks it, once.
-pub(super) async fn ask<I: Io>(
+/// Forwards one request, without retries.
+pub(super) async fn to_controller<I: Io>(
     quorum: &Quorum<I>,
     broker_epoch: i64,
     request: Request,
-) -> Result<Response, AnswerError> {
+) -> Result<Response, RequestError> {
     Ok(match request {
         Request::CreateTopics(request) => Response::CreateTopics(send(quorum, request).await?),
         Request::DeleteTopics(request) => {
-            let request = named_anew(request);
+            let request = upgrade_delete_topics(request);
             Response::DeleteTopics(send(quorum, request).await?)
         }
         Request::CreatePartitions(request) => {
@@ -39,7 +41,7 @@ pub(super) async fn ask<I: Io>(
         Request::UpdateFeatures {
             request, version, ..
         } => {
-            let request = said_anew(request, version);
+            let request = upgrade_update_features(request, version);
             Response::UpdateFeatures(send(quorum, request).await?)
         }
         Request::AllocateProducerIds { broker_id, .. } => {
@@ -98,58 +100,58 @@ pub(super) async fn ask<I: Io>(
             check(response.error_code)?;
             Response::Done
         }
-        // Only the node that leads asks itself for these.
+        // These requests are internal to the active controller's own node.
         Request::RegisterBroker(_)
         | Request::UnfenceBroker { .. }
-        | Request::ElectAfterRestart { .. } => return Err(AnswerError::not_controller()),
+        | Request::ElectAfterRestart { .. } => return Err(RequestError::not_controller()),
     })
 }
 
 async fn send<I: Io, R: ApiRequest + Send>(
     quorum: &Quorum<I>,
     request: R,
-) -> Result<R::Response, AnswerError> {
-    // What brokers ask for by themselves they ask again, perhaps of another controller.
+) -> Result<R::Response, RequestError> {
+    // Brokers retry their own requests, possibly on another controller, so those time out sooner.
     let timeout = match R::KEY.on_broker() {
         true => TIMEOUT,
         false => quorum.settings().request_timeout,
     };
     let sent = quorum.ask_leader(timeout, |_| request).await;
     sent.map_err(|error| {
-        tracing::debug!(%error, "the controller does not answer");
-        AnswerError::not_controller()
+        tracing::debug!(%error, "request to the controller failed");
+        RequestError::not_controller()
     })
 }
 
-fn check(code: i16) -> Result<(), AnswerError> {
+fn check(code: i16) -> Result<(), RequestError> {
     match ErrorCode::from(code) {
         ErrorCode::None => Ok(()),
-        code => Err(AnswerError {
+        code => Err(RequestError {
             code,
             message: match code {
                 ErrorCode::InconsistentClusterId => {
                     "The controller belongs to another cluster: see meta.properties in the log directories."
                 }
                 ErrorCode::DuplicateBrokerRegistration => {
-                    "Another broker that is alive has this node.id."
+                    "Another live broker is registered with this node.id."
                 }
                 ErrorCode::InvalidTimestamp => {
                     "The clock of this node is wrong: it differs by more than an hour from those of the controller and of the other brokers."
                 }
                 ErrorCode::NotController => "The controller has just changed.",
                 ErrorCode::BrokerIdNotRegistered => "The given broker ID was not registered.",
-                ErrorCode::StaleBrokerEpoch => "This registration of the broker holds no longer.",
+                ErrorCode::StaleBrokerEpoch => "The broker epoch is stale.",
                 ErrorCode::UnsupportedVersion => {
-                    "The cluster's metadata.version is one that this node does not know."
+                    "This node does not support the cluster's metadata.version."
                 }
-                _ => "The controller refuses the request.",
+                _ => "The controller rejected the request.",
             },
         }),
     }
 }
 
-/// Topics are named in another place since version 6.
-fn named_anew(mut request: DeleteTopicsRequest) -> DeleteTopicsRequest {
+/// Moves the topic names to the field that version 6 and later use.
+fn upgrade_delete_topics(mut request: DeleteTopicsRequest) -> DeleteTopicsRequest {
     let state = |name: Str| DeleteTopicState {
         name: Some(name),
         ..Default::default()
@@ -159,14 +161,14 @@ fn named_anew(mut request: DeleteTopicsRequest) -> DeleteTopicsRequest {
     request
 }
 
-/// What an update may do is said by a number since version 1.
-fn said_anew(mut request: UpdateFeaturesRequest, version: i16) -> UpdateFeaturesRequest {
+/// Converts version 0's `allow_downgrade` to the `upgrade_type` of later versions.
+fn upgrade_update_features(mut request: UpdateFeaturesRequest, version: i16) -> UpdateFeaturesRequest {
     const UPGRADE: i8 = 1;
     const SAFE_DOWNGRADE: i8 = 2;
     if version == 0 {
         for update in &mut request.feature_updates {
-            let may_go_down = std::mem::take(&mut update.allow_downgrade);
-            update.upgrade_type = if may_go_down { SAFE_DOWNGRADE } else { UPGRADE };
+            let allow_downgrade = std::mem::take(&mut update.allow_downgrade);
+            update.upgrade_type = if allow_downgrade { SAFE_DOWNGRADE } else { UPGRADE };
         }
     }
     request

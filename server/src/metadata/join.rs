@@ -1,4 +1,5 @@
-//! Starting as a member of a cluster: from a formatted directory to a node that takes part in its quorum, and follows it.
+//! Startup of a node in a multi-node cluster: opens the metadata log, and joins the quorum as voter
+//! or observer.
 
 use std::{
     path::{Path, PathBuf},
@@ -17,13 +18,13 @@ use tokio::sync::{Mutex, broadcast, mpsc, watch};
 
 use super::{
     ClusterSettings, Metadata, MetadataSettings, QUORUM_STATE, QuorumState, Shared, StartError,
-    clock::ClockWatch,
+    clock::ClockSkewDetector,
     cluster::{Cluster, Unwritten},
     driver::Driver,
     format::{Beginning, METADATA_FOLDER},
     load::{Loaded, load_bootstrap, load_snapshot, log_voters},
     member::Member,
-    own_registration, own_vote,
+    controller_registration, voter_auto_join,
     partition_config::metadata_partition_config,
     publish::Publisher,
     start::{directory_id, format, random_uuid, read_quorum_state, registration},
@@ -33,21 +34,22 @@ use crate::{
     storage::{Leadership, PartitionHandle, Storage, TopicPartition},
 };
 
-/// Loads the newest snapshot, and takes part from then on. What is in the log is replayed when it is known to be settled.
+/// Loads the latest snapshot and starts the quorum and metadata tasks. The log is replayed later,
+/// once it is known to be committed.
 pub(super) async fn join<I: Io>(
     io: I,
     settings: Arc<MetadataSettings>,
     cluster: &ClusterSettings,
     storage: Storage<I>,
 ) -> Result<Metadata<I>, StartError> {
-    let folder = settings.metadata_log_dir.join(METADATA_FOLDER);
+    let dir = settings.metadata_log_dir.join(METADATA_FOLDER);
     let directory_id = directory_id(&io, settings.metadata_log_dir.clone()).await?;
     format(&io, &settings, directory_id, &Beginning::default()).await?;
-    let known = read_quorum_state(&io, &folder).await?;
+    let known = read_quorum_state(&io, &dir).await?;
     let state = known.as_ref().map(QuorumState::election);
     let state = state.unwrap_or_default();
     let log = open_log(&storage, &settings, state.epoch).await?;
-    // No epoch comes twice, though the file that knew of the last may be lost.
+    // An epoch must never be reused, even if `quorum-state` was lost.
     let end = log.durable_end().unwrap_or_default();
     let state = match end.epoch > state.epoch {
         true => ElectionState {
@@ -65,11 +67,11 @@ pub(super) async fn join<I: Io>(
             max_snapshot_interval: settings.max_snapshot_interval,
         })
     };
-    let (controller, loaded) = load_snapshot(&io, folder.clone(), controller).await?;
+    let (controller, loaded) = load_snapshot(&io, dir.clone(), controller).await?;
     let bootstrap = load_bootstrap(&io, &settings.metadata_log_dir).await?;
 
     let failed = watch::channel(None).0;
-    let history = history(&settings, cluster, &loaded, &log, &folder).await?;
+    let history = history(&settings, cluster, &loaded, &log, &dir).await?;
     let is_static = history.at(i64::MAX).record().is_none();
     let is_empty = known.is_none() && end == LogEnd::default();
     let state = ElectionState {
@@ -81,7 +83,7 @@ pub(super) async fn join<I: Io>(
         cluster,
         Str::from(storage.cluster_id()),
         directory_id,
-        folder.join(QUORUM_STATE),
+        dir.join(QUORUM_STATE),
     );
     let quorum = Quorum::start(
         io.clone(),
@@ -95,13 +97,13 @@ pub(super) async fn join<I: Io>(
     if let Some(id) = loaded.snapshot {
         quorum.has_snapshot(id);
     }
-    let (unwritten, told) = watch::channel(Unwritten::default());
+    let (unpersisted, unpersisted_receiver) = watch::channel(Unwritten::default());
     let member = Member {
         leader: quorum.leader(),
-        unwritten: told,
+        unpersisted: unpersisted_receiver,
         next: loaded.next_offset,
         bootstrap,
-        clock: ClockWatch::default(),
+        clock: ClockSkewDetector::default(),
     };
     let (requests, receiver) = mpsc::channel(CONTROLLER_REQUESTS_WAITING_MAX);
     let shared = Arc::new(Shared {
@@ -111,11 +113,11 @@ pub(super) async fn join<I: Io>(
         voters: None,
         registration: registration(&io, &settings, &storage).await?,
         log,
-        // Clients are told nothing before this node knows how things stand.
+        // Clients are not served from this image until the node has caught up.
         image: RwLock::new(MetadataImage::clone(controller.image())),
         applied: AtomicI64::new(loaded.next_offset - 1),
         requests,
-        followers: std::sync::Mutex::new(Vec::new()),
+        listeners: std::sync::Mutex::new(Vec::new()),
         published: broadcast::channel(METADATA_DELTAS_WAITING_MAX).0,
         failed,
         producer_ids: Mutex::new(ProducerIdBlock {
@@ -123,26 +125,26 @@ pub(super) async fn join<I: Io>(
             length: 0,
         }),
         settings: Arc::clone(&settings),
-        cluster: Some(Cluster::new(quorum, unwritten)),
+        cluster: Some(Cluster::new(quorum, unpersisted)),
     });
     let driver = Driver::new(
         io.clone(),
         Arc::clone(&shared),
         controller,
         Publisher::new(storage, Arc::clone(&settings)),
-        folder,
+        dir,
         (loaded.timestamp, state.epoch),
     );
     let running = driver.run(receiver, Some(member));
     io.spawn_detached("metadata", Box::pin(running));
     let metadata = Metadata { shared };
     if cluster.roles.controller {
-        let own = own_registration::registration(&settings, random_uuid(&io));
-        let registering = own_registration::run(io.clone(), metadata.clone(), own);
+        let own = controller_registration::registration(&settings, random_uuid(&io));
+        let registering = controller_registration::run(io.clone(), metadata.clone(), own);
         io.spawn_detached("own-registration", Box::pin(registering));
     }
     if cluster.roles.controller {
-        let vote = own_vote::run(io.clone(), metadata.clone(), cluster.vote(&settings));
+        let vote = voter_auto_join::run(io.clone(), metadata.clone(), cluster.auto_join_settings(&settings));
         io.spawn_detached("own-vote", Box::pin(vote));
     }
     Ok(metadata)
@@ -155,27 +157,28 @@ async fn open_log<I: Io>(
 ) -> Result<PartitionHandle<I>, StartError> {
     let name = TopicPartition::new("__cluster_metadata", 0);
     let config = metadata_partition_config(&settings.file, true);
-    let nobody = Leadership::Nowhere { epoch };
-    let log = storage.hold(name, Uuid::METADATA_TOPIC, config, nobody);
+    let role = Leadership::Nowhere { epoch };
+    let log = storage.open_replica(name, Uuid::METADATA_TOPIC, config, role);
     Ok(log.await?)
 }
 
-/// The voters that count at each end of the log: as the snapshot and the log name them, or configured if nothing there does. A
-/// quorum that was static once may still have them in its files, where they are out of date by and by.
+/// Builds the voter history from the snapshot and the log, or from the configuration if neither has
+/// voters. Nodes of an upgraded static quorum may still have stale voters in their configuration
+/// files.
 async fn history<I: Io>(
     settings: &MetadataSettings,
     cluster: &ClusterSettings,
     loaded: &Loaded,
     log: &PartitionHandle<I>,
-    folder: &Path,
+    dir: &Path,
 ) -> Result<VoterHistory<Arc<Voters>>, StartError> {
     let (node_id, configured) = (settings.node_id, &settings.configured_voters);
-    let written = log_voters(log, folder, loaded.next_offset).await?;
-    let is_named = loaded.voters.is_some() || !written.is_empty();
+    let voter_records = log_voters(log, dir, loaded.next_offset).await?;
+    let is_stored = loaded.voters.is_some() || !voter_records.is_empty();
     let listener = &settings.controller.name;
     let first = Voters::before_the_log(loaded.voters.clone(), configured, listener);
-    if settings.is_static_quorum && is_named {
-        tracing::warn!("controller.quorum.voters is not used: the metadata log names the voters");
+    if settings.is_static_quorum && is_stored {
+        tracing::warn!("controller.quorum.voters is ignored: the voter set is stored in the metadata log");
     } else if settings.is_static_quorum {
         if first.keys().is_empty() || cluster.roles.controller && first.find(node_id).is_none() {
             return Err(StartError::NoVoter {
@@ -188,11 +191,11 @@ async fn history<I: Io>(
         }
     }
     let mut history = VoterHistory::new(Arc::new(first));
-    for (offset, record) in written {
-        history.add(offset, Arc::new(Voters::written(record, listener)));
+    for (offset, record) in voter_records {
+        history.add(offset, Arc::new(Voters::from_record(record, listener)));
     }
-    let is_lost = history.at(i64::MAX).keys().is_empty() && cluster.bootstrap.is_empty();
-    match is_lost {
+    let has_no_contact = history.at(i64::MAX).keys().is_empty() && cluster.bootstrap.is_empty();
+    match has_no_contact {
         true => Err(StartError::NoVoter {
             node_id,
             voters: Vec::new(),

@@ -1,4 +1,4 @@
-//! Loading what a metadata directory holds: the newest snapshot, then the log after it.
+//! Loads a metadata directory: the latest snapshot, then the log after it.
 
 use std::{
     io,
@@ -25,7 +25,7 @@ use super::{
 };
 use crate::storage::{Isolation, PartitionHandle, ReadError};
 
-/// How much of the log is read at once.
+/// The size of one read from the log.
 const READ_BYTES: usize = 4 << 20;
 
 /// Why a metadata directory cannot be loaded.
@@ -34,61 +34,61 @@ pub enum LoadError {
     /// A file cannot be read.
     #[error("{path}: {source}")]
     Io {
-        /// The file.
+        /// The file or directory that was being read.
         path: PathBuf,
-        /// What the disk said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The log is there and could not be opened: what was wrong was told when it was tried.
+    /// The log exists but is offline. The cause was logged when opening it failed.
     #[error("{0}: the metadata log cannot be opened")]
     Offline(PathBuf),
-    /// What is in it cannot be understood.
+    /// A snapshot or the log cannot be decoded.
     #[error("{path}: {error}")]
     Damaged {
-        /// The file or folder.
+        /// The snapshot file or the partition directory.
         path: PathBuf,
-        /// What is wrong.
+        /// The decoding error.
         error: DecodeBatchError,
     },
-    /// A record speaks of what is not there.
+    /// A record refers to something that is not in the image.
     #[error("{path}: the record at offset {offset}: {error}")]
     Replay {
-        /// The file or folder.
+        /// The snapshot file or the partition directory.
         path: PathBuf,
         /// The record's offset.
         offset: i64,
-        /// What is wrong.
+        /// The inconsistency that replay found.
         error: ReplayError,
     },
-    /// A snapshot has no footer: it is not whole.
+    /// A snapshot has no footer, so it is incomplete.
     #[error("{path} ends before its footer")]
     NoFooter {
-        /// The file.
+        /// The snapshot file.
         path: PathBuf,
     },
-    /// The log ends before the end of the newest snapshot: what was written after it would be lost in
-    /// the same offsets.
+    /// The log ends before the latest snapshot does. New records would get offsets that the
+    /// snapshot covers, and would be lost.
     #[error("the log ends at {log_end}, the snapshot at {snapshot_end}")]
     Short {
-        /// Where the log ends.
+        /// The log end offset.
         log_end: i64,
-        /// Where the snapshot ends.
+        /// The snapshot's end offset.
         snapshot_end: i64,
     },
-    /// The log gives nothing below its end.
-    #[error("the log gives nothing at {offset}, below its end at {log_end}")]
+    /// A read below the log end offset returned no records.
+    #[error("the log returned no records at offset {offset}, below its end offset {log_end}")]
     Unreadable {
-        /// Where it was read.
+        /// The offset of the read.
         offset: i64,
-        /// Where it ends.
+        /// The log end offset.
         log_end: i64,
     },
-    /// The log begins after the end of the newest snapshot.
+    /// The log starts after the end of the latest snapshot.
     #[error("the log begins at {log_start}, the newest snapshot ends at {snapshot_end}")]
     Gap {
-        /// Where the log begins.
+        /// The log start offset.
         log_start: i64,
-        /// Where the snapshot ends.
+        /// The snapshot's end offset.
         snapshot_end: i64,
     },
     /// The log cannot be read.
@@ -96,19 +96,19 @@ pub enum LoadError {
     Log(#[from] ReadError),
 }
 
-/// Why one record stops the loading.
-enum Stop {
+/// A load error that does not have its path yet.
+enum BatchFailure {
     Decode(DecodeBatchError),
     Replay { offset: i64, error: ReplayError },
 }
 
-impl From<DecodeBatchError> for Stop {
+impl From<DecodeBatchError> for BatchFailure {
     fn from(error: DecodeBatchError) -> Self {
         Self::Decode(error)
     }
 }
 
-impl Stop {
+impl BatchFailure {
     fn at(self, path: PathBuf) -> LoadError {
         match self {
             Self::Decode(error) => LoadError::Damaged { path, error },
@@ -121,18 +121,19 @@ impl Stop {
     }
 }
 
-/// What was found beside the image, which is in the controller.
+/// The loaded state other than the image, which the controller holds.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Loaded {
-    /// The newest voters that are written down; `None` for a static quorum.
+    /// The latest VotersRecord; `None` for a static quorum.
     pub voters: Option<VotersRecord>,
-    /// Whether they are in the log, and not only in the snapshot of the formatting.
+    /// Whether the voters were written to the log, and not only to the snapshot created by
+    /// formatting.
     pub voters_in_log: bool,
     /// The highest epoch in the log and its snapshots.
     pub epoch: i32,
-    /// The newest snapshot.
+    /// The snapshot that was loaded.
     pub snapshot: Option<SnapshotId>,
-    /// The latest timestamp.
+    /// The largest record timestamp.
     pub timestamp: i64,
     /// The offset after the last record.
     pub next_offset: i64,
@@ -147,14 +148,14 @@ impl Loaded {
     }
 }
 
-/// Feeds one run of batches to the controller. True if a snapshot's footer was among them.
-fn feed(
+/// Replays batches into the controller. Returns whether they contained a snapshot footer.
+fn replay_batches(
     controller: &mut Controller,
     loaded: &mut Loaded,
     bytes: Bytes,
     snapshot: Option<SnapshotId>,
     from: i64,
-) -> Result<bool, Stop> {
+) -> Result<bool, BatchFailure> {
     let mut footer = false;
     let decoded = decode_batches(bytes, |offset, record| match record {
         _ if offset < from => Ok(()),
@@ -164,11 +165,11 @@ fn feed(
             Ok(())
         }
         LogRecord::Metadata(record) => {
-            // A snapshot's records count as the one before its end.
+            // All records of a snapshot are replayed at its last offset.
             let offset = snapshot.map_or(offset, |id| id.end_offset - 1);
             let input = Input::Replay { offset, record };
             let step = controller.step(Now::default(), input, &mut Vec::new());
-            step.map_err(|error| Stop::Replay { offset, error })
+            step.map_err(|error| BatchFailure::Replay { offset, error })
         }
     })?;
     if let Some(decoded) = decoded {
@@ -181,29 +182,29 @@ fn feed(
     Ok(footer)
 }
 
-/// Replays the newest snapshot of `folder` that is sound, if there is one, onto a controller that
-/// `new` makes. One that is damaged is passed over with a warning: an older one is kept for that.
+/// Replays the latest valid snapshot in `dir`, if any, into a controller created by `new`. A
+/// corrupt snapshot is skipped with a warning; an older one is retained for this case.
 pub(super) async fn load_snapshot<I: Io>(
     io: &I,
-    folder: PathBuf,
+    dir: PathBuf,
     new: impl Fn() -> Controller,
 ) -> Result<(Controller, Loaded), LoadError> {
-    remove_parts(io, &folder).await;
-    let found = list_snapshots(io.disk(), &folder).await;
+    remove_parts(io, &dir).await;
+    let found = list_snapshots(io.disk(), &dir).await;
     let found = found.map_err(|source| LoadError::Io {
-        path: folder.clone(),
+        path: dir.clone(),
         source,
     })?;
     let mut newest_error = None;
     for &id in found.iter().rev() {
         let (mut controller, mut loaded) = (new(), Loaded::default());
-        let path = folder.join(id.file_name());
+        let path = dir.join(id.file_name());
         match replay_snapshot(io, path, id, &mut controller, &mut loaded).await {
             Ok(()) => return Ok((controller, loaded)),
-            // The disk may give it another time.
+            // An I/O error may be transient, so it does not mean that the snapshot is corrupt.
             Err(error @ LoadError::Io { .. }) => return Err(error),
             Err(error) => {
-                tracing::warn!(%error, "a damaged metadata snapshot is passed over");
+                tracing::warn!(%error, "skipping a corrupt metadata snapshot");
                 newest_error.get_or_insert(error);
             }
         }
@@ -214,14 +215,14 @@ pub(super) async fn load_snapshot<I: Io>(
     }
 }
 
-/// Whether the bytes of a snapshot are whole and sound, as far as one can tell without replaying them; and the voters that it
-/// names.
+/// Checks a snapshot without replaying it. Returns `None` if it is corrupt or incomplete, and
+/// otherwise its VotersRecord, if any.
 pub(super) fn check_snapshot(bytes: Bytes) -> Option<Option<VotersRecord>> {
     let (mut has_footer, mut voters) = (false, None);
     let decoded = decode_batches(bytes, |_, record| {
         match record {
             LogRecord::Control(ControlRecord::SnapshotFooter(_)) => has_footer = true,
-            LogRecord::Control(ControlRecord::KRaftVoters(named)) => voters = Some(named),
+            LogRecord::Control(ControlRecord::KRaftVoters(voter_records)) => voters = Some(voter_records),
             _ => {}
         }
         Ok::<_, DecodeBatchError>(())
@@ -229,30 +230,31 @@ pub(super) fn check_snapshot(bytes: Bytes) -> Option<Option<VotersRecord>> {
     (decoded.is_ok() && has_footer).then_some(voters)
 }
 
-/// The sets of voters that the log names from `from` on, settled or not: they count.
+/// The VotersRecords in the log from `from` on. Uncommitted ones are included, because they are in
+/// effect too.
 pub(super) async fn log_voters<I: Io>(
     log: &PartitionHandle<I>,
-    folder: &Path,
+    dir: &Path,
     from: i64,
 ) -> Result<Vec<(i64, VotersRecord)>, LoadError> {
-    let offline = || LoadError::Offline(folder.to_owned());
-    let offsets = log.opened().ok_or_else(offline)?;
+    let offline = || LoadError::Offline(dir.to_owned());
+    let offsets = log.offsets_if_open().ok_or_else(offline)?;
     let mut next = from.max(offsets.log_start);
-    let mut named = Vec::new();
+    let mut voter_records = Vec::new();
     while next < offsets.log_end {
         let bytes = log.read_from(next, READ_BYTES, Isolation::LogEnd).await?;
-        named.extend(named_voters(&bytes));
+        voter_records.extend(named_voters(&bytes));
         let Some(last) = batches(bytes).map_while(Result::ok).last() else {
             break;
         };
         next = last.header().next_offset();
     }
-    Ok(named)
+    Ok(voter_records)
 }
 
-/// Removes snapshots that were not written to their end.
-async fn remove_parts<I: Io>(io: &I, folder: &Path) {
-    let Ok(entries) = io.disk().list(folder).await else {
+/// Deletes partially written snapshots.
+async fn remove_parts<I: Io>(io: &I, dir: &Path) {
+    let Ok(entries) = io.disk().list(dir).await else {
         return;
     };
     for entry in entries {
@@ -260,7 +262,7 @@ async fn remove_parts<I: Io>(io: &I, folder: &Path) {
         if part.and_then(SnapshotId::parse).is_none() {
             continue;
         }
-        let path = folder.join(&entry.name);
+        let path = dir.join(&entry.name);
         if let Err(error) = io.disk().remove_file(&path).await {
             tracing::warn!(path = %path.display(), %error, "an unfinished snapshot cannot be removed");
         }
@@ -279,7 +281,7 @@ async fn replay_snapshot<I: Io>(
         path: path.clone(),
         source,
     })?;
-    let footer = feed(controller, loaded, bytes, Some(id), 0).map_err(|s| s.at(path.clone()))?;
+    let footer = replay_batches(controller, loaded, bytes, Some(id), 0).map_err(|s| s.at(path.clone()))?;
     if !footer {
         return Err(LoadError::NoFooter { path });
     }
@@ -292,14 +294,14 @@ async fn replay_snapshot<I: Io>(
 /// Replays the log from the end of the snapshot on.
 pub(super) async fn load_log<I: Io>(
     log: &PartitionHandle<I>,
-    folder: PathBuf,
+    dir: PathBuf,
     controller: &mut Controller,
     loaded: &mut Loaded,
 ) -> Result<(), LoadError> {
-    // A log that could not be opened is not an empty one: all topics would be taken for deleted.
+    // An offline log must not be treated as empty: all topics would appear deleted.
     let offsets = log
-        .opened()
-        .ok_or_else(|| LoadError::Offline(folder.clone()))?;
+        .offsets_if_open()
+        .ok_or_else(|| LoadError::Offline(dir.clone()))?;
     let (log_start, log_end) = (offsets.log_start, offsets.log_end);
     if log_start > loaded.next_offset {
         return Err(LoadError::Gap {
@@ -322,12 +324,12 @@ pub(super) async fn load_log<I: Io>(
                 log_end,
             });
         }
-        feed(controller, loaded, bytes, None, from).map_err(|stop| stop.at(folder.clone()))?;
+        replay_batches(controller, loaded, bytes, None, from).map_err(|failure| failure.at(dir.clone()))?;
     }
     Ok(())
 }
 
-/// The records of the bootstrap file; none if it is not there.
+/// The records of the bootstrap file; empty if it does not exist.
 pub(super) async fn load_bootstrap<I: Io>(
     io: &I,
     directory: &std::path::Path,

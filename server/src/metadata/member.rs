@@ -1,9 +1,9 @@
-//! The metadata's task on a node of a quorum of several.
+//! The metadata task on a node in a multi-node cluster.
 //!
-//! While another node leads, it replays what is settled in the log, and acts on it. When this node comes to lead, it
-//! writes the record with which its epoch begins, replays all that lies before, and only then decides anything: so it
-//! knows everything that any leader before it has answered. When it leads no more, it takes back what is not settled, and
-//! reads on where it had published.
+//! As a follower or observer, it replays committed records and applies them. As a new leader, it
+//! appends the epoch's LeaderChange record and replays everything before it. Only then does it
+//! handle requests, so it knows every change that an earlier leader acknowledged. When it loses
+//! leadership, it reverts uncommitted changes and resumes replay after the last published record.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,12 +17,12 @@ use ottla_wire::{metadata::MetadataRecord, raft::VotersRecord, records::ControlR
 use tokio::sync::{mpsc, watch};
 
 use super::{
-    Asked,
-    clock::{self, ClockWatch},
+    ControllerEvent,
+    clock::{self, ClockSkewDetector},
     cluster::Unwritten,
-    driver::{DriveError, Driver, written},
+    driver::{DriveError, Driver, snapshot_finished},
     load::{LoadError, load_snapshot},
-    probe::look_for_the_dead,
+    probe::probe_for_exits,
     quorum::{leader_change, quorum_records},
     records::{LogRecord, decode_batches, encode_control},
     snapshot::SnapshotId,
@@ -32,96 +32,94 @@ use crate::{
     storage::{AppendError, Isolation, QueryError, ReadError},
 };
 
-/// How much of the log is read at once.
+/// The size of one read from the log.
 const READ_BYTES: usize = 4 << 20;
 
-/// How long to wait for a log that is being opened anew, or that has no room.
+/// The back-off while the log is being reopened or its disk is full.
 const LOG_WAIT: Duration = Duration::from_millis(100);
 
-/// The part of a member that its driver does not need when it is alone.
+/// Driver state that a standalone node does not need.
 pub(super) struct Member {
-    /// Who leads the quorum.
     pub(super) leader: watch::Receiver<Leader>,
-    /// What is in the leader's log alone, since this node cannot write it down.
-    pub(super) unwritten: watch::Receiver<Unwritten>,
+    /// Records from the leader that the local log cannot store.
+    pub(super) unpersisted: watch::Receiver<Unwritten>,
     /// The offset after the last record that was replayed.
     pub(super) next: i64,
     /// The records of `bootstrap.checkpoint`.
     pub(super) bootstrap: Vec<MetadataRecord>,
-    /// Whether this node's clock is right.
-    pub(super) clock: ClockWatch,
+    pub(super) clock: ClockSkewDetector,
 }
 
 impl Member {
-    fn leads(&self, node_id: i32) -> Option<i32> {
+    fn leader_epoch(&self, node_id: i32) -> Option<i32> {
         let leader = *self.leader.borrow();
         (leader.id == Some(node_id)).then_some(leader.epoch)
     }
 }
 
 impl<I: Io> Driver<I> {
-    /// Follows and leads in turn until the node cannot go on.
-    pub(super) async fn take_part(
+    /// Alternates between following and leading until the quorum stops or a fatal error occurs.
+    pub(super) async fn run_member(
         &mut self,
         member: &mut Member,
-        requests: &mut mpsc::Receiver<Asked>,
+        requests: &mut mpsc::Receiver<ControllerEvent>,
     ) -> Result<(), DriveError> {
         let node_id = self.shared.settings.node_id;
         loop {
             if self.shared.quorum().is_none_or(Quorum::is_stopped) {
                 return Ok(());
             }
-            let Some(epoch) = member.leads(node_id) else {
-                self.follow(member, requests).await?;
+            let Some(epoch) = member.leader_epoch(node_id) else {
+                self.follow_step(member, requests).await?;
                 continue;
             };
-            if !self.take_over(member, epoch).await? {
+            if !self.activate(member, epoch).await? {
                 continue;
             }
             let served = self
                 .serve(requests, Some((&mut member.leader, epoch)))
                 .await;
-            self.give_up(member)?;
+            self.deactivate(member)?;
             match served {
-                // The partition has heard of it first.
+                // The partition learned of the leader change first.
                 Ok(())
                 | Err(DriveError::Append(
                     AppendError::NotLeader { .. } | AppendError::WrongLeaderEpoch { .. },
                 )) => {}
                 Err(error) => return Err(error),
             }
-            // Whoever led under an epoch does not begin it again.
-            let over = |leader: &Leader| (leader.epoch, leader.id) != (epoch, Some(node_id));
-            let _ = member.leader.wait_for(over).await;
+            // Wait for the epoch to end, so that this node does not activate in it twice.
+            let deposed = |leader: &Leader| (leader.epoch, leader.id) != (epoch, Some(node_id));
+            let _ = member.leader.wait_for(deposed).await;
         }
     }
 
-    /// Replays what is settled until this node leads.
-    async fn follow(
+    /// Handles one event while this node is not the leader.
+    async fn follow_step(
         &mut self,
         member: &mut Member,
-        requests: &mut mpsc::Receiver<Asked>,
+        requests: &mut mpsc::Receiver<ControllerEvent>,
     ) -> Result<(), DriveError> {
         let reopen = self.sleep_until(self.next_reopen());
-        let news = self.shared.log.wait_beyond(member.next, Isolation::Settled);
+        let committed = self.shared.log.wait_beyond(member.next, Isolation::LocalHighWatermark);
         let timer = self.sleep_until(self.controller.next_timer().map(|(at, _)| at));
-        let snapshot = written(&mut self.snapshot);
+        let snapshot = snapshot_finished(&mut self.snapshot);
         tokio::select! {
             biased;
             _ = member.leader.changed() => {}
-            unopened = self.effects.followed() => self.followed(unopened)?,
-            asked = requests.recv() => {
-                if let Some(asked) = asked {
-                    asked.refuse();
+            unopened = self.effects.partitions_updated() => self.on_partitions_updated(unopened)?,
+            event = requests.recv() => {
+                if let Some(event) = event {
+                    event.reject();
                 }
             }
-            _ = member.unwritten.changed() => {
-                let Unwritten { from, records, high_watermark } = member.unwritten.borrow_and_update().clone();
+            _ = member.unpersisted.changed() => {
+                let Unwritten { from, records, high_watermark } = member.unpersisted.borrow_and_update().clone();
                 if from <= member.next && member.next < high_watermark {
-                    self.take(member, records, high_watermark)?;
+                    self.replay_batches(member, records, high_watermark)?;
                 }
             }
-            news = news => match news {
+            committed = committed => match committed {
                 Ok(()) => self.catch_up(member).await?,
                 Err(_) => self.io.sleep(LOG_WAIT).await,
             },
@@ -132,26 +130,26 @@ impl<I: Io> Driver<I> {
         Ok(())
     }
 
-    /// Replays one run of what is settled.
+    /// Replays one read of committed records.
     async fn catch_up(&mut self, member: &mut Member) -> Result<(), DriveError> {
         let from = member.next;
         let read = self
             .shared
             .log
-            .read_from(from, READ_BYTES, Isolation::Settled);
+            .read_from(from, READ_BYTES, Isolation::LocalHighWatermark);
         let bytes = match read.await {
             Ok(bytes) => bytes,
             Err(ReadError::Query(QueryError::OffsetOutOfRange { log_start, .. }))
                 if log_start > from =>
             {
-                return self.load_anew(member, log_start).await;
+                return self.reload_snapshot(member, log_start).await;
             }
-            // The log is being cut.
+            // The log is being truncated.
             Err(ReadError::Query(QueryError::NotLeader { .. })) => {
                 self.io.sleep(LOG_WAIT).await;
                 return Ok(());
             }
-            // The disk may give it another time.
+            // The I/O error may be transient.
             Err(error @ (ReadError::Query(QueryError::Offline) | ReadError::Io(_))) => {
                 tracing::warn!(%error, "the metadata log cannot be read now");
                 self.io.sleep(LOG_WAIT).await;
@@ -159,11 +157,11 @@ impl<I: Io> Driver<I> {
             }
             Err(error) => return Err(DriveError::Read(error)),
         };
-        self.take(member, bytes, i64::MAX)
+        self.replay_batches(member, bytes, i64::MAX)
     }
 
-    /// Replays what of these batches lies before `end` and is new.
-    fn take(&mut self, member: &mut Member, bytes: Bytes, end: i64) -> Result<(), DriveError> {
+    /// Replays the records in `bytes` that are new and below `end`.
+    fn replay_batches(&mut self, member: &mut Member, bytes: Bytes, end: i64) -> Result<(), DriveError> {
         let (from, size) = (member.next, bytes.len() as u64);
         let (mut records, mut elected) = (Vec::new(), None);
         let decoded = decode_batches(bytes, |offset, record| {
@@ -176,13 +174,13 @@ impl<I: Io> Driver<I> {
             }
             Ok::<_, DriveError>(())
         })?;
-        // What a leader tells a node that cannot write it down may be less than the last time.
+        // A fetch response with unpersisted records may end earlier than the previous one.
         let decoded = decoded.filter(|decoded| decoded.next_offset > from);
         let Some(decoded) = decoded else {
             return Ok(());
         };
         if let (Some(elected), Some(quorum)) = (elected, self.shared.quorum())
-            // Who voted in a former epoch says nothing of now.
+            // The voter set of an earlier epoch may be out of date.
             && decoded.epoch == member.leader.borrow().epoch
         {
             let voters = elected.voters.iter().map(|voter| voter.voter_id);
@@ -194,14 +192,14 @@ impl<I: Io> Driver<I> {
         }
         member.next = decoded.next_offset.min(end);
         self.shared.replayed(decoded.epoch);
-        if let Some(wrong) = member.clock.came(decoded.timestamp, self.io.now()) {
-            clock::tell(wrong);
+        if let Some(skew) = member.clock.observe(decoded.timestamp, self.io.now()) {
+            clock::log_skew(skew);
         }
         self.last_timestamp = self.last_timestamp.max(decoded.timestamp);
         let records: Vec<_> = records.into_iter().map(|(_, record)| record).collect();
         let last_offset = member.next - 1;
         let records = records.into();
-        self.take_effect([Output::Publish {
+        self.enqueue_effects([Output::Publish {
             last_offset,
             records,
         }])?;
@@ -209,11 +207,12 @@ impl<I: Io> Driver<I> {
         self.step(Input::Committed { last_offset, bytes })
     }
 
-    /// The log starts later than this node has read: it was behind, and got a snapshot instead of what lies between.
-    async fn load_anew(&mut self, member: &mut Member, log_start: i64) -> Result<(), DriveError> {
+    /// Reloads the image from a snapshot. This node was lagging, so it fetched a snapshot, and the
+    /// log now starts after the replayed offset.
+    async fn reload_snapshot(&mut self, member: &mut Member, log_start: i64) -> Result<(), DriveError> {
         let settings = self.controller.settings().clone();
         let new = || Controller::new(settings.clone());
-        let loaded = load_snapshot(&self.io, self.folder.clone(), new).await;
+        let loaded = load_snapshot(&self.io, self.dir.clone(), new).await;
         let (controller, loaded) = loaded?;
         if loaded.next_offset < log_start {
             let snapshot_end = loaded.next_offset;
@@ -225,7 +224,7 @@ impl<I: Io> Driver<I> {
         }
         tracing::info!(
             end = loaded.next_offset,
-            "the metadata is loaded from a snapshot"
+            "reloaded the metadata from a snapshot"
         );
         self.finish_effects().await?;
         let image = controller.image().clone();
@@ -233,29 +232,30 @@ impl<I: Io> Driver<I> {
         self.last_timestamp = self.last_timestamp.max(loaded.timestamp);
         member.next = loaded.next_offset;
         let delta = self.publisher.replace(&self.shared.image, image);
-        self.act_on(member.next - 1, delta);
+        self.apply_change(member.next - 1, delta);
         Ok(())
     }
 
-    /// Begins an epoch. False if it is over before it has begun.
-    async fn take_over(&mut self, member: &mut Member, epoch: i32) -> Result<bool, DriveError> {
+    /// Makes this node the active controller in `epoch`. Returns false if it cannot, or if it loses
+    /// leadership first.
+    async fn activate(&mut self, member: &mut Member, epoch: i32) -> Result<bool, DriveError> {
         let node_id = self.shared.settings.node_id;
         let log = self.shared.log.clone();
         let (base, mut records) = (log.log_end(), vec![leader_change(node_id, &self.voters())]);
-        let unwritten = self.unwritten_voters();
-        records.extend(quorum_records(unwritten.as_deref()));
+        let unpersisted = self.bootstrap_voters();
+        records.extend(quorum_records(unpersisted.as_deref()));
         let first = encode_control(&records, base, epoch, self.io.now().wall.0)?;
         if let Some(quorum) = self.shared.quorum() {
-            // Their record is the last one.
+            // The VotersRecord is the last record of the batch.
             let at = base + i64::try_from(records.len()).unwrap_or(1) - 1;
-            let named = unwritten.map(|voters| (at, VotersRecord::clone(&voters)));
-            quorum.log_goes_on(base, named.into_iter().collect());
+            let voter_record = unpersisted.map(|voters| (at, VotersRecord::clone(&voters)));
+            quorum.log_goes_on(base, voter_record.into_iter().collect());
         }
-        let over = |leader: &Leader| (leader.epoch, leader.id) != (epoch, Some(node_id));
-        let appended = self.write_under(epoch, first);
+        let deposed = |leader: &Leader| (leader.epoch, leader.id) != (epoch, Some(node_id));
+        let appended = self.append_as_leader(epoch, first);
         let appended = tokio::select! {
             biased;
-            _ = member.leader.wait_for(over) => return Ok(false),
+            _ = member.leader.wait_for(deposed) => return Ok(false),
             appended = appended => appended,
         };
         let last = match appended {
@@ -283,19 +283,19 @@ impl<I: Io> Driver<I> {
             bootstrap: member.bootstrap.clone(),
         })?;
         tracing::info!(epoch, "this node is the active controller");
-        look_for_the_dead(&self.io, &self.shared, None);
+        probe_for_exits(&self.io, &self.shared, None);
         if let Some(quorum) = self.shared.quorum()
             && !quorum.is_voter()
         {
-            // It was needed to settle its own removal, which it is now.
+            // This node was only needed to commit its own removal, which is now done.
             quorum.resign();
         }
         Ok(true)
     }
 
-    /// Leads no more: nobody is told that something is done which may yet be lost.
-    fn give_up(&mut self, member: &mut Member) -> Result<(), DriveError> {
-        self.forget_appends();
+    /// Deactivates the controller. Pending requests fail, because their records may still be lost.
+    fn deactivate(&mut self, member: &mut Member) -> Result<(), DriveError> {
+        self.abandon_appends();
         self.step(Input::AppendFailed)?;
         member.next = self.next_to_publish();
         Ok(())
@@ -306,8 +306,9 @@ impl<I: Io> Driver<I> {
         voters.iter().map(|voter| voter.key.id).collect()
     }
 
-    /// The voters of a dynamic quorum that stand only in what its first nodes were formatted with. Others learn them from the log.
-    fn unwritten_voters(&self) -> Option<Arc<VotersRecord>> {
+    /// The initial voters of a dynamic quorum, if they exist only in the snapshot created by
+    /// formatting. The leader appends them so that other nodes learn them.
+    fn bootstrap_voters(&self) -> Option<Arc<VotersRecord>> {
         let quorum = self.shared.quorum()?;
         let is_written = quorum.voters_named_at().is_some()
             || quorum.snapshot().is_some_and(|id| id > SnapshotId::EMPTY);

@@ -1,15 +1,18 @@
-//! The cluster's metadata: the driver of [`ottla_core::controller`], and the image that everybody goes by.
+//! Cluster metadata: the driver of [`ottla_core::controller`], and the image that the rest of the
+//! server reads.
 //!
-//! Where this node is all of its cluster, [`Metadata::start`] formats an empty directory, loads the newest snapshot and the log of
-//! `__cluster_metadata-0`, makes this node the leader under a new epoch (durable in `quorum-state`
-//! before anything else), writes what Kafka's controller writes at this point, and opens this
-//! node's partitions. From then on one task takes requests in order, appends the controller's
-//! records, and, once they are durable, replays them onto the published image, acts on them, and
-//! answers. So when [`Metadata::submit`] returns, the next request of the same client finds the
-//! change in the image and in the storage. In a quorum of several, one of them decides, and all replay what is settled
-//! (`member`).
+//! On a standalone node, [`Metadata::start`] formats an empty directory, and loads the latest
+//! snapshot and the log of `__cluster_metadata-0`. It then persists a new leader epoch in
+//! `quorum-state`, writes the records that Kafka's controller writes on activation, and opens the
+//! local partitions.
 //!
-//! All files are Kafka's: either broker starts on a directory of the other.
+//! From then on one task handles requests in order and appends the controller's records. Once they
+//! are durable, it replays them into the published image, applies them to the partitions, and
+//! responds. So after [`Metadata::submit`] returns, the client's next request sees the change in
+//! both the image and storage. In a multi-node cluster the quorum leader handles requests, and
+//! every node replays committed records (see `member`).
+//!
+//! All files are in Kafka's formats, so Kafka and Ottla can each start on the other's directory.
 
 mod clock;
 mod cluster;
@@ -21,9 +24,9 @@ mod forward;
 mod join;
 mod load;
 mod member;
-mod missed;
-mod own_registration;
-mod own_vote;
+mod suspected_brokers;
+mod controller_registration;
+mod voter_auto_join;
 mod partition_config;
 mod probe;
 mod publish;
@@ -45,7 +48,7 @@ use std::sync::{
 
 use ottla_core::{
     config::{Layers, Value},
-    controller::{AnswerError, ProducerIdBlock, Request, Response, SelfRegistration},
+    controller::{RequestError, ProducerIdBlock, Request, Response, SelfRegistration},
     metadata::{ConfigResource, Endpoint, MetadataDelta, MetadataImage, features::KRAFT},
 };
 use ottla_io::Io;
@@ -71,32 +74,32 @@ pub(crate) use voters::Answered;
 use self::cluster::Cluster;
 use crate::{quorum::VoterChange, storage::PartitionHandle};
 
-/// A change of the metadata that is committed, and that this node has acted on.
+/// A committed metadata change that this node has applied.
 #[derive(Clone, Debug)]
 pub struct Published {
-    /// The offset of the last record that made it.
+    /// The offset of the change's last record.
     pub offset: i64,
-    /// What changed. How things are now is in the image.
+    /// The changed entities. Their current state is in the image.
     pub delta: MetadataDelta,
 }
 
-type Follower = Box<dyn Fn(&MetadataImage, &MetadataDelta) + Send + Sync>;
+type MetadataListener = Box<dyn Fn(&MetadataImage, &MetadataDelta) + Send + Sync>;
 
-/// What comes to the metadata's task.
-enum Asked {
-    /// Somebody asks the controller.
-    Request(Request, oneshot::Sender<Result<Response, AnswerError>>),
-    /// A broker's connection ended, and perhaps its process.
+/// An event in the metadata task's queue.
+enum ControllerEvent {
+    /// A controller request and the channel for its response.
+    Request(Request, oneshot::Sender<Result<Response, RequestError>>),
+    /// A broker's connection closed. The flag is true if its process is known to have exited.
     BrokerLost(i32, bool),
-    /// Somebody changes who votes.
-    Voters(VoterChange, Answered, voters::Waiting),
+    /// A request to change the voter set.
+    Voters(VoterChange, Answered, voters::Responder),
 }
 
-impl Asked {
-    /// Says that this node does not decide.
-    fn refuse(self) {
-        let error = AnswerError::not_controller();
-        // Nobody there any more is fine.
+impl ControllerEvent {
+    /// Responds with NOT_CONTROLLER.
+    fn reject(self) {
+        let error = RequestError::not_controller();
+        // The requester may be gone.
         match self {
             Self::Request(_, sender) => drop(sender.send(Err(error))),
             Self::Voters(.., sender) => drop(sender.send(Err(error))),
@@ -105,7 +108,7 @@ impl Asked {
     }
 }
 
-/// The cluster's metadata. Clones are the same.
+/// A handle to the cluster metadata. Clones share the state.
 pub struct Metadata<I: Io> {
     shared: Arc<Shared<I>>,
 }
@@ -123,29 +126,29 @@ struct Shared<I: Io> {
     cluster_id: Str,
     directory_id: Uuid,
     epoch: i32,
-    /// Those of a dynamic quorum that is this node alone.
+    /// The voter set of a standalone node with a dynamic quorum.
     voters: Option<Arc<VotersRecord>>,
     registration: SelfRegistration,
     log: PartitionHandle<I>,
     image: RwLock<MetadataImage>,
     applied: AtomicI64,
-    requests: mpsc::Sender<Asked>,
-    followers: std::sync::Mutex<Vec<Follower>>,
+    requests: mpsc::Sender<ControllerEvent>,
+    listeners: std::sync::Mutex<Vec<MetadataListener>>,
     published: broadcast::Sender<Arc<Published>>,
     failed: watch::Sender<Option<Arc<str>>>,
     producer_ids: Mutex<ProducerIdBlock>,
-    /// None where this node is all of its cluster.
+    /// `None` on a standalone node.
     cluster: Option<Cluster<I>>,
 }
 
 impl<I: Io> Shared<I> {
-    fn followers(&self) -> std::sync::MutexGuard<'_, Vec<Follower>> {
-        self.followers
+    fn listeners(&self) -> std::sync::MutexGuard<'_, Vec<MetadataListener>> {
+        self.listeners
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The voters of a dynamic quorum where the log ends at `log_end`.
+    /// The voter set of a dynamic quorum when the log ends at `log_end`.
     fn voters_at(&self, log_end: i64) -> Option<Arc<VotersRecord>> {
         match self.quorum() {
             Some(quorum) => quorum.voters_at(log_end).record().cloned(),
@@ -153,18 +156,18 @@ impl<I: Io> Shared<I> {
         }
     }
 
-    fn tell_followers(&self, delta: &MetadataDelta) {
-        let followers = self.followers();
+    fn notify_listeners(&self, delta: &MetadataDelta) {
+        let listeners = self.listeners();
         let image = self.image.read().unwrap_or_else(PoisonError::into_inner);
-        for follower in &*followers {
-            follower(&image, delta);
+        for listener in &*listeners {
+            listener(&image, delta);
         }
     }
 }
 
 impl<I: Io> Metadata<I> {
-    /// The image of what is committed and acted on. A guard is not to be held while waiting for
-    /// anything: publication waits for it.
+    /// The image of the committed metadata. Do not hold the guard while waiting: it blocks
+    /// publication.
     pub fn image(&self) -> RwLockReadGuard<'_, MetadataImage> {
         self.shared
             .image
@@ -172,30 +175,30 @@ impl<I: Io> Metadata<I> {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks the controller, here or on the node that leads the quorum. The answer comes after the change is durable; if it
-    /// was decided here, this node has acted on it, too.
-    pub async fn submit(&self, request: Request) -> Result<Response, AnswerError> {
+    /// Sends a request to the active controller, locally or on another node. Returns after the
+    /// change is durable. If the controller is local, this node has also applied the change.
+    pub async fn submit(&self, request: Request) -> Result<Response, RequestError> {
         match self.quorum() {
             Some(quorum) if !quorum.is_leader() => {
-                forward::ask(quorum, self.broker_epoch(), request).await
+                forward::to_controller(quorum, self.broker_epoch(), request).await
             }
             _ => self.decide(request).await,
         }
     }
 
-    /// Asks the controller of this node.
-    pub(crate) async fn decide(&self, request: Request) -> Result<Response, AnswerError> {
-        let (sender, answer) = oneshot::channel();
-        let asked = Asked::Request(request, sender);
-        let sent = self.shared.requests.send(asked).await;
-        sent.map_err(|_| AnswerError::not_controller())?;
-        answer
+    /// Sends a request to the local controller, without forwarding.
+    pub(crate) async fn decide(&self, request: Request) -> Result<Response, RequestError> {
+        let (sender, response) = oneshot::channel();
+        let event = ControllerEvent::Request(request, sender);
+        let sent = self.shared.requests.send(event).await;
+        sent.map_err(|_| RequestError::not_controller())?;
+        response
             .await
-            .unwrap_or_else(|_| Err(AnswerError::not_controller()))
+            .unwrap_or_else(|_| Err(RequestError::not_controller()))
     }
 
-    /// Tells clients other addresses of this broker.
-    pub async fn advertise(&self, endpoints: Vec<Endpoint>) -> Result<(), AnswerError> {
+    /// Registers this broker again with new advertised endpoints, and unfences it.
+    pub async fn advertise(&self, endpoints: Vec<Endpoint>) -> Result<(), RequestError> {
         let broker_id = self.shared.settings.node_id;
         let registration = SelfRegistration {
             endpoints,
@@ -207,8 +210,8 @@ impl<I: Io> Metadata<I> {
         Ok(())
     }
 
-    /// A producer id that nobody else has, from this broker's block.
-    pub async fn next_producer_id(&self) -> Result<i64, AnswerError> {
+    /// Allocates a unique producer id from this broker's block.
+    pub async fn next_producer_id(&self) -> Result<i64, RequestError> {
         let mut block = self.shared.producer_ids.lock().await;
         if block.length == 0 {
             let broker_id = self.shared.settings.node_id;
@@ -220,7 +223,7 @@ impl<I: Io> Metadata<I> {
                 .await?
             {
                 Response::ProducerIds(new) => *block = new,
-                _ => return Err(UNEXPECTED_ANSWER),
+                _ => return Err(UNEXPECTED_RESPONSE),
             }
         }
         let id = block.first;
@@ -229,37 +232,38 @@ impl<I: Io> Metadata<I> {
         Ok(id)
     }
 
-    /// Has `follower` told of every change, after this node's partitions follow it and before
-    /// anyone is answered; and of the whole image now. It must not wait, nor ask for the image.
-    pub fn follow(
+    /// Registers a listener for metadata changes. It is called after each change is applied to the
+    /// local partitions and before the response is sent. Its first call covers the whole image. It
+    /// must not block or lock the image.
+    pub fn add_listener(
         &self,
-        follower: impl Fn(&MetadataImage, &MetadataDelta) + Send + Sync + 'static,
+        listener: impl Fn(&MetadataImage, &MetadataDelta) + Send + Sync + 'static,
     ) {
-        let mut followers = self.shared.followers();
+        let mut listeners = self.shared.listeners();
         if self.shared.is_live() {
             let image = self.image();
             let mut all = MetadataDelta::default();
             all.mark_all(&image);
-            follower(&image, &all);
+            listener(&image, &all);
         }
-        followers.push(Box::new(follower));
+        listeners.push(Box::new(listener));
     }
 
-    /// The changes from now on, each after this node acted on it. Who lags too far behind is told
-    /// so and must look at the image.
+    /// Subscribes to future changes, each sent after this node has applied it. A receiver that gets
+    /// a lag error must read the image instead.
     #[must_use]
     pub fn subscribe(&self) -> broadcast::Receiver<Arc<Published>> {
         self.shared.published.subscribe()
     }
 
-    /// Becomes `Some(why)` when the metadata log can no longer be written, or no controller takes this broker in: the
-    /// node must end, and recover when it starts again.
+    /// Becomes `Some(cause)` when the metadata log is unwritable or the controller keeps rejecting
+    /// this broker. The node must then stop, and recovers on restart.
     #[must_use]
     pub fn failed(&self) -> watch::Receiver<Option<Arc<str>>> {
         self.shared.failed.subscribe()
     }
 
-    /// What it was told.
+    /// The settings that were passed to [`Metadata::start`].
     #[must_use]
     pub fn settings(&self) -> &MetadataSettings {
         &self.shared.settings
@@ -271,19 +275,19 @@ impl<I: Io> Metadata<I> {
         self.shared.settings.node_id
     }
 
-    /// The cluster's id.
+    /// The cluster id from `meta.properties`.
     #[must_use]
     pub fn cluster_id(&self) -> &Str {
         &self.shared.cluster_id
     }
 
-    /// The id of the directory that the metadata log is in.
+    /// The id of the log directory that holds the metadata log.
     #[must_use]
     pub fn directory_id(&self) -> Uuid {
         self.shared.directory_id
     }
 
-    /// The quorum's epoch.
+    /// The highest quorum epoch that this node knows.
     #[must_use]
     pub fn leader_epoch(&self) -> i32 {
         match self.quorum() {
@@ -298,13 +302,14 @@ impl<I: Io> Metadata<I> {
         self.shared.voters_at(i64::MAX)
     }
 
-    /// The level of `kraft.version`: a quorum whose voters are in its log runs the one that has them there (KIP-853).
+    /// The `kraft.version` level: 0 for a static quorum, and the highest supported level for a
+    /// dynamic one (KIP-853).
     #[must_use]
     pub fn quorum_level(&self) -> i16 {
         self.voters().map_or(0, |_| KRAFT.supported.max)
     }
 
-    /// The partition that the metadata is in.
+    /// The `__cluster_metadata-0` partition.
     #[must_use]
     pub fn log(&self) -> &PartitionHandle<I> {
         &self.shared.log
@@ -316,30 +321,31 @@ impl<I: Io> Metadata<I> {
         self.shared.applied.load(Ordering::Acquire)
     }
 
-    /// Asks something of this broker's configuration as it is now, dynamic changes included.
-    pub fn with_broker_layers<T>(&self, ask: impl FnOnce(&MetadataImage, &Layers<'_>) -> T) -> T {
+    /// Calls `read` with the image and this broker's configuration layers, including the dynamic
+    /// ones.
+    pub fn with_broker_layers<T>(&self, read: impl FnOnce(&MetadataImage, &Layers<'_>) -> T) -> T {
         let image = self.image();
         let layers = Layers {
             broker: image.configs(&ConfigResource::broker(self.shared.settings.node_id)),
             cluster: image.configs(&ConfigResource::broker_default()),
             file: &self.shared.settings.file,
         };
-        ask(&image, &layers)
+        read(&image, &layers)
     }
 
-    /// The value in force of a broker key, dynamic changes included.
+    /// The effective value of a broker key, including dynamic changes.
     #[must_use]
     pub fn broker_value(&self, name: &str) -> Option<Value> {
         self.with_broker_layers(|_, layers| layers.broker_value(name))
     }
 
-    /// Whether a broker key that is true or false is true now.
+    /// Whether the effective value of a boolean broker key is true.
     #[must_use]
     pub fn broker_flag(&self, name: &str) -> bool {
         self.broker_value(name) == Some(Value::Boolean(true))
     }
 
-    /// The value in force of a topic key.
+    /// The effective value of a topic key, including broker defaults.
     #[must_use]
     pub fn topic_value(&self, topic: &str, name: &str) -> Option<Value> {
         self.with_broker_layers(|image, layers| {
@@ -348,8 +354,8 @@ impl<I: Io> Metadata<I> {
     }
 }
 
-/// The controller answered another question: a fault of ours.
-const UNEXPECTED_ANSWER: AnswerError = AnswerError {
+/// The response type does not match the request, which is a bug.
+const UNEXPECTED_RESPONSE: RequestError = RequestError {
     code: ErrorCode::UnknownServerError,
-    message: "The controller's answer is of another kind than the request.",
+    message: "The controller's response does not match the request type.",
 };

@@ -1,4 +1,4 @@
-//! A topic's configuration as its partitions' logs want it.
+//! Converts topic configuration to the typed configuration of a partition.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use ottla_wire::records::Compression;
 
 use crate::storage::{FlushPolicy, PartitionConfig, TopicCompression};
 
-/// What a partition of a topic with these `overrides` works by.
+/// The effective configuration for partitions of a topic with these `overrides`.
 pub fn partition_config(layers: &Layers<'_>, overrides: &Entries) -> PartitionConfig {
     let integer = |name: &str| match value(layers, name, overrides) {
         Some(Value::Integer(number)) => number,
@@ -45,7 +45,7 @@ pub fn partition_config(layers: &Layers<'_>, overrides: &Entries) -> PartitionCo
     };
     let log = LogConfig {
         segment_bytes,
-        // A few in each segment, whatever its size.
+        // Take a few producer state snapshots per segment, whatever its size.
         snapshot_interval_bytes: SNAPSHOT_INTERVAL_BYTES.min(u64::from(segment_bytes) / 4),
         segment_ms: millis(integer("segment.ms")),
         segment_jitter_ms: millis(integer("segment.jitter.ms")),
@@ -81,7 +81,7 @@ pub fn partition_config(layers: &Layers<'_>, overrides: &Entries) -> PartitionCo
     }
 }
 
-/// `compression.type`, with the level that its codec is configured with.
+/// `compression.type`, with the configured level of its codec.
 fn compression(layers: &Layers<'_>, overrides: &Entries) -> TopicCompression {
     let Some(Value::Text(name)) = value(layers, "compression.type", overrides) else {
         return TopicCompression::Producer;
@@ -108,7 +108,8 @@ fn value(layers: &Layers<'_>, name: &str, overrides: &Entries) -> Option<Value> 
         .find_map(|found| key.parse(&found.value?).ok())
 }
 
-/// What the metadata partition works by: its own keys, and always synced. In a quorum of several a majority settles.
+/// The metadata partition's configuration: the `metadata.log.*` keys, with every append synced. In
+/// a multi-node quorum a majority commits.
 pub(crate) fn metadata_partition_config(file: &Entries, is_shared: bool) -> PartitionConfig {
     let none = Entries::new();
     let layers = Layers {
@@ -128,7 +129,7 @@ pub(crate) fn metadata_partition_config(file: &Entries, is_shared: bool) -> Part
                 .max(1)
                 .cast_unsigned(),
         ),
-        // Old records go when a snapshot has them, not by age or size.
+        // Records are deleted once a snapshot covers them, not by age or size.
         retention_ms: None,
         retention_bytes: None,
         max_message_bytes: 16 << 20,

@@ -1,4 +1,5 @@
-//! Fast failure detection: a controller connects to a broker to learn whether its process has ended.
+//! Fast failure detection: a controller connects to a broker to learn whether its process has
+//! ended.
 //!
 //! An unreachable broker may still serve clients, so it keeps its session. A broker whose address
 //! accepted connections and now refuses them cannot. [`Reachability`] holds that rule.
@@ -18,7 +19,7 @@ use ottla_core::{
 use ottla_io::{Io, Net};
 use tokio::io::AsyncReadExt;
 
-use super::{Asked, Metadata, Shared};
+use super::{ControllerEvent, Metadata, Shared};
 
 /// The longest back-off between attempts to reach a broker for the first time. Kafka's brokers open
 /// their listeners only after they are unfenced, and some addresses never accept the controller.
@@ -45,7 +46,7 @@ impl<I: Io> Metadata<I> {
         let (io, node_id) = (io.clone(), self.shared.settings.node_id);
         let listener = settings.inter_broker_listener.clone();
         let reachability = Arc::clone(&cluster.probes.0);
-        self.follow(move |image, delta| {
+        self.add_listener(move |image, delta| {
             for &id in delta.brokers.iter().filter(|id| **id != node_id) {
                 let Some(broker) = image.broker(id).filter(|broker| !broker.fenced) else {
                     lock(&reachability).forget(id);
@@ -103,7 +104,7 @@ async fn first_accepting<I: Io>(io: &I, endpoint: &Endpoint) -> Option<SocketAdd
 
 /// Reports to the controller if a broker now refuses connections: `only` the one whose heartbeat
 /// connection has closed, or all of them when this node becomes the active controller.
-pub(super) fn look_for_the_dead<I: Io>(io: &I, shared: &Arc<Shared<I>>, only: Option<i32>) {
+pub(super) fn probe_for_exits<I: Io>(io: &I, shared: &Arc<Shared<I>>, only: Option<i32>) {
     let Some(cluster) = &shared.cluster else {
         return;
     };
@@ -114,7 +115,7 @@ pub(super) fn look_for_the_dead<I: Io>(io: &I, shared: &Arc<Shared<I>>, only: Op
         let (id, shared) = (broker.id, Arc::clone(shared));
         let report = move |is_gone| {
             // If the queue is full, the session expires by itself.
-            let _ = shared.requests.try_send(Asked::BrokerLost(id, is_gone));
+            let _ = shared.requests.try_send(ControllerEvent::BrokerLost(id, is_gone));
         };
         if only.is_some() {
             // A later heartbeat cancels this.

@@ -1,5 +1,5 @@
-//! Acting on what was committed: partitions are opened, deleted and configured before anyone is
-//! told that the change is done, so that a client's next request finds it.
+//! Applies committed metadata to the local partitions. They are opened, deleted and reconfigured
+//! before the response is sent, so the client's next request sees the change.
 
 use std::{
     collections::BTreeSet,
@@ -23,43 +23,43 @@ use ottla_wire::{Uuid, metadata::MetadataRecord};
 use super::MetadataSettings;
 use super::partition_config::partition_config;
 use crate::{
-    at_disk::{Hands, at_disk},
-    replication::rate_of_moves,
+    parallel_io::{IoConcurrency, run_parallel_io},
+    replication::log_dir_move_rate,
     storage::{CreateError, Leadership, PartitionConfig, Storage, TopicPartition},
 };
 
 /// Kafka's name of the metadata log's topic.
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
-/// Who makes, opens and deletes partitions. Each new one waits for the disk four times; those that wait together share the
-/// syncs of the file system.
-const HANDS: Hands = Hands {
+/// The concurrency for creating, opening and deleting partitions. Each new partition waits for the
+/// disk four times, and concurrent ones share file system syncs.
+const IO_CONCURRENCY: IoConcurrency = IoConcurrency {
     tasks: 4,
-    at_once: 64,
+    ops_per_task: 64,
 };
 
-/// A partition that could not be opened: its topic, and its number there.
+/// The topic id and index of a partition that failed to open.
 pub(super) type Unopened = (Uuid, i32);
 
-/// This node's partitions on their way to where a change wants them. Gives those that could not be opened.
-pub(super) type Following = BoxFuture<'static, Vec<Unopened>>;
+/// A running update of the local partitions. It returns the partitions that failed to open.
+pub(super) type PartitionUpdate = BoxFuture<'static, Vec<Unopened>>;
 
-/// One change of a partition on this node.
+/// One change to a local partition.
 enum Action {
-    Hold {
+    Open {
         name: TopicPartition,
         topic_id: Uuid,
         leadership: Leadership,
         config: PartitionConfig,
-        /// Where the controller takes it to lie; none where nobody asks.
+        /// The log directory that the controller has on record; `None` on a standalone node.
         directory: Option<Uuid>,
     },
     Delete {
         name: TopicPartition,
     },
-    /// Of no topic that there is.
-    SetAside {
-        name: TopicPartition,
+    /// Renames a partition that belongs to no current topic as stray.
+    MarkStray {
+name: TopicPartition,
     },
     Configure {
         name: TopicPartition,
@@ -68,23 +68,24 @@ enum Action {
 }
 
 impl Action {
-    /// Whether a name is free after it.
-    fn makes_way(&self) -> bool {
-        matches!(self, Self::Delete { .. } | Self::SetAside { .. })
+    /// Whether the action frees a partition name.
+    fn frees_name(&self) -> bool {
+        matches!(self, Self::Delete { .. } | Self::MarkStray { .. })
     }
 }
 
-/// Keeps the published image and this node's partitions in step.
+/// Keeps the local partitions consistent with the published image.
 pub(super) struct Publisher<I: Io> {
     pub(super) storage: Storage<I>,
     pub(super) settings: std::sync::Arc<MetadataSettings>,
     pub(super) transactions: TransactionBuffer,
-    tried_again: TriedAgain,
+    retries: OpenRetries,
 }
 
-/// Partitions of this node that could not be opened, as on a full disk, and when they are next tried.
+/// Partitions that failed to open, for example on a full disk, with the next retry time and its
+/// back-off.
 #[derive(Debug, Default)]
-struct TriedAgain {
+struct OpenRetries {
     partitions: BTreeSet<Unopened>,
     next: Option<(Instant, Duration)>,
 }
@@ -95,21 +96,22 @@ impl<I: Io> Publisher<I> {
             storage,
             settings,
             transactions: TransactionBuffer::default(),
-            tried_again: TriedAgain::default(),
+            retries: OpenRetries::default(),
         }
     }
 
-    /// When [`Publisher::try_again`] is next wanted.
+    /// When [`Publisher::take_retries`] is due.
     pub(super) fn next_reopen(&self) -> Option<Instant> {
-        self.tried_again.next.map(|(at, _)| at)
+        self.retries.next.map(|(at, _)| at)
     }
 
-    /// What could not be opened, as a change that is followed once more, and how long it has waited for that.
-    pub(super) fn try_again(
+    /// Returns the partitions that failed to open as a delta to apply again, with the back-off that
+    /// has elapsed.
+    pub(super) fn take_retries(
         &mut self,
         image: &RwLock<MetadataImage>,
     ) -> Option<(MetadataDelta, Duration)> {
-        let TriedAgain { partitions, next } = std::mem::take(&mut self.tried_again);
+        let OpenRetries { partitions, next } = std::mem::take(&mut self.retries);
         let (_, waited) = next?;
         let mut delta = MetadataDelta::default();
         let image = image.read().unwrap_or_else(PoisonError::into_inner);
@@ -121,19 +123,20 @@ impl<I: Io> Publisher<I> {
         Some((delta, waited))
     }
 
-    /// These could not be opened: they are tried again, after twice the time if they have `waited` before.
-    pub(super) fn keep(&mut self, io: &I, unopened: Vec<Unopened>, waited: Option<Duration>) {
+    /// Schedules a retry of partitions that failed to open. The back-off is twice `waited`, if they
+    /// were retried before.
+    pub(super) fn schedule_retry(&mut self, io: &I, unopened: Vec<Unopened>, waited: Option<Duration>) {
         if unopened.is_empty() {
             return;
         }
-        self.tried_again.partitions.extend(unopened);
+        self.retries.partitions.extend(unopened);
         let delay = waited.map_or(PARTITION_REOPEN_DELAY_MIN, |waited| waited * 2);
         let delay = delay.min(PARTITION_REOPEN_DELAY_MAX);
         let at = io.now().monotonic.after(delay);
-        self.tried_again.next.get_or_insert((at, delay));
+        self.retries.next.get_or_insert((at, delay));
     }
 
-    /// Replays committed records onto the image and says what they changed.
+    /// Replays committed records into the image and returns the delta.
     pub(super) fn replay(
         &mut self,
         image: &RwLock<MetadataImage>,
@@ -151,7 +154,7 @@ impl<I: Io> Publisher<I> {
         Ok(delta)
     }
 
-    /// Puts another image in the place of the one there is, and says what may be different.
+    /// Replaces the image, and returns a delta of everything that may differ.
     pub(super) fn replace(
         &mut self,
         image: &RwLock<MetadataImage>,
@@ -164,14 +167,14 @@ impl<I: Io> Publisher<I> {
         delta
     }
 
-    /// Opens, deletes and configures this node's partitions as the change says; none where it says nothing of them. What
-    /// fails is logged: the partition is then offline, which its clients are told.
-    pub(super) fn follow(
+    /// Opens, deletes and reconfigures local partitions for `delta`. Returns `None` if none is
+    /// affected. A failure is logged and leaves the partition offline, so its clients get errors.
+    pub(super) fn apply_delta(
         &self,
         io: &I,
         image: &RwLock<MetadataImage>,
         delta: &MetadataDelta,
-    ) -> Option<Following> {
+    ) -> Option<PartitionUpdate> {
         let actions = {
             let image = image.read().unwrap_or_else(PoisonError::into_inner);
             self.actions(&image, delta)
@@ -179,22 +182,22 @@ impl<I: Io> Publisher<I> {
         self.perform(io, actions)
     }
 
-    /// As that, for a node that has just started, and all that is in its image.
-    pub(super) fn follow_all(&self, io: &I, image: &RwLock<MetadataImage>) -> Option<Following> {
+    /// Like [`Publisher::apply_delta`], for the whole image at startup.
+    pub(super) fn apply_image(&self, io: &I, image: &RwLock<MetadataImage>) -> Option<PartitionUpdate> {
         let mut actions = Vec::new();
         {
             let image = image.read().unwrap_or_else(PoisonError::into_inner);
-            let rate = rate_of_moves(&image, self.settings.node_id);
+            let rate = log_dir_move_rate(&image, self.settings.node_id);
             self.storage.limit_moves(rate);
-            // What deletions that a crash cut short left behind.
+            // Find partitions left over from deletions that a crash interrupted.
             let held = self.storage.iter().into_iter();
             let held = held.map(|held| (held.name().clone(), Some(held.topic_id())));
-            // Those that lie in two log directories are not open.
-            let lost = self.storage.lost_replicas().into_iter();
+            // Partitions that exist in two log directories are not open.
+            let lost = self.storage.offline_replicas().into_iter();
             let found = held.chain(lost.map(|name| (name, None)));
             let strays = found.filter(|(name, id)| {
                 let topic = image.topic(&name.topic);
-                // There may be another topic of that name by now, which others hold.
+                // The topic may have been recreated with the same name on other brokers.
                 let own =
                     topic.filter(|topic| id.is_none_or(|id| [topic.id, Uuid::ZERO].contains(&id)));
                 let partition = own.and_then(|topic| topic.partition(name.partition));
@@ -210,47 +213,48 @@ impl<I: Io> Publisher<I> {
             others.retain(
                 |action| !matches!(action, Action::Delete { name } if strays.contains(name)),
             );
-            actions.extend(strays.into_iter().map(|name| Action::SetAside { name }));
+            actions.extend(strays.into_iter().map(|name| Action::MarkStray { name }));
             actions.extend(others);
         }
         self.perform(io, actions)
     }
 
-    fn perform(&self, io: &I, actions: Vec<Action>) -> Option<Following> {
+    fn perform(&self, io: &I, actions: Vec<Action>) -> Option<PartitionUpdate> {
         if actions.is_empty() {
             return None;
         }
         let (own, storage) = (io.clone(), self.storage.clone());
-        // A task of its own: it holds locks that others wait for, among them those for whom the metadata's task waits meanwhile.
+        // Use a separate task: it holds locks that other tasks wait for, and the metadata task may
+        // be waiting for those tasks.
         let task = io.spawn("follow-change", async move {
             let io = own;
-            // A topic may have been deleted and made anew: its folders have to be out of the way.
-            let (deletions, others): (_, Vec<_>) = actions.into_iter().partition(Action::makes_way);
-            let mut unopened = act_on_all(&io, &storage, deletions).await;
-            // Who leads what is here already waits for no device.
+            // Delete first: a recreated topic needs the old partition directories gone.
+            let (deletions, others): (_, Vec<_>) = actions.into_iter().partition(Action::frees_name);
+            let mut unopened = run_actions(&io, &storage, deletions).await;
+            // Leader changes of open partitions must not wait for disk I/O.
             let (new, known): (_, Vec<_>) = others.into_iter().partition(|action| match action {
-                Action::Hold { name, .. } => storage.get(name).is_none(),
+                Action::Open { name, .. } => storage.get(name).is_none(),
                 _ => false,
             });
             for action in known {
-                unopened.extend(act(storage.clone(), action).await);
+                unopened.extend(run_action(storage.clone(), action).await);
             }
-            unopened.extend(act_on_all(&io, &storage, new).await);
+            unopened.extend(run_actions(&io, &storage, new).await);
             unopened
         });
         Some(Box::pin(async move { task.await.unwrap_or_default() }))
     }
 
-    /// Tells the storage which replicas of a topic this node has had since before it started.
+    /// Reports to storage which replicas of a topic were assigned to this node before it started.
     fn expect(&self, topic: &TopicImage) {
         for (&index, partition) in &topic.partitions {
             let node = self.settings.node_id;
             if partition.has_replica(node) {
                 let name = TopicPartition::new(topic.name.as_str(), index);
-                // Nobody asks where it lies on a node that is all of its cluster.
+                // A standalone node does not track directory assignments.
                 let directory = partition.directory(node);
                 let directory = directory.filter(|_| self.settings.cluster.is_some());
-                self.storage.is_expected(&name, directory);
+                self.storage.expect_replica(&name, directory);
             }
         }
     }
@@ -275,7 +279,7 @@ impl<I: Io> Publisher<I> {
                 };
                 let name = TopicPartition::new(topic.name.as_str(), index);
                 if let Some(leadership) = self.leadership(partition) {
-                    actions.push(Action::Hold {
+                    actions.push(Action::Open {
                         name,
                         topic_id: id,
                         leadership,
@@ -283,9 +287,9 @@ impl<I: Io> Publisher<I> {
                         directory: partition.directory(node).filter(|_| has_controller),
                     });
                 } else if !partition.has_replica(node)
-                    && (self.storage.get(&name).is_some() || self.storage.has_lost(&name))
+                    && (self.storage.get(&name).is_some() || self.storage.is_replica_offline(&name))
                 {
-                    // Others hold it now.
+                    // The replica was reassigned to other brokers.
                     actions.push(Action::Delete { name });
                 }
             }
@@ -294,8 +298,8 @@ impl<I: Io> Publisher<I> {
         actions
     }
 
-    /// Who leads a partition that this node holds; none if it holds none. A node that is all of its cluster opens what it
-    /// leads.
+    /// This node's role for a partition; `None` if it has no replica. A standalone node opens only
+    /// the partitions that it leads.
     fn leadership(&self, partition: &PartitionImage) -> Option<Leadership> {
         let (node, epoch) = (self.settings.node_id, partition.leader_epoch);
         if !partition.has_replica(node) {
@@ -320,7 +324,8 @@ impl<I: Io> Publisher<I> {
         }
     }
 
-    /// A broker's configuration gives topics their defaults, so its change goes to all of them.
+    /// Adds the reconfiguration actions. A broker configuration change affects all topics, because
+    /// it supplies their defaults.
     fn configure(&self, image: &MetadataImage, delta: &MetadataDelta, actions: &mut Vec<Action>) {
         let own = [
             ConfigResource::broker(self.settings.node_id),
@@ -328,7 +333,7 @@ impl<I: Io> Publisher<I> {
         ];
         let all = own.iter().any(|resource| delta.configs.contains(resource));
         if all {
-            let rate = rate_of_moves(image, self.settings.node_id);
+            let rate = log_dir_move_rate(image, self.settings.node_id);
             self.storage.limit_moves(rate);
         }
         let topics: Vec<_> = if all {
@@ -366,22 +371,22 @@ impl<I: Io> Publisher<I> {
     }
 }
 
-/// Performs changes beside each other. Gives the partitions that could not be opened.
-async fn act_on_all<I: Io>(io: &I, storage: &Storage<I>, actions: Vec<Action>) -> Vec<Unopened> {
+/// Runs actions concurrently. Returns the partitions that failed to open.
+async fn run_actions<I: Io>(io: &I, storage: &Storage<I>, actions: Vec<Action>) -> Vec<Unopened> {
     let storage = storage.clone();
-    let each = move |action| act(storage.clone(), action);
+    let each = move |action| run_action(storage.clone(), action);
     let done = match actions.len() {
-        // Not worth a thread.
+        // A single action is not worth a thread.
         0..=1 => join_all(actions.into_iter().map(each)).await,
-        _ => at_disk(io, "change-partitions", HANDS, actions, each).await,
+        _ => run_parallel_io(io, "change-partitions", IO_CONCURRENCY, actions, each).await,
     };
     done.into_iter().flatten().collect()
 }
 
-/// Performs one change. Gives the partition if it could not be opened.
-async fn act<I: Io>(storage: Storage<I>, action: Action) -> Option<Unopened> {
+/// Runs one action. Returns the partition if it failed to open.
+async fn run_action<I: Io>(storage: Storage<I>, action: Action) -> Option<Unopened> {
     match action {
-        Action::Hold {
+        Action::Open {
             name,
             topic_id,
             leadership,
@@ -389,13 +394,13 @@ async fn act<I: Io>(storage: Storage<I>, action: Action) -> Option<Unopened> {
             directory,
         } => {
             let held = storage
-                .hold(name.clone(), topic_id, config, leadership)
+                .open_replica(name.clone(), topic_id, config, leadership)
                 .await;
             if let Some(directory) = directory {
-                storage.is_placed(&name, directory);
+                storage.on_directory_assignment(&name, directory);
             }
             match held {
-                // Nothing changes that while the broker runs.
+                // These errors are permanent until the broker restarts.
                 Ok(_) | Err(CreateError::Lost { .. } | CreateError::Closed) => {}
                 Err(error) => {
                     tracing::error!(partition = %name, %error, "a partition cannot be opened");
@@ -408,9 +413,9 @@ async fn act<I: Io>(storage: Storage<I>, action: Action) -> Option<Unopened> {
                 tracing::error!(partition = %name, %error, "a partition cannot be deleted");
             }
         }
-        Action::SetAside { name } => {
-            if let Err(error) = storage.set_aside(&name).await {
-                tracing::error!(partition = %name, %error, "a partition of no topic cannot be set aside");
+        Action::MarkStray { name } => {
+            if let Err(error) = storage.rename_as_stray(&name).await {
+                tracing::error!(partition = %name, %error, "cannot rename a stray partition");
             }
         }
         Action::Configure { name, config } => {

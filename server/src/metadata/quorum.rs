@@ -1,8 +1,8 @@
-//! The quorum's voters and other records of its own, and `quorum-state`, where Kafka keeps what a member promised (KIP-595,
-//! KIP-853).
+//! The quorum's control records, and the `quorum-state` file that holds a node's persisted epoch
+//! and vote (KIP-595, KIP-853).
 //!
-//! A leader's epoch is used only once it is in that file and the file is durable: two starts never
-//! lead under the same epoch, whatever the crash between them.
+//! A node acts as leader only after its epoch is durable in that file, so it never leads twice in
+//! the same epoch, even after a crash.
 
 use std::{io, path::Path};
 
@@ -16,11 +16,12 @@ use ottla_wire::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The file's name in the metadata partition's folder.
+/// The file's name in the metadata partition directory.
 pub const QUORUM_STATE: &str = "quorum-state";
 
-/// What stands in the place of an applied offset, which Kafka neither tells nor looks at, on a newcomer to a static quorum.
-const NEWCOMER: i64 = -1;
+/// The `appliedOffset` that marks a static voter that started with an empty log. Kafka neither sets
+/// nor reads that field.
+const EMPTY_VOTER_MARKER: i64 = -1;
 
 /// `quorum-state`, as Kafka writes it: version 0 for a static quorum, 1 for a dynamic one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +30,7 @@ pub struct QuorumState {
     #[serde(skip_serializing_if = "Option::is_none")]
     cluster_id: Option<String>,
     leader_id: i32,
-    /// The epoch of the leader, or of the vote.
+    /// The epoch to which the stored leader and vote belong.
     pub leader_epoch: i32,
     voted_id: i32,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -49,7 +50,7 @@ struct StaticVoter {
 }
 
 impl QuorumState {
-    /// This node leads a quorum of its own in `epoch`.
+    /// The state of a standalone node that is leader in `epoch`.
     #[must_use]
     pub fn leading(node_id: i32, epoch: i32, is_dynamic: bool) -> Self {
         let state = ElectionState {
@@ -60,12 +61,12 @@ impl QuorumState {
         Self::of(state, (!is_dynamic).then(|| vec![node_id]))
     }
 
-    /// What a node knows and promised; with the voters of a static quorum.
+    /// Converts an election state. `voters` is `Some` for a static quorum.
     #[must_use]
     pub fn of(state: ElectionState, voters: Option<Vec<i32>>) -> Self {
         let voted = state.voted;
         let directory = voted.map_or(Uuid::ZERO, |voted| voted.directory_id);
-        let applied_offset = if state.is_newcomer { NEWCOMER } else { 0 };
+        let applied_offset = if state.is_newcomer { EMPTY_VOTER_MARKER } else { 0 };
         Self {
             cluster_id: voters.is_some().then(String::new),
             leader_id: state.leader.unwrap_or(-1),
@@ -81,7 +82,7 @@ impl QuorumState {
         }
     }
 
-    /// What the node knew and had promised.
+    /// The persisted epoch, vote and leader.
     #[must_use]
     pub fn election(&self) -> ElectionState {
         let directory = self.voted_directory_id.as_ref();
@@ -93,11 +94,11 @@ impl QuorumState {
                 directory_id: directory.unwrap_or(Uuid::ZERO),
             }),
             leader: (self.leader_id >= 0).then_some(self.leader_id),
-            is_newcomer: self.applied_offset == Some(NEWCOMER),
+            is_newcomer: self.applied_offset == Some(EMPTY_VOTER_MARKER),
         }
     }
 
-    /// The voters that a static quorum's file names.
+    /// The voter ids of a static quorum; empty for a dynamic one.
     pub fn voters(&self) -> impl Iterator<Item = i32> {
         self.current_voters
             .iter()
@@ -105,7 +106,7 @@ impl QuorumState {
             .map(|voter| voter.voter_id)
     }
 
-    /// Reads the file; `None` if it is not there.
+    /// Reads the file; `None` if it does not exist.
     pub async fn read<D: Disk>(disk: &D, path: &Path) -> io::Result<Option<Self>> {
         match disk.read(path).await {
             Ok(bytes) => serde_json::from_slice(&bytes)
@@ -116,26 +117,26 @@ impl QuorumState {
         }
     }
 
-    /// Puts the file in place, durably.
+    /// Replaces the file atomically and durably.
     pub async fn write<D: Disk>(&self, disk: &D, path: &Path) -> io::Result<()> {
         let bytes = serde_json::to_vec(self).map_err(io::Error::other)?;
         disk.replace(path, Bytes::from(bytes)).await
     }
 }
 
-/// Where the controller of this node is reached.
+/// The advertised address of a controller listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ControllerEndpoint {
     /// The listener's name.
     pub name: String,
-    /// The host.
+    /// The host name or IP address.
     pub host: String,
-    /// The port.
+    /// The TCP port.
     pub port: u16,
 }
 
-/// The records that say what kind of quorum this is, for a snapshot or the log's beginning; none
-/// for a static one.
+/// The KRaftVersionRecord and VotersRecord for a snapshot or the start of the log; empty for a
+/// static quorum.
 #[must_use]
 pub(super) fn quorum_records(voters: Option<&VotersRecord>) -> Vec<ControlRecord> {
     let Some(voters) = voters else {
@@ -151,7 +152,7 @@ pub(super) fn quorum_records(voters: Option<&VotersRecord>) -> Vec<ControlRecord
     ]
 }
 
-/// The record with which a leader's epoch begins.
+/// The LeaderChange record that starts an epoch.
 #[must_use]
 pub(super) fn leader_change(node_id: i32, voters: &[i32]) -> ControlRecord {
     let voter = |&voter_id: &i32| leader_change_message::Voter {
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_to_a_static_quorum_is_one_after_a_restart() {
+    fn empty_voter_flag_survives_a_restart() {
         let election = ElectionState {
             epoch: 3,
             is_newcomer: true,

@@ -1,4 +1,4 @@
-//! Metadata records in batches: as the log and snapshots hold them.
+//! Encodes and decodes the record batches of the metadata log and its snapshots.
 
 use bytes::Bytes;
 use ottla_core::metadata::record_version;
@@ -12,13 +12,13 @@ use ottla_wire::{
     },
 };
 
-/// The largest payload of one batch: as much as Kafka's own limit for a batch of the metadata log.
+/// The largest payload of one batch, equal to Kafka's limit for the metadata log.
 const PAYLOAD_BYTES_MAX: usize = 8 << 20;
 
-/// Why records cannot be put into a batch.
+/// Why records cannot be encoded as a batch.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeBatchError {
-    /// A record has what its version cannot say.
+    /// A record has a value that its version cannot represent.
     #[error(transparent)]
     Record(#[from] EncodeError),
     /// The batch is full.
@@ -29,42 +29,42 @@ pub enum EncodeBatchError {
     Control(#[from] ControlBuildError),
 }
 
-/// Why a log or snapshot cannot be understood.
+/// Why a log or snapshot cannot be decoded.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum DecodeBatchError {
-    /// A batch is damaged.
+    /// A batch is truncated or corrupt.
     #[error(transparent)]
     Batch(#[from] BatchError),
     /// A batch's payload cannot be decompressed.
     #[error("the batch at offset {offset} cannot be decompressed: {why}")]
     Compression {
-        /// The batch's first offset.
+        /// The batch's base offset.
         offset: i64,
-        /// What is wrong.
+        /// The codec's error message.
         why: String,
     },
-    /// A record is damaged.
+    /// A record's framing is corrupt.
     #[error("the batch at offset {offset}: {error}")]
     Record {
-        /// The batch's first offset.
+        /// The batch's base offset.
         offset: i64,
-        /// What is wrong.
+        /// The framing error.
         error: RecordError,
     },
-    /// A record is of a type or version that is not known here.
+    /// A metadata record has an unknown type or version.
     #[error("the record at offset {offset}: {error}")]
     Unknown {
         /// The record's offset.
         offset: i64,
-        /// What is wrong.
+        /// The decoding error.
         error: DecodeError,
     },
-    /// A control record is damaged.
+    /// A control record is corrupt.
     #[error("the control record at offset {offset}: {error}")]
     Control {
         /// The record's offset.
         offset: i64,
-        /// What is wrong.
+        /// The decoding error.
         error: ControlError,
     },
 }
@@ -72,13 +72,13 @@ pub enum DecodeBatchError {
 /// One record of the metadata log.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LogRecord {
-    /// Of the cluster's metadata.
+    /// A record that changes the metadata image.
     Metadata(MetadataRecord),
-    /// Of the quorum.
+    /// A KRaft control record, such as a leader change or a voter set.
     Control(ControlRecord),
 }
 
-/// One batch of records that count together.
+/// Encodes records as one batch, so that they are committed atomically.
 pub(super) fn encode_batch(
     records: &[MetadataRecord],
     metadata_version: i16,
@@ -96,7 +96,7 @@ pub(super) fn encode_batch(
     Ok(batch.build())
 }
 
-/// One batch of the quorum's own records.
+/// Encodes KRaft control records as one batch.
 pub(super) fn encode_control(
     records: &[ControlRecord],
     base_offset: i64,
@@ -112,10 +112,10 @@ pub(super) fn encode_control(
     Ok(batch.build())
 }
 
-/// The sets of voters that the records among `bytes` name, each with its offset. What cannot be read names nobody: whoever
-/// replays it tells what is wrong.
+/// The VotersRecords in `bytes`, each with its offset. Undecodable data is skipped; replay reports
+/// the error later.
 pub(crate) fn named_voters(bytes: &Bytes) -> Vec<(i64, VotersRecord)> {
-    let mut named = Vec::new();
+    let mut found = Vec::new();
     for batch in batches(bytes.clone()).map_while(Result::ok) {
         let header = *batch.header();
         if !header.attributes.is_control() {
@@ -130,29 +130,29 @@ pub(crate) fn named_voters(bytes: &Bytes) -> Vec<(i64, VotersRecord)> {
             let control =
                 ControlRecord::decode(&key.unwrap_or_default(), value.unwrap_or_default());
             if let Ok(Some(ControlRecord::KRaftVoters(voters))) = control {
-                named.push((offset, voters));
+                found.push((offset, voters));
             }
         }
     }
-    named
+    found
 }
 
-/// What lies in a run of batches.
+/// A summary of decoded batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decoded {
     /// The offset after the last batch.
     pub next_offset: i64,
     /// The epoch of the last batch.
     pub epoch: i32,
-    /// The latest timestamp.
+    /// The largest timestamp of any batch.
     pub timestamp: i64,
 }
 
-/// Passes every record of whole batches to `take`, with its offset; `None` if there is no batch.
-/// Checksums are checked. Control records of kinds that are not known are passed over.
+/// Passes each record and its offset to `visit`. Returns `None` if there is no batch. Verifies
+/// checksums, and skips control records of unknown types.
 pub fn decode_batches<E: From<DecodeBatchError>>(
     bytes: Bytes,
-    mut take: impl FnMut(i64, LogRecord) -> Result<(), E>,
+    mut visit: impl FnMut(i64, LogRecord) -> Result<(), E>,
 ) -> Result<Option<Decoded>, E> {
     let mut decoded: Option<Decoded> = None;
     for batch in batches(bytes) {
@@ -176,12 +176,12 @@ pub fn decode_batches<E: From<DecodeBatchError>>(
                 let control = ControlRecord::decode(&key.unwrap_or_default(), value)
                     .map_err(|error| DecodeBatchError::Control { offset, error })?;
                 if let Some(control) = control {
-                    take(offset, LogRecord::Control(control))?;
+                    visit(offset, LogRecord::Control(control))?;
                 }
             } else {
                 let (record, _) = MetadataRecord::decode(value)
                     .map_err(|error| DecodeBatchError::Unknown { offset, error })?;
-                take(offset, LogRecord::Metadata(record))?;
+                visit(offset, LogRecord::Metadata(record))?;
             }
         }
         decoded = Some(Decoded {

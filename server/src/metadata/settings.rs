@@ -1,4 +1,4 @@
-//! What the metadata is told when it starts.
+//! Typed settings for the metadata task and the quorum.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -10,14 +10,14 @@ use ottla_core::{
 };
 use ottla_wire::Str;
 
-use super::{ControllerEndpoint, own_vote::Wanted};
+use super::{ControllerEndpoint, voter_auto_join::AutoJoinSettings};
 use crate::{
     config::{BrokerConfig, Roles},
     quorum::{Voter, parse_voter},
     replication::FetchSettings,
 };
 
-/// What the metadata is told when it starts.
+/// The startup settings of the metadata task.
 #[derive(Clone, Debug)]
 pub struct MetadataSettings {
     /// `node.id`.
@@ -28,19 +28,19 @@ pub struct MetadataSettings {
     pub log_dirs: Vec<PathBuf>,
     /// `metadata.log.dir`, or the first of the log directories.
     pub metadata_log_dir: PathBuf,
-    /// What is told to clients: the advertised listeners with the ports that are bound.
+    /// The advertised listeners, with the ports that were actually bound.
     pub endpoints: Vec<Endpoint>,
     /// `broker.rack`.
     pub rack: Option<String>,
-    /// Where the controller is reached. It is written into a new quorum's voters.
+    /// The advertised controller endpoint. Formatting writes it to a new quorum's voter set.
     pub controller: ControllerEndpoint,
-    /// Whether `controller.quorum.voters` makes the quorum a static one.
+    /// Whether `controller.quorum.voters` is set, which makes the quorum static.
     pub is_static_quorum: bool,
-    /// The voters that it names.
+    /// The parsed `controller.quorum.voters`.
     pub configured_voters: Vec<Voter>,
-    /// Whether it makes a cluster by itself where its directories are empty.
+    /// Whether the node bootstraps its own cluster if its directories are empty.
     pub begins_alone: bool,
-    /// How this node lives with others; none where it is all of its cluster.
+    /// The settings for a multi-node cluster; `None` on a standalone node.
     pub cluster: Option<ClusterSettings>,
     /// `metadata.log.max.record.bytes.between.snapshots`.
     pub max_bytes_between_snapshots: u64,
@@ -48,7 +48,7 @@ pub struct MetadataSettings {
     pub max_snapshot_interval: Option<Duration>,
 }
 
-/// How a node lives with others.
+/// Settings that only a node in a multi-node cluster needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterSettings {
     /// `process.roles`.
@@ -63,18 +63,18 @@ pub struct ClusterSettings {
     pub registration_timeout: Duration,
     /// `inter.broker.listener.name`.
     pub inter_broker_listener: Str,
-    /// How this node fetches what it follows.
+    /// The settings of the replica fetchers.
     pub fetching: FetchSettings,
     /// `controller.quorum.bootstrap.servers`.
     pub bootstrap: Vec<(String, u16)>,
     /// `controller.quorum.auto.join.enable`.
     pub joins_quorum: bool,
-    /// Whether the controller has a host's name for others.
+    /// Whether the controller listener has an advertised host name.
     pub is_named: bool,
 }
 
 impl MetadataSettings {
-    /// From the broker's configuration.
+    /// Extracts the settings from a validated configuration.
     #[must_use]
     pub fn new(config: &BrokerConfig) -> Self {
         let interval = config.get_ms("metadata.log.max.snapshot.interval.ms");
@@ -146,9 +146,8 @@ impl ClusterSettings {
         }
     }
 
-    /// What this controller wants of its vote.
-    pub(super) fn vote(&self, settings: &MetadataSettings) -> Wanted {
-        Wanted {
+    pub(super) fn auto_join_settings(&self, settings: &MetadataSettings) -> AutoJoinSettings {
+        AutoJoinSettings {
             endpoint: self.is_named.then(|| settings.controller.clone()),
             joins: self.joins_quorum,
         }

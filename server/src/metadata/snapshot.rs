@@ -1,9 +1,9 @@
 //! Snapshots of the metadata log: `OFFSET-EPOCH.checkpoint` (KIP-630), and `bootstrap.checkpoint`,
-//! which has the same form.
+//! which has the same format.
 //!
-//! A snapshot is a log of its own: a control batch with the header (and the quorum's voters), the
-//! records, a control batch with the footer. It is written beside its name and renamed once it is
-//! durable, so one that has its name is whole.
+//! A snapshot is a sequence of batches: a control batch with the header and the voter set, the
+//! metadata records, and a control batch with the footer. It is written to a temporary file and
+//! renamed once durable, so a file with the final name is complete.
 
 use std::{
     io,
@@ -20,36 +20,34 @@ use ottla_wire::{
 
 use super::records::{EncodeBatchError, encode_batch, encode_control};
 
-/// The end of a snapshot's name.
 const SUFFIX: &str = ".checkpoint";
-/// The end of the name of one that is being written.
+/// Appended to the file name while the snapshot is being written.
 pub(super) const PART_SUFFIX: &str = ".part";
-/// How many records go into one batch of a snapshot.
 const RECORDS_PER_BATCH: usize = 4096;
 
-/// Which snapshot: what is in it is everything below `end_offset`.
+/// Identifies a snapshot, which covers all records below `end_offset`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SnapshotId {
-    /// The offset after the last record in it.
+    /// The offset after the last record that the snapshot covers.
     pub end_offset: i64,
-    /// The epoch of that record.
+    /// The leader epoch of that record.
     pub epoch: i32,
 }
 
 impl SnapshotId {
-    /// The snapshot of an empty log, which a dynamic quorum is formatted with.
+    /// The snapshot of an empty log, which formatting writes for a dynamic quorum.
     pub const EMPTY: Self = Self {
         end_offset: 0,
         epoch: 0,
     };
 
-    /// The file's name.
+    /// The file name, zero-padded as in Kafka.
     #[must_use]
     pub fn file_name(self) -> String {
         format!("{:020}-{:010}{SUFFIX}", self.end_offset, self.epoch)
     }
 
-    /// What a file's name says; `None` if it is no snapshot's.
+    /// Parses a file name; `None` if it is not a snapshot's.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let (offset, epoch) = name.strip_suffix(SUFFIX)?.split_once('-')?;
@@ -69,26 +67,24 @@ pub enum SnapshotError {
     /// Its records cannot be encoded.
     #[error(transparent)]
     Encode(#[from] EncodeBatchError),
-    /// The disk refuses.
+    /// Writing, syncing or renaming the file failed.
     #[error("{path}: {source}")]
     Io {
-        /// The file.
+        /// The snapshot's final path.
         path: PathBuf,
-        /// What the disk said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
 
-/// What goes into a snapshot.
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotContents {
-    /// The timestamp of the last record in it; 0 for a bootstrap file.
+    /// The timestamp of the last covered record; 0 for a bootstrap file.
     pub last_contained_timestamp: i64,
-    /// The quorum's own records.
+    /// The KRaft control records that follow the header.
     pub quorum: Vec<ControlRecord>,
-    /// The records.
     pub records: Vec<MetadataRecord>,
-    /// The version that decides the records' versions.
+    /// The `metadata.version`, which selects each record's version.
     pub metadata_version: i16,
 }
 
@@ -121,7 +117,7 @@ pub(super) fn encode_snapshot(
     Ok(batches)
 }
 
-/// Writes a snapshot so that it has its name only once it is whole and durable.
+/// Writes a snapshot atomically: the file gets its final name once it is complete and durable.
 pub(super) async fn write_snapshot<D: Disk>(
     disk: &D,
     path: &Path,
@@ -130,14 +126,14 @@ pub(super) async fn write_snapshot<D: Disk>(
     now: i64,
 ) -> Result<(), SnapshotError> {
     let batches = encode_snapshot(contents, epoch, now)?;
-    place(disk, path, batches).await
+    write_encoded(disk, path, batches).await
 }
 
-/// Puts the pieces of a snapshot into its file, as [`write_snapshot`] does.
-pub(super) async fn place<D: Disk>(
+/// Writes an already encoded snapshot, like [`write_snapshot`].
+pub(super) async fn write_encoded<D: Disk>(
     disk: &D,
     path: &Path,
-    pieces: Vec<Bytes>,
+    chunks: Vec<Bytes>,
 ) -> Result<(), SnapshotError> {
     let mut part = path.as_os_str().to_owned();
     part.push(PART_SUFFIX);
@@ -146,21 +142,21 @@ pub(super) async fn place<D: Disk>(
         let file = disk.open(&part, OpenMode::Create).await?;
         file.truncate(0).await?;
         let mut at = 0;
-        for piece in pieces {
-            let len = piece.len() as u64;
-            file.write_at(at, vec![piece]).await?;
+        for chunk in chunks {
+            let len = chunk.len() as u64;
+            file.write_at(at, vec![chunk]).await?;
             at += len;
         }
         file.sync_data().await?;
         disk.rename(&part, path).await?;
         match path.parent() {
-            Some(folder) => disk.sync_dir(folder).await,
+            Some(dir) => disk.sync_dir(dir).await,
             None => Ok(()),
         }
     };
     let written = write.await;
     if written.is_err() {
-        // On a full disk what is there of it would only take room. It may not be there at all.
+        // Free the space of the partial file, if it exists: the disk may be full.
         let _ = disk.remove_file(&part).await;
     }
     written.map_err(|source| SnapshotError::Io {
@@ -169,16 +165,16 @@ pub(super) async fn place<D: Disk>(
     })
 }
 
-/// A part of a snapshot's file.
+/// A chunk of a snapshot file.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotPart {
-    /// How long the whole file is.
+    /// The size of the whole file.
     pub size: u64,
-    /// What lies at the position that was asked for.
+    /// The bytes at the requested position.
     pub bytes: Bytes,
 }
 
-/// Up to `max_bytes` of a snapshot's file.
+/// Reads up to `max_bytes` of a snapshot file.
 pub(super) async fn read_part<D: Disk>(
     disk: &D,
     path: &Path,
@@ -194,9 +190,9 @@ pub(super) async fn read_part<D: Disk>(
     Ok(SnapshotPart { size, bytes })
 }
 
-/// The snapshots in a folder, oldest first; none if the folder is not there.
-pub async fn list_snapshots<D: Disk>(disk: &D, folder: &Path) -> io::Result<Vec<SnapshotId>> {
-    let entries = match disk.list(folder).await {
+/// The snapshots in a directory, oldest first; empty if the directory does not exist.
+pub async fn list_snapshots<D: Disk>(disk: &D, dir: &Path) -> io::Result<Vec<SnapshotId>> {
+    let entries = match disk.list(dir).await {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
@@ -214,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshots_name_is_kafkas() {
+    fn snapshot_file_name_matches_kafkas_format() {
         let id = SnapshotId {
             end_offset: 1510,
             epoch: 3,

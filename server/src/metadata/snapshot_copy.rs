@@ -1,5 +1,5 @@
-//! Snapshots that go to another node and come from one (KIP-630): whoever is so far behind that the leader has deleted
-//! the log from there on gets the newest snapshot instead.
+//! Serves and installs snapshots (KIP-630). A replica whose fetch offset is below the leader's log
+//! start offset fetches the latest snapshot instead.
 
 use std::path::PathBuf;
 
@@ -9,13 +9,13 @@ use ottla_io::Io;
 use super::{
     METADATA_FOLDER, Metadata, SnapshotError, SnapshotId,
     load::check_snapshot,
-    snapshot::{SnapshotPart, place, read_part},
+    snapshot::{SnapshotPart, write_encoded, read_part},
 };
 
-/// Why a snapshot of another node is not taken.
+/// Why a fetched snapshot cannot be installed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CopyError {
-    /// It cannot be read to its end.
+    /// It is corrupt or incomplete.
     #[error("the snapshot is damaged")]
     Damaged,
     /// It cannot be written.
@@ -25,11 +25,11 @@ pub(crate) enum CopyError {
 
 impl<I: Io> Metadata<I> {
     fn snapshot_path(&self, id: SnapshotId) -> PathBuf {
-        let folder = self.settings().metadata_log_dir.join(METADATA_FOLDER);
-        folder.join(id.file_name())
+        let dir = self.settings().metadata_log_dir.join(METADATA_FOLDER);
+        dir.join(id.file_name())
     }
 
-    /// Up to `max_bytes` of a snapshot of this node's.
+    /// Reads up to `max_bytes` of a local snapshot.
     pub(crate) async fn read_snapshot(
         &self,
         io: &I,
@@ -40,20 +40,21 @@ impl<I: Io> Metadata<I> {
         read_part(io.disk(), &self.snapshot_path(id), position, max_bytes).await
     }
 
-    /// Keeps a snapshot of the leader's. The log may begin where it ends as soon as this is done.
+    /// Validates and stores a snapshot fetched from the leader. Afterwards the log may restart at
+    /// its end offset.
     pub(crate) async fn keep_snapshot(
         &self,
         io: &I,
         id: SnapshotId,
-        pieces: Vec<Bytes>,
+        chunks: Vec<Bytes>,
     ) -> Result<(), CopyError> {
-        let mut whole = BytesMut::with_capacity(pieces.iter().map(Bytes::len).sum());
-        pieces
+        let mut whole = BytesMut::with_capacity(chunks.iter().map(Bytes::len).sum());
+        chunks
             .iter()
-            .for_each(|piece| whole.extend_from_slice(piece));
+            .for_each(|chunk| whole.extend_from_slice(chunk));
         let whole = whole.freeze();
         let voters = check_snapshot(whole.clone()).ok_or(CopyError::Damaged)?;
-        place(io.disk(), &self.snapshot_path(id), vec![whole]).await?;
+        write_encoded(io.disk(), &self.snapshot_path(id), vec![whole]).await?;
         if let Some(quorum) = self.quorum() {
             quorum.log_begins(id.end_offset, voters);
             quorum.has_snapshot(id);

@@ -1,4 +1,5 @@
-//! Starting: from a directory, formatted or not, to a node that leads its quorum and its partitions.
+//! Startup of a standalone node: formats the directory if needed, and becomes leader of the quorum
+//! and of all partitions.
 
 use std::{
     io,
@@ -8,7 +9,7 @@ use std::{
 
 use ottla_core::{
     controller::{
-        AnswerError, Controller, ControllerSettings, Input, ProducerIdBlock, Request, Response,
+        RequestError, Controller, ControllerSettings, Input, ProducerIdBlock, Request, Response,
         SelfRegistration, broker_features,
     },
     limits::{CONTROLLER_REQUESTS_WAITING_MAX, METADATA_DELTAS_WAITING_MAX},
@@ -24,7 +25,7 @@ use super::{
     format::{Beginning, FormatSettings, METADATA_FOLDER, format_if_needed},
     join::join,
     load::{LoadError, Loaded, load_bootstrap, load_log, load_snapshot},
-    own_registration,
+    controller_registration,
     partition_config::metadata_partition_config,
     publish::Publisher,
     quorum::{QUORUM_STATE, QuorumState, leader_change, quorum_records},
@@ -35,54 +36,54 @@ use crate::storage::{
     Acks, AppendError, CreateError, Origin, PartitionHandle, Storage, TopicPartition,
 };
 
-/// Why the metadata cannot start.
+/// Why the metadata task cannot start.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
     /// A file cannot be read or written.
     #[error("{path}: {source}")]
     Io {
-        /// The file.
+        /// The file that was being accessed.
         path: PathBuf,
-        /// What the disk said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// `meta.properties` does not name the directory.
+    /// `meta.properties` has no valid `directory.id`.
     #[error("{path} has no directory.id")]
     NoDirectoryId {
-        /// The file.
+        /// The path of `meta.properties`.
         path: PathBuf,
     },
     /// The directory cannot be formatted.
     #[error(transparent)]
     Format(#[from] SnapshotError),
-    /// What is in the directory cannot be loaded.
+    /// The snapshot or the log cannot be loaded.
     #[error(transparent)]
     Load(#[from] LoadError),
-    /// The quorum has other members: this node alone may not lead it.
+    /// The node is configured as standalone, but the quorum has other voters.
     #[error(
         "the metadata quorum has the voters {voters:?}, and the configuration names node {node_id} alone: see controller.quorum.voters"
     )]
     NotAlone {
-        /// This node.
+        /// This node's id.
         node_id: i32,
-        /// The voters that are written down.
+        /// The stored or configured voter ids.
         voters: Vec<i32>,
     },
-    /// A controller that may not vote, or a node that knows of no voter.
+    /// A controller is not in the static voter set, or the node knows no controller to contact.
     #[error(
-        "node {node_id} is a controller, or looks for one, and the metadata quorum has the voters {voters:?}: \
+        "node {node_id} is not a voter or knows no controller; the metadata quorum has the voters {voters:?}: \
          see controller.quorum.voters"
     )]
     NoVoter {
-        /// This node.
+        /// This node's id.
         node_id: i32,
-        /// The voters.
+        /// The known voter ids.
         voters: Vec<i32>,
     },
-    /// A broker has the id of a controller, which would be taken for it.
+    /// A broker-only node has a voter's id, so other nodes would mistake it for that controller.
     #[error(
-        "node {0} is no controller (process.roles), and controller.quorum.voters names it as one: give it a node.id of its own"
+        "node {0} is in controller.quorum.voters but process.roles lacks controller: give it a different node.id"
     )]
     VoterIsBroker(i32),
     /// The metadata partition cannot be opened.
@@ -94,12 +95,12 @@ pub enum StartError {
     /// The metadata log cannot be written.
     #[error("the metadata log cannot be written: {0}")]
     Append(#[from] AppendError),
-    /// The first records cannot be written.
-    #[error("the node cannot take up its quorum: {0}")]
+    /// The controller's activation records cannot be written.
+    #[error("cannot activate the controller: {0}")]
     Activate(String),
-    /// The controller refuses this node.
-    #[error("the controller refuses this node: {0}")]
-    Refused(#[from] AnswerError),
+    /// The local controller rejected this node's registration.
+    #[error("the controller rejected this node: {0}")]
+    Refused(#[from] RequestError),
 }
 
 impl From<DriveError> for StartError {
@@ -109,7 +110,8 @@ impl From<DriveError> for StartError {
 }
 
 impl<I: Io> Metadata<I> {
-    /// Loads the metadata, takes up the leadership, registers this broker and opens its partitions.
+    /// Loads the metadata and starts its task. A standalone node also becomes the active
+    /// controller, registers itself and opens its partitions.
     pub async fn start(
         io: I,
         settings: MetadataSettings,
@@ -120,11 +122,11 @@ impl<I: Io> Metadata<I> {
             return join(io, Arc::clone(&settings), cluster, storage).await;
         }
         let configured = settings.configured_voters.iter();
-        check_alone(settings.node_id, configured.map(|v| v.key.id).collect())?;
-        let folder = settings.metadata_log_dir.join(METADATA_FOLDER);
+        check_only_voter(settings.node_id, configured.map(|v| v.key.id).collect())?;
+        let dir = settings.metadata_log_dir.join(METADATA_FOLDER);
         let directory_id = directory_id(&io, settings.metadata_log_dir.clone()).await?;
         format(&io, &settings, directory_id, &Beginning::default()).await?;
-        let state = read_quorum_state(&io, &folder).await?;
+        let state = read_quorum_state(&io, &dir).await?;
         let known_epoch = state.as_ref().map_or(0, |state| state.leader_epoch);
         let name = TopicPartition::new("__cluster_metadata", 0);
         let config = metadata_partition_config(&settings.file, false);
@@ -143,15 +145,15 @@ impl<I: Io> Metadata<I> {
             })
         };
         let (mut controller, mut loaded) =
-            load_snapshot(&io, folder.clone(), new_controller).await?;
-        load_log(&log, folder.clone(), &mut controller, &mut loaded).await?;
+            load_snapshot(&io, dir.clone(), new_controller).await?;
+        load_log(&log, dir.clone(), &mut controller, &mut loaded).await?;
         let bootstrap = load_bootstrap(&io, &settings.metadata_log_dir).await?;
-        check_alone(settings.node_id, known_voters(&loaded, state.as_ref()))?;
+        check_only_voter(settings.node_id, known_voters(&loaded, state.as_ref()))?;
 
         let epoch = known_epoch.max(loaded.epoch) + 1;
-        lead(
+        persist_leadership(
             &io,
-            &folder,
+            &dir,
             settings.node_id,
             epoch,
             loaded.voters.is_some(),
@@ -171,7 +173,7 @@ impl<I: Io> Metadata<I> {
             image: RwLock::new(controller.image().clone()),
             applied: AtomicI64::new(log_end - 1),
             requests,
-            followers: std::sync::Mutex::new(Vec::new()),
+            listeners: std::sync::Mutex::new(Vec::new()),
             published: broadcast::channel(METADATA_DELTAS_WAITING_MAX).0,
             failed: watch::channel(None).0,
             producer_ids: Mutex::new(ProducerIdBlock {
@@ -187,11 +189,11 @@ impl<I: Io> Metadata<I> {
             Arc::clone(&shared),
             controller,
             publisher,
-            folder,
+            dir,
             (loaded.timestamp, epoch),
         );
         driver
-            .settle(Input::BecameLeader {
+            .step_and_drain(Input::BecameLeader {
                 epoch,
                 log_end,
                 bootstrap,
@@ -205,7 +207,7 @@ impl<I: Io> Metadata<I> {
     }
 }
 
-/// Puts into the directory of the metadata what a new cluster begins with, unless it is there.
+/// Writes a new cluster's bootstrap files to the metadata directory, unless they exist.
 pub(crate) async fn format_directory<I: Io>(
     io: &I,
     settings: &MetadataSettings,
@@ -250,14 +252,14 @@ pub(super) async fn directory_id<I: Io>(io: &I, directory: PathBuf) -> Result<Uu
 
 pub(super) async fn read_quorum_state<I: Io>(
     io: &I,
-    folder: &std::path::Path,
+    dir: &std::path::Path,
 ) -> Result<Option<QuorumState>, StartError> {
-    let path = folder.join(QUORUM_STATE);
+    let path = dir.join(QUORUM_STATE);
     let state = QuorumState::read(io.disk(), &path).await;
     state.map_err(|source| StartError::Io { path, source })
 }
 
-/// The voters that the metadata directory names.
+/// The voter ids stored in the metadata directory.
 fn known_voters(loaded: &Loaded, state: Option<&QuorumState>) -> Vec<i32> {
     match (&loaded.voters, state) {
         (Some(voters), _) => voters.voters.iter().map(|v| v.voter_id).collect(),
@@ -266,31 +268,31 @@ fn known_voters(loaded: &Loaded, state: Option<&QuorumState>) -> Vec<i32> {
     }
 }
 
-/// Refuses a quorum with other members than this node.
-fn check_alone(node_id: i32, voters: Vec<i32>) -> Result<(), StartError> {
+/// Rejects a quorum that has voters other than this node.
+fn check_only_voter(node_id: i32, voters: Vec<i32>) -> Result<(), StartError> {
     if voters.iter().any(|voter| *voter != node_id) {
         return Err(StartError::NotAlone { node_id, voters });
     }
     Ok(())
 }
 
-/// Makes it durable that this node leads in `epoch`, before it acts on it.
-async fn lead<I: Io>(
+/// Persists that this node is leader in `epoch`, before it acts as leader.
+async fn persist_leadership<I: Io>(
     io: &I,
-    folder: &std::path::Path,
+    dir: &std::path::Path,
     node_id: i32,
     epoch: i32,
     is_dynamic: bool,
 ) -> Result<(), StartError> {
-    let path = folder.join(QUORUM_STATE);
+    let path = dir.join(QUORUM_STATE);
     let written = QuorumState::leading(node_id, epoch, is_dynamic)
         .write(io.disk(), &path)
         .await;
     written.map_err(|source| StartError::Io { path, source })
 }
 
-/// Appends the record with which the epoch begins, and in the log's first one the quorum's voters.
-/// Gives the offset after it.
+/// Appends the epoch's LeaderChange record, and the voter set if the log does not have it yet.
+/// Returns the new log end offset.
 async fn begin_epoch<I: Io>(
     io: &I,
     log: &PartitionHandle<I>,
@@ -307,14 +309,14 @@ async fn begin_epoch<I: Io>(
     Ok(appended.last_offset + 1)
 }
 
-/// What this run of the broker says of itself.
+/// Builds the registration of this broker incarnation.
 pub(super) async fn registration<I: Io>(
     io: &I,
     settings: &MetadataSettings,
     storage: &Storage<I>,
 ) -> Result<SelfRegistration, StartError> {
     let mut log_dirs = Vec::new();
-    let lost = storage.lost_directories();
+    let lost = storage.offline_directories();
     for directory in settings.log_dirs.iter().filter(|path| !lost.contains(path)) {
         log_dirs.push(directory_id(io, directory.clone()).await?);
     }
@@ -344,20 +346,20 @@ async fn register<I: Io>(
     settings: &MetadataSettings,
     incarnation: Uuid,
 ) -> Result<(), StartError> {
-    if driver.controller.image().knows_controllers() {
-        let controller = own_registration::registration(settings, incarnation);
+    if driver.controller.image().supports_controller_registration() {
+        let controller = controller_registration::registration(settings, incarnation);
         driver
-            .ask(Request::RegisterController(controller))
+            .call(Request::RegisterController(controller))
             .await??;
     }
     let registration = Box::new(driver.shared.registration.clone());
-    driver.ask(Request::RegisterBroker(registration)).await??;
+    driver.call(Request::RegisterBroker(registration)).await??;
     let broker_id = settings.node_id;
-    driver.ask(Request::UnfenceBroker { broker_id }).await??;
+    driver.call(Request::UnfenceBroker { broker_id }).await??;
     let mut from = None;
     loop {
         match driver
-            .ask(Request::ElectAfterRestart { broker_id, from })
+            .call(Request::ElectAfterRestart { broker_id, from })
             .await??
         {
             Response::Elected { next: Some(next) } => from = Some(next),

@@ -1,4 +1,4 @@
-//! The metadata on the real backend, in a folder of its own.
+//! Tests of the metadata task on the real backend, each in a temporary directory.
 
 use std::{
     future::Future,
@@ -30,13 +30,13 @@ use crate::{
 
 fn run<F: Future>(test: impl FnOnce(RealIo, PathBuf) -> F) -> F::Output {
     let kept = std::env::var_os("OTTLA_KEEP_METADATA_TEST").map(PathBuf::from);
-    let folder = tempfile::tempdir().unwrap();
-    let path = kept.unwrap_or_else(|| folder.path().to_owned());
+    let dir = tempfile::tempdir().unwrap();
+    let path = kept.unwrap_or_else(|| dir.path().to_owned());
     ottla_io::real::run(|io| test(io, path)).unwrap()
 }
 
-fn config(folder: &Path, more: &[&str]) -> BrokerConfig {
-    let mut overrides = vec![format!("log.dirs={}", folder.join("data").display())];
+fn config(dir: &Path, more: &[&str]) -> BrokerConfig {
+    let mut overrides = vec![format!("log.dirs={}", dir.join("data").display())];
     overrides.extend(more.iter().map(ToString::to_string));
     BrokerConfig::single_node(&overrides).unwrap()
 }
@@ -107,23 +107,23 @@ impl Node {
         }
     }
 
-    fn holds(&self, topic: &str, partition: i32) -> bool {
+    fn hosts(&self, topic: &str, partition: i32) -> bool {
         self.storage
             .get(&TopicPartition::new(topic, partition))
             .is_some()
     }
 }
 
-async fn until(io: &RealIo, is_so: impl Fn() -> bool) {
-    while !is_so() {
+async fn until(io: &RealIo, condition: impl Fn() -> bool) {
+    while !condition() {
         io.sleep(Duration::from_millis(1)).await;
     }
 }
 
 #[test]
 fn an_empty_directory_is_formatted_and_led_in_epoch_1() {
-    run(|io, folder| async move {
-        let node = start(&io, &config(&folder, &[])).await;
+    run(|io, dir| async move {
+        let node = start(&io, &config(&dir, &[])).await;
         assert_eq!(node.metadata.leader_epoch(), 1);
         {
             let image = node.metadata.image();
@@ -136,7 +136,7 @@ fn an_empty_directory_is_formatted_and_led_in_epoch_1() {
             let default = ConfigResource::broker_default();
             assert_eq!(image.config(&default, "min.insync.replicas"), Some("1"));
         }
-        let data = folder.join("data");
+        let data = dir.join("data");
         for file in [
             "bootstrap.checkpoint",
             "__cluster_metadata-0/quorum-state",
@@ -149,9 +149,9 @@ fn an_empty_directory_is_formatted_and_led_in_epoch_1() {
 }
 
 #[test]
-fn what_was_answered_is_there_at_once_and_after_a_restart_under_a_new_epoch() {
-    run(|io, folder| async move {
-        let config = config(&folder, &[]);
+fn acknowledged_changes_are_visible_immediately_and_survive_a_restart() {
+    run(|io, dir| async move {
+        let config = config(&dir, &[]);
         let node = start(&io, &config).await;
         assert_eq!(
             node.create("orders", 3, &[("cleanup.policy", "compact")])
@@ -160,9 +160,9 @@ fn what_was_answered_is_there_at_once_and_after_a_restart_under_a_new_epoch() {
         );
         assert_eq!(node.create("orders", 3, &[]).await, 36);
         assert_eq!(node.create("gone", 1, &[("retention.ms", "1000")]).await, 0);
-        assert!(node.holds("orders", 2) && node.holds("gone", 0));
+        assert!(node.hosts("orders", 2) && node.hosts("gone", 0));
         assert_eq!(node.delete("gone").await, 0);
-        assert!(!node.holds("gone", 0));
+        assert!(!node.hosts("gone", 0));
         let before = node.metadata.image().topic("orders").unwrap().clone();
         let first = node.metadata.next_producer_id().await.unwrap();
         assert_eq!(node.metadata.next_producer_id().await.unwrap(), first + 1);
@@ -170,7 +170,7 @@ fn what_was_answered_is_there_at_once_and_after_a_restart_under_a_new_epoch() {
 
         let node = start(&io, &config).await;
         assert_eq!(node.metadata.leader_epoch(), 2);
-        assert!(node.holds("orders", 2) && !node.holds("gone", 0));
+        assert!(node.hosts("orders", 2) && !node.hosts("gone", 0));
         let after = node.metadata.image().topic("orders").unwrap().clone();
         assert_eq!(after.id, before.id);
         assert_eq!(
@@ -182,7 +182,7 @@ fn what_was_answered_is_there_at_once_and_after_a_restart_under_a_new_epoch() {
             "compact"
         );
         assert!(node.metadata.image().topic_configs("gone").is_empty());
-        // The block of the last run is never handed out again.
+        // The previous run's producer id block is never reused.
         assert_eq!(
             node.metadata.next_producer_id().await.unwrap(),
             first + 1000
@@ -193,14 +193,14 @@ fn what_was_answered_is_there_at_once_and_after_a_restart_under_a_new_epoch() {
 
 #[test]
 fn a_start_from_a_snapshot_gives_the_same_image_as_one_from_the_log() {
-    run(|io, folder| async move {
+    run(|io, dir| async move {
         let few = "metadata.log.max.record.bytes.between.snapshots=500";
-        let config = config(&folder, &[few]);
+        let config = config(&dir, &[few]);
         let node = start(&io, &config).await;
         for at in 0..20 {
             assert_eq!(node.create(&format!("topic-{at}"), 2, &[]).await, 0);
         }
-        let metadata = folder.join("data").join(METADATA_FOLDER);
+        let metadata = dir.join("data").join(METADATA_FOLDER);
         let snapshots = list_snapshots(io.disk(), &metadata).await.unwrap();
         assert!(
             snapshots.last().is_some_and(|id| id.end_offset > 0),
@@ -223,12 +223,12 @@ fn a_start_from_a_snapshot_gives_the_same_image_as_one_from_the_log() {
 }
 
 #[test]
-fn a_damaged_newest_snapshot_is_passed_over_for_the_one_before_it() {
-    run(|io, folder| async move {
+fn corrupt_latest_snapshot_falls_back_to_the_previous_one() {
+    run(|io, dir| async move {
         let few = "metadata.log.max.record.bytes.between.snapshots=500";
-        let config = config(&folder, &[few]);
+        let config = config(&dir, &[few]);
         let node = start(&io, &config).await;
-        let metadata = folder.join("data").join(METADATA_FOLDER);
+        let metadata = dir.join("data").join(METADATA_FOLDER);
         let mut topics = 0;
         while list_snapshots(io.disk(), &metadata).await.unwrap().len() < 2 {
             assert_eq!(node.create(&format!("topic-{topics}"), 2, &[]).await, 0);
@@ -258,55 +258,55 @@ fn a_damaged_newest_snapshot_is_passed_over_for_the_one_before_it() {
 
 #[test]
 fn a_partition_that_cannot_be_opened_is_opened_once_the_disk_allows_it() {
-    run(|io, folder| async move {
-        let node = start(&io, &config(&folder, &[])).await;
-        let (sender, mut told) = mpsc::unbounded_channel();
-        node.metadata.follow(move |_, delta| {
+    run(|io, dir| async move {
+        let node = start(&io, &config(&dir, &[])).await;
+        let (sender, mut changes) = mpsc::unbounded_channel();
+        node.metadata.add_listener(move |_, delta| {
             for (_, change) in delta.changed_topics() {
                 let _ = sender.send((change.name.clone(), change.partitions.clone()));
             }
         });
-        // A file where the folder should be.
-        let blocked = folder.join("data").join("t-1");
+        // A file blocks the partition directory's path.
+        let blocked = dir.join("data").join("t-1");
         let file = bytes::Bytes::from_static(b"x");
         io.disk().replace(&blocked, file).await.unwrap();
         assert_eq!(node.create("t", 2, &[]).await, 0);
-        assert!(node.holds("t", 0) && !node.holds("t", 1));
-        told.recv().await.unwrap();
+        assert!(node.hosts("t", 0) && !node.hosts("t", 1));
+        changes.recv().await.unwrap();
         io.disk().remove_file(&blocked).await.unwrap();
-        let (name, partitions) = told.recv().await.unwrap();
+        let (name, partitions) = changes.recv().await.unwrap();
         assert_eq!((name.as_str(), partitions), ("t", [1].into()));
-        assert!(node.holds("t", 1));
+        assert!(node.hosts("t", 1));
         node.stop().await;
     });
 }
 
 #[test]
-fn who_changes_nothing_is_answered_while_the_partitions_of_another_are_still_being_made() {
-    run(|io, folder| async move {
-        let node = start(&io, &config(&folder, &[])).await;
+fn no_op_request_completes_while_partitions_are_being_created() {
+    run(|io, dir| async move {
+        let node = start(&io, &config(&dir, &[])).await;
         let mut creating = Box::pin(node.create("large", 300, &[]));
-        // It is asked for by now.
+        // Polling once submits the request.
         assert!(creating.as_mut().now_or_never().is_none());
         let nothing_new = Request::UnfenceBroker { broker_id: 1 };
         node.metadata.submit(nothing_new).await.unwrap();
         assert!(creating.as_mut().now_or_never().is_none());
-        // A change waits for its turn.
+        // A request that changes metadata waits for the earlier change.
         assert_eq!(node.create("small", 1, &[]).await, 0);
-        assert!((0..300).all(|partition| node.holds("large", partition)));
+        assert!((0..300).all(|partition| node.hosts("large", partition)));
         assert_eq!(creating.await, 0);
         node.stop().await;
     });
 }
 
 #[test]
-fn a_controller_decides_while_its_node_opens_all_that_it_holds_after_a_start() {
-    run(|io, folder| async move {
+fn controller_handles_requests_while_its_node_opens_partitions_at_startup() {
+    run(|io, dir| async move {
         let listeners = "listeners=PLAINTEXT://127.0.0.1:9092,CONTROLLER://127.0.0.1:9093";
-        let for_others = [listeners, "controller.listener.names=CONTROLLER"];
-        let node = start(&io, &config(&folder, &for_others)).await;
+        let clustered = [listeners, "controller.listener.names=CONTROLLER"];
+        let node = start(&io, &config(&dir, &clustered)).await;
         let metadata = &node.metadata;
-        // It has registered as controller, which it asks for by itself.
+        // Wait until the node has registered itself as a controller.
         until(&io, || metadata.image().controllers().next().is_some()).await;
         let broker = metadata.shared.registration.clone();
         let feature = |(name, versions): (Str, SupportedVersions)| Feature {
@@ -322,31 +322,31 @@ fn a_controller_decides_while_its_node_opens_all_that_it_holds_after_a_start() {
             log_dirs: broker.log_dirs,
             ..Default::default()
         };
-        let taken_in = metadata.submit(Request::TakeIn(Box::new(request)));
-        taken_in.await.unwrap();
+        let registered = metadata.submit(Request::TakeIn(Box::new(request)));
+        registered.await.unwrap();
         let unfence = Request::UnfenceBroker { broker_id: 1 };
         metadata.submit(unfence.clone()).await.unwrap();
         assert_eq!(node.create("large", 300, &[]).await, 0);
-        assert!(!node.holds("large", 0));
-        // From now on it takes that for its own registration.
+        assert!(!node.hosts("large", 0));
+        // Make the node treat that registration as its own.
         metadata.registration(broker.incarnation);
         let mut creating = Box::pin(node.create("small", 1, &[]));
         assert!(creating.as_mut().now_or_never().is_none());
         until(&io, || metadata.image().topic("small").is_some()).await;
-        // It changes nothing.
+        // This request changes nothing.
         metadata.submit(unfence).await.unwrap();
         assert!(creating.as_mut().now_or_never().is_none());
         assert_eq!(creating.await, 0);
-        assert!((0..300).all(|partition| node.holds("large", partition)));
-        assert!(node.holds("small", 0));
+        assert!((0..300).all(|partition| node.hosts("large", partition)));
+        assert!(node.hosts("small", 0));
         node.stop().await;
     });
 }
 
 #[test]
-fn a_quorum_that_is_configured_elsewhere_is_refused_before_anything_is_written() {
-    run(|io, folder| async move {
-        let config = config(&folder, &[]);
+fn standalone_start_with_other_configured_voters_fails_before_writing() {
+    run(|io, dir| async move {
+        let config = config(&dir, &[]);
         let settings = StorageSettings::new(1, config.log_dirs.clone());
         let storage = Storage::open(io.clone(), settings).await.unwrap();
         let voters = ["1@a:9093", "2@b:9093"].into_iter();
@@ -355,49 +355,49 @@ fn a_quorum_that_is_configured_elsewhere_is_refused_before_anything_is_written()
             configured_voters: voters.collect(),
             ..MetadataSettings::new(&config)
         };
-        let refused = Metadata::start(io.clone(), settings, storage).await.err();
+        let rejected = Metadata::start(io.clone(), settings, storage).await.err();
         assert_eq!(
-            refused.unwrap().to_string(),
+            rejected.unwrap().to_string(),
             "the metadata quorum has the voters [1, 2], and the configuration names node 1 alone: see controller.quorum.voters"
         );
-        let metadata = folder.join("data").join(METADATA_FOLDER);
+        let metadata = dir.join("data").join(METADATA_FOLDER);
         assert!(io.disk().metadata(&metadata).await.is_err());
     });
 }
 
 #[test]
-fn a_partition_whose_topic_is_gone_is_set_aside_at_the_next_start() {
-    run(|io, folder| async move {
-        let config = config(&folder, &[]);
+fn partition_of_a_deleted_topic_is_renamed_as_stray_at_startup() {
+    run(|io, dir| async move {
+        let config = config(&dir, &[]);
         let node = start(&io, &config).await;
         assert_eq!(node.create("kept", 1, &[]).await, 0);
-        // As if a crash had cut the topic's deletion short.
+        // Simulate a topic deletion that a crash interrupted.
         let left = TopicPartition::new("deleted", 0);
         let id = Uuid::from_parts(3, 3);
-        let made = node.storage.create(left, id, PartitionConfig::default(), 0);
-        made.await.unwrap();
+        let created = node.storage.create(left, id, PartitionConfig::default(), 0);
+        created.await.unwrap();
         node.stop().await;
         let node = start(&io, &config).await;
-        assert!(node.holds("kept", 0) && !node.holds("deleted", 0));
-        let entries = io.disk().list(&folder.join("data")).await.unwrap();
-        let aside = entries
+        assert!(node.hosts("kept", 0) && !node.hosts("deleted", 0));
+        let entries = io.disk().list(&dir.join("data")).await.unwrap();
+        let strays = entries
             .iter()
             .filter(|entry| entry.name.starts_with("deleted-0.") && entry.name.ends_with("-stray"));
-        assert_eq!(aside.count(), 1);
+        assert_eq!(strays.count(), 1);
         node.stop().await;
     });
 }
 
 #[test]
-fn a_partition_of_a_former_topic_is_set_aside_where_others_hold_the_next_one_of_that_name() {
-    run(|io, folder| async move {
-        let config = config(&folder, &[]);
+fn partition_of_a_topic_recreated_on_other_brokers_is_renamed_as_stray() {
+    run(|io, dir| async move {
+        let config = config(&dir, &[]);
         let settings = StorageSettings::new(1, config.log_dirs.clone());
         let storage = Storage::open(io.clone(), settings).await.unwrap();
         let name = TopicPartition::new("t", 0);
         let (former, next) = (Uuid::from_parts(3, 3), Uuid::from_parts(4, 4));
-        let made = storage.create(name, former, PartitionConfig::default(), 0);
-        made.await.unwrap();
+        let created = storage.create(name, former, PartitionConfig::default(), 0);
+        created.await.unwrap();
         let topic = TopicRecord {
             name: "t".into(),
             topic_id: next,
@@ -417,9 +417,9 @@ fn a_partition_of_a_former_topic_is_set_aside_where_others_hold_the_next_one_of_
             replayed.unwrap();
         }
         let publisher = Publisher::new(storage, MetadataSettings::new(&config).into());
-        let following = publisher.follow_all(&io, &RwLock::new(image));
-        following.unwrap().await;
-        let entries = io.disk().list(&folder.join("data")).await.unwrap();
+        let update = publisher.apply_image(&io, &RwLock::new(image));
+        update.unwrap().await;
+        let entries = io.disk().list(&dir.join("data")).await.unwrap();
         let mut left = entries.iter().filter(|entry| entry.name.starts_with("t-0"));
         assert!(left.all(|entry| entry.name.ends_with("-stray")));
         assert!(entries.iter().any(|entry| entry.name.starts_with("t-0")));
@@ -427,16 +427,16 @@ fn a_partition_of_a_former_topic_is_set_aside_where_others_hold_the_next_one_of_
 }
 
 #[test]
-fn a_quorum_with_other_voters_is_not_led() {
-    run(|io, folder| async move {
-        let first = config(&folder, &[]);
+fn standalone_start_with_other_stored_voters_fails() {
+    run(|io, dir| async move {
+        let first = config(&dir, &[]);
         start(&io, &first).await.stop().await;
-        let data = folder.join("data");
+        let data = dir.join("data");
         let path = data.join(METADATA_FOLDER).join(QUORUM_STATE);
         let text = r#"{"clusterId":"","leaderId":2,"leaderEpoch":5,"votedId":-1,"appliedOffset":0,"currentVoters":[{"voterId":1},{"voterId":2}],"data_version":0}"#;
         let state: QuorumState = serde_json::from_str(text).unwrap();
         assert_eq!(state.voters().collect::<Vec<_>>(), [1, 2]);
-        // A static quorum has no voters in its log: they are in quorum-state alone.
+        // A static quorum stores its voters only in quorum-state.
         io.disk()
             .remove_dir_all(&data.join(METADATA_FOLDER))
             .await
@@ -446,36 +446,36 @@ fn a_quorum_with_other_voters_is_not_led() {
             .await
             .unwrap();
         state.write(io.disk(), &path).await.unwrap();
-        let refused = async || {
+        let rejected = async || {
             let settings = StorageSettings::new(1, first.log_dirs.clone());
             let storage = Storage::open(io.clone(), settings).await.unwrap();
             let settings = MetadataSettings::new(&first);
-            let refused = Metadata::start(io.clone(), settings, storage.clone()).await;
+            let rejected = Metadata::start(io.clone(), settings, storage.clone()).await;
             storage.shutdown().await;
-            refused.err()
+            rejected.err()
         };
-        // The checkpoint knows of a log that is gone: that is not an empty one.
+        // The checkpoint lists a log that is missing, which must not be treated as empty.
         assert!(matches!(
-            refused().await,
+            rejected().await,
             Some(StartError::Load(LoadError::Offline(_)))
         ));
         let checkpoint = data.join("recovery-point-offset-checkpoint");
         io.disk().remove_file(&checkpoint).await.unwrap();
         assert!(matches!(
-            refused().await,
+            rejected().await,
             Some(StartError::NotAlone { node_id: 1, .. })
         ));
     });
 }
 
 #[test]
-fn a_follower_is_told_of_everything_before_the_answer() {
-    run(|io, folder| async move {
-        let node = start(&io, &config(&folder, &[])).await;
+fn listener_sees_every_change_before_the_response() {
+    run(|io, dir| async move {
+        let node = start(&io, &config(&dir, &[])).await;
         node.create("early", 1, &[]).await;
         let seen = Arc::new(std::sync::Mutex::new(Vec::new()));
         let sink = Arc::clone(&seen);
-        node.metadata.follow(move |_, delta| {
+        node.metadata.add_listener(move |_, delta| {
             sink.lock()
                 .unwrap()
                 .extend(delta.changed_topics().map(|(_, c)| c.name.to_string()));
@@ -487,9 +487,9 @@ fn a_follower_is_told_of_everything_before_the_answer() {
     });
 }
 
-/// A directory that Apache Kafka 4.3.0 formatted (dynamic quorum), ran and shut down in good order:
-/// the topic t1 with 2 and then 3 partitions, a deleted topic, a cluster-wide configuration and a
-/// client quota.
+/// A directory that Apache Kafka 4.3.0 formatted (dynamic quorum), ran and shut down cleanly. It
+/// has the topic t1 with 2 and then 3 partitions, a deleted topic, a cluster-wide configuration and
+/// a client quota.
 const KAFKA: [(&str, &[u8]); 7] = [
     (
         "meta.properties",
@@ -524,9 +524,9 @@ const KAFKA: [(&str, &[u8]); 7] = [
 ];
 
 #[test]
-fn a_directory_of_apache_kafka_is_taken_as_it_is() {
-    run(|io, folder| async move {
-        let data = folder.join("data");
+fn directory_written_by_apache_kafka_loads_unchanged() {
+    run(|io, dir| async move {
+        let data = dir.join("data");
         io.disk()
             .create_dir_all(&data.join(METADATA_FOLDER))
             .await
@@ -535,7 +535,7 @@ fn a_directory_of_apache_kafka_is_taken_as_it_is() {
             let contents = bytes::Bytes::from_static(contents);
             io.disk().replace(&data.join(name), contents).await.unwrap();
         }
-        let config = config(&folder, &[]);
+        let config = config(&dir, &[]);
         for epoch in 2..4 {
             let node = start(&io, &config).await;
             assert_eq!(node.metadata.leader_epoch(), epoch);
@@ -546,7 +546,7 @@ fn a_directory_of_apache_kafka_is_taken_as_it_is() {
                 let topic = image.topic("t1").unwrap();
                 assert_eq!(topic.id.to_string(), "p8lA-sIOSJuA_f918UFerw");
                 for partition in topic.partitions.values() {
-                    // Kafka had left it without a leader, and this node as the eligible one.
+                    // Kafka left the partition leaderless, with this node in the ELR.
                     assert_eq!((partition.leader, &*partition.isr), (1, &[1][..]));
                     assert!(partition.eligible_leader_replicas.is_empty());
                 }
@@ -558,7 +558,7 @@ fn a_directory_of_apache_kafka_is_taken_as_it_is() {
                     ottla_wire::metadata::MetadataRecord::ClientQuota(q) if q.value == 1000.0
                 )));
             }
-            assert!(node.holds("t1", 2) && !node.holds("gone", 0));
+            assert!(node.hosts("t1", 2) && !node.hosts("gone", 0));
             assert_eq!(
                 node.metadata.voters().unwrap().voters[0].endpoints[0].port,
                 21371

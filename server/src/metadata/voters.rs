@@ -1,142 +1,144 @@
-//! Changing who votes in the metadata quorum (KIP-853): one voter at a time, by a record in the log.
+//! Changes the quorum's voter set (KIP-853), one voter at a time, by appending a VotersRecord.
 
 use std::{collections::VecDeque, time::Duration};
 
-use ottla_core::{controller::AnswerError, limits::VOTER_CHECK_PAUSE, quorum::ReplicaKey};
+use ottla_core::{controller::RequestError, limits::VOTER_CHECK_PAUSE, quorum::ReplicaKey};
 use ottla_io::Io;
 use ottla_wire::{ErrorCode, records::ControlRecord};
 use tokio::sync::oneshot;
 
 use super::{
-    Asked, Metadata,
+    ControllerEvent, Metadata,
     driver::{Batch, DriveError, Driver},
     quorum::quorum_records,
     records::encode_control,
 };
 use crate::quorum::{Quorum, VoterChange, VoterChangeError};
 
-/// When somebody hears that the voters change.
+/// When a voter change is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Answered {
-    /// When it is settled.
-    Settled,
-    /// When it is in the leader's log: Kafka's replicas fetch nothing while they wait, and may be needed to settle it.
-    Written,
+    /// Once its record is committed.
+    Committed,
+/// Once its record is appended on the leader. Kafka's replicas do not fetch while they wait for
+    /// the response, and may be needed to commit it.
+    Appended,
 }
 
-/// A replica that had all of the log so long ago has not far to go.
+/// A replica that was caught up this recently counts as close to the log end.
 const CAUGHT_UP_MS: i64 = 60_000;
 
-/// Who waits for a change of the voters.
-pub(super) type Waiting = oneshot::Sender<Result<(), AnswerError>>;
+pub(super) type Responder = oneshot::Sender<Result<(), RequestError>>;
 
 impl<I: Io> Metadata<I> {
-    /// Changes the voters, if this node leads them. Completes when it is `answered`.
+    /// Changes the voter set, if this node is the leader. Completes at the point that `ack`
+    /// selects.
     pub(crate) async fn change_voters(
         &self,
         change: VoterChange,
-        answered: Answered,
-    ) -> Result<(), AnswerError> {
-        let (sender, answer) = oneshot::channel();
+        ack: Answered,
+    ) -> Result<(), RequestError> {
+        let (sender, response) = oneshot::channel();
         let sent = self
             .shared
             .requests
-            .send(Asked::Voters(change, answered, sender))
+            .send(ControllerEvent::Voters(change, ack, sender))
             .await;
-        sent.map_err(|_| AnswerError::not_controller())?;
-        answer
+        sent.map_err(|_| RequestError::not_controller())?;
+        response
             .await
-            .unwrap_or_else(|_| Err(AnswerError::not_controller()))
+            .unwrap_or_else(|_| Err(RequestError::not_controller()))
     }
 
-    /// Whether a replica had all of the log a short while ago.
+    /// Fails unless the replica was recently caught up.
     pub(crate) fn was_caught_up(
         &self,
         io: &I,
         quorum: &Quorum<I>,
         replica: ReplicaKey,
-    ) -> Result<(), AnswerError> {
+    ) -> Result<(), RequestError> {
         let oldest = io.now().wall.0 - CAUGHT_UP_MS;
         let mut replicas = quorum.replicas().into_iter();
-        let is_there = replicas.any(|one| one.key == replica && one.caught_up_at >= oldest);
-        is_there.then_some(()).ok_or(TOO_LATE)
+        let is_caught_up = replicas.any(|one| one.key == replica && one.caught_up_at >= oldest);
+        is_caught_up.then_some(()).ok_or(CATCH_UP_TIMED_OUT)
     }
 
-    /// Completes when a replica has all of the log that there is now: as a voter it must not keep others waiting.
+    /// Waits until a replica reaches the current log end. A lagging voter would delay commits.
     pub(crate) async fn caught_up(
         &self,
         io: &I,
         quorum: &Quorum<I>,
         replica: ReplicaKey,
-        patience: Duration,
-    ) -> Result<(), AnswerError> {
+        timeout: Duration,
+    ) -> Result<(), RequestError> {
         let end = self.log().log_end();
-        let has_all = async {
-            let has_all = || {
+        let reached_end = async {
+            let reached_end = || {
                 let replicas = quorum.replicas();
                 replicas
                     .iter()
                     .any(|one| one.key == replica && one.log_end >= end)
             };
-            while !has_all() {
+            while !reached_end() {
                 io.sleep(VOTER_CHECK_PAUSE).await;
             }
         };
-        io.timeout(patience, has_all).await.ok_or(TOO_LATE)
+        io.timeout(timeout, reached_end).await.ok_or(CATCH_UP_TIMED_OUT)
     }
 }
 
-/// The changes of the voters that are asked for. They are made one after the other: two at once could leave two
-/// majorities without a common member.
+/// Pending voter changes. They run one at a time, because two concurrent changes could create two
+/// disjoint majorities.
 #[derive(Debug, Default)]
 pub(super) struct VoterChanges {
-    /// Where the record of the one under way lies, and who waits for it.
-    under_way: Option<(i64, Option<Waiting>)>,
-    next: VecDeque<(VoterChange, Answered, Waiting)>,
+    /// The record offset and the requester of the uncommitted change.
+    in_flight: Option<(i64, Option<Responder>)>,
+    next: VecDeque<(VoterChange, Answered, Responder)>,
 }
 
 impl VoterChanges {
-    pub(super) fn ask(&mut self, change: VoterChange, answered: Answered, sender: Waiting) {
-        if answered == Answered::Written && self.under_way.is_some() {
-            // Whoever waits may be needed for the one under way.
+    pub(super) fn enqueue(&mut self, change: VoterChange, ack: Answered, sender: Responder) {
+        if ack == Answered::Appended && self.in_flight.is_some() {
+            // The requester may be needed to commit the change in flight, so it must not wait.
             let _ = sender.send(Err(BUSY));
             return;
         }
-        self.next.push_back((change, answered, sender));
+        self.next.push_back((change, ack, sender));
     }
 
-    /// None of them comes about here. Gives the offset of the record whose fate is open.
-    pub(super) fn give_up(&mut self) -> Option<i64> {
-        let refuse = |sender: Waiting| sender.send(Err(AnswerError::not_controller()));
+    /// Fails all pending changes. Returns the offset of the uncommitted record, whose outcome is
+    /// unknown.
+    pub(super) fn abort(&mut self) -> Option<i64> {
+        let reject = |sender: Responder| sender.send(Err(RequestError::not_controller()));
         for (.., sender) in self.next.drain(..) {
-            let _ = refuse(sender);
+            let _ = reject(sender);
         }
-        let (offset, sender) = self.under_way.take()?;
-        let _ = sender.map(refuse);
+        let (offset, sender) = self.in_flight.take()?;
+        let _ = sender.map(reject);
         Some(offset)
     }
 }
 
 impl<I: Io> Driver<I> {
-    /// Makes the next change of the voters, if none is under way.
+    /// Starts the next voter change, unless one is in flight.
     pub(super) fn start_voter_change(&mut self) -> Result<(), DriveError> {
-        while self.voter_changes.under_way.is_none()
-            && let Some((change, answered, sender)) = self.voter_changes.next.pop_front()
+        while self.voter_changes.in_flight.is_none()
+            && let Some((change, ack, sender)) = self.voter_changes.next.pop_front()
         {
-            // Nobody who has given up is taken by surprise.
+            // Skip a change whose requester has given up.
             if !sender.is_closed() {
-                self.change_voters(&change, answered, sender)?;
+                self.change_voters(&change, ack, sender)?;
             }
         }
         Ok(())
     }
 
-    /// Appends the record that changes the voters, who count from then on; or says why not.
+    /// Queues the new VotersRecord, which takes effect on append, or responds with the error.
     fn change_voters(
         &mut self,
         change: &VoterChange,
-        answered: Answered,
-        sender: Waiting,
+        ack: Answered,
+        sender: Responder,
     ) -> Result<(), DriveError> {
         let record = match self.next_voters(change) {
             Ok(Some(record)) => record,
@@ -147,7 +149,7 @@ impl<I: Io> Driver<I> {
         };
         let base_offset = self.controller.reserve();
         let (records, at) = match change {
-            // Before them it says what kind of quorum this is from now on.
+            // A KRaftVersionRecord precedes the first VotersRecord.
             VoterChange::WriteDown => (quorum_records(Some(&record)), self.controller.reserve()),
             _ => (
                 vec![ControlRecord::KRaftVoters(record.clone())],
@@ -161,26 +163,26 @@ impl<I: Io> Driver<I> {
             bytes,
             voters: Some((at, record)),
         });
-        let waiting = match answered {
-            Answered::Settled => Some(sender),
-            Answered::Written => {
+        let waiting = match ack {
+            Answered::Committed => Some(sender),
+            Answered::Appended => {
                 let _ = sender.send(Ok(()));
                 None
             }
         };
-        self.voter_changes.under_way = Some((at, waiting));
+        self.voter_changes.in_flight = Some((at, waiting));
         Ok(())
     }
 
     fn next_voters(
         &self,
         change: &VoterChange,
-    ) -> Result<Option<ottla_wire::raft::VotersRecord>, AnswerError> {
-        let quorum = self.shared.quorum().ok_or(ALONE)?;
+    ) -> Result<Option<ottla_wire::raft::VotersRecord>, RequestError> {
+        let quorum = self.shared.quorum().ok_or(STANDALONE)?;
         let voters = quorum.voters();
         let Some(record) = voters.record() else {
             return match change {
-                VoterChange::WriteDown => quorum.written_down().ok_or(UNHEARD).map(Some),
+                VoterChange::WriteDown => quorum.written_down().ok_or(VOTER_OFFLINE).map(Some),
                 _ => Err(STATIC),
             };
         };
@@ -191,10 +193,11 @@ impl<I: Io> Driver<I> {
         })
     }
 
-    /// Answers who waits for a change of the voters, once it is settled. A leader that votes no more has another one lead.
-    pub(super) fn voters_settled(&mut self, last_offset: i64) {
-        let settled = |(offset, _): &mut (i64, Option<Waiting>)| *offset <= last_offset;
-        let Some((_, sender)) = self.voter_changes.under_way.take_if(settled) else {
+    /// Acknowledges the voter change in flight once it is committed. A leader that removed itself
+    /// resigns.
+    pub(super) fn on_voters_committed(&mut self, last_offset: i64) {
+        let is_committed = |(offset, _): &mut (i64, Option<Responder>)| *offset <= last_offset;
+        let Some((_, sender)) = self.voter_changes.in_flight.take_if(is_committed) else {
             return;
         };
         let _ = sender.map(|sender| sender.send(Ok(())));
@@ -206,37 +209,37 @@ impl<I: Io> Driver<I> {
     }
 }
 
-const ALONE: AnswerError = AnswerError {
+const STANDALONE: RequestError = RequestError {
     code: ErrorCode::UnsupportedVersion,
     message: "No other node can reach this controller. Give it a listener (controller.listener.names), and start it again.",
 };
-pub(crate) const STATIC: AnswerError = AnswerError {
+pub(crate) const STATIC: RequestError = RequestError {
     code: ErrorCode::UnsupportedVersion,
     message: "The voters are configured (controller.quorum.voters), not kept in the metadata log: kraft.version is 0. \
               kafka-features.sh upgrade --feature kraft.version=1 moves them there.",
 };
-/// Which disk each of them has is known only of those who are there.
-const UNHEARD: AnswerError = AnswerError {
+/// A voter's directory id is known only from its fetches.
+const VOTER_OFFLINE: RequestError = RequestError {
     code: ErrorCode::InvalidUpdateVersion,
-    message: "The voters cannot be written into the metadata log while one of them is away.",
+    message: "The voters cannot be written into the metadata log while one of them is offline.",
 };
-const TOO_LATE: AnswerError = AnswerError {
+const CATCH_UP_TIMED_OUT: RequestError = RequestError {
     code: ErrorCode::RequestTimedOut,
-    message: "The new voter has not copied the metadata log in time: is it running?",
+    message: "The new voter did not catch up with the metadata log in time: is it running?",
 };
-const BUSY: AnswerError = AnswerError {
+const BUSY: RequestError = RequestError {
     code: ErrorCode::RequestTimedOut,
-    message: "Another change of the voters is not settled yet.",
+    message: "Another voter change is not committed yet.",
 };
-const DUPLICATE: AnswerError = AnswerError {
+const DUPLICATE: RequestError = RequestError {
     code: ErrorCode::DuplicateVoter,
     message: "There is a voter with this id. If its disk was replaced, remove it first.",
 };
-const NOT_FOUND: AnswerError = AnswerError {
+const NOT_FOUND: RequestError = RequestError {
     code: ErrorCode::VoterNotFound,
     message: "There is no voter with this id and directory id.",
 };
-const LAST: AnswerError = AnswerError {
+const LAST: RequestError = RequestError {
     code: ErrorCode::InvalidRequest,
     message: "The only voter cannot be removed.",
 };

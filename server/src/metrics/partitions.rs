@@ -91,7 +91,7 @@ impl<I: Io> Partitions<I> {
 impl<I: Io> Collector for Partitions<I> {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let counts = self.counts();
-        let lost = i64::try_from(self.storage.lost_directories().len()).unwrap_or(i64::MAX);
+        let lost = i64::try_from(self.storage.offline_directories().len()).unwrap_or(i64::MAX);
         let gauges = [
             // PartitionCount
             (

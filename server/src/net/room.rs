@@ -36,7 +36,7 @@ pub(super) struct Entry {
 impl Room {
     /// As many places as `max.connections` says, now and whenever it is changed.
     pub(super) fn following<I: Io>(broker: &Arc<Broker<I>>) -> Arc<Self> {
-        let room = Self::new(0, CONNECTIONS_MAX.min(broker.io.net().room()));
+        let room = Self::new(0, CONNECTIONS_MAX.min(broker.io.net().available_connections()));
         let followed_by = Arc::clone(&room);
         let settings = Arc::new(broker.settings.metadata.clone());
         broker.metadata.follow(move |image, delta| {

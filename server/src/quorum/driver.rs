@@ -1,4 +1,4 @@
-//! The task that performs what the election decides.
+//! The task that executes the election's outputs.
 
 use std::{io::ErrorKind, pin::pin, time::Duration};
 
@@ -12,31 +12,30 @@ use crate::{
     storage::{Leadership, TopicPartition},
 };
 
-/// How long an election waits for a log that is being opened anew.
+/// The back-off while the metadata log is being reopened.
 const LOG_WAIT: Duration = Duration::from_millis(100);
 
-/// How long a promise waits that could not be written down for want of room.
+/// The back-off before retrying a `quorum-state` write on a full disk.
 const FULL_DISK_WAIT: Duration = Duration::from_millis(100);
 
-/// The partition that the metadata is in.
 pub(super) fn metadata_partition() -> TopicPartition {
     let (topic, _) = METADATA_FOLDER.rsplit_once('-').unwrap_or_default();
     TopicPartition::new(topic, 0)
 }
 
-/// Runs until the node takes part no more.
+/// Runs until the quorum stops or `quorum-state` cannot be written.
 pub(super) async fn run<I: Io>(quorum: Quorum<I>) {
     let io = quorum.shared.io.clone();
     loop {
         while let Some(output) = { quorum.state().outputs.pop_front() } {
-            if let Err(error) = quorum.perform(output).await {
-                tracing::error!(%error, "what this node promised cannot be written down");
+            if let Err(error) = quorum.execute(output).await {
+                tracing::error!(%error, "cannot persist the vote and epoch in quorum-state");
                 let why = format!("quorum-state cannot be written: {error}");
                 quorum.shared.failed.send_replace(Some(why.into()));
                 return;
             }
         }
-        quorum.tell_partition_of_voters();
+        quorum.update_partition_voters();
         if quorum.state().is_stopped {
             return;
         }
@@ -48,8 +47,8 @@ pub(super) async fn run<I: Io>(quorum: Quorum<I>) {
             }
         };
         let is_due = {
-            let bell = pin!(quorum.shared.bell.notified());
-            matches!(select(bell, pin!(timer)).await, Either::Right(_))
+            let wakeup = pin!(quorum.shared.wakeup.notified());
+            matches!(select(wakeup, pin!(timer)).await, Either::Right(_))
         };
         if is_due && !quorum.step(Input::Timer) {
             io.sleep(LOG_WAIT).await;
@@ -58,7 +57,7 @@ pub(super) async fn run<I: Io>(quorum: Quorum<I>) {
 }
 
 impl<I: Io> Quorum<I> {
-    async fn perform(&self, output: Output) -> std::io::Result<()> {
+    async fn execute(&self, output: Output) -> std::io::Result<()> {
         match output {
             Output::Persist { id, state } => {
                 self.write(state).await?;
@@ -69,34 +68,35 @@ impl<I: Io> Quorum<I> {
                 mut answer,
                 candidate,
             } => {
-                let has_all = |log| self.durable_end().is_some_and(|own| own <= log);
-                answer.accepted &= candidate.is_none_or(has_all);
+                let is_up_to_date = |log| self.durable_end().is_some_and(|own| own <= log);
+                answer.accepted &= candidate.is_none_or(is_up_to_date);
                 if let Some(waiting) = { self.state().waiting.remove(&to) } {
-                    // Nobody there any more is fine.
+                    // The requester may have disconnected.
                     let _ = waiting.send(answer);
                 }
             }
             Output::Send { to, request } => self.send(to, request),
             Output::Lead { epoch } => {
-                let leads = self.leads(epoch);
-                self.become_known(epoch, Some(self.shared.settings.me.id), leads);
+                let leader_role = self.leader_role(epoch);
+                self.publish_leader(epoch, Some(self.shared.settings.me.id), leader_role);
             }
             Output::Follow { epoch, leader } => {
-                self.become_known(epoch, Some(leader), Leadership::Elsewhere { epoch, leader });
+                self.publish_leader(epoch, Some(leader), Leadership::Elsewhere { epoch, leader });
             }
             Output::Detach { epoch } => {
-                self.become_known(epoch, None, Leadership::Nowhere { epoch });
-                // A new leader tells the voters, and nobody else.
-                self.shared.lost.notify_one();
+                self.publish_leader(epoch, None, Leadership::Nowhere { epoch });
+                // A new leader notifies only the voters, so other nodes must look for it.
+                self.shared.leader_unknown.notify_one();
             }
         }
         Ok(())
     }
 
-    /// This node leads, with the voters that count now. One that is to go leads until that is settled, and does not count.
-    fn leads(&self, epoch: i32) -> Leadership {
+    /// This node's role as leader of the current voter set. A leader that is being removed leads
+    /// until the removal is committed, but does not count towards the majority.
+    fn leader_role(&self, epoch: i32) -> Leadership {
         let (me, mut state) = (self.shared.settings.me, self.state());
-        state.has_other_voters = false;
+        state.voters_changed = false;
         let voters = state.voters.iter();
         let mut members: Vec<_> = voters.map(|voter| (voter.key.id, true)).collect();
         if !state.voters.has(me) {
@@ -109,22 +109,22 @@ impl<I: Io> Quorum<I> {
         }
     }
 
-    /// Has the partition count other voters under the same epoch.
-    fn tell_partition_of_voters(&self) {
-        if !self.state().has_other_voters || !self.is_leader() {
+    /// Passes a changed voter set to the metadata partition, within the same epoch.
+    fn update_partition_voters(&self) {
+        if !self.state().voters_changed || !self.is_leader() {
             return;
         }
         let epoch = self.shared.leader.borrow().epoch;
-        let leads = self.leads(epoch);
+        let leader_role = self.leader_role(epoch);
         let storage = &self.shared.storage;
-        storage.set_leadership(&metadata_partition(), leads);
+        storage.set_leadership(&metadata_partition(), leader_role);
     }
 
-    fn become_known(&self, epoch: i32, id: Option<i32>, leadership: Leadership) {
+    fn publish_leader(&self, epoch: i32, id: Option<i32>, leadership: Leadership) {
         self.state().fetches.clear();
         let new = Leader { epoch, id };
         if *self.shared.leader.borrow() != new {
-            tracing::info!(epoch, leader = ?id, "the metadata quorum");
+            tracing::info!(epoch, leader = id.unwrap_or(-1), "the metadata quorum's leader or epoch changed");
         }
         self.shared
             .storage
@@ -139,15 +139,16 @@ impl<I: Io> Quorum<I> {
         let (io, path) = (&self.shared.io, &self.shared.settings.path);
         loop {
             match state.write(io.disk(), path).await {
-                // It promises nothing and follows nobody until there is room, but can ask who leads to do without it.
+                // Until space is free, this node neither votes nor follows. It still needs the
+                // leader's id, to ask the leader to fence it.
                 Err(error)
                     if error.kind() == ErrorKind::StorageFull && !self.state().is_stopped =>
                 {
-                    if self.shared.storage.make_room_for_metadata().await {
+                    if self.shared.storage.release_reserve_for_metadata().await {
                         continue;
                     }
-                    tracing::warn!(%error, "this node takes no part in the metadata quorum now");
-                    self.hear_of_leader();
+                    tracing::warn!(%error, "the disk is full; this node cannot vote in or follow the metadata quorum");
+                    self.publish_unpersisted_leader();
                     io.sleep(FULL_DISK_WAIT).await;
                 }
                 outcome => return outcome,
@@ -155,8 +156,8 @@ impl<I: Io> Quorum<I> {
         }
     }
 
-    /// Whoever leads is known before it is written down.
-    fn hear_of_leader(&self) {
+    /// Publishes the leader before the election state is persisted.
+    fn publish_unpersisted_leader(&self) {
         let ElectionState { epoch, leader, .. } = self.state().election.state();
         let me = self.shared.settings.me.id;
         if let Some(id) = leader.filter(|id| *id != me) {
@@ -174,11 +175,11 @@ impl<I: Io> Quorum<I> {
             return;
         };
         let quorum = self.clone();
-        let asking = async move {
-            let answer = wire::ask(&peer, &quorum.shared.settings, to, &request).await;
+        let call = async move {
+            let answer = wire::send_request(&peer, &quorum.shared.settings, to, &request).await;
             match answer {
                 Ok((answer, code)) => {
-                    quorum.note_refusal(to.id, code);
+                    quorum.log_rejection(to.id, code);
                     let voter = to;
                     quorum.step(Input::Answered {
                         voter,
@@ -186,10 +187,10 @@ impl<I: Io> Quorum<I> {
                         answer,
                     });
                 }
-                // The election asks again by and by.
-                Err(error) => tracing::debug!(voter = to.id, %error, "a voter does not answer"),
+                // The election retries on its next timer.
+                Err(error) => tracing::debug!(voter = to.id, %error, "request to voter failed"),
             }
         };
-        self.shared.io.spawn_detached("ask-voter", Box::pin(asking));
+        self.shared.io.spawn_detached("ask-voter", Box::pin(call));
     }
 }

@@ -1,17 +1,17 @@
-//! This node's part in the quorum that keeps the cluster's metadata: the driver of
-//! [`ottla_core::quorum::Election`] (KRaft: KIP-595, KIP-853, KIP-996).
+//! This node's role in the metadata quorum: the driver of [`ottla_core::quorum::Election`] (KRaft:
+//! KIP-595, KIP-853, KIP-996).
 //!
-//! The machine is behind a mutex: whoever hears something steps it. One task performs what comes out, in
-//! order: it writes `quorum-state`, sends requests, answers others, and tells the partition of
-//! `__cluster_metadata` whom to lead or to follow. [`Quorum::leader`] says who leads; the metadata's task
-//! ([`crate::metadata`]) goes by it.
+//! The state machine is behind a mutex, and any task that receives an event steps it. One task
+//! executes the outputs in order: it writes `quorum-state`, sends requests and responses, and makes
+//! the `__cluster_metadata` partition a leader or a follower. [`Quorum::leader`] publishes the
+//! current leader, which the metadata task ([`crate::metadata`]) watches.
 //!
-//! A node that is no voter takes part as well. Whoever knows no leader asks the voters in turn.
+//! Observers run the same machine. A node that knows no leader polls the voters in turn.
 
 mod driver;
-mod refusals;
+mod mismatches;
 mod replicas;
-mod search;
+mod leader_discovery;
 mod voters;
 mod wire;
 
@@ -28,7 +28,7 @@ use ottla_core::{
     limits::VOTER_ROOM_MIN,
     partition::Ticket,
     quorum::{
-        Answer, Election, ElectionState, Input, LogEnd, Output, ReplicaKey, Request, Timing,
+        ElectionResponse, Election, ElectionState, Input, LogEnd, Output, ReplicaKey, Request, Timing,
         VoterHistory,
     },
     time::Instant,
@@ -41,7 +41,7 @@ use ottla_wire::{
 };
 use tokio::sync::{Notify, oneshot, watch};
 
-use self::refusals::Refusals;
+use self::mismatches::Mismatches;
 pub use self::replicas::Fetched;
 pub use self::voters::{Voter, VoterChange, VoterChangeError, Voters, parse_voter, written};
 pub(crate) use self::wire::{read_begin, read_end, read_vote};
@@ -50,48 +50,49 @@ use crate::{
     storage::{PartitionHandle, Storage},
 };
 
-/// What a node is told of its quorum.
+/// The quorum configuration of one node.
 #[derive(Clone, Debug)]
 pub struct QuorumSettings {
-    /// The cluster, which all of its nodes name.
+    /// The cluster id, which every quorum request carries.
     pub cluster_id: Str,
-    /// This node's replica of the log. [`Voters::name_of`] has what the voters call it.
+    /// This node's id and directory id. [`Voters::canonical_key`] returns its key in the voter set.
     pub me: ReplicaKey,
-    /// Where this node's controller is reached.
+    /// The advertised endpoint of this node's controller listener.
     pub endpoint: ControllerEndpoint,
-    /// Whom to ask who leads beside the voters: `controller.quorum.bootstrap.servers`.
+    /// `controller.quorum.bootstrap.servers`: polled for the leader in addition to the voters.
     pub bootstrap: Vec<(String, u16)>,
-    /// The file of what this node promised.
+    /// The path of `quorum-state`, which holds the persisted epoch and vote.
     pub path: PathBuf,
-    /// How long to wait for what.
+    /// The election and fetch timeouts.
     pub timing: Timing,
     /// `controller.quorum.request.timeout.ms`.
     pub request_timeout: Duration,
 }
 
-/// Who leads the quorum, as this node knows it.
+/// The quorum's leader and epoch, as known to this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// The newest epoch.
+    /// The highest known epoch.
     pub epoch: i32,
-    /// Its leader, if it is known.
+    /// The leader's node id; `None` while it is unknown.
     pub id: Option<i32>,
 }
 
-/// Of how many nodes it is remembered where they are.
-const TOLD_MAX: usize = 1000;
+/// The maximum number of cached leader addresses.
+const LEADER_ADDRESSES_MAX: usize = 1000;
 
 impl State {
-    /// Has the election go by the voters that count where the log ends now, at `log_end`. Below `settled` it is settled for sure.
-    fn mind_voters(
+    /// Passes the voter set in effect at `log_end` to the election. Records below `committed` are
+    /// known to be committed.
+    fn update_voter_set(
         &mut self,
         (now, me): (Instant, ReplicaKey),
-        (settled, log_end): (i64, i64),
+        (committed, log_end): (i64, i64),
         durable: LogEnd,
         out: &mut Vec<Output>,
     ) {
         let voters = Arc::clone(self.history.at(log_end));
-        let removal = self.history.newest(log_end).filter(|at| *at >= settled);
+        let removal = self.history.last_record_offset(log_end).filter(|at| *at >= committed);
         let had_me = removal.is_some_and(|at| self.history.at(at).has(me));
         let is_leaving = had_me && !voters.has(me);
         let me = voters.name_of(me);
@@ -111,15 +112,15 @@ impl State {
         for voter in voters.iter() {
             let before = self.voters.find(voter.key.id);
             if before.is_none_or(|before| before.endpoint != voter.endpoint) {
-                // Where it was when it led is no news any more.
-                self.told.remove(&voter.key.id);
+                // The new endpoint supersedes the address learned while this voter was leader.
+                self.leader_addresses.remove(&voter.key.id);
             }
         }
         self.voters = voters;
-        (self.changes, self.has_other_voters) = (self.changes + 1, true);
+        (self.changes, self.voters_changed) = (self.changes + 1, true);
         let fetches = std::mem::take(&mut self.fetches).into_values();
-        let named_anew = fetches.map(|fetched| (self.voters.name_of(fetched.key), fetched));
-        self.fetches = named_anew.collect();
+        let rekeyed = fetches.map(|fetched| (self.voters.name_of(fetched.key), fetched));
+        self.fetches = rekeyed.collect();
         let voters = self.voters.keys();
         let input = Input::Voters {
             me,
@@ -130,18 +131,18 @@ impl State {
     }
 }
 
-/// Why the quorum's leader has not answered.
+/// Why a request to the quorum leader got no response.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum AskError {
-    /// Nobody leads.
-    #[error("no controller leads the metadata quorum")]
+    /// No leader became known before the timeout, or its address is unknown.
+    #[error("the metadata quorum has no leader")]
     NoLeader,
-    /// It cannot be reached.
+    /// The connection or the request failed.
     #[error(transparent)]
     Request(#[from] RequestError),
 }
 
-/// This node's part in the quorum. Clones are the same.
+/// A handle to this node's quorum state. Clones share the state.
 pub struct Quorum<I: Io> {
     shared: Arc<Shared<I>>,
 }
@@ -153,9 +154,10 @@ impl<I: Io> Clone for Quorum<I> {
     }
 }
 
-/// To a controller: for what is answered at once, for what may take its time, and for what users ask for. Answers come in the
-/// order of the requests, and one that is late ends its connection: over each go only those that are waited for equally long.
-type Lines<I> = [Peer<I>; 3];
+/// Three connections to one controller: for fast requests, for slow internal requests, and for
+/// forwarded admin requests. Responses arrive in request order and a timeout closes the connection,
+/// so only requests with the same timeout share one.
+type Connections<I> = [Peer<I>; 3];
 
 struct Shared<I: Io> {
     io: I,
@@ -163,43 +165,45 @@ struct Shared<I: Io> {
     storage: Storage<I>,
     log: PartitionHandle<I>,
     state: Mutex<State>,
-    /// There is something to perform, or the next timer is another one.
-    bell: Notify,
-    /// The leader does not answer: there may be another.
-    lost: Notify,
+    /// Wakes the driver task when there are outputs to execute or the next timer has changed.
+    wakeup: Notify,
+    /// Wakes leader discovery when the leader is unreachable or unknown.
+    leader_unknown: Notify,
     leader: watch::Sender<Leader>,
-    /// Why the node cannot go on.
+    /// Receives the fatal error that stops the node.
     failed: watch::Sender<Option<Arc<str>>>,
-    /// To each controller that was asked for anything.
-    peers: Mutex<BTreeMap<(String, u16), Lines<I>>>,
+    /// Connections by controller address, created on first use.
+    peers: Mutex<BTreeMap<(String, u16), Connections<I>>>,
 }
 
 struct State {
-    /// The members that the log names.
+    /// The voter sets in the log, by offset.
     history: VoterHistory<Arc<Voters>>,
-    /// Those that count now.
+    /// The voter set that the election currently uses.
     voters: Arc<Voters>,
-    /// How often they have changed, and whether the partition was told of the last time.
+    /// The number of voter set changes, used as the metadata partition's partition epoch.
     changes: i32,
-    has_other_voters: bool,
-    /// This node was removed from them, which may not be settled.
+    /// The voter set has changed since the metadata partition was last updated.
+    voters_changed: bool,
+    /// This node was removed from the voter set, and the removal may not be committed yet.
     is_leaving: bool,
-    /// Where leaders are that are no voters as far as this node knows.
-    told: BTreeMap<i32, (String, u16)>,
+    /// Leader addresses learned from other nodes. A leader may be missing from the local voter set.
+    leader_addresses: BTreeMap<i32, (String, u16)>,
     election: Election,
     outputs: VecDeque<Output>,
-    waiting: BTreeMap<Ticket, oneshot::Sender<Answer>>,
+    waiting: BTreeMap<Ticket, oneshot::Sender<ElectionResponse>>,
     next_ticket: u64,
     is_stopped: bool,
-    /// Who fetched the log from this node. Two replicas may have one id.
+    /// The progress of each replica that fetches from this node. Two replicas may share a node id.
     fetches: BTreeMap<ReplicaKey, Fetched>,
-    /// The newest snapshot that this node has.
+    /// The latest local snapshot.
     snapshot: Option<SnapshotId>,
-    refusals: Refusals,
+    mismatches: Mismatches,
 }
 
 impl<I: Io> Quorum<I> {
-    /// Begins to take part. `state` is what this node had promised before, `failed` where it says that it cannot go on.
+    /// Starts the quorum tasks. `state` is the persisted vote and epoch; `failed` receives fatal
+    /// errors.
     pub(crate) fn start(
         io: I,
         settings: QuorumSettings,
@@ -226,9 +230,9 @@ impl<I: Io> Quorum<I> {
                 history,
                 voters,
                 changes: 0,
-                has_other_voters: false,
+                voters_changed: false,
                 is_leaving: false,
-                told: BTreeMap::new(),
+                leader_addresses: BTreeMap::new(),
                 election,
                 outputs: VecDeque::new(),
                 waiting: BTreeMap::new(),
@@ -236,51 +240,51 @@ impl<I: Io> Quorum<I> {
                 is_stopped: false,
                 fetches: BTreeMap::new(),
                 snapshot: None,
-                refusals: Refusals::default(),
+                mismatches: Mismatches::default(),
             }),
-            bell: Notify::new(),
-            lost: Notify::new(),
+            wakeup: Notify::new(),
+            leader_unknown: Notify::new(),
             leader: watch::channel(leader).0,
             failed,
             peers: Mutex::default(),
             settings,
         });
         let quorum = Self { shared };
-        // It may have been removed, and be needed once more.
+        // This node may have been removed as a voter and still be needed to commit the removal.
         quorum.step(Input::Timer);
         io.spawn_detached("quorum", Box::pin(driver::run(quorum.clone())));
-        io.spawn_detached("find-controller", Box::pin(search::run(quorum.clone())));
+        io.spawn_detached("find-controller", Box::pin(leader_discovery::run(quorum.clone())));
         quorum
     }
 
-    /// What it was told.
+    /// The configuration that the quorum was started with.
     #[must_use]
     pub fn settings(&self) -> &QuorumSettings {
         &self.shared.settings
     }
 
-    /// Who leads, and every change of that.
+    /// Subscribes to the current leader and its changes.
     #[must_use]
     pub fn leader(&self) -> watch::Receiver<Leader> {
         self.shared.leader.subscribe()
     }
 
-    /// Whether this node leads.
+    /// Whether this node is the quorum leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.shared.leader.borrow().id == Some(self.shared.settings.me.id)
     }
 
-    /// Whether this node votes.
+    /// Whether this node is in the current voter set.
     #[must_use]
     pub fn is_voter(&self) -> bool {
         self.voters().has(self.shared.settings.me)
     }
 
-    /// The members.
+    /// The voter set in effect at the local log end, committed or not.
     #[must_use]
     pub fn voters(&self) -> Arc<Voters> {
-        let offsets = self.shared.log.opened();
+        let offsets = self.shared.log.offsets_if_open();
         let state = self.state();
         match offsets {
             Some(offsets) => Arc::clone(state.history.at(offsets.log_end)),
@@ -288,83 +292,86 @@ impl<I: Io> Quorum<I> {
         }
     }
 
-    /// The members where the log ends at `log_end`.
+    /// The voter set in effect when the log ends at `log_end`.
     pub(crate) fn voters_at(&self, log_end: i64) -> Arc<Voters> {
         Arc::clone(self.state().history.at(log_end))
     }
 
-    /// The offset of the record that names them; none if that is not in the log.
+    /// The offset of the latest VotersRecord; `None` if the log has none.
     pub(crate) fn voters_named_at(&self) -> Option<i64> {
-        self.state().history.newest(self.shared.log.log_end())
+        self.state().history.last_record_offset(self.shared.log.log_end())
     }
 
-    /// The log has, or is about to get, other records from `offset` on; these of them name voters.
-    pub(crate) fn log_goes_on(&self, offset: i64, named: Vec<(i64, VotersRecord)>) {
+    /// Updates the voter history for an append at `offset`, finished or about to start.
+    /// `voter_records` are the VotersRecords in that append.
+    pub(crate) fn log_goes_on(&self, offset: i64, voter_records: Vec<(i64, VotersRecord)>) {
         let listener = &self.shared.settings.endpoint.name;
         let mut state = self.state();
-        state.history.cut(offset);
-        let is_change = !named.is_empty();
-        for (at, record) in named {
+        state.history.truncate(offset);
+        let is_change = !voter_records.is_empty();
+for (at, record) in voter_records {
             tracing::info!(
                 offset = at,
                 voters = record.voters.len(),
-                "other voters are named"
+                "the quorum voter set changed"
             );
             let voters = Arc::new(Voters::written(record, listener));
             state.history.add(at, voters);
         }
         drop(state);
         if is_change {
-            // Has them count, if the log has the records already. Whoever they replace may be dead.
+            // Apply the new voter set now if the log already has the records. The old voters may be
+            // dead.
             self.step(Input::Timer);
         }
     }
 
-    /// What the log had from `offset` on may be gone: those who were named there count only if it is not.
+    /// Drops the voter sets from `offset` on, unless the log still has those records.
     pub(crate) fn log_is_cut(&self, offset: i64) {
         if self.shared.log.log_end() <= offset {
-            self.state().history.cut(offset);
+            self.state().history.truncate(offset);
         }
     }
 
-    /// The log is about to begin at the end of a snapshot, in which these voters are.
+    /// Resets the voter history: the log is about to restart at the end of a snapshot with these
+    /// voters.
     pub(crate) fn log_begins(&self, offset: i64, voters: Option<VotersRecord>) {
         let listener = &self.shared.settings.endpoint.name;
         let voters = voters.map(|record| Arc::new(Voters::written(record, listener)));
-        self.state().history.begin_at(offset, voters);
+        self.state().history.apply_snapshot(offset, voters);
     }
 
-    /// Where a controller is reached: where somebody said that it leads, since it may have moved after this node's log
-    /// ends, else as the log names it.
+    /// A controller's address. A leader hint takes precedence over the voter set, because the
+    /// controller may have moved after the end of the local log.
     pub(crate) fn address_of(&self, id: i32) -> Option<(String, u16)> {
         let state = self.state();
         let voter = state.voters.find(id).map(|voter| &voter.endpoint);
         let address = voter.map(|endpoint| (endpoint.host.clone(), endpoint.port));
-        state.told.get(&id).cloned().or(address)
+        state.leader_addresses.get(&id).cloned().or(address)
     }
 
-    /// Some node has said where the leader is.
+    /// Caches a leader's address from another node's request or response.
     pub(crate) fn told_of(&self, id: i32, host: &str, port: u16) {
-        let told = &mut self.state().told;
-        if told.len() >= TOLD_MAX {
-            // They are told of again.
-            told.clear();
+        let leader_addresses = &mut self.state().leader_addresses;
+        if leader_addresses.len() >= LEADER_ADDRESSES_MAX {
+            // Later hints refill the cache.
+            leader_addresses.clear();
         }
-        told.insert(id, (host.to_owned(), port));
+        leader_addresses.insert(id, (host.to_owned(), port));
     }
 
-    fn peer(&self, id: i32) -> Option<Lines<I>> {
+    fn peer(&self, id: i32) -> Option<Connections<I>> {
         Some(self.peer_at(self.address_of(id)?))
     }
 
-    /// A line of its own to a controller.
+    /// Creates an unshared connection to a controller.
     fn open(&self, (host, port): &(String, u16)) -> Peer<I> {
         let Shared { io, settings, .. } = &*self.shared;
         let name = format!("node-{}", settings.me.id);
         Peer::new(io.clone(), host, *port, &name, settings.request_timeout)
     }
 
-    fn peer_at(&self, address: (String, u16)) -> Lines<I> {
+    fn peer_at(&self, address: (String, u16)) -> Connections<I> {
         let mut peers = self
             .shared
             .peers
@@ -375,10 +382,11 @@ impl<I: Io> Quorum<I> {
         known.clone()
     }
 
-    /// Answers another node; none if this one cannot say anything now.
-    pub(crate) async fn ask(&self, request: Request) -> Option<Answer> {
-        let request = self.instead_of_strange(&request).unwrap_or(request);
-        let (sender, answer) = oneshot::channel();
+    /// Handles an election request from another node. Returns `None` if this node cannot respond
+    /// now.
+    pub(crate) async fn handle_request(&self, request: Request) -> Option<ElectionResponse> {
+        let request = self.neutralize_unknown_candidate(&request).unwrap_or(request);
+        let (sender, response) = oneshot::channel();
         let from = {
             let mut state = self.state();
             let ticket = Ticket(state.next_ticket);
@@ -389,18 +397,18 @@ impl<I: Io> Quorum<I> {
         if !self.step(Input::Asked { from, request }) {
             self.state().waiting.remove(&from);
         }
-        answer.await.ok()
+        response.await.ok()
     }
 
-    /// A replica is there: it has asked for something else than records.
+    /// Counts a request from a replica, other than a fetch of records, as a sign of life.
     pub(crate) fn heard(&self, by: ReplicaKey) {
         if let Some(by) = self.voters().member(by) {
             self.step(Input::Fetched { by });
         }
     }
 
-    /// Whether a request to a voter is for this node. After its disk was replaced it is another one, which does not know what
-    /// the former had promised.
+    /// Whether a request addressed to `voter` is for this node. After a disk replacement the node
+    /// is a different voter, which does not have the old one's persisted vote.
     pub(crate) fn is_meant(&self, voter: ReplicaKey) -> bool {
         let me = self.shared.settings.me;
         let knows_directory = !voter.directory_id.is_zero() && !me.directory_id.is_zero();
@@ -408,48 +416,50 @@ impl<I: Io> Quorum<I> {
             && (!knows_directory || voter.directory_id == me.directory_id)
     }
 
-    /// This node has a snapshot of the metadata.
+    /// Records that a metadata snapshot exists locally.
     pub(crate) fn has_snapshot(&self, id: SnapshotId) {
         let mut state = self.state();
         state.snapshot = state.snapshot.max(Some(id));
     }
 
-    /// The newest one.
+    /// The latest local snapshot, if there is one.
     #[must_use]
     pub fn snapshot(&self) -> Option<SnapshotId> {
         self.state().snapshot
     }
 
-    /// Up to where this node's log is durable: what it claims to have must still be there when others rely on it. One that begins
-    /// where a snapshot ends, and has nothing yet, is as long as that.
+    /// The durable end of the local log. Elections use it because other nodes rely on the claimed
+    /// records surviving a crash. An empty log that starts at the end of a snapshot takes the
+    /// snapshot's epoch.
     fn durable_end(&self) -> Option<LogEnd> {
         let end = self.shared.log.durable_end()?;
         let snapshot = self.snapshot();
-        let bare = snapshot.filter(|id| end.epoch == 0 && end.offset == id.end_offset);
-        let epoch = bare.map_or(end.epoch, |id| id.epoch);
+        let empty_log_snapshot = snapshot.filter(|id| end.epoch == 0 && end.offset == id.end_offset);
+        let epoch = empty_log_snapshot.map_or(end.epoch, |id| id.epoch);
         Some(LogEnd { epoch, ..end })
     }
 
-    /// The leader of an epoch has answered a fetch. So much of its log is settled, if it has said that.
-    pub(crate) fn leader_answered(&self, epoch: i32, settled: Option<i64>) {
-        self.step(Input::LeaderAnswered { epoch, settled });
+    /// Handles a fetch response from the leader of `epoch`. `committed` is its high watermark, if
+    /// it sent one.
+    pub(crate) fn leader_answered(&self, epoch: i32, committed: Option<i64>) {
+        self.step(Input::LeaderAnswered { epoch, settled: committed });
     }
 
-    /// The leader of an epoch cannot be reached, or says that it does not lead.
+    /// Reports that the leader of `epoch` is unreachable or denies being leader.
     pub(crate) fn leader_lost(&self, epoch: i32) {
         self.step(Input::LeaderLost { epoch });
-        self.shared.lost.notify_one();
+        self.shared.leader_unknown.notify_one();
     }
 
-    /// Some node has said who leads.
+    /// Handles another node's report of the current epoch and leader.
     pub(crate) fn heard_of(&self, epoch: i32, leader: Option<i32>) {
         self.step(Input::HeardOf { epoch, leader });
     }
 
-    /// Asks the node that leads. While nobody does, somebody is waited for.
+    /// Sends a request to the quorum leader. If no leader is known, waits up to `timeout` for one.
     ///
     /// # Errors
-    /// When there is no answer within `timeout`. It may have been done all the same.
+    /// If no response arrives within `timeout`. The request may still have taken effect.
     pub async fn ask_leader<R: ApiRequest>(
         &self,
         timeout: Duration,
@@ -460,21 +470,22 @@ impl<I: Io> Quorum<I> {
         let id = self.shared.io.timeout(timeout, known).await.flatten();
         let address = id.and_then(|id| self.address_of(id));
         let address = address.ok_or(AskError::NoLeader)?;
-        let [quick, patient, users] = self.peer_at(address.clone());
-        let line = match R::KEY {
-            ApiKey::DescribeQuorum => quick,
-            // A new voter has to copy the log first, and whoever asks says how long that may take.
+        let [fast, slow, admin] = self.peer_at(address.clone());
+        let connection = match R::KEY {
+            ApiKey::DescribeQuorum => fast,
+            // A new voter must catch up first, and the caller chooses the timeout for that.
             ApiKey::AddRaftVoter | ApiKey::RemoveRaftVoter | ApiKey::UpdateRaftVoter => {
                 self.open(&address)
             }
-            key if key.on_broker() => users,
-            _ => patient,
+            key if key.on_broker() => admin,
+            _ => slow,
         };
-        let (_, response) = line.call(timeout, build).await?;
+        let (_, response) = connection.call(timeout, build).await?;
         Ok(response)
     }
 
-    /// Asks a controller that is to vote which versions it has, at the one of its listeners over which this node would reach it.
+    /// Sends ApiVersions to a prospective voter, on the listener that this node would use to reach
+    /// it.
     pub(crate) async fn answers_at(
         &self,
         endpoints: &[ControllerEndpoint],
@@ -494,18 +505,18 @@ impl<I: Io> Quorum<I> {
         Ok(())
     }
 
-    /// Whether this node takes part no more.
+    /// Whether [`Quorum::stop`] has finished.
     pub(crate) fn is_stopped(&self) -> bool {
         self.state().is_stopped
     }
 
-    /// Completes when another node comes to lead, or the connection to the one that does has ended.
+    /// Completes when the leader changes or the connection to the leader closes.
     pub async fn leader_moved(&self) {
         let mut leader = self.leader();
         let id = leader.borrow_and_update().id;
         let lost = async {
             match id.and_then(|id| self.peer(id)) {
-                Some([_, patient, _]) => patient.lost().await,
+                Some([_, slow, _]) => slow.lost().await,
                 None => std::future::pending().await,
             }
         };
@@ -516,40 +527,41 @@ impl<I: Io> Quorum<I> {
         }
     }
 
-    /// Leads no more, tells the others, and takes part no more.
+    /// Resigns if this node is leader, notifies the voters, and stops the quorum tasks.
     pub(crate) async fn stop(&self) {
         let me = self.shared.settings.me;
         self.resign();
         let mut leader = self.leader();
-        let gone = async {
+        let resigned = async {
             leader
                 .wait_for(|leader| leader.id != Some(me.id))
                 .await
                 .is_ok()
         };
-        let patience = self.shared.settings.request_timeout;
-        self.shared.io.timeout(patience, gone).await;
+        let timeout = self.shared.settings.request_timeout;
+self.shared.io.timeout(timeout, resigned).await;
         self.state().is_stopped = true;
-        self.shared.bell.notify_one();
-        self.shared.lost.notify_one();
+        self.shared.wakeup.notify_one();
+        self.shared.leader_unknown.notify_one();
     }
 
-    /// Leads no more, and has another voter do so.
+    /// Gives up leadership and proposes the other voters as successors.
     pub(crate) fn resign(&self) {
         let successors = self.others();
         self.step(Input::Resign { successors });
     }
 
-    /// Whether this node could write down a vote, and what follows from leading.
+    /// Whether there is enough disk space to persist a vote and to act as leader.
     pub(crate) async fn has_room(&self) -> bool {
-        let folder = self.shared.settings.path.parent();
-        let folder = folder.unwrap_or(Path::new("."));
-        let free = self.shared.io.disk().free_space(folder).await;
-        // What is free where nothing is in reserve is for what makes room; who leads there would ask others at once.
-        !self.shared.storage.is_short_of_room() && free.map_or(true, |free| free >= VOTER_ROOM_MIN)
+        let dir = self.shared.settings.path.parent();
+        let dir = dir.unwrap_or(Path::new("."));
+        let free = self.shared.io.disk().free_space(dir).await;
+        // While the reserve is in use, free space is for operations that reclaim space. A leader in
+        // that state would hand over leadership immediately.
+        !self.shared.storage.is_metadata_dir_low_on_space() && free.map_or(true, |free| free >= VOTER_ROOM_MIN)
     }
 
-    /// Has another voter lead, if one can: this node cannot write now.
+    /// Hands leadership to another voter, if there is one, because this node cannot write now.
     pub(crate) fn yield_lead(&self) {
         let successors = self.others();
         if !successors.is_empty() {
@@ -564,15 +576,15 @@ impl<I: Io> Quorum<I> {
         keys.filter(|voter| *voter != me).collect()
     }
 
-    /// Steps the machine. False if it cannot be now: nobody knows where this node's log ends.
+    /// Steps the election. Returns false if the input needs the log end and that is unknown now.
     fn step(&self, input: Input) -> bool {
         let needs_log = matches!(
             input,
             Input::Asked { .. } | Input::Answered { .. } | Input::Timer
         );
         let (log, log_end) = (self.durable_end(), self.shared.log.log_end());
-        let offsets = self.shared.log.opened();
-        let settled = offsets.map_or(0, |offsets| offsets.high_watermark);
+        let offsets = self.shared.log.offsets_if_open();
+        let committed = offsets.map_or(0, |offsets| offsets.high_watermark);
         if log.is_none() && needs_log {
             return false;
         }
@@ -581,13 +593,13 @@ impl<I: Io> Quorum<I> {
         let mut state = self.state();
         if let Some(log) = log {
             let me = self.shared.settings.me;
-            state.mind_voters((now, me), (settled, log_end), log, &mut out);
+            state.update_voter_set((now, me), (committed, log_end), log, &mut out);
         }
         let log = log.unwrap_or_default();
         state.election.step(now, log, input, &mut out);
         state.outputs.extend(out);
         drop(state);
-        self.shared.bell.notify_one();
+        self.shared.wakeup.notify_one();
         true
     }
 

@@ -1,44 +1,45 @@
-//! The replicas of the metadata log that fetch from this node while it leads: voters and observers.
+//! The leader's view of the replicas that fetch the metadata log: voters and observers.
 
 use ottla_core::quorum::ReplicaKey;
 use ottla_io::Io;
 
 use super::Quorum;
 
-/// Of how many replicas it is remembered how far they are; more only of voters.
+/// The maximum number of tracked replicas. Voters are tracked beyond it.
 const REPLICAS_MAX: usize = 10_000;
 
-/// Whoever has not fetched for so long is not shown any more, as at Kafka.
-const OBSERVER_FORGOTTEN_MS: i64 = 300_000;
+/// A replica that has not fetched for this long is not reported, as in Kafka.
+const OBSERVER_EXPIRY_MS: i64 = 300_000;
 
-/// How far a replica of the metadata log is, as its leader knows it.
+/// The progress of one metadata log replica, as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetched {
-    /// Which.
+    /// The replica's node id and directory id.
     pub key: ReplicaKey,
-    /// Below it everything is durable there.
+    /// The replica's durable log end offset.
     pub log_end: i64,
-    /// When it last fetched, in milliseconds of the wall clock.
+    /// The wall-clock time of its last fetch, in milliseconds.
     pub at: i64,
-    /// When it last had all that there was.
+    /// The wall-clock time at which it last fetched from the leader's log end, or -1.
     pub caught_up_at: i64,
-    /// How many directories it has fetched into before: in a static quorum it goes on as the same voter on another disk.
+    /// How often its directory id has changed. In a static quorum a voter keeps its identity on a
+    /// new disk.
     pub replaced: i64,
 }
 
 impl Fetched {
-    /// What [`Fetched::replaced`] is once this replica fetches in its place.
+    /// The value of [`Fetched::replaced`] after a fetch by `key`.
     fn replaced_by(&self, key: ReplicaKey) -> i64 {
         self.replaced + i64::from(self.key != key)
     }
 }
 
 impl<I: Io> Quorum<I> {
-    /// A replica has fetched from this node, from `log_end` on.
+    /// Records a replica's fetch at offset `log_end`.
     pub(crate) fn fetched(&self, by: ReplicaKey, log_end: i64) -> Fetched {
         let at = self.shared.io.now().wall.0;
         let is_caught_up = log_end >= self.shared.log.log_end();
-        // In a static quorum a voter is the same one on another disk.
+        // In a static quorum a voter keeps its identity on a new disk.
         let replica = self.voters().name_of(by);
         let mut state = self.state();
         let known = state.fetches.get(&replica);
@@ -53,10 +54,10 @@ impl<I: Io> Quorum<I> {
         };
         let is_known = known.is_some();
         if !is_known && state.fetches.len() >= REPLICAS_MAX {
-            let oldest = at - OBSERVER_FORGOTTEN_MS;
+            let oldest = at - OBSERVER_EXPIRY_MS;
             state.fetches.retain(|_, known| known.at >= oldest);
         }
-        // Whoever fetches may call itself what it likes.
+        // A fetcher can claim any id, so the map must be bounded.
         if is_known || state.fetches.len() < REPLICAS_MAX || state.voters.has(by) {
             state.fetches.insert(replica, fetched);
         }
@@ -65,10 +66,11 @@ impl<I: Io> Quorum<I> {
         fetched
     }
 
-    /// Who has fetched from this node lately. What they had before it came to lead says nothing of them.
+    /// The replicas that fetched recently. Fetches from before this node became leader are not
+    /// included.
     #[must_use]
     pub fn replicas(&self) -> Vec<Fetched> {
-        let oldest = self.shared.io.now().wall.0 - OBSERVER_FORGOTTEN_MS;
+        let oldest = self.shared.io.now().wall.0 - OBSERVER_EXPIRY_MS;
         let state = self.state();
         let fetches = state.fetches.values().copied();
         fetches.filter(|fetched| fetched.at >= oldest).collect()
@@ -82,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_voter_that_fetches_into_another_directory_counts_as_another_one() {
+    fn fetch_with_a_new_directory_id_counts_as_a_disk_replacement() {
         let key = |disk| ReplicaKey {
             id: 2,
             directory_id: Uuid::from_parts(0, disk),

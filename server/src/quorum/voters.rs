@@ -1,4 +1,4 @@
-//! The members of the quorum: configured for good, or named in the metadata log and changed there (KIP-853).
+//! The voter set: statically configured, or stored and changed in the metadata log (KIP-853).
 
 use std::sync::Arc;
 
@@ -12,16 +12,16 @@ use ottla_wire::{
 use super::Quorum;
 use crate::metadata::ControllerEndpoint;
 
-/// A member of the quorum, and where it is reached.
+/// A voter's identity and address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Voter {
-    /// Which replica of the log.
+    /// Its node id and directory id. The directory id is zero in a static quorum.
     pub key: ReplicaKey,
-    /// Its controller's listener.
+    /// Its controller listener.
     pub endpoint: ControllerEndpoint,
 }
 
-/// All members at some point of the log.
+/// The voter set at some offset of the log.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Voters {
     all: Vec<Voter>,
@@ -29,15 +29,16 @@ pub struct Voters {
 }
 
 impl Voters {
-    /// Those of a static quorum (`controller.quorum.voters`).
+    /// The voter set of a static quorum (`controller.quorum.voters`).
     #[must_use]
     pub fn configured(all: Vec<Voter>) -> Self {
         Self { all, record: None }
     }
 
-    /// Those that a record names, each where its listener of this name is.
+    /// The voter set of a VotersRecord. Each voter's endpoint is the one named `listener`, or else
+    /// its first.
     #[must_use]
-    pub fn written(record: VotersRecord, listener: &str) -> Self {
+    pub fn from_record(record: VotersRecord, listener: &str) -> Self {
         let voter = |voter: &voters_record::Voter| {
             let mut endpoints = voter.endpoints.iter();
             let named = endpoints.find(|endpoint| endpoint.name == *listener);
@@ -57,8 +58,8 @@ impl Voters {
         }
     }
 
-    /// Those who count before the log names any: whom the snapshot names, else those of a static quorum. They count again should
-    /// the first record that names others be cut off.
+    /// The voter set before the log's first VotersRecord: the snapshot's, or else the configured
+    /// one. It applies again if that record is truncated.
     #[must_use]
     pub fn before_the_log(
         snapshot: Option<VotersRecord>,
@@ -67,48 +68,49 @@ impl Voters {
     ) -> Self {
         match snapshot {
             None if !configured.is_empty() => Self::configured(configured.to_vec()),
-            named => Self::written(named.unwrap_or_default(), listener),
+            named => Self::from_record(named.unwrap_or_default(), listener),
         }
     }
 
-    /// Each of them.
+    /// Iterates over the voters in their stored order.
     pub fn iter(&self) -> std::slice::Iter<'_, Voter> {
         self.all.iter()
     }
 
-    /// Their replicas.
+    /// The node id and directory id of every voter.
     #[must_use]
     pub fn keys(&self) -> Vec<ReplicaKey> {
         self.iter().map(|voter| voter.key).collect()
     }
 
-    /// The one with this id.
+    /// The voter with this node id, whatever its directory id.
     #[must_use]
     pub fn find(&self, id: i32) -> Option<&Voter> {
         self.iter().find(|voter| voter.key.id == id)
     }
 
-    /// Whether this replica is one of them.
+    /// Whether this replica is a voter; see [`Voters::member`].
     #[must_use]
     pub fn has(&self, replica: ReplicaKey) -> bool {
         self.member(replica).is_some()
     }
 
-    /// The member that this replica is. Those of a static quorum are known by their ids alone.
+    /// This replica's key in the voter set, if it is a voter. A static quorum matches by node id
+    /// only.
     #[must_use]
     pub fn member(&self, replica: ReplicaKey) -> Option<ReplicaKey> {
         let voter = self.find(replica.id)?.key;
-        let is_it = voter.directory_id.is_zero() || voter == replica;
-        is_it.then_some(voter)
+        let matches = voter.directory_id.is_zero() || voter == replica;
+        matches.then_some(voter)
     }
 
-    /// What they call this replica.
+    /// This replica's key in the voter set, or `replica` unchanged for an observer.
     #[must_use]
     pub fn name_of(&self, replica: ReplicaKey) -> ReplicaKey {
         self.member(replica).unwrap_or(replica)
     }
 
-    /// The record that names them; none for a static quorum.
+    /// The VotersRecord that defines this set; `None` for a static quorum.
     #[must_use]
     pub fn record(&self) -> Option<&Arc<VotersRecord>> {
         self.record.as_ref()
@@ -122,48 +124,48 @@ fn key(voter: &voters_record::Voter) -> ReplicaKey {
     }
 }
 
-/// A change of a dynamic quorum: one voter comes, goes, or is reached elsewhere. Or a static one becomes dynamic.
+/// A change of one voter in a dynamic quorum, or the upgrade of a static quorum to a dynamic one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VoterChange {
-    /// It votes from now on.
+    /// Adds a voter with these endpoints (AddRaftVoter).
     Add(ReplicaKey, Vec<ControllerEndpoint>),
-    /// It votes no more.
+    /// Removes a voter (RemoveRaftVoter).
     Remove(ReplicaKey),
-    /// It is reached there.
+    /// Replaces a voter's endpoints (UpdateRaftVoter).
     Update(ReplicaKey, Vec<ControllerEndpoint>),
-    /// The configured voters stand in the log from now on (`kraft.version` 1).
+    /// Writes the configured voters to the log: the upgrade to `kraft.version` 1.
     WriteDown,
 }
 
-/// Why the voters are not changed.
+/// Why a voter change is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VoterChangeError {
-    /// There is one with this id.
+    /// A voter with this node id exists.
     #[error("a voter has this id already; one whose disk was replaced must be removed first")]
     Duplicate,
-    /// There is none.
+    /// No voter has this node id and directory id.
     #[error("no voter has this id and directory id")]
     NotFound,
-    /// Nobody would be left.
+    /// The voter set would become empty.
     #[error("it is the only voter")]
     Last,
 }
 
 impl VoterChange {
-    /// The record after the change; none if there is nothing to change.
+    /// Returns the record after the change; `None` if nothing changes.
     ///
     /// # Errors
-    /// If it cannot be made.
+    /// If the change is not valid for this voter set.
     pub fn apply(&self, to: &VotersRecord) -> Result<Option<VotersRecord>, VoterChangeError> {
         let mut record = to.clone();
         match self {
-            // They do.
+            // The voters are already in the log.
             Self::WriteDown => {}
             Self::Add(new, _) if record.voters.iter().any(|v| v.voter_id == new.id) => {
                 return Err(VoterChangeError::Duplicate);
             }
             Self::Add(new, endpoints) => {
-                record.voters.push(written(*new, endpoints));
+                record.voters.push(voter_entry(*new, endpoints));
                 record.voters.sort_by_key(|voter| voter.voter_id);
             }
             Self::Remove(old) => {
@@ -175,19 +177,19 @@ impl VoterChange {
                     return Err(VoterChangeError::Last);
                 }
             }
-            Self::Update(who, endpoints) => {
+            Self::Update(target, endpoints) => {
                 let mut voters = record.voters.iter_mut();
-                let voter = voters.find(|voter| key(voter) == *who);
-                *voter.ok_or(VoterChangeError::NotFound)? = written(*who, endpoints);
+                let voter = voters.find(|voter| key(voter) == *target);
+                *voter.ok_or(VoterChangeError::NotFound)? = voter_entry(*target, endpoints);
             }
         }
         Ok((record != *to).then_some(record))
     }
 }
 
-/// A voter as records name it.
+/// Builds a voter's entry for a VotersRecord.
 #[must_use]
-pub fn written(key: ReplicaKey, endpoints: &[ControllerEndpoint]) -> voters_record::Voter {
+pub fn voter_entry(key: ReplicaKey, endpoints: &[ControllerEndpoint]) -> voters_record::Voter {
     let endpoint = |endpoint: &ControllerEndpoint| voters_record::Endpoint {
         name: Str::from(&endpoint.name),
         host: Str::from(&endpoint.host),
@@ -208,14 +210,14 @@ pub fn written(key: ReplicaKey, endpoints: &[ControllerEndpoint]) -> voters_reco
 }
 
 impl<I: Io> Quorum<I> {
-    /// The record that names the voters, who are configured: each with the directory from which it fetches. None while one of
-    /// them does not.
+    /// Builds the first VotersRecord of a static quorum, with the directory id from each voter's
+    /// fetches. Returns `None` while any voter is not fetching.
     pub(crate) fn written_down(&self) -> Option<VotersRecord> {
         let (me, replicas) = (self.shared.settings.me, self.replicas());
         let voter = |voter: &Voter| {
             let mut known = replicas.iter().map(|replica| replica.key).chain([me]);
             let key = known.find(|key| key.id == voter.key.id && !key.directory_id.is_zero())?;
-            Some(written(key, std::slice::from_ref(&voter.endpoint)))
+            Some(voter_entry(key, std::slice::from_ref(&voter.endpoint)))
         };
         Some(VotersRecord {
             voters: self.voters().iter().map(voter).collect::<Option<_>>()?,
@@ -224,7 +226,8 @@ impl<I: Io> Quorum<I> {
     }
 }
 
-/// One of `controller.quorum.voters`: `ID@HOST:PORT`. One of `--initial-controllers` has `:DIRECTORY-ID` behind it.
+/// Parses an entry of `controller.quorum.voters` (`ID@HOST:PORT`) or of `--initial-controllers`,
+/// which appends `:DIRECTORY-ID`.
 #[must_use]
 pub fn parse_voter(text: &str, listener: &str) -> Option<Voter> {
     let (id, address) = text.split_once('@')?;
@@ -263,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn configured_voters_count_before_the_log_until_a_snapshot_names_others() {
+    fn initial_voters_are_the_configured_ones_unless_the_snapshot_has_voters() {
         let configured: Vec<Voter> = ["1@a:9093", "2@b:9093"]
             .iter()
             .filter_map(|voter| parse_voter(voter, "CONTROLLER"))
@@ -271,46 +274,46 @@ mod tests {
         let first = |snapshot| Voters::before_the_log(snapshot, &configured, "CONTROLLER");
         assert_eq!(first(None), Voters::configured(configured.clone()));
         let record = VotersRecord {
-            voters: vec![written(replica(3), &at(3))],
+            voters: vec![voter_entry(replica(3), &at(3))],
             ..Default::default()
         };
         assert_eq!(first(Some(record)).keys(), [replica(3)]);
-        let nobody = Voters::before_the_log(None, &[], "CONTROLLER");
-        assert!(nobody.keys().is_empty() && nobody.record().is_some());
+        let empty = Voters::before_the_log(None, &[], "CONTROLLER");
+        assert!(empty.keys().is_empty() && empty.record().is_some());
     }
 
     #[test]
-    fn one_voter_comes_goes_or_moves_at_a_time_and_the_last_stays() {
+    fn voters_are_added_updated_and_removed_but_the_last_cannot_be_removed() {
         let mut record = VotersRecord {
-            voters: vec![written(replica(1), &at(1))],
+            voters: vec![voter_entry(replica(1), &at(1))],
             ..Default::default()
         };
         let change = |record: &VotersRecord, change: VoterChange| change.apply(record);
-        let refused = change(&record, VoterChange::Remove(replica(1)));
-        assert_eq!(refused, Err(VoterChangeError::Last));
+        let rejected = change(&record, VoterChange::Remove(replica(1)));
+        assert_eq!(rejected, Err(VoterChangeError::Last));
         let grown = change(&record, VoterChange::Add(replica(2), at(2)));
         record = grown.unwrap().unwrap();
         let other_disk = ReplicaKey {
             directory_id: Uuid::from_parts(2, 2),
             ..replica(2)
         };
-        let refused = change(&record, VoterChange::Add(other_disk, at(2)));
-        assert_eq!(refused, Err(VoterChangeError::Duplicate));
-        let refused = change(&record, VoterChange::Remove(other_disk));
-        assert_eq!(refused, Err(VoterChangeError::NotFound));
+        let rejected = change(&record, VoterChange::Add(other_disk, at(2)));
+        assert_eq!(rejected, Err(VoterChangeError::Duplicate));
+        let rejected = change(&record, VoterChange::Remove(other_disk));
+        assert_eq!(rejected, Err(VoterChangeError::NotFound));
         assert_eq!(
             change(&record, VoterChange::Update(replica(2), at(2))),
             Ok(None)
         );
         let moved = change(&record, VoterChange::Update(replica(2), at(3)));
-        let moved = Voters::written(moved.unwrap().unwrap(), "CONTROLLER");
+        let moved = Voters::from_record(moved.unwrap().unwrap(), "CONTROLLER");
         assert_eq!(moved.find(2).unwrap().endpoint.port, 3);
         let left = change(&record, VoterChange::Remove(replica(1)));
         assert_eq!(left.unwrap().unwrap().voters.len(), 1);
     }
 
     #[test]
-    fn voters_are_named_as_kafka_names_them() {
+    fn voters_parse_in_kafkas_syntax() {
         let voter = parse_voter("1@[::1]:9093", "C").unwrap();
         assert_eq!((voter.endpoint.host.as_str(), voter.key.id), ("::1", 1));
         let id = Uuid::from_parts(5, 7);

@@ -1,7 +1,8 @@
-//! What voters ask one another, as Kafka's messages: Vote (52), BeginQuorumEpoch (53) and EndQuorumEpoch (54).
+//! Converts election requests to and from Kafka's Vote (52), BeginQuorumEpoch (53) and
+//! EndQuorumEpoch (54).
 
 use ottla_client::{Peer, RequestError};
-use ottla_core::quorum::{Answer, LogEnd, ReplicaKey, Request};
+use ottla_core::quorum::{ElectionResponse, LogEnd, ReplicaKey, Request};
 use ottla_io::Io;
 use ottla_wire::{
     ErrorCode, Str, Uuid,
@@ -13,64 +14,65 @@ use ottla_wire::{
 
 use super::QuorumSettings;
 
-/// The one topic that has a quorum.
+/// The only topic that is replicated by a quorum.
 pub(crate) const TOPIC: &str = "__cluster_metadata";
 
-/// Asks a voter. Beside its answer stands why it does not hear this node at all, if that is so.
-pub(super) async fn ask<I: Io>(
+/// Sends an election request to a voter. Returns the response and its error code, which may
+/// indicate a configuration mismatch.
+pub(super) async fn send_request<I: Io>(
     peer: &Peer<I>,
     settings: &QuorumSettings,
     to: ReplicaKey,
     request: &Request,
-) -> Result<(Answer, ErrorCode), RequestError> {
+) -> Result<(ElectionResponse, ErrorCode), RequestError> {
     let cluster_id = Some(settings.cluster_id.clone());
     let timeout = settings.request_timeout;
-    // A voter that says nothing of the partition knows nothing.
-    let silent = Answer {
+    // A response without the partition carries no epoch or leader.
+    let empty = ElectionResponse {
         epoch: 0,
         leader: None,
         accepted: false,
     };
-    let answer = |epoch, leader: i32, accepted| Answer {
+    let election_response = |epoch, leader: i32, accepted| ElectionResponse {
         epoch,
         leader: (leader >= 0).then_some(leader),
         accepted,
     };
-    let (code, answered) = match request {
+    let (code, partition_result) = match request {
         Request::Vote { .. } => {
             let build = |_| vote_request(cluster_id, to, request);
             let (_, response) = peer.call::<VoteRequest>(timeout, build).await?;
             let mut topics = response.topics.iter().flat_map(|topic| &topic.partitions);
-            let answered = topics.next().map(|p| {
-                let answer = answer(p.leader_epoch, p.leader_id, p.vote_granted);
-                (p.error_code, answer)
+            let partition_result = topics.next().map(|p| {
+                let election_response = election_response(p.leader_epoch, p.leader_id, p.vote_granted);
+                (p.error_code, election_response)
             });
-            (response.error_code, answered)
+            (response.error_code, partition_result)
         }
         Request::BeginEpoch { .. } => {
             let build = |_| begin_request(cluster_id, settings, to, request);
             let (_, response) = peer.call::<BeginQuorumEpochRequest>(timeout, build).await?;
             let mut topics = response.topics.iter().flat_map(|topic| &topic.partitions);
-            let answered = topics.next().map(|p| {
-                let answer = answer(p.leader_epoch, p.leader_id, p.error_code == 0);
-                (p.error_code, answer)
+            let partition_result = topics.next().map(|p| {
+                let election_response = election_response(p.leader_epoch, p.leader_id, p.error_code == 0);
+                (p.error_code, election_response)
             });
-            (response.error_code, answered)
+            (response.error_code, partition_result)
         }
         Request::EndEpoch { .. } => {
             let build = |_| end_request(cluster_id, settings, request);
             let (_, response) = peer.call::<EndQuorumEpochRequest>(timeout, build).await?;
             let mut topics = response.topics.iter().flat_map(|topic| &topic.partitions);
-            let answered = topics.next().map(|p| {
-                let answer = answer(p.leader_epoch, p.leader_id, p.error_code == 0);
-                (p.error_code, answer)
+            let partition_result = topics.next().map(|p| {
+                let election_response = election_response(p.leader_epoch, p.leader_id, p.error_code == 0);
+                (p.error_code, election_response)
             });
-            (response.error_code, answered)
+            (response.error_code, partition_result)
         }
     };
-    let (its_code, answer) = answered.unwrap_or((0, silent));
-    let code = if code == 0 { its_code } else { code };
-    Ok((answer, ErrorCode::from(code)))
+    let (partition_code, election_response) = partition_result.unwrap_or((0, empty));
+    let code = if code == 0 { partition_code } else { code };
+    Ok((election_response, ErrorCode::from(code)))
 }
 
 fn vote_request(cluster_id: Option<Str>, to: ReplicaKey, request: &Request) -> VoteRequest {
@@ -180,8 +182,8 @@ fn end_request(
     }
 }
 
-/// What a Vote asks; none if it is not about the metadata's partition, or nobody can ask that: a log ends in an epoch before the one
-/// for which its node wants to lead.
+/// Parses a Vote. Returns `None` if it is not for the metadata partition or is invalid: a
+/// candidate's log must end in an epoch before the one it campaigns for.
 pub(crate) fn read_vote(request: &VoteRequest) -> Option<Request> {
     let [topic] = &request.topics[..] else {
         return None;
@@ -192,11 +194,11 @@ pub(crate) fn read_vote(request: &VoteRequest) -> Option<Request> {
     let newest = partition
         .replica_epoch
         .saturating_sub(i32::from(!partition.pre_vote));
-    let is_sound = partition.replica_id >= 0
+    let is_valid = partition.replica_id >= 0
         && partition.last_offset >= 0
         && (0..=newest).contains(&partition.last_offset_epoch);
     let is_metadata = is_metadata(&topic.topic_name, partition.partition_index);
-    (is_metadata && is_sound).then_some(Request::Vote {
+    (is_metadata && is_valid).then_some(Request::Vote {
         epoch: partition.replica_epoch,
         candidate: ReplicaKey {
             id: partition.replica_id,
@@ -210,7 +212,7 @@ pub(crate) fn read_vote(request: &VoteRequest) -> Option<Request> {
     })
 }
 
-/// What a BeginQuorumEpoch says.
+/// Parses a BeginQuorumEpoch; `None` if it is invalid or not for the metadata partition.
 pub(crate) fn read_begin(request: &BeginQuorumEpochRequest) -> Option<Request> {
     let [topic] = &request.topics[..] else {
         return None;
@@ -219,14 +221,14 @@ pub(crate) fn read_begin(request: &BeginQuorumEpochRequest) -> Option<Request> {
         return None;
     };
     let is_metadata = is_metadata(&topic.topic_name, partition.partition_index);
-    let is_sound = partition.leader_id >= 0 && partition.leader_epoch >= 0;
-    (is_metadata && is_sound).then_some(Request::BeginEpoch {
+    let is_valid = partition.leader_id >= 0 && partition.leader_epoch >= 0;
+    (is_metadata && is_valid).then_some(Request::BeginEpoch {
         epoch: partition.leader_epoch,
         leader: partition.leader_id,
     })
 }
 
-/// What an EndQuorumEpoch says. Its first version names the successors by their ids alone.
+/// Parses an EndQuorumEpoch. Version 0 identifies the successors by node id only.
 pub(crate) fn read_end(request: &EndQuorumEpochRequest) -> Option<Request> {
     let [topic] = &request.topics[..] else {
         return None;
@@ -243,8 +245,8 @@ pub(crate) fn read_end(request: &EndQuorumEpochRequest) -> Option<Request> {
         directory_id: one.candidate_directory_id,
     });
     let is_metadata = is_metadata(&topic.topic_name, partition.partition_index);
-    let is_sound = partition.leader_id >= 0 && partition.leader_epoch >= 0;
-    (is_metadata && is_sound).then(|| Request::EndEpoch {
+    let is_valid = partition.leader_id >= 0 && partition.leader_epoch >= 0;
+    (is_metadata && is_valid).then(|| Request::EndEpoch {
         epoch: partition.leader_epoch,
         leader: partition.leader_id,
         successors: by_id.chain(by_key).collect(),
@@ -262,8 +264,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_vote_is_asked_for_by_a_node_whose_log_ends_before_its_epoch() {
-        let is_read = |replica_id, replica_epoch, last_offset_epoch, pre_vote| {
+    fn vote_is_valid_only_if_the_candidates_log_ends_before_its_epoch() {
+        let is_accepted = |replica_id, replica_epoch, last_offset_epoch, pre_vote| {
             let partition = vote_request::PartitionData {
                 replica_id,
                 replica_epoch,
@@ -283,8 +285,8 @@ mod tests {
             };
             read_vote(&request).is_some()
         };
-        assert!(is_read(1, 1, 0, false) && is_read(1, 0, 0, true));
-        assert!(!is_read(-1, 1, 0, false) && !is_read(1, 1, i32::MAX, false));
-        assert!(!is_read(1, 1, 1, false) && !is_read(1, i32::MIN, 0, false));
+        assert!(is_accepted(1, 1, 0, false) && is_accepted(1, 0, 0, true));
+        assert!(!is_accepted(-1, 1, 0, false) && !is_accepted(1, 1, i32::MAX, false));
+        assert!(!is_accepted(1, 1, 1, false) && !is_accepted(1, i32::MIN, 0, false));
     }
 }

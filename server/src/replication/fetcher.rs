@@ -1,13 +1,16 @@
-//! Fetching from one leader, for all partitions that follow it.
+//! The replica fetcher: fetches all partitions that follow one leader.
 //!
-//! A partition asks anew when all that it got is durable, so what it asks tells the leader how much it holds for good
-//! (ADR 0014). Those that wait for news must not hold up one that has just synced, and a connection is answered in
-//! order. So there are several, the lanes: what is wanted goes out at once by the first free one, and the more
-//! of them are waiting at the leader, the shorter the next one waits there.
+//! A partition sends its next fetch once all records it received are durable, so the fetch offset
+//! tells the leader the follower's durable log end (ADR 0014). A broker responds in order on each
+//! connection, and partitions that wait for new records must not delay one that has just synced.
+//! The fetcher therefore uses several connections. A pending fetch goes out at once on the first
+//! free one. The more requests already wait at the leader, the shorter the `max_wait_ms` of the
+//! next.
 //!
-//! Most partitions of a large cluster have no news for long. The first lane has a fetch session (KIP-227) for them: what
-//! is in it is neither named nor answered again until something is new. A partition with news goes by another lane next, and
-//! back into the session when that has waited for it in vain.
+//! Most partitions of a large cluster are idle for long periods. The first connection keeps a fetch
+//! session (KIP-227) for them, so requests and responses omit them until something changes. A
+//! partition that received records uses another connection for its next fetch. It returns to the
+//! session when that fetch comes back empty.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +29,7 @@ use futures_util::{
 };
 use ottla_client::{Peer, RequestError};
 use ottla_core::{
-    fetch::ReaderSession,
+    fetch::FetchSessionHandler,
     limits::{REPLICA_ANSWER_MAX, REPLICA_LANES, REPLICA_RETRY_MIN},
     partition::{Found, LeaderLog, ReplicaFetch, TopicPartition},
     time::Instant,
@@ -45,38 +48,40 @@ use crate::{metadata::named_voters, quorum::Quorum};
 
 use super::{
     Shared, Source,
-    message::{Follower, Meaning, Named, Want, fetch_request, in_session, meaning},
-    portions::Portions,
+    fetch_queue::{FetchQueue, Fetches},
+    fetch_size::AdaptiveFetchSize,
+    message::{
+        FetchOutcome, Follower, PartitionFetch, SessionKey, classify, fetch_request, in_session,
+    },
     settings::FetchBytes,
-    snapshot::Copied,
-    wants::{Fetches, Wants},
+    snapshot::PartialSnapshot,
 };
 
-/// A partition that is held up looks so often whether it still is.
-const THROTTLE_LOOK: Duration = Duration::from_secs(1);
+/// How often a throttled partition rechecks its throttle.
+const THROTTLE_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The lane with the session.
+/// The index of the connection that has the fetch session.
 pub(super) const SESSION: u32 = 0;
 
-/// Fetches what is wanted of one leader.
+/// Sends the pending fetches for one leader.
 pub(super) struct Fetcher<I: Io> {
     pub(super) shared: Arc<Shared<I>>,
     source: Source,
-    wants: Mutex<Wants>,
-    bell: Notify,
-    is_over: AtomicBool,
-    pub(super) portions: Portions,
-    /// What there is of a snapshot that is not whole yet.
-    pub(super) copied: Mutex<Option<Copied>>,
+    queue: Mutex<FetchQueue>,
+    wakeup: Notify,
+    is_stopped: AtomicBool,
+    pub(super) fetch_size: AdaptiveFetchSize,
+    /// The partly downloaded metadata snapshot, kept between attempts.
+    pub(super) partial_snapshot: Mutex<Option<PartialSnapshot>>,
 }
 
 /// One connection to the leader.
-pub(super) struct Lane<I: Io> {
+pub(super) struct FetchConnection<I: Io> {
     number: u32,
     pub(super) peer: Option<Peer<I>>,
-    session: Option<ReaderSession<Named>>,
-    /// How long to wait after the next failure.
-    pause: Duration,
+    session: Option<FetchSessionHandler<SessionKey>>,
+    /// The back-off after the next failure.
+    backoff: Duration,
 }
 
 impl<I: Io> Fetcher<I> {
@@ -84,11 +89,11 @@ impl<I: Io> Fetcher<I> {
         let fetcher = Arc::new(Self {
             shared: Arc::clone(shared),
             source,
-            wants: Mutex::default(),
-            bell: Notify::new(),
-            is_over: AtomicBool::new(false),
-            portions: Portions::default(),
-            copied: Mutex::default(),
+            queue: Mutex::default(),
+            wakeup: Notify::new(),
+            is_stopped: AtomicBool::new(false),
+            fetch_size: AdaptiveFetchSize::default(),
+            partial_snapshot: Mutex::default(),
         });
         let task = Arc::clone(&fetcher);
         shared
@@ -98,106 +103,119 @@ impl<I: Io> Fetcher<I> {
     }
 
     pub(super) fn add(self: &Arc<Self>, name: TopicPartition, fetch: ReplicaFetch) {
-        let Some(mut wait) = self.shared.held_up(&name) else {
-            let mut wants = self.wants();
-            if wants.in_session.get(&name) != Some(&fetch) {
-                wants.new.insert(name, fetch);
-                self.bell.notify_one();
+        let Some(mut wait) = self.shared.throttle_delay(&name) else {
+            let mut queue = self.queue();
+            if queue.in_session.get(&name) != Some(&fetch) {
+                queue.new.insert(name, fetch);
+                self.wakeup.notify_one();
             }
             return;
         };
         let this = Arc::clone(self);
-        let held = async move {
+        let delayed = async move {
             while !wait.is_zero() {
-                // The rate may be raised meanwhile.
-                this.shared.io.sleep(wait.min(THROTTLE_LOOK)).await;
-                wait = this.shared.held_up(&name).unwrap_or_default();
+                // The throttle rate may be raised during the wait.
+                this.shared
+                    .io
+                    .sleep(wait.min(THROTTLE_RECHECK_INTERVAL))
+                    .await;
+                wait = this.shared.throttle_delay(&name).unwrap_or_default();
             }
-            this.add_again([(name, fetch)]);
+            this.requeue([(name, fetch)]);
         };
-        self.shared.io.spawn_detached("throttled", Box::pin(held));
+        self.shared
+            .io
+            .spawn_detached("throttled", Box::pin(delayed));
     }
 
-    fn add_again(&self, fetches: impl IntoIterator<Item = (TopicPartition, ReplicaFetch)>) {
-        // Looked at under the lock: what the partition turns to from now on is added after this.
-        self.wants().put_back(fetches, |name| self.wanted(name));
-        self.bell.notify_one();
+    fn requeue(&self, fetches: impl IntoIterator<Item = (TopicPartition, ReplicaFetch)>) {
+        // The check runs under the queue's lock, so a newer fetch of the partition is queued after
+        // this one.
+        self.queue()
+            .requeue(fetches, |name| self.pending_fetch(name));
+        self.wakeup.notify_one();
     }
 
-    /// What the partition is to fetch now.
-    fn wanted(&self, name: &TopicPartition) -> Option<ReplicaFetch> {
-        self.shared.storage.get(name)?.wanted().fetch
+    /// The partition's current pending fetch.
+    fn pending_fetch(&self, name: &TopicPartition) -> Option<ReplicaFetch> {
+        self.shared.storage.get(name)?.pending_requests().fetch
     }
 
     pub(super) fn forget(&self, name: &TopicPartition) {
-        self.wants().forget(name);
-        self.keep_copied(None);
+        self.queue().forget(name);
+        self.swap_partial_snapshot(None);
     }
 
-    /// Fetches nothing any more.
-    pub(super) fn end(&self) {
-        self.is_over.store(true, Ordering::Release);
-        self.bell.notify_one();
+    /// Stops the fetcher's task.
+    pub(super) fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Release);
+        self.wakeup.notify_one();
     }
 
-    fn wants(&self) -> MutexGuard<'_, Wants> {
-        self.wants.lock().unwrap_or_else(PoisonError::into_inner)
+    fn queue(&self) -> MutexGuard<'_, FetchQueue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn run(self: Arc<Self>) {
         let has_session = self.has_session();
-        let lane = |number| Lane {
+        let connection = |number| FetchConnection {
             number,
             peer: None,
-            session: (has_session && number == SESSION).then(ReaderSession::default),
-            pause: REPLICA_RETRY_MIN,
+            session: (has_session && number == SESSION).then(FetchSessionHandler::default),
+            backoff: REPLICA_RETRY_MIN,
         };
-        let mut free: BTreeMap<u32, Lane<I>> = (0..REPLICA_LANES).map(|n| (n, lane(n))).collect();
-        let mut under_way = FuturesUnordered::new();
-        while !self.is_over.load(Ordering::Acquire) {
-            while let Some((number, lane)) = free.pop_first() {
-                let wants = self.wants().take(number);
-                let wants = self.still_wanted(wants);
-                if wants.is_empty() {
-                    free.insert(number, lane);
+        let mut free: BTreeMap<u32, FetchConnection<I>> =
+            (0..REPLICA_LANES).map(|n| (n, connection(n))).collect();
+        let mut in_flight = FuturesUnordered::new();
+        while !self.is_stopped.load(Ordering::Acquire) {
+            while let Some((number, connection)) = free.pop_first() {
+                let fetches = self.queue().take(number);
+                let fetches = self.current_fetches(fetches);
+                if fetches.is_empty() {
+                    free.insert(number, connection);
                     break;
                 }
-                if lane.session.is_some() {
-                    let fetches = wants.iter().map(|want| (want.name.clone(), want.fetch));
-                    self.wants().in_session = fetches.collect();
+                if connection.session.is_some() {
+                    let entries = fetches
+                        .iter()
+                        .map(|entry| (entry.name.clone(), entry.fetch));
+                    self.queue().in_session = entries.collect();
                 }
-                under_way.push(self.fetch(lane, wants));
+                in_flight.push(self.fetch(connection, fetches));
             }
-            let bell = pin!(self.bell.notified());
-            if under_way.is_empty() {
-                bell.await;
-            } else if let Either::Left((Some(lane), _)) = select(under_way.next(), bell).await {
-                free.insert(lane.number, lane);
+            let wakeup = pin!(self.wakeup.notified());
+            if in_flight.is_empty() {
+                wakeup.await;
+            } else if let Either::Left((Some(connection), _)) =
+                select(in_flight.next(), wakeup).await
+            {
+                free.insert(connection.number, connection);
             }
         }
     }
 
-    /// What the partitions want now: they may have turned to another leader meanwhile.
-    fn still_wanted(&self, wants: Fetches) -> Vec<Want> {
-        let wanted = |(name, fetch): (TopicPartition, ReplicaFetch)| {
+    /// Drops the fetches that are stale: a partition may have changed its leader since it was
+    /// queued.
+    fn current_fetches(&self, fetches: Fetches) -> Vec<PartitionFetch> {
+        let if_current = |(name, fetch): (TopicPartition, ReplicaFetch)| {
             let partition = self.shared.storage.get(&name)?;
-            (partition.wanted().fetch == Some(fetch)).then(|| Want {
+            (partition.pending_requests().fetch == Some(fetch)).then(|| PartitionFetch {
                 topic_id: match self.source {
-                    // Its folder may not say so.
+                    // The metadata log's directory may have no topic id.
                     Source::Controller(_) => Uuid::METADATA_TOPIC,
                     Source::Broker(_) => partition.topic_id(),
                 },
-                bare_epoch: self.bare_epoch(fetch.offset),
+                empty_log_epoch: self.empty_log_epoch(fetch.offset),
                 name,
                 log_start: fetch.log_start,
                 fetch,
             })
         };
-        wants.into_iter().filter_map(wanted).collect()
+        fetches.into_iter().filter_map(if_current).collect()
     }
 
-    /// See [`Want::bare_epoch`], for a log that ends at `offset`.
-    fn bare_epoch(&self, offset: i64) -> i32 {
+    /// See [`PartitionFetch::empty_log_epoch`], for a log that ends at `offset`.
+    fn empty_log_epoch(&self, offset: i64) -> i32 {
         let Source::Controller(_) = self.source else {
             return -1;
         };
@@ -207,58 +225,65 @@ impl<I: Io> Fetcher<I> {
         snapshot.map_or(0, |snapshot| snapshot.epoch)
     }
 
-    /// One request and what follows from its answer.
-    async fn fetch(self: &Arc<Self>, mut lane: Lane<I>, mut wants: Vec<Want>) -> Lane<I> {
+    /// Sends one Fetch request and handles its response or failure.
+    async fn fetch(
+        self: &Arc<Self>,
+        mut connection: FetchConnection<I>,
+        mut fetches: Vec<PartitionFetch>,
+    ) -> FetchConnection<I> {
         if let Source::Broker(_) = self.source {
-            for want in &mut wants {
-                if let Some(partition) = self.shared.storage.get(&want.name) {
-                    want.log_start = partition.durable_start().await.min(want.log_start);
+            for entry in &mut fetches {
+                if let Some(partition) = self.shared.storage.get(&entry.name) {
+                    entry.log_start = partition.durable_start().await.min(entry.log_start);
                 }
             }
         }
-        let usual = match self.source {
+        let configured = match self.source {
             Source::Controller(_) => self.shared.fetching.metadata,
             Source::Broker(_) => self.shared.fetching.topics,
         };
-        let portion = self.portions.next(self.now(), usual.of_all);
+        let size = self.fetch_size.next(self.now(), configured.of_all);
         let bytes = FetchBytes {
-            of_all: portion.bytes,
-            ..usual
+            of_all: size.bytes,
+            ..configured
         };
-        let answer = self.ask(&mut lane, &wants, bytes).await;
-        let got = answer.as_ref().map(|(response, _)| bytes_in(response));
-        self.portions.answered(self.now(), portion, got);
-        let error = match answer {
-            Ok((response, leaves_out)) => {
-                lane.pause = REPLICA_RETRY_MIN;
-                let left = self.deliver(&lane, wants, response, leaves_out).await;
-                self.ask_later(left);
-                return lane;
+        let result = self.send_fetch(&mut connection, &fetches, bytes).await;
+        let got = result.as_ref().map(|(response, _)| bytes_in(response));
+        self.fetch_size.on_response(self.now(), size, got);
+        let error = match result {
+            Ok((response, is_incremental)) => {
+                connection.backoff = REPLICA_RETRY_MIN;
+                let to_retry = self
+                    .deliver(&connection, fetches, response, is_incremental)
+                    .await;
+                self.retry_later(to_retry);
+                return connection;
             }
             Err(error) => error,
         };
-        tracing::debug!(leader = ?self.source, %error, "a leader does not answer");
+        tracing::debug!(leader = ?self.source, %error, "fetch from the leader failed");
         let metadata = &self.shared.metadata;
-        match (self.source, wants.first()) {
-            (Source::Controller(_), Some(want)) => metadata.controller_lost(want.fetch.epoch),
+        match (self.source, fetches.first()) {
+            (Source::Controller(_), Some(entry)) => metadata.controller_lost(entry.fetch.epoch),
             (Source::Controller(_), None) => {}
-            // At first only: one that this node alone cannot reach goes on leading.
-            (Source::Broker(id), _) if lane.pause == REPLICA_RETRY_MIN => {
+            // Only on the first failure: a leader that only this broker cannot reach remains the
+            // leader.
+            (Source::Broker(id), _) if connection.backoff == REPLICA_RETRY_MIN => {
                 metadata.leader_missed(self.shared.io.now().monotonic, id);
             }
             (Source::Broker(_), _) => {}
         }
-        if let Some(session) = &mut lane.session {
-            session.lost();
-            self.wants().in_session.clear();
+        if let Some(session) = &mut connection.session {
+            session.on_error();
+            self.queue().in_session.clear();
         }
-        self.shared.io.sleep(lane.pause).await;
-        lane.pause = (lane.pause * 2).min(self.pause_max());
-        self.add_again(wants.into_iter().map(|want| (want.name, want.fetch)));
-        lane
+        self.shared.io.sleep(connection.backoff).await;
+        connection.backoff = (connection.backoff * 2).min(self.backoff_max());
+        self.requeue(fetches.into_iter().map(|entry| (entry.name, entry.fetch)));
+        connection
     }
 
-    /// The metadata log is one partition, which has news all the time.
+    /// The metadata log needs no session: it is one partition that always has new records.
     fn has_session(&self) -> bool {
         matches!(self.source, Source::Broker(_))
     }
@@ -267,38 +292,40 @@ impl<I: Io> Fetcher<I> {
         self.shared.io.now().monotonic
     }
 
-    fn pause_max(&self) -> Duration {
+    fn backoff_max(&self) -> Duration {
         self.shared.fetching.pause_max.max(REPLICA_RETRY_MIN)
     }
 
-    /// Asks again for what the leader refused, the later the more often it did.
-    fn ask_later(self: &Arc<Self>, mut left: Vec<Want>) {
-        // What a leader refuses of an epoch that is over says nothing of the next one.
-        left.retain(|want| self.wanted(&want.name) == Some(want.fetch));
-        let names = left.iter().map(|want| &want.name);
-        let Some(pause) = self.wants().refused(names, self.pause_max()) else {
+    /// Retries the partitions that the leader rejected, with exponential back-off.
+    fn retry_later(self: &Arc<Self>, mut to_retry: Vec<PartitionFetch>) {
+        // A rejection in an old leader epoch must not increase the back-off in the new one.
+        to_retry.retain(|entry| self.pending_fetch(&entry.name) == Some(entry.fetch));
+        let names = to_retry.iter().map(|entry| &entry.name);
+        let Some(backoff) = self.queue().next_backoff(names, self.backoff_max()) else {
             return;
         };
         let this = Arc::clone(self);
         let later = async move {
-            this.shared.io.sleep(pause).await;
-            this.add_again(left.into_iter().map(|want| (want.name, want.fetch)));
+            this.shared.io.sleep(backoff).await;
+            this.requeue(to_retry.into_iter().map(|entry| (entry.name, entry.fetch)));
         };
-        self.shared.io.spawn_detached("refused", Box::pin(later));
+        self.shared
+            .io
+            .spawn_detached("fetch-retry", Box::pin(later));
     }
 
-    /// The answer, and whether it leaves out what has no news.
-    async fn ask(
+    /// Returns the response, and whether it is incremental (omits unchanged partitions).
+    async fn send_fetch(
         &self,
-        lane: &mut Lane<I>,
-        wants: &[Want],
+        connection: &mut FetchConnection<I>,
+        fetches: &[PartitionFetch],
         bytes: FetchBytes,
     ) -> Result<(FetchResponse, bool), RequestError> {
         let metadata = &self.shared.metadata;
         let fetching = &self.shared.fetching;
         let wait = match self.source {
-            Source::Controller(_) => fetching.metadata_wait_of(lane.number),
-            Source::Broker(_) => fetching.wait_of(lane.number),
+            Source::Controller(_) => fetching.metadata_max_wait(connection.number),
+            Source::Broker(_) => fetching.max_wait(connection.number),
         };
         let me = Follower {
             id: metadata.node_id(),
@@ -308,36 +335,41 @@ impl<I: Io> Fetcher<I> {
                 Source::Broker(_) => Uuid::ZERO,
             },
         };
-        let peer = self.peer(lane)?;
+        let peer = self.peer(connection)?;
         let cluster_id = match self.source {
             Source::Controller(_) => Some(metadata.cluster_id().clone()),
             Source::Broker(_) => None,
         };
-        let patience = wait + REPLICA_ANSWER_MAX;
-        let Some(session) = &mut lane.session else {
+        let timeout = wait + REPLICA_ANSWER_MAX;
+        let Some(session) = &mut connection.session else {
             let build = |version| FetchRequest {
                 cluster_id,
-                ..fetch_request(version, me, wants, bytes, wait)
+                ..fetch_request(version, me, fetches, bytes, wait)
             };
-            let answered = peer.call::<FetchRequest>(patience, build);
-            return Ok((answered.await?.1, false));
+            let on_response = peer.call::<FetchRequest>(timeout, build);
+            return Ok((on_response.await?.1, false));
         };
-        let leaves_out = session.is_incremental();
-        let asked = session.ask(wants.iter().map(|want| want.in_session(bytes)).collect());
-        let build = |version| in_session(version, me, wants, bytes, wait, asked);
-        let response = peer.call::<FetchRequest>(patience, build).await?.1;
+        let is_incremental = session.is_incremental();
+        let session_request = session.build_request(
+            fetches
+                .iter()
+                .map(|entry| entry.in_session(bytes))
+                .collect(),
+        );
+        let build = |version| in_session(version, me, fetches, bytes, wait, session_request);
+        let response = peer.call::<FetchRequest>(timeout, build).await?.1;
         if response.error_code != ErrorCode::None as i16 {
-            // It began anew, or had no room for so many.
-            session.lost();
-            self.wants().in_session.clear();
+            // The leader restarted, or its session cache cannot hold so many partitions.
+            session.on_error();
+            self.queue().in_session.clear();
             return Ok((response, false));
         }
-        session.answered(response.session_id);
-        Ok((response, leaves_out))
+        session.on_response(response.session_id);
+        Ok((response, is_incremental))
     }
 
-    /// The lane's way to the leader. Its address may be another one after it started anew.
-    fn peer(&self, lane: &mut Lane<I>) -> Result<Peer<I>, RequestError> {
+    /// Returns the client for this connection. The leader's address may change when it restarts.
+    fn peer(&self, connection: &mut FetchConnection<I>) -> Result<Peer<I>, RequestError> {
         let (host, port) = match self.source {
             Source::Controller(id) => self.shared.metadata.controller_address(id),
             Source::Broker(id) => {
@@ -348,7 +380,7 @@ impl<I: Io> Fetcher<I> {
             }
         }
         .ok_or(RequestError::NotSent)?;
-        let known = lane.peer.take();
+        let known = connection.peer.take();
         let known = known.filter(|peer| peer.address() == (host.as_str(), port));
         let name = format!("replica-{}", self.shared.metadata.node_id());
         let new = || {
@@ -360,17 +392,17 @@ impl<I: Io> Fetcher<I> {
                 REPLICA_ANSWER_MAX,
             )
         };
-        Ok(lane.peer.insert(known.unwrap_or_else(new)).clone())
+        Ok(connection.peer.insert(known.unwrap_or_else(new)).clone())
     }
 
-    /// Gives the partitions their answers. What is left is to be asked again.
+    /// Delivers the response to its partitions. Returns the fetches to retry.
     async fn deliver(
         &self,
-        lane: &Lane<I>,
-        wants: Vec<Want>,
+        connection: &FetchConnection<I>,
+        fetches: Vec<PartitionFetch>,
         response: FetchResponse,
-        leaves_out: bool,
-    ) -> Vec<Want> {
+        is_incremental: bool,
+    ) -> Vec<PartitionFetch> {
         if let (Source::Controller(_), Some(quorum)) = (self.source, self.shared.metadata.quorum())
         {
             for node in &response.node_endpoints {
@@ -378,131 +410,147 @@ impl<I: Io> Fetcher<I> {
                 quorum.told_of(node.node_id, &node.host, port);
             }
         }
-        let mut answers = BTreeMap::new();
+        let mut responses = BTreeMap::new();
         for topic in response.responses {
             for data in topic.partitions {
                 let key = (topic.topic_id, topic.topic.clone(), data.partition_index);
-                answers.insert(key, data);
+                responses.insert(key, data);
             }
         }
-        let mut left = Vec::new();
-        let mut refusals = BTreeSet::new();
-        for want in wants {
-            let (id, index) = (want.topic_id, want.name.partition);
-            let by_name = (Uuid::ZERO, Str::from(&*want.name.topic), index);
-            let data = answers.remove(&(id, Str::new(), index));
-            let data = data.or_else(|| answers.remove(&by_name));
-            if data.is_none() && leaves_out {
+        let mut to_retry = Vec::new();
+        let mut errors = BTreeSet::new();
+        for entry in fetches {
+            let (id, index) = (entry.topic_id, entry.name.partition);
+            let by_name = (Uuid::ZERO, Str::from(&*entry.name.topic), index);
+            let data = responses.remove(&(id, Str::new(), index));
+            let data = data.or_else(|| responses.remove(&by_name));
+            if data.is_none() && is_incremental {
                 continue;
             }
-            if lane.session.is_some() {
-                // What it wants next may be the same.
-                self.wants().in_session.remove(&want.name);
+            if connection.session.is_some() {
+                // The partition's next fetch may be identical, and must still be queued.
+                self.queue().in_session.remove(&entry.name);
             }
             let Some(data) = data else {
                 if let Source::Controller(_) = self.source {
-                    // It does not lead this cluster.
-                    self.shared.metadata.controller_lost(want.fetch.epoch);
+                    // The node is not this cluster's active controller.
+                    self.shared.metadata.controller_lost(entry.fetch.epoch);
                 }
-                left.push(want);
+                to_retry.push(entry);
                 continue;
             };
             let leader = (
                 data.current_leader.leader_epoch,
                 data.current_leader.leader_id,
             );
-            let answer = match meaning(data) {
-                Meaning::Log(answer) => Some(answer),
-                Meaning::Snapshot(id) => self.copy_snapshot(lane, &want, id).await,
-                Meaning::Elsewhere => self.range(lane, &want).await,
-                Meaning::Later(code) => {
-                    refusals.insert(code);
+            let result = match classify(data) {
+                FetchOutcome::Log(result) => Some(result),
+                FetchOutcome::Snapshot(id) => self.download_snapshot(connection, &entry, id).await,
+                FetchOutcome::Elsewhere => self.leader_offset_range(connection, &entry).await,
+                FetchOutcome::Later(code) => {
+                    errors.insert(code);
                     None
                 }
             };
-            self.tell_quorum(&want, leader, answer.as_ref());
-            match (answer, self.shared.storage.get(&want.name)) {
-                (Some(answer), Some(partition)) => {
-                    let had_news = match &answer.found {
+            self.notify_quorum(&entry, leader, result.as_ref());
+            match (result, self.shared.storage.get(&entry.name)) {
+                (Some(result), Some(partition)) => {
+                    let has_new_data = match &result.found {
                         Found::Records(records) => !records.is_empty(),
                         _ => true,
                     };
-                    self.is_given(lane, &want, had_news);
+                    self.on_partition_fetched(connection, &entry, has_new_data);
                     if let (Source::Broker(_), Found::Records(records)) =
-                        (self.source, &answer.found)
+                        (self.source, &result.found)
                     {
                         let bytes = records.len() as u64;
                         self.shared
-                            .throttled(&want.name, |throttle, _| throttle.moved(bytes));
+                            .throttled(&entry.name, |throttle, _| throttle.moved(bytes));
                     }
                     let is_metadata = matches!(self.source, Source::Controller(_));
-                    let is_unwritten = is_metadata && partition.unfit().is_some();
-                    let unwritten = is_unwritten.then(|| answer.clone());
-                    // One that comes late says nothing of what the log has got meanwhile.
-                    if partition.wanted().fetch == Some(want.fetch) {
-                        self.note_voters(&want, &answer);
+                    let is_unpersisted = is_metadata && partition.fault().is_some();
+                    let unpersisted = is_unpersisted.then(|| result.clone());
+                    // A stale response does not describe what the log has received since.
+                    if partition.pending_requests().fetch == Some(entry.fetch) {
+                        self.update_voters(&entry, &result);
                     }
-                    if !partition.leader_answered(want.topic_id, want.fetch, answer) {
-                        left.push(want);
+                    if !partition.on_fetch_response(entry.topic_id, entry.fetch, result) {
+                        to_retry.push(entry);
                         continue;
                     }
-                    // The log asks on meanwhile: the leader counts on those who do.
-                    if let Some(given) = unwritten {
-                        self.go_on_unwritten(lane, &want, given).await;
+                    // The log keeps fetching meanwhile, because the leader relies on its followers'
+                    // fetches.
+                    if let Some(leader_log) = unpersisted {
+                        self.apply_unpersisted(connection, &entry, leader_log).await;
                     }
                 }
-                (None, Some(_)) => left.push(want),
+                (None, Some(_)) => to_retry.push(entry),
                 (_, None) => {}
             }
         }
-        if !refusals.is_empty() {
-            tracing::debug!(leader = ?self.source, ?refusals, "partitions are not given");
+        if !errors.is_empty() {
+            tracing::debug!(leader = ?self.source, ?errors, "the leader rejected partitions of a fetch");
         }
-        left
+        to_retry
     }
 
-    /// The leader refuses a partition no more. One that a lane has waited for in vain goes into the session: the lanes are for those
-    /// with news, and where one node leads many partitions they are few.
-    fn is_given(&self, lane: &Lane<I>, want: &Want, had_news: bool) {
-        let mut wants = self.wants();
-        wants.given(&want.name);
-        if !had_news && lane.number != SESSION && self.has_session() {
-            wants.idle.insert(want.name.clone(), want.fetch);
+    /// Resets a partition's back-off. A partition whose fetch came back empty moves into the
+    /// session: the other connections are for active partitions, which are few if one broker leads
+    /// many.
+    fn on_partition_fetched(
+        &self,
+        connection: &FetchConnection<I>,
+        entry: &PartitionFetch,
+        has_new_data: bool,
+    ) {
+        let mut queue = self.queue();
+        queue.reset_backoff(&entry.name);
+        if !has_new_data && connection.number != SESSION && self.has_session() {
+            queue.idle.insert(entry.name.clone(), entry.fetch);
         }
     }
 
-    /// A follower of the metadata log also hears from its leader who leads.
-    fn tell_quorum(&self, want: &Want, (epoch, leader): (i32, i32), answer: Option<&LeaderLog>) {
+    /// Reports to the quorum what a fetch of the metadata log revealed about the leader.
+    fn notify_quorum(
+        &self,
+        entry: &PartitionFetch,
+        (epoch, leader): (i32, i32),
+        result: Option<&LeaderLog>,
+    ) {
         let Source::Controller(_) = self.source else {
             return;
         };
         let metadata = &self.shared.metadata;
-        if let Some(answer) = answer {
-            let is_log = matches!(answer.found, Found::Records(_));
-            let settled = is_log.then_some(answer.high_watermark);
-            metadata.controller_answered(want.fetch.epoch, settled);
+        if let Some(result) = result {
+            let is_log = matches!(result.found, Found::Records(_));
+            let high_watermark = is_log.then_some(result.high_watermark);
+            metadata.controller_answered(entry.fetch.epoch, high_watermark);
             return;
         }
         if epoch >= 0 {
             metadata.heard_of_controller(epoch, (leader >= 0).then_some(leader));
         }
-        metadata.controller_lost(want.fetch.epoch);
+        metadata.controller_lost(entry.fetch.epoch);
     }
 
-    /// The voters that the metadata log names count as soon as they are in it.
-    fn note_voters(&self, want: &Want, answer: &LeaderLog) {
-        if let (Source::Controller(_), Found::Records(records)) = (self.source, &answer.found)
+    /// A voter set takes effect as soon as its record is in the metadata log.
+    fn update_voters(&self, entry: &PartitionFetch, result: &LeaderLog) {
+        if let (Source::Controller(_), Found::Records(records)) = (self.source, &result.found)
             && let Some(quorum) = self.shared.metadata.quorum()
             && !records.is_empty()
         {
-            quorum.log_goes_on(want.fetch.offset, named_voters(records));
+            quorum.log_goes_on(entry.fetch.offset, named_voters(records));
         }
     }
 
-    /// Where the leader's log begins and ends.
-    async fn range(&self, lane: &Lane<I>, want: &Want) -> Option<LeaderLog> {
-        let log_start = self.listed(lane, want, EARLIEST).await?;
-        let log_end = self.listed(lane, want, LATEST).await?;
+    /// Queries the leader's log start offset and log end offset.
+    async fn leader_offset_range(
+        &self,
+        connection: &FetchConnection<I>,
+        entry: &PartitionFetch,
+    ) -> Option<LeaderLog> {
+        let log_start = self.list_offset(connection, entry, EARLIEST).await?;
+        let log_end = self.list_offset(connection, entry, LATEST).await?;
         Some(LeaderLog {
             log_start,
             high_watermark: 0,
@@ -510,31 +558,36 @@ impl<I: Io> Fetcher<I> {
         })
     }
 
-    async fn listed(&self, lane: &Lane<I>, want: &Want, timestamp: i64) -> Option<i64> {
+    async fn list_offset(
+        &self,
+        connection: &FetchConnection<I>,
+        entry: &PartitionFetch,
+        timestamp: i64,
+    ) -> Option<i64> {
         let partition = ListOffsetsPartition {
-            partition_index: want.name.partition,
-            current_leader_epoch: want.fetch.epoch,
+            partition_index: entry.name.partition,
+            current_leader_epoch: entry.fetch.epoch,
             timestamp,
             ..Default::default()
         };
         let request = ListOffsetsRequest {
             replica_id: self.shared.metadata.node_id(),
             topics: vec![ListOffsetsTopic {
-                name: Str::from(&*want.name.topic),
+                name: Str::from(&*entry.name.topic),
                 partitions: vec![partition],
                 ..Default::default()
             }],
             ..Default::default()
         };
-        let peer = lane.peer.as_ref()?;
+        let peer = connection.peer.as_ref()?;
         let response = peer.call::<ListOffsetsRequest>(REPLICA_ANSWER_MAX, |_| request);
         let (_, response) = response.await.ok()?;
-        let listed = response.topics.first()?.partitions.first()?;
-        (listed.error_code == ErrorCode::None as i16).then_some(listed.offset)
+        let list_offset = response.topics.first()?.partitions.first()?;
+        (list_offset.error_code == ErrorCode::None as i16).then_some(list_offset.offset)
     }
 }
 
-/// How many bytes of records a leader gave.
+/// The total size of the records in a response.
 pub(super) fn bytes_in(response: &FetchResponse) -> usize {
     let partitions = response
         .responses
@@ -544,6 +597,6 @@ pub(super) fn bytes_in(response: &FetchResponse) -> usize {
     records.map(|records| records.len()).sum()
 }
 
-/// The timestamps that stand for the ends of a log.
+/// The special ListOffsets timestamps for the log start and the log end.
 const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;

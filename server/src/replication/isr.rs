@@ -1,4 +1,4 @@
-//! Telling the controller which replicas are in sync (AlterPartition, KIP-497, KIP-903).
+//! Sends ISR changes to the controller (AlterPartition, KIP-497, KIP-903).
 
 use std::{
     collections::BTreeMap,
@@ -26,19 +26,19 @@ use tokio::sync::Notify;
 
 use super::Shared;
 
-/// What leaders want the controller to say, and has not been asked.
+/// The ISR changes that local leaders have proposed and that are not sent yet.
 pub(super) struct IsrChanges {
     waiting: Mutex<BTreeMap<TopicPartition, IsrChange>>,
-    bell: Notify,
-    is_over: AtomicBool,
+    wakeup: Notify,
+    is_stopped: AtomicBool,
 }
 
 impl IsrChanges {
     pub(super) fn start<I: Io>(shared: &Arc<Shared<I>>) -> Arc<Self> {
         let changes = Arc::new(Self {
             waiting: Mutex::default(),
-            bell: Notify::new(),
-            is_over: AtomicBool::new(false),
+            wakeup: Notify::new(),
+            is_stopped: AtomicBool::new(false),
         });
         let (task, shared) = (Arc::clone(&changes), Arc::clone(shared));
         let io = shared.io.clone();
@@ -48,25 +48,26 @@ impl IsrChanges {
 
     pub(super) fn add(&self, name: TopicPartition, change: IsrChange) {
         self.waiting().insert(name, change);
-        self.bell.notify_one();
+        self.wakeup.notify_one();
     }
 
-    /// The controller is asked for nothing any more.
-    pub(super) fn end(&self) {
-        self.is_over.store(true, Ordering::Release);
-        self.bell.notify_one();
+    /// Stops the task that sends the requests.
+    pub(super) fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Release);
+        self.wakeup.notify_one();
     }
 
     fn waiting(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, IsrChange>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks for all that gathered while the request before was under way.
+    /// Sends one request at a time, with all changes that were queued while the previous one was in
+    /// flight.
     async fn run<I: Io>(&self, shared: &Shared<I>) {
-        while !self.is_over.load(Ordering::Acquire) {
+        while !self.is_stopped.load(Ordering::Acquire) {
             let changes = mem::take(&mut *self.waiting());
             if changes.is_empty() {
-                self.bell.notified().await;
+                self.wakeup.notified().await;
                 continue;
             }
             let (request, ids) = self.request(shared, &changes);
@@ -74,27 +75,31 @@ impl IsrChanges {
                 request,
                 with_epochs: true,
             };
-            let answers = match shared.metadata.submit(request).await {
-                Ok(Response::AlterPartition(response)) => answers(&response),
+            let results = match shared.metadata.submit(request).await {
+                Ok(Response::AlterPartition(response)) => results(&response),
                 _ => BTreeMap::new(),
             };
-            let mut is_left = false;
+            let mut needs_retry = false;
             for (name, change) in changes {
-                let id = ids.get(&name).copied().unwrap_or_default();
-                let answer = answers.get(&(id, name.partition));
+                let id = ids.get(&name).partial_snapshot().unwrap_or_default();
+                let result = results.get(&(id, name.partition));
                 let partition = shared.storage.get(&name);
-                tracing::debug!(partition = %name, ?change, ?answer, "replicas in sync");
-                match (answer, partition) {
-                    (Some(answer), Some(partition)) => partition.isr_answered(change, *answer),
-                    (None, Some(partition)) if partition.wanted().isr.as_ref() == Some(&change) => {
-                        is_left = true;
-                        // What is newer stays.
+                tracing::debug!(partition = %name, ?change, ?result, "AlterPartition completed");
+                match (result, partition) {
+                    (Some(result), Some(partition)) => {
+                        partition.on_alter_partition_response(change, *result)
+                    }
+                    (None, Some(partition))
+                        if partition.pending_requests().isr.as_ref() == Some(&change) =>
+                    {
+                        needs_retry = true;
+                        // Keep a newer change if there is one.
                         self.waiting().entry(name).or_insert(change);
                     }
                     _ => {}
                 }
             }
-            if is_left {
+            if needs_retry {
                 shared.io.sleep(REPLICA_RETRY_MIN).await;
             }
         }
@@ -144,15 +149,15 @@ impl IsrChanges {
     }
 }
 
-/// What the controller says of each partition; nothing where it is to be asked again.
-fn answers(response: &AlterPartitionResponse) -> BTreeMap<(Uuid, i32), IsrAnswer> {
-    let mut answers = BTreeMap::new();
+/// The controller's result for each partition. Partitions that must be retried are omitted.
+fn results(response: &AlterPartitionResponse) -> BTreeMap<(Uuid, i32), IsrAnswer> {
+    let mut results = BTreeMap::new();
     if response.error_code != ErrorCode::None as i16 {
-        return answers;
+        return results;
     }
     for topic in &response.topics {
         for partition in &topic.partitions {
-            let answer = match ErrorCode::from(partition.error_code) {
+            let result = match ErrorCode::from(partition.error_code) {
                 ErrorCode::None => IsrAnswer::Done {
                     version: partition.partition_epoch,
                 },
@@ -160,8 +165,8 @@ fn answers(response: &AlterPartitionResponse) -> BTreeMap<(Uuid, i32), IsrAnswer
                 ErrorCode::NotController | ErrorCode::UnknownServerError => continue,
                 _ => IsrAnswer::Outdated,
             };
-            answers.insert((topic.topic_id, partition.partition_index), answer);
+            results.insert((topic.topic_id, partition.partition_index), result);
         }
     }
-    answers
+    results
 }

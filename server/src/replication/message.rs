@@ -1,9 +1,9 @@
-//! A follower's fetch, and what its answer means for the partition.
+//! Builds a follower's Fetch request and classifies the response for each partition.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use ottla_core::{
-    fetch::{Asked, Wanted},
+    fetch::{PartitionRequest, SessionRequest},
     partition::{EpochEnd, Found, LeaderLog, ReplicaFetch, TopicPartition},
     quorum::{LogEnd, ReplicaKey},
 };
@@ -19,66 +19,70 @@ use ottla_wire::{
 use super::settings::FetchBytes;
 use crate::metadata::SnapshotId;
 
-/// From this version on topics are named by id.
+/// The first version that identifies topics by id.
 const TOPIC_IDS: i16 = 13;
-/// From this version on the follower's broker epoch is told (KIP-903).
+/// The first version that carries the follower's broker epoch (KIP-903).
 const REPLICA_STATE: i16 = 15;
 
-/// Who fetches.
+/// The identity of the fetching replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Follower {
     pub(super) id: i32,
-    /// The epoch of its registration; -1 before it has one.
+    /// -1 until the broker is registered.
     pub(super) broker_epoch: i64,
-    /// Its replica of the metadata log.
+    /// The directory id of its metadata log replica.
     pub(super) directory_id: Uuid,
 }
 
-/// One partition that is fetched.
+/// One partition of a Fetch request.
 #[derive(Clone, Debug)]
-pub(super) struct Want {
+pub(super) struct PartitionFetch {
     pub(super) name: TopicPartition,
     pub(super) topic_id: Uuid,
     pub(super) fetch: ReplicaFetch,
-    /// Where its log starts for good: the leader tells a client by it that records are deleted.
+    /// The follower's durable log start offset. The leader uses it to acknowledge DeleteRecords.
     pub(super) log_start: i64,
-    /// What to tell as the epoch of its last record while it has none. Of the metadata log that is the epoch of the snapshot
-    /// that it begins at, or 0; else -1.
-    pub(super) bare_epoch: i32,
+    /// The last fetched epoch to send while the log is empty. For the metadata log it is the epoch
+    /// of the snapshot at which the log starts, or 0. For other logs it is -1.
+    pub(super) empty_log_epoch: i32,
 }
 
-/// A partition, as a session knows it: one of the same name may be another.
-pub(super) type Named = (TopicPartition, Uuid);
+/// A partition in a fetch session. The topic id distinguishes a recreated topic of the same name.
+pub(super) type SessionKey = (TopicPartition, Uuid);
 
-impl Want {
-    /// What a session knows of it.
-    pub(super) fn in_session(&self, bytes: FetchBytes) -> (Named, Wanted) {
-        let wanted = Wanted {
+impl PartitionFetch {
+    /// The session's entry for this partition.
+    pub(super) fn in_session(&self, bytes: FetchBytes) -> (SessionKey, PartitionRequest) {
+        let request = PartitionRequest {
             fetch_offset: self.fetch.offset,
             max_bytes: bytes.of_each,
             current_leader_epoch: self.fetch.epoch,
-            last_fetched_epoch: self.fetch.last_epoch.unwrap_or(self.bare_epoch),
+            last_fetched_epoch: self.fetch.last_epoch.unwrap_or(self.empty_log_epoch),
             log_start_offset: self.log_start,
             high_watermark: self.fetch.high_watermark,
         };
-        ((self.name.clone(), self.topic_id), wanted)
+        ((self.name.clone(), self.topic_id), request)
     }
 }
 
-/// The same request as [`fetch_request`] in a session, which names only what it asks for otherwise than before.
+/// Like [`fetch_request`], within a session: lists only the partitions whose parameters changed.
 pub(super) fn in_session(
     version: i16,
     me: Follower,
-    wants: &[Want],
+    fetches: &[PartitionFetch],
     bytes: FetchBytes,
     wait: Duration,
-    asked: Asked<Named>,
+    session_request: SessionRequest<SessionKey>,
 ) -> FetchRequest {
-    let changed: BTreeSet<_> = asked.partitions.iter().map(|((name, _), _)| name).collect();
-    let changed = wants.iter().filter(|want| changed.contains(&want.name));
-    let changed: Vec<Want> = changed.cloned().collect();
+    let changed: BTreeSet<_> = session_request
+        .partitions
+        .iter()
+        .map(|((name, _), _)| name)
+        .collect();
+    let changed = fetches.iter().filter(|entry| changed.contains(&entry.name));
+    let changed: Vec<PartitionFetch> = changed.cloned().collect();
     let mut forgotten: Vec<ForgottenTopic> = Vec::new();
-    for (name, topic_id) in &asked.forgotten {
+    for (name, topic_id) in &session_request.forgotten {
         match forgotten
             .last_mut()
             .filter(|topic| topic.topic_id == *topic_id && topic.topic == *name.topic)
@@ -93,42 +97,42 @@ pub(super) fn in_session(
         }
     }
     FetchRequest {
-        session_id: asked.session_id,
-        session_epoch: asked.epoch,
+        session_id: session_request.session_id,
+        session_epoch: session_request.epoch,
         forgotten_topics_data: forgotten,
         ..fetch_request(version, me, &changed, bytes, wait)
     }
 }
 
-/// The request for these partitions, which are in the order of their names. The leader may wait so long for news.
+/// Builds a request for partitions that are sorted by name. `wait` becomes `max_wait_ms`.
 pub(super) fn fetch_request(
     version: i16,
     me: Follower,
-    wants: &[Want],
+    fetches: &[PartitionFetch],
     bytes: FetchBytes,
     wait: Duration,
 ) -> FetchRequest {
     let mut topics: Vec<FetchTopic> = Vec::new();
-    for want in wants {
+    for entry in fetches {
         let partition = FetchPartition {
-            partition: want.name.partition,
-            current_leader_epoch: want.fetch.epoch,
-            fetch_offset: want.fetch.offset,
-            last_fetched_epoch: want.fetch.last_epoch.unwrap_or(want.bare_epoch),
-            log_start_offset: want.log_start,
+            partition: entry.name.partition,
+            current_leader_epoch: entry.fetch.epoch,
+            fetch_offset: entry.fetch.offset,
+            last_fetched_epoch: entry.fetch.last_epoch.unwrap_or(entry.empty_log_epoch),
+            log_start_offset: entry.log_start,
             partition_max_bytes: bytes.of_each,
             replica_directory_id: me.directory_id,
-            high_watermark: want.fetch.high_watermark,
+            high_watermark: entry.fetch.high_watermark,
             ..Default::default()
         };
         match topics
             .last_mut()
-            .filter(|topic| topic.topic_id == want.topic_id)
+            .filter(|topic| topic.topic_id == entry.topic_id)
         {
             Some(topic) => topic.partitions.push(partition),
             None => topics.push(FetchTopic {
-                topic: Str::from(&*want.name.topic),
-                topic_id: want.topic_id,
+                topic: Str::from(&*entry.name.topic),
+                topic_id: entry.topic_id,
                 partitions: vec![partition],
                 ..Default::default()
             }),
@@ -159,7 +163,7 @@ pub(super) fn fetch_request(
     }
 }
 
-/// A fetch of the metadata log from its end, for one who only wants to know who leads.
+/// A fetch at the end of the metadata log, used only to discover the leader.
 pub(crate) fn metadata_fetch(
     version: i16,
     me: ReplicaKey,
@@ -173,7 +177,7 @@ pub(crate) fn metadata_fetch(
         broker_epoch: -1,
         directory_id: me.directory_id,
     };
-    let want = Want {
+    let entry = PartitionFetch {
         name: TopicPartition::new("__cluster_metadata", 0),
         topic_id: Uuid::METADATA_TOPIC,
         fetch: ReplicaFetch {
@@ -185,9 +189,9 @@ pub(crate) fn metadata_fetch(
             high_watermark: i64::MAX,
         },
         log_start: 0,
-        bare_epoch: 0,
+        empty_log_epoch: 0,
     };
-    // There is nothing behind the end.
+    // No records are expected after the log end.
     let bytes = FetchBytes {
         least: 0,
         of_each: 1,
@@ -195,44 +199,43 @@ pub(crate) fn metadata_fetch(
     };
     FetchRequest {
         cluster_id: Some(cluster_id.clone()),
-        ..fetch_request(version, follower, &[want], bytes, wait)
+        ..fetch_request(version, follower, &[entry], bytes, wait)
     }
 }
 
-/// What an answer means.
+/// The classified response for one partition.
 #[derive(Debug)]
-pub(super) enum Meaning {
-    /// This is what the leader has.
+pub(super) enum FetchOutcome {
+    /// Records, or the point at which the logs diverge.
     Log(LeaderLog),
-    /// The leader has nothing at the offset: its log is elsewhere.
-    Elsewhere,
-    /// The leader has this snapshot of what lies there, and no log.
+    /// The fetch offset is outside the leader's log.
+    OffsetOutOfRange,
+    /// The leader has only this snapshot for the fetch offset.
     Snapshot(SnapshotId),
-    /// It does not lead, or cannot answer now.
-    Later(ErrorCode),
+    /// The node is not the leader, or cannot serve the partition now.
+    Retry(ErrorCode),
 }
 
-/// Reads a partition's answer.
-pub(super) fn meaning(data: PartitionData) -> Meaning {
+pub(super) fn classify(data: PartitionData) -> FetchOutcome {
     match ErrorCode::from(data.error_code) {
         ErrorCode::None => {}
-        ErrorCode::OffsetOutOfRange => return Meaning::Elsewhere,
-        code => return Meaning::Later(code),
+        ErrorCode::OffsetOutOfRange => return FetchOutcome::OffsetOutOfRange,
+        code => return FetchOutcome::Retry(code),
     }
     if data.snapshot_id.end_offset >= 0 && data.snapshot_id.epoch >= 0 {
-        return Meaning::Snapshot(SnapshotId {
+        return FetchOutcome::Snapshot(SnapshotId {
             end_offset: data.snapshot_id.end_offset,
             epoch: data.snapshot_id.epoch,
         });
     }
-    let parted = data.diverging_epoch;
-    Meaning::Log(LeaderLog {
+    let diverging = data.diverging_epoch;
+    FetchOutcome::Log(LeaderLog {
         log_start: data.log_start_offset.max(0),
         high_watermark: data.high_watermark,
-        found: match parted.epoch >= 0 || parted.end_offset >= 0 {
+        found: match diverging.epoch >= 0 || diverging.end_offset >= 0 {
             true => Found::Parted(EpochEnd {
-                leader_epoch: parted.epoch,
-                end_offset: parted.end_offset,
+                leader_epoch: diverging.epoch,
+                end_offset: diverging.end_offset,
             }),
             false => Found::Records(data.records.unwrap_or_default()),
         },

@@ -1,20 +1,21 @@
-//! Copying partitions from their leaders, and saying who is in sync: carries what the partitions of this node want of
-//! others ([`crate::storage::Wishes`]) there, and the answers back.
+//! Replication: sends the pending requests of this broker's partitions
+//! ([`crate::storage::ReplicaOutbox`]) and delivers the responses.
 //!
-//! For each node that leads something there is a [`fetcher`]. What leaders say of their replicas goes to the controller
-//! by [`isr`], and which replicas this node cannot use by [`places`]. None of them decides anything: a wish stands until it is answered, or until the partition wants something else.
+//! There is one [`fetcher`] for each leader. [`isr`] sends ISR changes to the controller, and
+//! [`dir_assignments`] reports log directories and offline replicas. None of these makes decisions:
+//! a request stays pending until its response arrives or the partition replaces it.
 
+mod dir_assignments;
+mod fetch_queue;
+mod fetch_size;
 mod fetcher;
 mod isr;
 mod message;
-mod places;
-mod portions;
-mod returned;
+mod recovery_election;
 mod settings;
 mod snapshot;
 mod throttles;
-mod unwritten;
-mod wants;
+mod unpersisted_metadata;
 
 use std::{
     collections::BTreeMap,
@@ -30,23 +31,23 @@ use self::{fetcher::Fetcher, isr::IsrChanges};
 pub(crate) use self::{
     message::metadata_fetch,
     settings::FetchSettings,
-    throttles::{Side, rate, rate_of_moves},
+    throttles::{Side, log_dir_move_rate, rate},
 };
 use crate::{
     metadata::{ClusterSettings, METADATA_FOLDER, Metadata},
     storage::Storage,
 };
 
-/// Whom a partition is fetched from.
+/// The node that a partition is fetched from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Source {
-    /// The partitions of topics, from a broker.
+    /// A broker, for topic partitions.
     Broker(i32),
-    /// The metadata log, from a controller.
+    /// A controller, for the metadata log.
     Controller(i32),
 }
 
-/// What the tasks of this module have in common.
+/// The state that the replication tasks share.
 struct Shared<I: Io> {
     io: I,
     storage: Storage<I>,
@@ -54,12 +55,12 @@ struct Shared<I: Io> {
     /// `inter.broker.listener.name`.
     listener: Str,
     fetching: FetchSettings,
-    /// Keeps to `follower.replication.throttled.rate`.
+    /// Enforces `follower.replication.throttled.rate`.
     throttle: Mutex<Throttle>,
 }
 
 impl<I: Io> Shared<I> {
-    /// Does something with what holds this follower up, and the rate at which it may copy a partition, if there is one.
+    /// Calls `act` with the follower throttle and its rate, if the partition is throttled.
     fn throttled<T>(
         &self,
         name: &TopicPartition,
@@ -71,15 +72,15 @@ impl<I: Io> Shared<I> {
         Some(act(&mut throttle, rate))
     }
 
-    /// How long a partition is to wait before it is copied on.
-    fn held_up(&self, name: &TopicPartition) -> Option<Duration> {
+    /// How long a throttled partition must wait before its next fetch.
+    fn throttle_delay(&self, name: &TopicPartition) -> Option<Duration> {
         let now = self.io.now().monotonic;
         let wait = self.throttled(name, |throttle, rate| throttle.wait(now, rate));
         wait.filter(|wait| !wait.is_zero())
     }
 }
 
-/// Carries the wishes of this node's partitions until the storage is closed.
+/// Spawns the replication task, which runs until the storage is closed.
 pub(crate) fn start<I: Io>(
     io: &I,
     storage: Storage<I>,
@@ -100,43 +101,43 @@ pub(crate) fn start<I: Io>(
 async fn run<I: Io>(shared: Arc<Shared<I>>) {
     let isr = IsrChanges::start(&shared);
     let mut fetchers: BTreeMap<Source, Arc<Fetcher<I>>> = BTreeMap::new();
-    let mut placed: BTreeMap<TopicPartition, Source> = BTreeMap::new();
-    let wishes = Arc::clone(shared.storage.wishes());
+    let mut sources: BTreeMap<TopicPartition, Source> = BTreeMap::new();
+    let outbox = Arc::clone(shared.storage.outbox());
     if shared.metadata.quorum().is_some() {
-        let placing = Box::pin(places::run(Arc::clone(&shared)));
-        shared.io.spawn_detached("places", placing);
+        let reporter = Box::pin(dir_assignments::run(Arc::clone(&shared)));
+        shared.io.spawn_detached("dir-assignments", reporter);
     }
-    while let Some(new) = wishes.copying.next().await {
+    while let Some(new) = outbox.copying.next().await {
         for name in new {
-            let wanted = shared
+            let pending = shared
                 .storage
                 .get(&name)
-                .map(|partition| partition.wanted());
-            let wanted = wanted.unwrap_or_default();
-            if let Some(change) = wanted.isr {
+                .map(|partition| partition.pending_requests());
+            let pending = pending.unwrap_or_default();
+            if let Some(change) = pending.isr {
                 isr.add(name.clone(), change);
             }
-            let source = wanted.fetch.map(|fetch| match is_metadata(&name) {
+            let source = pending.fetch.map(|fetch| match is_metadata(&name) {
                 true => Source::Controller(fetch.leader),
                 false => Source::Broker(fetch.leader),
             });
-            if let Some(before) = placed
+            if let Some(before) = sources
                 .remove(&name)
                 .filter(|before| Some(*before) != source)
                 && let Some(fetcher) = fetchers.get(&before)
             {
                 fetcher.forget(&name);
             }
-            if let (Some(source), Some(fetch)) = (source, wanted.fetch) {
+            if let (Some(source), Some(fetch)) = (source, pending.fetch) {
                 let new = || Fetcher::start(&shared, source);
                 let fetcher = fetchers.entry(source).or_insert_with(new);
                 fetcher.add(name.clone(), fetch);
-                placed.insert(name, source);
+                sources.insert(name, source);
             }
         }
     }
-    fetchers.values().for_each(|fetcher| fetcher.end());
-    isr.end();
+    fetchers.values().for_each(|fetcher| fetcher.stop());
+    isr.stop();
 }
 
 fn is_metadata(name: &TopicPartition) -> bool {

@@ -1,51 +1,52 @@
-//! How this node fetches from those it follows.
+//! The configuration of the replica fetchers.
 
 use std::time::Duration;
 
 use crate::config::BrokerConfig;
 
-/// With a shorter wait a follower would only ask faster, for nothing.
+/// The minimum `max_wait_ms`. A shorter wait would only make a follower poll faster.
 const WAIT_MIN: Duration = Duration::from_millis(5);
 
-/// `replica.fetch.*`, and what says the same of the metadata log.
+/// `replica.fetch.*`, and the corresponding settings for the metadata log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchSettings {
-    /// `replica.fetch.wait.max.ms`: how long a leader may wait for news.
+    /// `replica.fetch.wait.max.ms`: how long a leader may wait for new records.
     wait: Duration,
-    /// The leader of the metadata quorum may wait no longer, whatever `replica.fetch.wait.max.ms` says: whoever does not hear from
-    /// it for `controller.quorum.fetch.timeout.ms` elects another one.
+    /// The maximum wait for the metadata log, whatever `replica.fetch.wait.max.ms` is. A voter that
+    /// gets no response for `controller.quorum.fetch.timeout.ms` starts an election.
     metadata_wait: Duration,
-    /// `replica.fetch.backoff.ms`: the longest pause after a leader did not answer.
+    /// `replica.fetch.backoff.ms`: the maximum back-off after a failed fetch.
     pub pause_max: Duration,
-    /// What is asked for of the partitions of topics.
+    /// The fetch sizes for topic partitions.
     pub topics: FetchBytes,
-    /// What is asked for of the metadata log (`controller.quorum.fetch.max.bytes`).
+    /// The fetch sizes for the metadata log (`controller.quorum.fetch.max.bytes`).
     pub metadata: FetchBytes,
 }
 
-/// How many bytes one fetch asks for.
+/// The size limits of one Fetch request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchBytes {
-    /// For so many the leader waits.
+    /// `min_bytes`: the leader waits until it has this many bytes.
     pub least: i32,
-    /// So many of one partition at the most, or one batch.
+    /// `partition_max_bytes`. The first batch may exceed it.
     pub of_each: i32,
-    /// So many of all together, or one batch.
+    /// `max_bytes`, for all partitions together. The first batch may exceed it.
     pub of_all: i32,
 }
 
 impl FetchSettings {
-    /// How long the leader may wait with an answer to this lane: each a quarter as long as the one before.
-    pub(super) fn wait_of(&self, lane: u32) -> Duration {
-        (self.wait / 4_u32.pow(lane)).max(WAIT_MIN)
+    /// The `max_wait_ms` for the connection with this index: a quarter of the previous
+    /// connection's.
+    pub(super) fn max_wait(&self, connection: u32) -> Duration {
+        (self.wait / 4_u32.pow(connection)).max(WAIT_MIN)
     }
 
-    /// As [`FetchSettings::wait_of`], for the metadata log.
-    pub(super) fn metadata_wait_of(&self, lane: u32) -> Duration {
-        self.wait_of(lane).min(self.metadata_wait)
+    /// Like [`FetchSettings::max_wait`], for the metadata log.
+    pub(super) fn metadata_max_wait(&self, connection: u32) -> Duration {
+        self.max_wait(connection).min(self.metadata_wait)
     }
 
-    /// From the broker's configuration.
+    /// Reads the settings from the broker's configuration.
     #[must_use]
     pub fn new(config: &BrokerConfig) -> Self {
         let bytes = |name| i32::try_from(config.get_i64(name)).unwrap_or(i32::MAX);

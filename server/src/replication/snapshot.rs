@@ -1,4 +1,4 @@
-//! Copying a snapshot of the metadata, where the leader has no log any more for one who is so far behind (KIP-630).
+//! Downloads a metadata snapshot when the fetch offset is below the leader's log start (KIP-630).
 
 use std::{mem, sync::PoisonError};
 
@@ -12,59 +12,72 @@ use ottla_wire::{
     ErrorCode, Str,
     messages::{
         FetchSnapshotRequest, FetchSnapshotResponse,
-        fetch_snapshot_request::{PartitionSnapshot, SnapshotId as Asked, TopicSnapshot},
-        fetch_snapshot_response as given,
+        fetch_snapshot_request::{
+            PartitionSnapshot, SnapshotId as RequestedSnapshotId, TopicSnapshot,
+        },
+        fetch_snapshot_response as response,
     },
 };
 
 use super::{
-    fetcher::{Fetcher, Lane},
-    message::Want,
+    fetcher::{FetchConnection, Fetcher},
+    message::PartitionFetch,
 };
 use crate::metadata::SnapshotId;
 
-/// The beginning of a snapshot.
-pub(super) struct Copied {
+/// The downloaded prefix of a snapshot.
+pub(super) struct PartialSnapshot {
     id: SnapshotId,
-    pieces: Vec<Bytes>,
-    /// Where it ends.
+    chunks: Vec<Bytes>,
+    /// The number of bytes downloaded.
     position: i64,
 }
 
 impl<I: Io> Fetcher<I> {
-    /// Keeps what was copied, for the next attempt. Gives what was kept before.
-    pub(super) fn keep_copied(&self, copied: Option<Copied>) -> Option<Copied> {
-        let mut kept = self.copied.lock().unwrap_or_else(PoisonError::into_inner);
-        mem::replace(&mut kept, copied)
+    /// Stores the partial snapshot for the next attempt, and returns the previous one.
+    pub(super) fn swap_partial_snapshot(
+        &self,
+        partial_snapshot: Option<PartialSnapshot>,
+    ) -> Option<PartialSnapshot> {
+        let mut stored = self
+            .partial_snapshot
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        mem::replace(&mut stored, partial_snapshot)
     }
 
-    /// Copies a snapshot, and says that the log goes on where it ends. None if it has to be asked for anew.
-    pub(super) async fn copy_snapshot(
+    /// Downloads a snapshot. The result restarts the log at the snapshot's end offset. `None` means
+    /// that the fetch must be retried.
+    pub(super) async fn download_snapshot(
         &self,
-        lane: &Lane<I>,
-        want: &Want,
+        connection: &FetchConnection<I>,
+        entry: &PartitionFetch,
         id: SnapshotId,
     ) -> Option<LeaderLog> {
-        let peer = lane.peer.as_ref()?;
+        let peer = connection.peer.as_ref()?;
         let metadata = &self.shared.metadata;
-        let known = self.keep_copied(None).filter(|copied| copied.id == id);
-        let (mut pieces, mut position) =
-            known.map_or_else(Default::default, |copied| (copied.pieces, copied.position));
+        let resumed = self
+            .swap_partial_snapshot(None)
+            .filter(|partial_snapshot| partial_snapshot.id == id);
+        let (mut chunks, mut position) = resumed
+            .map_or_else(Default::default, |partial_snapshot| {
+                (partial_snapshot.chunks, partial_snapshot.position)
+            });
         loop {
-            let portion = self.portions.next(self.now(), PART_BYTES_MAX);
-            let request = self.snapshot_request(want, id, position, portion.bytes);
-            let answered = peer.call::<FetchSnapshotRequest>(REPLICA_ANSWER_MAX, |_| request);
-            let answered = answered.await.map(|(_, response)| only_part(response));
-            let got = answered.as_ref().map(|part| {
+            let size = self.fetch_size.next(self.now(), PART_BYTES_MAX);
+            let request = self.snapshot_request(entry, id, position, size.bytes);
+            let result = peer.call::<FetchSnapshotRequest>(REPLICA_ANSWER_MAX, |_| request);
+            let result = result.await.map(|(_, response)| only_part(response));
+            let got = result.as_ref().map(|part| {
                 let part = part.as_ref();
                 part.map_or(0, |part| part.unaligned_records.len())
             });
-            self.portions.answered(self.now(), portion, got);
-            let Ok(part) = answered else {
-                // The way there has failed, not the snapshot.
-                self.keep_copied(Some(Copied {
+            self.fetch_size.on_response(self.now(), size, got);
+            let Ok(part) = result else {
+                // The connection failed, so the downloaded prefix is still valid.
+                self.swap_partial_snapshot(Some(PartialSnapshot {
                     id,
-                    pieces,
+                    chunks,
                     position,
                 }));
                 return None;
@@ -75,19 +88,19 @@ impl<I: Io> Fetcher<I> {
                 || part.unaligned_records.is_empty()
             {
                 let code = ErrorCode::from(part.error_code);
-                tracing::warn!(?code, position, "a snapshot of the metadata is not given");
+                tracing::warn!(%code, position, "FetchSnapshot returned no usable data; retrying");
                 return None;
             }
-            metadata.controller_answered(want.fetch.epoch, None);
+            metadata.controller_answered(entry.fetch.epoch, None);
             position += i64::try_from(part.unaligned_records.len()).unwrap_or(i64::MAX);
-            pieces.push(part.unaligned_records);
+            chunks.push(part.unaligned_records);
             if position >= part.size {
                 break;
             }
         }
-        let kept = metadata.keep_snapshot(&self.shared.io, id, pieces).await;
-        if let Err(error) = kept {
-            tracing::error!(%error, "a snapshot of the metadata cannot be kept");
+        let saved = metadata.keep_snapshot(&self.shared.io, id, chunks).await;
+        if let Err(error) = saved {
+            tracing::error!(%error, "failed to store the downloaded metadata snapshot");
             return None;
         }
         Some(LeaderLog {
@@ -99,16 +112,16 @@ impl<I: Io> Fetcher<I> {
 
     fn snapshot_request(
         &self,
-        want: &Want,
+        entry: &PartitionFetch,
         id: SnapshotId,
         position: i64,
         max_bytes: i32,
     ) -> FetchSnapshotRequest {
         let metadata = &self.shared.metadata;
         let partition = PartitionSnapshot {
-            partition: want.name.partition,
-            current_leader_epoch: want.fetch.epoch,
-            snapshot_id: Asked {
+            partition: entry.name.partition,
+            current_leader_epoch: entry.fetch.epoch,
+            snapshot_id: RequestedSnapshotId {
                 end_offset: id.end_offset,
                 epoch: id.epoch,
                 ..Default::default()
@@ -122,7 +135,7 @@ impl<I: Io> Fetcher<I> {
             replica_id: metadata.node_id(),
             max_bytes,
             topics: vec![TopicSnapshot {
-                name: Str::from(&*want.name.topic),
+                name: Str::from(&*entry.name.topic),
                 partitions: vec![partition],
                 ..Default::default()
             }],
@@ -133,7 +146,7 @@ impl<I: Io> Fetcher<I> {
 
 const PART_BYTES_MAX: i32 = SNAPSHOT_PART_BYTES_MAX as i32;
 
-fn only_part(response: FetchSnapshotResponse) -> Option<given::PartitionSnapshot> {
+fn only_part(response: FetchSnapshotResponse) -> Option<response::PartitionSnapshot> {
     let topic = response.topics.into_iter().next()?;
     topic.partitions.into_iter().next()
 }

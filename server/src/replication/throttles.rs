@@ -1,18 +1,18 @@
-//! Which replicas are copied at a limited rate, and at which (KIP-73): what `kafka-reassign-partitions.sh --throttle` sets.
+//! Replication throttles (KIP-73), as set by `kafka-reassign-partitions.sh --throttle`.
 //!
-//! Whoever is in sync is never held up: a limit that is too low would take it out.
+//! An ISR member is never throttled, because too low a rate would remove it from the ISR.
 
 use ottla_core::{
     metadata::{ConfigResource, MetadataImage},
     partition::TopicPartition,
 };
 
-/// An end of replication, each with a limit of its own.
+/// The side of replication that a throttle applies to. Each has its own rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
-    /// What a broker gives to others.
+    /// Bytes that a broker sends to followers.
     Leader,
-    /// What it copies from them.
+    /// Bytes that a broker fetches from leaders.
     Follower,
 }
 
@@ -31,8 +31,8 @@ impl Side {
     }
 }
 
-/// At how many bytes a second broker `me` may move replicas between its log directories, if that is set.
-pub(crate) fn rate_of_moves(image: &MetadataImage, me: i32) -> Option<u64> {
+/// The limit in bytes per second for moves between the log directories of broker `me`, if set.
+pub(crate) fn log_dir_move_rate(image: &MetadataImage, me: i32) -> Option<u64> {
     rate_of(image, me, "replica.alter.log.dirs.io.max.bytes.per.second")
 }
 
@@ -42,7 +42,8 @@ fn rate_of(image: &MetadataImage, me: i32, key: &str) -> Option<u64> {
     rate.trim().parse().ok()
 }
 
-/// The rate in bytes a second that broker `me` keeps to when `replica` copies a partition; none if it need not.
+/// The limit in bytes per second that broker `me` applies when `replica` fetches a partition.
+/// `None` if the replica is not throttled.
 pub(crate) fn rate(
     image: &MetadataImage,
     side: Side,

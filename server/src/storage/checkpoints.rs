@@ -1,5 +1,5 @@
-//! The checkpoints of a log directory: where each partition's recovery begins, where its log starts,
-//! and how far it was settled.
+//! The checkpoint files of a log directory: each partition's recovery point, log start offset and
+//! high watermark.
 
 use std::{
     io::{self, ErrorKind},
@@ -12,16 +12,17 @@ use ottla_core::{
 };
 use ottla_io::{Disk, Io};
 
-use super::{OpenError, cell::Cell, directory::Directory, recovery::Known};
+use super::{
+    OpenError, directory::Directory, hosted_partition::HostedPartition, recovery::CheckpointedState,
+};
 
 const RECOVERY_POINT: &str = "recovery-point-offset-checkpoint";
 const LOG_START: &str = "log-start-offset-checkpoint";
 const HIGH_WATERMARK: &str = "replication-offset-checkpoint";
 
-/// The files' names.
 pub(super) const NAMES: [&str; 3] = [RECOVERY_POINT, LOG_START, HIGH_WATERMARK];
 
-/// What the three files say.
+/// The contents of the three files.
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     recovery_points: Offsets,
@@ -29,17 +30,15 @@ pub(super) struct Checkpoints {
     high_watermarks: Offsets,
 }
 
-/// Which of the three files are written.
+/// The checkpoint files that a write covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Which {
-    /// All of them.
+pub(super) enum CheckpointFiles {
     All,
-    /// Where each partition's recovery begins.
     RecoveryPoints,
 }
 
 impl Checkpoints {
-    /// The partitions of which they speak, some more than once.
+    /// The partitions that have an entry. A partition may appear more than once.
     pub(super) fn names(&self) -> impl Iterator<Item = TopicPartition> {
         let files = [
             &self.recovery_points,
@@ -50,23 +49,23 @@ impl Checkpoints {
         keys.map(|(topic, partition)| TopicPartition::new(topic.as_str(), *partition))
     }
 
-    /// What is known of a partition. Without an entry all of it is checked.
-    pub(super) fn known(&self, topic: &str, partition: i32, clean: bool) -> Known {
+    /// A partition's checkpointed offsets. Without an entry, recovery checks the whole log.
+    pub(super) fn log_state(&self, topic: &str, partition: i32, clean: bool) -> CheckpointedState {
         let key = (topic.to_owned(), partition);
         let of = |offsets: &Offsets| offsets.get(&key).copied().unwrap_or(0);
-        Known {
+        CheckpointedState {
             recovery_point: of(&self.recovery_points),
             log_start: of(&self.log_starts),
             high_watermark: of(&self.high_watermarks),
             clean,
-            ..Known::default()
+            ..CheckpointedState::default()
         }
     }
 }
 
 impl<I: Io> Directory<I> {
-    /// Reads the checkpoints. One that is damaged is left out of account, which costs time but no data:
-    /// everything is checked.
+    /// Reads the checkpoints. A corrupt file is ignored, which costs time but no data, because
+    /// recovery then checks every log in full.
     pub(super) async fn read_checkpoints(&self, io: &I) -> Result<Checkpoints, OpenError> {
         Ok(Checkpoints {
             recovery_points: self.read_offsets(io, RECOVERY_POINT).await?,
@@ -83,80 +82,92 @@ impl<I: Io> Directory<I> {
             Err(source) => return Err(OpenError::Io { path, source }),
         };
         Ok(checkpoint::parse_offsets(&contents).unwrap_or_else(|error| {
-            tracing::warn!(path = %path.display(), %error, "a checkpoint is damaged: all partitions of the directory are checked in full");
+            tracing::warn!(path = %path.display(), %error, "corrupt checkpoint file; recovering all partitions of the directory in full");
             Offsets::new()
         }))
     }
 
-    /// Writes down where the partitions of this directory stand. One that is offline, or was not opened, keeps what
-    /// was known of it. `cells` gives the partitions once it is this writer's turn, or none if the storage has
-    /// written its last.
+    /// Writes the checkpoints of this directory. An offline or unopened partition keeps its last
+    /// known offsets. `hosted_partitions` is called under the write lock, and returns `None` if the
+    /// storage has written its final checkpoints.
     ///
-    /// Whoever asks while others wait for their turn is served by the next of them: a write has a line for each partition, and where
-    /// records of a thousand are deleted, a thousand ask.
+    /// Concurrent callers share one write. A file has a line for each partition, and DeleteRecords
+    /// on a thousand partitions makes a thousand calls.
     pub(super) async fn write_checkpoints(
         &self,
         io: &I,
-        which: Which,
-        cells: impl FnOnce() -> Option<Vec<Arc<Cell<I>>>> + Send,
+        which: CheckpointFiles,
+        hosted_partitions: impl FnOnce() -> Option<Vec<Arc<HostedPartition<I>>>> + Send,
     ) -> io::Result<()> {
-        let before = self.looks.load(Ordering::Acquire);
-        // Two writers at once would use the same temporary files, and the later must not have the older
-        // view.
-        let mut written = self.writing.lock().await;
+        let before = self.checkpoint_generation.load(Ordering::Acquire);
+        // Concurrent writers would use the same temporary files, and an older view could overwrite
+        // a newer one.
+        let mut written = self.checkpoint_lock.lock().await;
         if *written > before {
             return Ok(());
         }
-        let look = self.looks.fetch_add(1, Ordering::AcqRel) + 1;
-        // They stay until it is written: who makes one of them anew waits for that.
+        let generation = self.checkpoint_generation.fetch_add(1, Ordering::AcqRel) + 1;
+        // The entries stay until the write completes, so that recreating one of these partitions
+        // waits for it.
         let stale = self.stale().clone();
-        let Some(cells) = cells() else {
+        let Some(hosted_partitions) = hosted_partitions() else {
             return Err(io::Error::other("the storage is closed"));
         };
-        self.write_offsets(io, which, &cells).await?;
-        if which == Which::All {
+        self.write_offsets(io, which, &hosted_partitions).await?;
+        if which == CheckpointFiles::All {
             self.stale().retain(|name| !stale.contains(name));
-            *written = look;
+            *written = generation;
         }
         Ok(())
     }
 
-    async fn write_offsets(&self, io: &I, which: Which, cells: &[Arc<Cell<I>>]) -> io::Result<()> {
-        let known: Vec<_> = cells
+    async fn write_offsets(
+        &self,
+        io: &I,
+        which: CheckpointFiles,
+        hosted_partitions: &[Arc<HostedPartition<I>>],
+    ) -> io::Result<()> {
+        let log_state: Vec<_> = hosted_partitions
             .iter()
-            .map(|cell| {
-                let mut state = cell.state();
-                let known = state.known();
-                // A write that fails may be there nevertheless.
-                state.synced_written = state.synced_written.max(known.recovery_point);
-                (cell, known)
+            .map(|hosted| {
+                let mut state = hosted.state();
+                let log_state = state.log_state();
+                // A write that fails may still reach the disk.
+                state.checkpointed_recovery_point = state
+                    .checkpointed_recovery_point
+                    .max(log_state.recovery_point);
+                (hosted, log_state)
             })
             .collect();
-        let mut unopened = self.kept().clone();
-        // One that has just been moved here is among both.
-        unopened.retain(|name, _| cells.iter().all(|cell| cell.name != *name));
+        let mut unopened = self.unopened().clone();
+        // A partition that has just moved here is in both sets.
+        unopened.retain(|name, _| hosted_partitions.iter().all(|hosted| hosted.name != *name));
         let names = match which {
-            Which::All => &NAMES[..],
-            Which::RecoveryPoints => &[RECOVERY_POINT],
+            CheckpointFiles::All => &NAMES[..],
+            CheckpointFiles::RecoveryPoints => &[RECOVERY_POINT],
         };
         for name in names {
-            let offset = |known: &Known| match *name {
-                RECOVERY_POINT => Some(known.recovery_point),
-                // One that starts at 0 needs no line.
-                LOG_START => Some(known.log_start).filter(|start| *start > 0),
-                _ => Some(known.high_watermark),
+            let offset = |log_state: &CheckpointedState| match *name {
+                RECOVERY_POINT => Some(log_state.recovery_point),
+                // A log that starts at 0 needs no entry.
+                LOG_START => Some(log_state.log_start).filter(|start| *start > 0),
+                _ => Some(log_state.high_watermark),
             };
-            let opened = known.iter().map(|(cell, known)| (&cell.name, known));
-            let lines = opened.chain(&unopened).filter_map(|(name, known)| {
-                Some((name.topic.as_ref(), name.partition, offset(known)?))
+            let opened = log_state
+                .iter()
+                .map(|(hosted, log_state)| (&hosted.name, log_state));
+            let lines = opened.chain(&unopened).filter_map(|(name, log_state)| {
+                Some((name.topic.as_ref(), name.partition, offset(log_state)?))
             });
             let lines: Vec<_> = lines.collect();
             let contents = checkpoint::format_offsets(lines.into_iter());
             io.disk().replace(&self.path.join(name), contents).await?;
-            for (cell, known) in &known {
+            for (hosted, log_state) in &log_state {
                 match *name {
-                    RECOVERY_POINT => cell.state().synced_written = known.recovery_point,
-                    LOG_START => cell.state().start_written = known.log_start,
+                    RECOVERY_POINT => {
+                        hosted.state().checkpointed_recovery_point = log_state.recovery_point
+                    }
+                    LOG_START => hosted.state().checkpointed_log_start = log_state.log_start,
                     _ => {}
                 }
             }

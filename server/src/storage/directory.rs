@@ -1,7 +1,7 @@
-//! One log directory: its lock, its `meta.properties`, its clean-shutdown marker.
+//! One log directory: its lock, its `meta.properties` and its clean shutdown marker.
 //!
-//! `meta.properties` (version 1, KIP-631 and KIP-858) names the cluster, the node and the directory
-//! itself, so that a disk put into the wrong machine is noticed before anything is written to it.
+//! `meta.properties` (version 1, KIP-631 and KIP-858) holds the cluster id, node id and directory
+//! id. The broker thus detects a disk from another machine before writing to it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,30 +21,30 @@ use tokio::sync::Notify;
 
 use super::{
     OpenError, StorageSettings, Uuid, checkpoints,
-    folders::{self, Folder, METADATA_TOPIC},
-    recovery::Known,
+    partition_dirs::{self, DirKind, METADATA_TOPIC},
+    recovery::CheckpointedState,
 };
 
-/// The file that says whose a directory is.
+/// The file with the cluster id, node id and directory id.
 pub(crate) const META_PROPERTIES: &str = "meta.properties";
 const LOCK: &str = ".lock";
 const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
-/// What a format leaves in the metadata directory.
+/// The file that formatting creates in the metadata directory.
 const BOOTSTRAP: &str = "bootstrap.checkpoint";
 
-/// What a log directory shows before anything in it is touched.
-pub(super) struct Survey {
+/// The state of a log directory before the broker changes anything in it.
+pub(super) struct DirectoryScan {
     path: PathBuf,
     /// Whether it has a `meta.properties`.
     formatted: bool,
-    /// Whether a broker has run on it, and not merely formatted it.
+    /// Whether a broker has run on it. Formatting alone does not count.
     pub(super) used: bool,
-    /// Whether the metadata log lies in it.
+    /// Whether it contains the metadata log.
     has_metadata: bool,
 }
 
-impl Survey {
-    /// Looks at a directory. One that is not there is as an empty one.
+impl DirectoryScan {
+    /// Lists a directory. A missing directory counts as empty.
     pub(super) async fn of<I: Io>(io: &I, path: &Path) -> Result<Self, OpenError> {
         let entries = match io.disk().list(path).await {
             Ok(entries) => entries,
@@ -56,7 +56,7 @@ impl Survey {
                 });
             }
         };
-        let mut survey = Self {
+        let mut scan = Self {
             path: path.to_owned(),
             formatted: false,
             used: false,
@@ -65,31 +65,31 @@ impl Survey {
         for entry in entries {
             let name = entry.name.as_str();
             if !entry.is_dir {
-                survey.formatted |= name == META_PROPERTIES;
-                survey.used |= name == BOOTSTRAP || checkpoints::NAMES.contains(&name);
-            } else if let Folder::Partition(partition) = folders::parse(name) {
-                survey.used = true;
-                survey.has_metadata |= partition.topic.as_ref() == METADATA_TOPIC;
+                scan.formatted |= name == META_PROPERTIES;
+                scan.used |= name == BOOTSTRAP || checkpoints::NAMES.contains(&name);
+            } else if let DirKind::Partition(partition) = partition_dirs::parse(name) {
+                scan.used = true;
+                scan.has_metadata |= partition.topic.as_ref() == METADATA_TOPIC;
             }
         }
-        Ok(survey)
+        Ok(scan)
     }
 }
 
-/// Refuses directories that are not the ones this node ran on, as far as that shows.
-pub(super) fn check_surveys(
-    surveys: &[Survey],
+/// Rejects a set of directories that evidently differs from the one this node last ran on.
+pub(super) fn check_scans(
+    scans: &[DirectoryScan],
     metadata_dir: Option<&PathBuf>,
 ) -> Result<(), OpenError> {
-    let astray = |survey: &&Survey| survey.has_metadata && Some(&survey.path) != metadata_dir;
-    if let (Some(astray), Some(expected)) = (surveys.iter().find(astray), metadata_dir) {
+    let misplaced = |scan: &&DirectoryScan| scan.has_metadata && Some(&scan.path) != metadata_dir;
+    if let (Some(misplaced), Some(expected)) = (scans.iter().find(misplaced), metadata_dir) {
         return Err(OpenError::MetadataElsewhere {
-            path: astray.path.clone(),
+            path: misplaced.path.clone(),
             expected: expected.clone(),
         });
     }
-    let used = surveys.iter().find(|survey| survey.used);
-    let missing = surveys.iter().find(|survey| !survey.formatted);
+    let used = scans.iter().find(|scan| scan.used);
+    let missing = scans.iter().find(|scan| !scan.formatted);
     match (used, missing) {
         (Some(used), Some(missing)) => Err(OpenError::Missing {
             path: missing.path.clone(),
@@ -99,7 +99,7 @@ pub(super) fn check_surveys(
     }
 }
 
-/// Makes an empty directory one of this node's in a cluster.
+/// Formats an empty directory for this node and cluster.
 pub(crate) async fn format_directory<I: Io>(
     io: &I,
     path: &Path,
@@ -119,31 +119,33 @@ pub(super) struct Directory<I: Io> {
     pub(super) path: PathBuf,
     pub(super) id: Uuid,
     pub(super) cluster_id: String,
-    /// Whether the process that had it before closed it in good order.
+    /// Whether the previous process shut down cleanly.
     pub(super) was_clean: bool,
-    /// The epoch of the broker's registration at that shutdown; -1 if it is not known.
+    /// The broker epoch at that shutdown, or -1 if unknown.
     pub(super) clean_epoch: i64,
-    /// Held while its checkpoints are written: which look at the partitions was the last that is written down in all of them.
-    pub(super) writing: tokio::sync::Mutex<u64>,
-    /// How often somebody who writes them has looked at the partitions.
-    pub(super) looks: AtomicU64,
-    /// Rung when the check of a partition after a crash could begin later than the checkpoints may say.
-    pub(super) anchored: Arc<Notify>,
-    /// Partitions that are gone, and of which the checkpoints may still speak.
+    /// Held while the checkpoints are written. Contains the last generation that was written to all
+    /// three files.
+    pub(super) checkpoint_lock: tokio::sync::Mutex<u64>,
+    /// Incremented whenever a checkpoint writer reads the partitions' offsets.
+    pub(super) checkpoint_generation: AtomicU64,
+    /// Notified when a partition's crash recovery could start later than its checkpointed recovery
+    /// point.
+    pub(super) anchor_advanced: Arc<Notify>,
+    /// Removed partitions that may still have checkpoint entries.
     stale: Mutex<BTreeSet<TopicPartition>>,
-    /// What the checkpoints said of partitions that have a folder here and are not opened.
-    kept: Mutex<BTreeMap<TopicPartition, Known>>,
-    /// One more for each partition that is being made here.
-    making: Arc<()>,
-    /// When a partition could not be made here, the last time.
-    refused: Mutex<Option<Instant>>,
+    /// The checkpoint entries of partitions that have a directory here but are not open.
+    unopened: Mutex<BTreeMap<TopicPartition, CheckpointedState>>,
+    /// Has one extra reference for each partition that is being created here.
+    creating: Arc<()>,
+    /// When creating a partition here last failed.
+    last_create_failure: Mutex<Option<Instant>>,
     /// Held for as long as the storage is open.
     lock: Mutex<Option<<I::Disk as Disk>::Lock>>,
 }
 
 impl<I: Io> Directory<I> {
-    /// Locks the directory and checks, or writes, what it says of itself. `cluster_id` is the
-    /// cluster it must belong to, if that is known.
+    /// Locks the directory, and validates or creates its `meta.properties`. `cluster_id` is the
+    /// expected cluster, if known.
     pub(super) async fn open(
         io: &I,
         path: &Path,
@@ -220,62 +222,67 @@ impl<I: Io> Directory<I> {
             cluster_id: identity.cluster_id,
             was_clean: false,
             clean_epoch: -1,
-            writing: tokio::sync::Mutex::default(),
-            looks: AtomicU64::new(0),
-            anchored: Arc::default(),
+            checkpoint_lock: tokio::sync::Mutex::default(),
+            checkpoint_generation: AtomicU64::new(0),
+            anchor_advanced: Arc::default(),
             stale: Mutex::default(),
-            kept: Mutex::default(),
-            making: Arc::default(),
-            refused: Mutex::default(),
+            unopened: Mutex::default(),
+            creating: Arc::default(),
+            last_create_failure: Mutex::default(),
             lock: Mutex::new(Some(lock)),
         })
     }
 
-    /// Partitions that are gone since the checkpoints were last written. Another one of such a name may
-    /// only be made when they have been written again.
+    /// The partitions removed since the last checkpoint write. A partition of the same name may be
+    /// created only after the next write.
     pub(super) fn stale(&self) -> MutexGuard<'_, BTreeSet<TopicPartition>> {
         self.stale.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is written down of partitions that are not opened, as it was read.
-    pub(super) fn kept(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, Known>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn unopened(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, CheckpointedState>> {
+        self.unopened.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A partition that is not opened is not this node's any more.
+    /// Drops the checkpoint entry of an unopened partition that this node does not host any more.
     pub(super) fn forget(&self, name: &TopicPartition) {
-        if self.kept().remove(name).is_some() {
+        if self.unopened().remove(name).is_some() {
             self.stale().insert(name.clone());
         }
     }
 
-    /// Whether nothing here is left unchecked since a crash, if the opened partitions are closed in good order.
-    pub(super) fn is_checked(&self) -> bool {
-        self.was_clean || self.kept().is_empty()
+    /// Whether all logs here have been recovered since the last crash, assuming that the open ones
+    /// close cleanly.
+    pub(super) fn is_recovered(&self) -> bool {
+        self.was_clean || self.unopened().is_empty()
     }
 
-    /// A partition is being made here, for as long as this is kept.
-    pub(super) fn making(&self) -> Arc<()> {
-        Arc::clone(&self.making)
+    /// Counts a partition as being created here while the result is alive.
+    pub(super) fn creating(&self) -> Arc<()> {
+        Arc::clone(&self.creating)
     }
 
-    pub(super) fn being_made(&self) -> usize {
-        Arc::strong_count(&self.making) - 1
+    pub(super) fn creations_in_progress(&self) -> usize {
+        Arc::strong_count(&self.creating) - 1
     }
 
-    /// Whether a partition could not be made here a short while ago: others may do better.
-    pub(super) fn has_refused(&self, now: Instant) -> bool {
-        let refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
-        refused.is_some_and(|at| now.since(at) < PARTITION_REOPEN_DELAY_MAX)
+    /// Whether creating a partition here failed recently, so that other directories are preferred.
+    pub(super) fn recently_failed(&self, now: Instant) -> bool {
+        let last_create_failure = self
+            .last_create_failure
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        last_create_failure.is_some_and(|at| now.since(at) < PARTITION_REOPEN_DELAY_MAX)
     }
 
-    /// A partition could not be made here.
-    pub(super) fn refuses(&self, now: Instant) {
-        let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
-        *refused = Some(now);
+    pub(super) fn record_create_failure(&self, now: Instant) {
+        let mut last_create_failure = self
+            .last_create_failure
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        *last_create_failure = Some(now);
     }
 
-    /// Lets the directory go, so that another process may have it.
+    /// Releases the `.lock` file for other processes.
     pub(super) fn unlock(&self) {
         self.lock
             .lock()
@@ -283,26 +290,26 @@ impl<I: Io> Directory<I> {
             .take();
     }
 
-    /// Learns from the clean-shutdown marker how the directory was closed, and removes it: it holds for one start only.
+    /// Reads the clean shutdown marker and removes it, because it is valid for one start only.
     pub(super) async fn take_marker(&mut self, io: &I, is_shared: bool) -> Result<(), OpenError> {
         let (disk, marker) = (io.disk(), self.path.join(CLEAN_SHUTDOWN));
         if is_shared {
             self.clean_epoch = marked_epoch(disk, &marker).await;
         }
-        let taken = match disk.remove_file(&marker).await {
+        let removed = match disk.remove_file(&marker).await {
             Ok(()) => disk.sync_dir(&self.path).await.map(|()| true),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),
         };
-        self.was_clean = taken.map_err(|source| OpenError::Io {
+        self.was_clean = removed.map_err(|source| OpenError::Io {
             path: marker,
             source,
         })?;
         Ok(())
     }
 
-    /// Leaves word that everything in the directory was synced and closed. `broker_epoch` is -1
-    /// for a node that knows none (KIP-966).
+    /// Writes the marker that says that all files were synced and closed. `broker_epoch` is -1 if
+    /// the node has none (KIP-966).
     pub(super) async fn mark_clean(&self, io: &I, broker_epoch: i64) -> std::io::Result<()> {
         let contents = checkpoint::format_clean_shutdown(broker_epoch);
         io.disk()
@@ -311,7 +318,7 @@ impl<I: Io> Directory<I> {
     }
 }
 
-/// Under which registration the broker closed the directory in good order; -1 if it did not say.
+/// The broker epoch in the clean shutdown marker, or -1 if there is none.
 async fn marked_epoch<D: Disk>(disk: &D, marker: &Path) -> i64 {
     let contents = disk.read(marker).await;
     let epoch = contents
@@ -320,8 +327,8 @@ async fn marked_epoch<D: Disk>(disk: &D, marker: &Path) -> i64 {
     epoch.unwrap_or(-1)
 }
 
-/// Removes a file that may not be there.
-pub(super) async fn remove_if_there<I: Io>(io: &I, path: &Path) -> std::io::Result<()> {
+/// Removes a file. A missing file is not an error.
+pub(super) async fn remove_if_exists<I: Io>(io: &I, path: &Path) -> std::io::Result<()> {
     match io.disk().remove_file(path).await {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -334,16 +341,16 @@ pub(super) fn random_uuid<I: Io>(io: &I) -> Uuid {
     Uuid::from_random(bytes)
 }
 
-/// Makes the name of a new log directory durable, and the names of the folders made for it. Without
-/// this a power loss could take the directory away with everything that was synced in it.
+/// Syncs the ancestors of a new log directory. Otherwise a power loss could remove the directory
+/// with all data that was synced in it.
 async fn sync_ancestors<D: Disk>(disk: &D, path: &Path) -> std::io::Result<()> {
-    for folder in path.ancestors().skip(1) {
-        let folder = match folder.as_os_str().is_empty() {
+    for ancestor in path.ancestors().skip(1) {
+        let ancestor = match ancestor.as_os_str().is_empty() {
             true => Path::new("."),
-            false => folder,
+            false => ancestor,
         };
-        match disk.sync_dir(folder).await {
-            // A folder that may not be read was not made by us.
+        match disk.sync_dir(ancestor).await {
+            // The broker did not create a directory that it may not read.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => break,
             result => result?,
         }

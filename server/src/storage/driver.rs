@@ -1,4 +1,4 @@
-//! The task of one partition: it performs what the machine asks for and reports what came of it.
+//! The task of one partition: it executes the machine's effects and reports their results.
 
 use std::{
     collections::VecDeque,
@@ -17,91 +17,94 @@ use ottla_io::Io;
 
 use super::{
     Shared,
-    cell::{Cell, NOTHING_IS_CUT},
-    home::Hold,
-    lanes::{Done, Lanes},
+    effect_executor::{Done, EffectExecutor},
+    hosted_partition::{HostedPartition, NO_TRUNCATION},
+    log_location::PauseRequest,
     recovery,
 };
 
 /// What woke the task.
 enum Event {
     Done(Done),
-    Bell,
+    Wakeup,
     Timer,
 }
 
 /// Runs until the partition is closed, deleted or dropped.
-pub(super) async fn run<I: Io>(cell: Arc<Cell<I>>, storage: Weak<Shared<I>>) {
-    let mut lanes = Lanes::new();
-    let mut place = cell.place();
+pub(super) async fn run<I: Io>(hosted: Arc<HostedPartition<I>>, storage: Weak<Shared<I>>) {
+    let mut executor = EffectExecutor::new();
+    let mut location = hosted.location();
     let mut timer: Option<(Instant, _)> = None;
-    let mut pause = PARTITION_REOPEN_DELAY_MIN;
+    let mut backoff = PARTITION_REOPEN_DELAY_MIN;
     loop {
-        if cell.state().ended {
-            lanes.settle().await;
+        if hosted.state().ended {
+            executor.drain().await;
             return;
         }
-        let (closed, reopen, is_held): (bool, Option<i64>, bool) = {
-            let mut state = cell.state();
+        let (closed, reopen, is_paused): (bool, Option<i64>, bool) = {
+            let mut state = hosted.state();
             let mut none = VecDeque::new();
-            let is_held = state.hold.is_some();
-            // What has begun goes on: a sync may still wait for the one before it.
-            let effects = if is_held {
+            let is_paused = state.pause_request.is_some();
+            // Started effects continue: a sync may still be queued after the running one.
+            let effects = if is_paused {
                 &mut none
             } else {
                 &mut state.effects
             };
-            lanes.fill(&place, effects);
+            executor.fill(&location, effects);
             let closed = state
                 .machine
                 .as_ref()
                 .is_some_and(|machine| machine.is_closed());
-            (closed && state.effects.is_empty(), state.reopen, is_held)
+            (closed && state.effects.is_empty(), state.reopen, is_paused)
         };
-        if closed && lanes.is_idle() {
+        if closed && executor.is_idle() {
             return;
         }
         if let Some(cut_to) = reopen {
-            // There will be other files: whoever wants them to stay as they are has to look at them anew.
-            cell.state().hold = None;
-            lanes.settle().await;
-            if lower_checkpoint(&cell, &storage).await && reopen_cell(&cell, cut_to).await {
-                pause = PARTITION_REOPEN_DELAY_MIN;
+            // Reopening replaces the files, so the mover must inspect them again.
+            hosted.state().pause_request = None;
+            executor.drain().await;
+            if lower_checkpoint(&hosted, &storage).await && reopen_partition(&hosted, cut_to).await
+            {
+                backoff = PARTITION_REOPEN_DELAY_MIN;
             } else {
-                // Ended early when somebody wants something of the partition, as that it is deleted. A try that comes of that
-                // does not say that the disk stays broken.
-                let pausing = cell.io.sleep(pause);
-                if let Either::Left(_) = select(pin!(pausing), pin!(cell.bell.notified())).await {
-                    pause = (pause * 2).min(PARTITION_REOPEN_DELAY_MAX);
+                // A wake-up, such as for a deletion, ends the back-off early. The resulting retry
+                // does not increase the back-off.
+                let sleep_backoff = hosted.io.sleep(backoff);
+                if let Either::Left(_) =
+                    select(pin!(sleep_backoff), pin!(hosted.wakeup.notified())).await
+                {
+                    backoff = (backoff * 2).min(PARTITION_REOPEN_DELAY_MAX);
                 }
             }
             continue;
         }
-        if is_held && lanes.is_idle() {
-            let hold = cell.state().hold.take();
-            if let Some(Hold { is_still, is_over }) = hold {
-                // Nobody there any more is fine.
-                let _ = is_still.send(());
-                let _ = is_over.await;
+        if is_paused && executor.is_idle() {
+            let pause_request = hosted.state().pause_request.take();
+            if let Some(PauseRequest { paused, resumed }) = pause_request {
+                // The mover may have stopped waiting.
+                let _ = paused.send(());
+                let _ = resumed.await;
             }
-            place = cell.place();
+            location = hosted.location();
             continue;
         }
         let due = {
-            let mut state = cell.state();
+            let mut state = hosted.state();
             let timer = state.machine.as_ref().and_then(Partition::next_timer);
             state.wakes_at = timer.map(|(due, _)| due);
             state.wakes_at
         };
         if timer.as_ref().map(|(at, _)| *at) != due {
-            timer = due.map(|at| (at, Box::pin(cell.io.sleep_until(at))));
+            timer = due.map(|at| (at, Box::pin(hosted.io.sleep_until(at))));
         }
         let event = {
             let work = async {
-                let (done, bell) = (pin!(lanes.next()), pin!(cell.bell.notified()));
-                match select(done, bell).await {
+                let (done, wakeup) = (pin!(executor.next()), pin!(hosted.wakeup.notified()));
+                match select(done, wakeup).await {
                     Either::Left((done, _)) => Event::Done(done),
-                    Either::Right(((), _)) => Event::Bell,
+                    Either::Right(((), _)) => Event::Wakeup,
                 }
             };
             match &mut timer {
@@ -113,80 +116,86 @@ pub(super) async fn run<I: Io>(cell: Arc<Cell<I>>, storage: Weak<Shared<I>>) {
             }
         };
         match event {
-            Event::Bell => {}
+            Event::Wakeup => {}
             Event::Timer => {
                 timer = None;
-                cell.tell(Input::Timer);
+                hosted.send(Input::Timer);
             }
-            Event::Done(done) => report(&cell, &mut lanes, done).await,
+            Event::Done(done) => report(&hosted, &mut executor, done).await,
         }
     }
 }
 
-async fn report<I: Io>(cell: &Arc<Cell<I>>, lanes: &mut Lanes, done: Done) {
+async fn report<I: Io>(
+    hosted: &Arc<HostedPartition<I>>,
+    executor: &mut EffectExecutor,
+    done: Done,
+) {
     match done {
         Done::Changed(through, Ok(())) => {
-            let mut state = cell.state();
-            state.step(&cell.io, Input::Changed { through });
-            state.was_written();
+            let mut state = hosted.state();
+            state.step(&hosted.io, Input::Changed { through });
+            state.on_write_completed();
         }
-        Done::Synced(through, Ok(())) => synced(cell, through),
-        Done::Synced(through, Err(error)) => sync_failed(cell, through, &error),
+        Done::Synced(through, Ok(())) => synced(hosted, through),
+        Done::Synced(through, Err(error)) => sync_failed(hosted, through, &error),
         Done::Changed(through, Err(error)) => {
-            let place = cell.place();
+            let location = hosted.location();
             tracing::error!(
-                partition = %cell.name, folder = %place.folder.display(), effect = through.0, %error,
-                "a write failed"
+                partition = %hosted.name, dir = %location.dir.display(), effect = through.0, %error,
+                "failed to write to the log"
             );
-            // What was pushed behind the failed change is not performed, unless the machine asks again; a
-            // running sync has its say first.
-            if let Some(Done::Synced(through, result)) = lanes.settle_syncs().await {
+            // Effects queued after the failed change are dropped, unless the machine emits them
+            // again. The result of a running sync is reported first.
+            if let Some(Done::Synced(through, result)) = executor.drain_syncs().await {
                 match result {
-                    Ok(()) => synced(cell, through),
-                    Err(error) => return sync_failed(cell, through, &error),
+                    Ok(()) => synced(hosted, through),
+                    Err(error) => return sync_failed(hosted, through, &error),
                 }
             }
             let full = error.kind() == io::ErrorKind::StorageFull;
-            let mut state = cell.state();
+            let mut state = hosted.state();
             state.effects.clear();
-            state.step(&cell.io, Input::ChangeFailed { full });
+            state.step(&hosted.io, Input::ChangeFailed { full });
             if full {
-                state.found_full(cell.io.now().monotonic);
+                state.on_disk_full(hosted.io.now().monotonic);
             }
         }
     }
 }
 
-fn synced<I: Io>(cell: &Arc<Cell<I>>, through: EffectId) {
-    let mut state = cell.state();
-    state.step(&cell.io, Input::Synced { through });
+fn synced<I: Io>(hosted: &Arc<HostedPartition<I>>, through: EffectId) {
+    let mut state = hosted.state();
+    state.step(&hosted.io, Input::Synced { through });
     if state.has_new_anchor() {
-        cell.place().anchored.notify_one();
+        hosted.location().anchor_advanced.notify_one();
     }
 }
 
-fn sync_failed<I: Io>(cell: &Arc<Cell<I>>, through: EffectId, error: &io::Error) {
-    let place = cell.place();
+fn sync_failed<I: Io>(hosted: &Arc<HostedPartition<I>>, through: EffectId, error: &io::Error) {
+    let location = hosted.location();
     tracing::error!(
-        partition = %cell.name, folder = %place.folder.display(), effect = through.0, %error,
-        "a sync failed: the partition goes offline and is opened anew"
+        partition = %hosted.name, dir = %location.dir.display(), effect = through.0, %error,
+        "sync failed; taking the partition offline and reopening it"
     );
-    let mut state = cell.state();
+    let mut state = hosted.state();
     state.effects.clear();
-    state.step(&cell.io, Input::SyncFailed);
+    state.step(&hosted.io, Input::SyncFailed);
 }
 
-/// Before a log is cut below what was synced of it, that must be written down: a crash would have what comes there
-/// instead taken for synced. False if it cannot be.
+/// Lowers the checkpointed recovery point before a log is truncated below it. Otherwise crash
+/// recovery would treat the records that replace the truncated ones as synced. Returns false if the
+/// write fails.
 pub(super) async fn lower_checkpoint<I: Io>(
-    cell: &Arc<Cell<I>>,
+    hosted: &Arc<HostedPartition<I>>,
     storage: &Weak<Shared<I>>,
 ) -> bool {
     let is_lower = {
-        let mut state = cell.state();
-        let known = state.known();
-        // Nor may it be taken to start behind what comes there.
-        known.recovery_point < state.synced_written || known.log_start < state.start_written
+        let mut state = hosted.state();
+        let log_state = state.log_state();
+        // The checkpointed log start offset must not be above the new records either.
+        log_state.recovery_point < state.checkpointed_recovery_point
+            || log_state.log_start < state.checkpointed_log_start
     };
     if !is_lower {
         return true;
@@ -194,59 +203,61 @@ pub(super) async fn lower_checkpoint<I: Io>(
     let Some(storage) = storage.upgrade() else {
         return false;
     };
-    let written = storage.checkpoint_folder_of(cell).await;
+    let written = storage.checkpoint_directory_of(hosted).await;
     if let Err(error) = &written {
-        tracing::error!(partition = %cell.name, %error, "a log cannot be cut yet");
+        tracing::error!(partition = %hosted.name, %error, "failed to write the checkpoints; postponing the log truncation");
     }
     written.is_ok()
 }
 
-/// Opens a partition anew after its files could not be trusted any more, its log cut to end at
-/// `cut_to`. False if it failed.
-pub(super) async fn reopen_cell<I: Io>(cell: &Arc<Cell<I>>, cut_to: i64) -> bool {
-    let (known, config, opened) = {
-        let mut state = cell.state();
-        let known = recovery::Known {
-            cut_to: (cut_to < NOTHING_IS_CUT).then_some(cut_to),
-            ..state.known()
+/// Reopens a partition whose files cannot be trusted, and truncates its log to `cut_to`. Returns
+/// false on failure.
+pub(super) async fn reopen_partition<I: Io>(hosted: &Arc<HostedPartition<I>>, cut_to: i64) -> bool {
+    let (log_state, config, opened) = {
+        let mut state = hosted.state();
+        let log_state = recovery::CheckpointedState {
+            cut_to: (cut_to < NO_TRUNCATION).then_some(cut_to),
+            ..state.log_state()
         };
-        (known, state.config.clone(), state.machine.is_some())
+        (log_state, state.config.clone(), state.machine.is_some())
     };
     let flush = config.flush;
-    let recovery_point = known.recovery_point;
-    let place = cell.place();
-    place.files.forget_all(place.number);
-    match recovery::open(&place, &cell.name, cell.node_id, config, known).await {
+    let recovery_point = log_state.recovery_point;
+    let location = hosted.location();
+    location.files.forget_all(location.number);
+    match recovery::open(&location, &hosted.name, hosted.node_id, config, log_state).await {
         Ok(machine) => {
-            let mut state = cell.state();
+            let mut state = hosted.state();
             if state.ended {
                 return true;
             }
             state.machine = Some(machine);
             state.reopen = None;
-            state.opened_anew(true);
+            state.on_reopen_attempt(true);
             if state.configured {
                 let config = state.config.clone();
-                state.configure(&cell.io, config);
+                state.configure(&hosted.io, config);
             }
             if let Some(leadership) = state.leadership.clone() {
-                state.take_part(&cell.io, leadership);
+                state.apply_leadership(&hosted.io, leadership);
             }
-            tracing::info!(partition = %cell.name, recovery_point, "the partition was opened anew");
+            tracing::info!(partition = %hosted.name, recovery_point, "reopened the partition");
             true
         }
         Err(error) => {
-            tracing::error!(partition = %cell.name, %error, "the partition cannot be opened anew");
-            let mut state = cell.state();
-            state.opened_anew(false);
+            tracing::error!(partition = %hosted.name, %error, "failed to reopen the partition");
+            let mut state = hosted.state();
+            state.on_reopen_attempt(false);
             if !opened {
-                // What was durable before this process is not known. It writes anew what it finds, so that
-                // the next attempt's sync does prove something; damage does not pass.
-                state.reopen = state.reopen.filter(|_| error.may_pass());
+                // It is unknown what was durable before this process started. Recovery rewrites
+                // what it finds, so the next attempt's sync is meaningful. Corruption is permanent
+                // and is not retried.
+                state.reopen = state.reopen.filter(|_| error.is_transient());
             } else if matches!(error, recovery::RecoverError::Sync(_))
                 && flush == FlushPolicy::Synced
             {
-                // The next attempt's sync would prove nothing: what was not synced before is lost.
+                // A later sync would prove nothing: records that were unsynced before the failure
+                // are lost.
                 state.reopen = state.reopen.map(|at| at.min(recovery_point));
             }
             false

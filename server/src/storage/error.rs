@@ -1,4 +1,4 @@
-//! What can go wrong with a directory or a partition's folder.
+//! The errors of log directories and partition directories.
 
 use std::{io, path::PathBuf};
 
@@ -13,41 +13,41 @@ pub enum OpenError {
     /// Another process has the directory's `.lock`.
     #[error("{path} is in use by another process (its .lock is held)")]
     InUse {
-        /// The directory.
+        /// The log directory.
         path: PathBuf,
     },
     /// The directory cannot be written.
     #[error("{path} cannot be written: {source}")]
     Unwritable {
-        /// The directory.
+        /// The log directory.
         path: PathBuf,
-        /// What the disk said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The directory is empty and was not to be formatted.
+    /// The directory is empty, and automatic formatting is off.
     #[error(
         "{path} has no meta.properties: format it first, with `ottla storage format -t CLUSTER-ID -c FILE`"
     )]
     NotFormatted {
-        /// The directory.
+        /// The log directory.
         path: PathBuf,
     },
-    /// The directory is empty, and others of this node are not: its disk may be missing, or it is new and
-    /// nobody has said that its emptiness is no loss.
+    /// The directory is empty, but others of this node are not. Its disk may be missing, or it is
+    /// new and the operator has not formatted it.
     #[error(
         "{path} has no meta.properties, although {other} has been in use: \
-         is its disk mounted? (a new directory is to be formatted first)"
+         is its disk mounted? (a new directory must be formatted first)"
     )]
     Missing {
-        /// The directory.
+        /// The empty log directory.
         path: PathBuf,
-        /// One that shows that this node has run before.
+        /// A directory that shows that this node has run before.
         other: PathBuf,
     },
-    /// The metadata log lies in another directory than the one it is looked for in.
-    #[error("the metadata log lies in {path}, and is looked for in {expected} (metadata.log.dir)")]
+    /// The metadata log is in another directory than the configured one.
+    #[error("the metadata log is in {path}, but is expected in {expected} (metadata.log.dir)")]
     MetadataElsewhere {
-        /// Where it lies.
+        /// The directory that contains the metadata log.
         path: PathBuf,
         /// `metadata.log.dir`, or the first of `log.dirs`.
         expected: PathBuf,
@@ -55,82 +55,83 @@ pub enum OpenError {
     /// The directory belongs to another cluster.
     #[error("{path} belongs to cluster {got}, not to {expected}")]
     OtherCluster {
-        /// The directory.
+        /// The log directory.
         path: PathBuf,
         /// The configured cluster, or the first directory's.
         expected: String,
-        /// The one in its `meta.properties`.
+        /// The cluster id in its `meta.properties`.
         got: String,
     },
     /// The directory belongs to another node.
     #[error("{path} belongs to node {got}, not to {expected}")]
     OtherNode {
-        /// The directory.
+        /// The log directory.
         path: PathBuf,
         /// `node.id`.
         expected: i32,
-        /// The one in its `meta.properties`.
+        /// The node id in its `meta.properties`.
         got: i32,
     },
     /// Two directories carry the same directory id: one is a copy of the other.
     #[error("{path} and {other} have the same directory.id")]
     SameDirectory {
-        /// The directory.
+        /// The directory that was opened later.
         path: PathBuf,
-        /// The other one.
+        /// The directory that was opened first.
         other: PathBuf,
     },
-    /// `meta.properties` cannot be understood.
+    /// `meta.properties` cannot be parsed.
     #[error("{path}: {error}")]
     BadMetaProperties {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong.
+        /// The parse error.
         error: checkpoint::ParseError,
     },
-    /// A fault of ours ended the recovery of some partitions. They are not to be taken for missing.
+    /// An internal error aborted the recovery of some partitions. They must not be treated as
+    /// missing.
     #[error("only {recovered} of {found} partitions were recovered")]
     Unrecovered {
-        /// Those that were.
+        /// The number of recovered partitions.
         recovered: usize,
-        /// All that are there.
+        /// The number of partitions on disk.
         found: usize,
     },
     /// Reading or writing a file failed.
     #[error("{path}: {source}")]
     Io {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What the disk said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
 
-/// Why a partition cannot be made.
+/// Why a partition cannot be created.
 #[derive(Debug, thiserror::Error)]
 pub enum CreateError {
-    /// A folder of this name is here, and its `partition.metadata` cannot be read: whose records are in it
-    /// is not known.
-    #[error("{name} is here, and its partition.metadata cannot be read")]
+    /// The partition directory exists, but its `partition.metadata` is unreadable, so its topic is
+    /// unknown.
+    #[error("{name} exists, but its partition.metadata cannot be read")]
     Unidentified {
-        /// The partition.
+        /// The partition that was to be created.
         name: TopicPartition,
     },
-    /// It lies in a log directory that could not be used when the broker started, or in two.
-    #[error("{name} lies in a log directory that is lost, or in two")]
+    /// The replica is in a log directory that was offline at startup, or in two log directories.
+    #[error("{name} is in an offline log directory, or in two log directories")]
     Lost {
-        /// The partition.
+        /// The partition that was to be created.
         name: TopicPartition,
     },
     /// The log directories were closed, as when the broker stops.
     #[error("the log directories are closed")]
     Closed,
-    /// Making its folder or files failed.
+    /// Creating the partition directory or its files failed.
     #[error("{path}: {source}")]
     Io {
-        /// The folder or file.
+        /// The path of the directory or file.
         path: PathBuf,
-        /// What the disk said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
@@ -138,30 +139,30 @@ pub enum CreateError {
 /// Why a partition is not moved to another log directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MoveError {
-    /// This node keeps no topics in such a directory: `LOG_DIR_NOT_FOUND`.
+    /// The path is not in `log.dirs`: `LOG_DIR_NOT_FOUND`.
     #[error("there is no such log directory")]
     NoSuchDirectory,
-    /// That directory, another one or the partition cannot be used: `KAFKA_STORAGE_ERROR`.
+    /// A log directory or the partition is offline: `KAFKA_STORAGE_ERROR`.
     #[error("a log directory or the partition is offline")]
     Offline,
-    /// This node does not hold the partition: `REPLICA_NOT_AVAILABLE`.
-    #[error("the partition is not here")]
+    /// This broker does not host the partition: `REPLICA_NOT_AVAILABLE`.
+    #[error("this broker does not host the partition")]
     NotHere,
-    /// The folder that it would be copied to could have no name: `INVALID_TOPIC_EXCEPTION`.
+    /// The name of the `-future` directory would be too long: `INVALID_TOPIC_EXCEPTION`.
     #[error("the topic's name is too long")]
     NameTooLong,
 }
 
-/// Why planned bytes cannot be read.
+/// Why a planned read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The partition refuses.
+    /// The partition rejected the query.
     #[error(transparent)]
     Query(#[from] QueryError),
     /// The file cannot be read.
     #[error("reading failed: {0}")]
     Io(#[from] io::Error),
-    /// There is something else than a batch where one must be.
+    /// The log is corrupt: a position that must hold a batch does not.
     #[error(transparent)]
     Damaged(#[from] Damaged),
 }

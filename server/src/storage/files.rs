@@ -1,8 +1,8 @@
-//! The open files of all partitions, bounded.
+//! A bounded cache of the open files of all partitions.
 //!
-//! A broker holds far more files than it may have descriptors. Those used last stay open; the
-//! others are opened again when they are wanted. A handle that is evicted while somebody reads
-//! through it stays good: clones share the one open file.
+//! A broker has far more files than file descriptors. Recently used files stay open, and the others
+//! are reopened on demand. An evicted handle stays valid for a running read, because clones share
+//! the open file.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -14,34 +14,33 @@ use std::{
 use ottla_core::log::FileName;
 use ottla_io::{Disk, File, Io, OpenMode, disk::is_out_of_files};
 
-/// A file of a partition, by the number that the partition got when it was opened.
+/// The number that a partition got when it was opened, and one of its files.
 type Key = (u64, FileName);
 
-/// An open file.
 type Handle<I> = <<I as Io>::Disk as Disk>::File;
 
-/// Held by who removes files that were thrown away. A device takes long to free large ones, and each such call keeps one of the few
-/// threads that wait for devices ([`BLOCKING_THREADS_MAX`](ottla_core::limits::BLOCKING_THREADS_MAX)): the files of a large topic,
-/// removed at once, would keep the syncs of all others waiting.
-pub(super) type Removals = Arc<tokio::sync::Mutex<()>>;
+/// Serializes the removal of deleted files. Freeing a large file is slow and occupies one of the
+/// few blocking threads ([`BLOCKING_THREADS_MAX`](ottla_core::limits::BLOCKING_THREADS_MAX)).
+/// Removing all files of a large topic at once would block the syncs of all other partitions.
+pub(super) type RemovalLock = Arc<tokio::sync::Mutex<()>>;
 
-/// A cache of open files. When it is full the one goes that was not used since it was last looked at (the clock
-/// algorithm): a use marks the file and moves nothing, since there is one for each write.
+/// A cache of open files with clock eviction. A use only sets a flag, because there is one for
+/// every write.
 pub(super) struct OpenFiles<I: Io> {
     io: I,
     max: usize,
     state: Mutex<State<Handle<I>>>,
-    removals: Removals,
+    removal_lock: RemovalLock,
 }
 
 struct State<F: File> {
     files: BTreeMap<Key, Opened<F>>,
-    /// All of them, the next to be looked at in front; a number that is no longer the file's own counts for
-    /// nothing.
+    /// The eviction order, next candidate first. An entry whose number differs from the file's is
+    /// stale.
     clock: VecDeque<(u64, Key)>,
     opened: u64,
-    /// Counts what was forgotten: an open that overlapped with it may have got the old file.
-    forgotten: u64,
+    /// Counts invalidations. An open that overlaps with one may have returned the old file.
+    invalidations: u64,
 }
 
 struct Opened<F: File> {
@@ -57,74 +56,74 @@ impl<I: Io> OpenFiles<I> {
             files: BTreeMap::new(),
             clock: VecDeque::new(),
             opened: 0,
-            forgotten: 0,
+            invalidations: 0,
         };
         Self {
             io,
             max: max.max(1),
             state: Mutex::new(state),
-            removals: Removals::default(),
+            removal_lock: RemovalLock::default(),
         }
     }
 
-    /// What one who removes files is to hold. It keeps none of the open ones open.
-    pub(super) fn removals(&self) -> Removals {
-        Arc::clone(&self.removals)
+    /// The removal lock. Holding it does not keep the cached files open.
+    pub(super) fn removal_lock(&self) -> RemovalLock {
+        Arc::clone(&self.removal_lock)
     }
 
     /// The file, opened in `mode` if it is not open yet.
     pub(super) async fn get(
         &self,
         partition: u64,
-        folder: &Path,
+        dir: &Path,
         name: FileName,
         mode: OpenMode,
     ) -> io::Result<Handle<I>> {
         let key = (partition, name);
-        let forgotten = {
+        let invalidations = {
             let mut state = self.state();
             if let Some(file) = state.touch(key) {
                 return Ok(file);
             }
-            state.forgotten
+            state.invalidations
         };
-        // Always for writing too, so that one handle serves both; two who miss at once open it
-        // twice and the later one stays.
+        // Always open for writing too, so that one handle serves both. After two concurrent misses
+        // the later handle stays in the cache.
         let mode = if mode == OpenMode::Read {
             OpenMode::ReadWrite
         } else {
             mode
         };
-        let path = folder.join(name.to_string());
+        let path = dir.join(name.to_string());
         let file = match self.io.disk().open(&path, mode).await {
             Err(error) if is_out_of_files(&error) => {
-                // Connections took more than their share.
+                // Connections have used more than their share of descriptors.
                 self.state().evict_some();
                 self.io.disk().open(&path, mode).await?
             }
             opened => opened?,
         };
         let mut state = self.state();
-        if state.forgotten == forgotten {
+        if state.invalidations == invalidations {
             state.insert(key, file.clone(), self.max);
         }
         Ok(file)
     }
 
-    /// Closes a file: its name now stands for another, or none.
+    /// Closes a file that was replaced or deleted.
     pub(super) fn forget(&self, partition: u64, name: FileName) {
         let mut state = self.state();
-        state.forgotten += 1;
+        state.invalidations += 1;
         state.files.remove(&(partition, name));
     }
 
     /// Closes all files of a partition.
     pub(super) fn forget_all(&self, partition: u64) {
         let mut state = self.state();
-        state.forgotten += 1;
+        state.invalidations += 1;
         let first = (partition, FileName::Log(i64::MIN));
-        let behind = (partition + 1, FileName::Log(i64::MIN));
-        let own: Vec<Key> = state.files.range(first..behind).map(|it| *it.0).collect();
+        let end = (partition + 1, FileName::Log(i64::MIN));
+        let own: Vec<Key> = state.files.range(first..end).map(|it| *it.0).collect();
         for key in own {
             state.files.remove(&key);
         }
@@ -148,8 +147,8 @@ impl<F: File> State<F> {
         if self.clock.len() > 2 * self.files.len() + 16 {
             let files = &self.files;
             self.clock.retain(|(number, key)| {
-                let known = files.get(key);
-                known.is_some_and(|opened| opened.number == *number)
+                let cached = files.get(key);
+                cached.is_some_and(|opened| opened.number == *number)
             });
         }
         self.opened += 1;
@@ -164,7 +163,7 @@ impl<F: File> State<F> {
         );
     }
 
-    /// Closes the first file that was not used since it was last looked at.
+    /// Closes the first file that was not used since the clock last passed it.
     fn evict_one(&mut self) -> bool {
         while let Some((number, key)) = self.clock.pop_front() {
             match self.files.get_mut(&key) {

@@ -1,4 +1,4 @@
-//! The door to one partition.
+//! The API of one partition: appends, reads and offsets.
 
 use std::{
     future::Future,
@@ -29,42 +29,42 @@ use ottla_io::{File, Io, OpenMode};
 use ottla_wire::records::batches_in;
 use tokio::sync::oneshot;
 
-use super::{ReadError, Shared, Uuid, cell::Cell};
+use super::{ReadError, Shared, Uuid, hosted_partition::HostedPartition};
 
-/// How often a leader looks whether it was followed since it was asked.
+/// How often a leader checks whether its followers have confirmed its leadership.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(20);
 
-/// One partition of a [`super::Storage`]. Clones are the same partition.
+/// One partition of a [`super::Storage`]. Clones refer to the same partition.
 pub struct PartitionHandle<I: Io> {
-    pub(super) cell: Arc<Cell<I>>,
+    pub(super) hosted: Arc<HostedPartition<I>>,
     pub(super) storage: Weak<Shared<I>>,
 }
 
 impl<I: Io> Clone for PartitionHandle<I> {
     fn clone(&self) -> Self {
         Self {
-            cell: Arc::clone(&self.cell),
+            hosted: Arc::clone(&self.hosted),
             storage: Weak::clone(&self.storage),
         }
     }
 }
 
-/// What a reader gets: where the bytes lie, and where the log stood when that was decided.
+/// A planned read: the location of the bytes, and the log's offsets at planning time.
 #[derive(Clone, Debug)]
 pub struct ReadPlan {
-    /// Where the log stood.
+    /// The log's offsets at planning time.
     pub offsets: Offsets,
-    /// The reader's log is another's from here on; no bytes are given.
+    /// Set if the fetcher's log diverges from this one. The read then returns no bytes.
     pub diverging: Option<EpochEnd>,
-    /// The end that the reader is shown: what is not written yet lies behind it.
+    /// The end offset that is visible to the fetcher. It excludes records that are not written yet.
     pub end: i64,
-    /// Whether this node leads.
+    /// Whether this replica is the leader.
     pub by_leader: bool,
     plan: Option<read::ReadPlan>,
     aborted: Vec<AbortedPlan>,
     index_interval_bytes: u32,
-    /// How often the files had been given up.
-    reopenings: u64,
+    /// The partition's reopen count at planning time.
+    reopen_count: u64,
 }
 
 impl ReadPlan {
@@ -74,8 +74,8 @@ impl ReadPlan {
         self.plan.is_none()
     }
 
-    /// How many bytes [`PartitionHandle::read`] gives, at most and about: what a waiting fetch compares with
-    /// the least that its reader wants.
+    /// An approximate upper bound of the bytes that [`PartitionHandle::read`] returns. A delayed
+    /// fetch compares it with `min_bytes`.
     #[must_use]
     pub fn size_hint(&self) -> usize {
         self.plan.as_ref().map_or(0, |plan| match plan.start {
@@ -88,18 +88,18 @@ impl ReadPlan {
 }
 
 impl<I: Io> PartitionHandle<I> {
-    /// Its name.
+    /// The topic name and partition index.
     pub fn name(&self) -> &TopicPartition {
-        &self.cell.name
+        &self.hosted.name
     }
 
-    /// Its topic's id; zero if its folder does not say.
+    /// The topic id, or zero if the partition directory has none.
     pub fn topic_id(&self) -> Uuid {
-        self.cell.topic.id().unwrap_or(Uuid::ZERO)
+        self.hosted.topic.id().unwrap_or(Uuid::ZERO)
     }
 
-    /// Appends whole record batches. The step is taken before this returns, in the order of the
-    /// calls; the future only waits for what `acks` promises. Dropping it takes nothing back.
+    /// Appends whole record batches. The append happens before this returns, in call order. The
+    /// future only waits for what `acks` promises, and dropping it does not roll the append back.
     pub fn append(
         &self,
         records: Bytes,
@@ -129,39 +129,39 @@ impl<I: Io> PartitionHandle<I> {
         &self,
         input: impl FnOnce(Ticket) -> Input,
     ) -> impl Future<Output = Result<Appended, AppendError>> + Send + 'static {
-        self.append_result(self.cell.request_client_append(input))
+        self.append_result(self.hosted.request_client_append(input))
     }
 
     fn append_result(
         &self,
-        answer: oneshot::Receiver<Answer>,
+        reply: oneshot::Receiver<Answer>,
     ) -> impl Future<Output = Result<Appended, AppendError>> + Send + 'static {
-        let cell = Arc::clone(&self.cell);
+        let hosted = Arc::clone(&self.hosted);
         async move {
-            match answer.await {
+            match reply.await {
                 Ok(Answer::Appended(result)) => result,
-                _ => Err(cell.why_not_appended()),
+                _ => Err(hosted.append_error()),
             }
         }
     }
 
-    /// As [`PartitionHandle::append`], with everything that can be said.
+    /// Like [`PartitionHandle::append`], with all options.
     pub fn append_with(
         &self,
         records: Bytes,
         options: AppendOptions,
     ) -> impl Future<Output = Result<Appended, AppendError>> + Send + 'static {
-        let (_, answer) = self.cell.ask(|from| Input::Append {
+        let (_, reply) = self.hosted.request(|from| Input::Append {
             from,
             records,
             options,
         });
-        self.append_result(answer)
+        self.append_result(reply)
     }
 
-    /// Decides what a reader gets, from memory. [`PartitionHandle::read`] then reads it.
+    /// Plans a read without I/O. [`PartitionHandle::read`] executes the plan.
     pub fn plan_fetch(&self, query: FetchQuery) -> Result<ReadPlan, QueryError> {
-        let reopenings = self.cell.state().reopenings;
+        let reopen_count = self.hosted.state().reopen_count;
         self.query(|machine| {
             let Fetched {
                 offsets,
@@ -180,19 +180,20 @@ impl<I: Io> PartitionHandle<I> {
                 plan,
                 aborted,
                 index_interval_bytes,
-                reopenings,
+                reopen_count,
             })
         })
     }
 
-    /// The whole batches that were planned, as they lie in the log. Empty if the first does not fit and
-    /// need not be given.
+    /// Reads the planned batches as they are stored. The result is empty if the first batch exceeds
+    /// the limit and the query did not require at least one.
     pub async fn read(&self, plan: &ReadPlan) -> Result<Bytes, ReadError> {
-        let (interval, reopenings) = (plan.index_interval_bytes, plan.reopenings);
+        let (interval, reopen_count) = (plan.index_interval_bytes, plan.reopen_count);
         let mut next = plan.plan;
         while let Some(plan) = next {
-            let read = self.read_segment(&plan, interval, reopenings).await;
-            let read = read.map_err(|error| self.explain(error, plan.segment, plan.from))?;
+            let read = self.read_segment(&plan, interval, reopen_count).await;
+            let read =
+                read.map_err(|error| self.map_missing_file(error, plan.segment, plan.from))?;
             if let Some(bytes) = read {
                 return Ok(bytes);
             }
@@ -208,22 +209,25 @@ impl<I: Io> PartitionHandle<I> {
         Ok(Bytes::new())
     }
 
-    /// What was planned, as far as it lies in one segment; none if nothing does.
+    /// Reads the part of a plan that is in one segment. `None` if the segment has none of it.
     async fn read_segment(
         &self,
         plan: &read::ReadPlan,
         interval: u32,
-        reopenings: u64,
+        reopen_count: u64,
     ) -> Result<Option<Bytes>, ReadError> {
-        let followed = self.cell.state().followed(plan.from, plan.segment);
-        let goes_on = followed.is_some();
-        let mut position = match followed {
+        let cached = self
+            .hosted
+            .state()
+            .take_read_position(plan.from, plan.segment);
+        let is_sequential = cached.is_some();
+        let mut position = match cached {
             Some(position) => position,
             None => self.position(plan.start).await?,
         };
         let mut len = plan.read_len(position, interval);
         let file = self
-            .cell
+            .hosted
             .open(FileName::Log(plan.segment), OpenMode::Read)
             .await?;
         loop {
@@ -235,18 +239,18 @@ impl<I: Io> PartitionHandle<I> {
                     end,
                 } => {
                     if !bytes.is_empty() {
-                        let mut state = self.cell.state();
-                        if state.reopenings == reopenings {
-                            state.follow(next_offset, plan.segment, end);
+                        let mut state = self.hosted.state();
+                        if state.reopen_count == reopen_count {
+                            state.cache_read_position(next_offset, plan.segment, end);
                         }
                         drop(state);
-                        if goes_on {
+                        if is_sequential {
                             file.expect_read(end, plan.read_len(end, interval));
                         }
                     }
                     return Ok(Some(bytes));
                 }
-                // A file that is shorter than the log says would have us ask for ever.
+                // A file that is shorter than expected would otherwise cause an endless loop.
                 Trimmed::More { at, len: more } if (at, more) != (position, len) => {
                     (position, len) = (at, more);
                 }
@@ -258,21 +262,26 @@ impl<I: Io> PartitionHandle<I> {
         }
     }
 
-    /// A file may be gone because retention took its segment between plan and read; while the log has
-    /// the segment, a missing file is damage.
-    pub(super) fn explain(&self, error: ReadError, segment: i64, offset: i64) -> ReadError {
+    /// Maps a missing file to `OffsetOutOfRange` if retention deleted its segment between plan and
+    /// read. If the log still has the segment, the error stands.
+    pub(super) fn map_missing_file(
+        &self,
+        error: ReadError,
+        segment: i64,
+        offset: i64,
+    ) -> ReadError {
         let gone = |error: &ReadError| matches!(error, ReadError::Io(error) if error.kind() == std::io::ErrorKind::NotFound);
         if !gone(&error) {
             return error;
         }
-        let log_moved_on = self.query(|machine| {
+        let segment_deleted = self.query(|machine| {
             let mut segments = machine.log().segments();
             let offsets = machine.offsets();
             Ok(segments
                 .all(|here| here.base_offset() != segment)
                 .then_some(offsets))
         });
-        match log_moved_on {
+        match segment_deleted {
             Ok(Some(offsets)) => ReadError::Query(QueryError::OffsetOutOfRange {
                 offset,
                 log_start: offsets.log_start,
@@ -283,8 +292,8 @@ impl<I: Io> PartitionHandle<I> {
         }
     }
 
-    /// The aborted transactions among the records that were read, for a reader of committed records, who skips
-    /// their records.
+    /// The aborted transactions that overlap `records`. A `read_committed` consumer skips their
+    /// records.
     pub async fn aborted(
         &self,
         plan: &ReadPlan,
@@ -294,26 +303,26 @@ impl<I: Io> PartitionHandle<I> {
         let Some(read) = plan.plan.filter(|_| !nothing) else {
             return Ok(Vec::new());
         };
-        // Up to the log's end there may be any number.
+        // Stop at the returned records: the number of transactions up to the log end is unbounded.
         let upto = end_of(records).unwrap_or(read.upto);
         let mut found = Vec::new();
         for part in &plan.aborted {
             let complete = match part {
-                AbortedPlan::Memory(known) => {
-                    txn::collect(known.iter().copied(), read.from, upto, &mut found)
+                AbortedPlan::Memory(transactions) => {
+                    txn::collect(transactions.iter().copied(), read.from, upto, &mut found)
                 }
                 AbortedPlan::File { file, len } => {
-                    let opened = self.cell.open(*file, OpenMode::Read).await;
+                    let opened = self.hosted.open(*file, OpenMode::Read).await;
                     let segment = file.base_offset().unwrap_or(read.segment);
-                    let opened =
-                        opened.map_err(|error| self.explain(error.into(), segment, read.from))?;
+                    let opened = opened
+                        .map_err(|error| self.map_missing_file(error.into(), segment, read.from))?;
                     let bytes = opened
                         .read_at(0, usize::try_from(*len).unwrap_or(usize::MAX))
                         .await?;
-                    let known = txn::decode_all(&bytes).map_err(|_| {
+                    let transactions = txn::decode_all(&bytes).map_err(|_| {
                         ReadError::from(std::io::Error::from(std::io::ErrorKind::InvalidData))
                     })?;
-                    txn::collect(known, read.from, upto, &mut found)
+                    txn::collect(transactions, read.from, upto, &mut found)
                 }
             };
             if complete {
@@ -323,8 +332,8 @@ impl<I: Io> PartitionHandle<I> {
         Ok(found)
     }
 
-    /// Whole batches from the one that holds `offset` on: for those who load their state from a
-    /// log. Empty at the end of what `isolation` shows.
+    /// Reads whole batches, starting with the one that contains `offset`, for components that load
+    /// their state from a log. Empty at the end offset of `isolation`.
     pub async fn read_from(
         &self,
         offset: i64,
@@ -343,58 +352,62 @@ impl<I: Io> PartitionHandle<I> {
         self.read(&plan).await
     }
 
-    /// Completes once the end that `isolation` shows is above `offset`. An error means that a new plan
-    /// will tell why.
+    /// Completes when the end offset of `isolation` exceeds `offset`. After an error, the caller
+    /// plans the read again to get the reason.
     pub fn wait_beyond(
         &self,
         offset: i64,
         isolation: Isolation,
     ) -> impl Future<Output = Result<(), QueryError>> + Send + 'static {
-        let (ticket, answer) = self.cell.ask(|from| Input::Await {
+        let (ticket, reply) = self.hosted.request(|from| Input::Await {
             from,
             beyond: offset,
             isolation,
         });
-        let mut waiting = Waiting {
-            cell: Arc::clone(&self.cell),
+        let mut waiting = PendingWait {
+            hosted: Arc::clone(&self.hosted),
             ticket,
-            answer,
+            reply,
         };
         async move {
-            match (&mut waiting.answer).await {
+            match (&mut waiting.reply).await {
                 Ok(Answer::Ready(result)) => result,
-                _ => Err(waiting.cell.state().why_unusable()),
+                _ => Err(waiting.hosted.state().offline_error()),
             }
         }
     }
 
-    /// Waits for the sync of what is written now. Whoever was told that a record is written (acks=1) then
-    /// finds it below the high watermark, as at Kafka.
-    pub async fn settle(&self) {
-        let unsettled = self.query(|machine| {
+    /// Waits until the high watermark covers the records written so far. A producer that got an
+    /// acks=1 acknowledgement then finds its record below the high watermark, as in Kafka.
+    pub async fn await_high_watermark(&self) {
+        let uncommitted = self.query(|machine| {
             let written = machine.end_for(Isolation::LogEnd);
             Ok((machine.end_for(Isolation::ReadUncommitted) < written).then_some(written - 1))
         });
-        if let Ok(Some(last)) = unsettled {
-            let settled = self.wait_beyond(last, Isolation::ReadUncommitted);
-            // What goes wrong, or takes too long, is told by the question that follows.
-            let _ = self.cell.io.timeout(SETTLE_MAX, settled).await;
+        if let Ok(Some(last)) = uncommitted {
+            let committed = self.wait_beyond(last, Isolation::ReadUncommitted);
+            // The caller's following query reports any error or timeout.
+            let _ = self.hosted.io.timeout(SETTLE_MAX, committed).await;
         }
     }
 
-    /// Waits until it is certain that nobody else has taken over so far: one that was replaced without hearing of it would tell an
-    /// end before what its successor has acknowledged. While the controller lets nobody take this broker's place (`is_leased`),
-    /// only this leader's own wishes can have another one lead. Else every replica that could has to show that it still follows.
+    /// Waits until it is certain that no other replica has become leader. A stale leader would
+    /// report an end offset below records that the new leader has acknowledged.
+    ///
+    /// While the broker's lease is valid (`is_leased`), only this leader's own pending ISR change
+    /// can move leadership. Otherwise every replica that could be elected must show that it still
+    /// follows.
     pub async fn confirm_leadership(&self, is_leased: bool) -> Result<(), QueryError> {
-        let handed_over = self.query(|machine| Ok(machine.has_pending_isr_change()));
-        // While its files are opened anew it has no wishes, and what was known before counts on.
-        if is_leased && matches!(handed_over, Ok(false) | Err(QueryError::Offline)) {
+        let has_pending_isr_change = self.query(|machine| Ok(machine.has_pending_isr_change()));
+        // A partition that is being reopened has no pending ISR change, so its previous state
+        // holds.
+        if is_leased && matches!(has_pending_isr_change, Ok(false) | Err(QueryError::Offline)) {
             return Ok(());
         }
-        let io = &self.cell.io;
-        let asked = io.now().monotonic;
-        while !self.query(|machine| machine.is_leadership_confirmed_since(asked))? {
-            if io.now().monotonic >= asked.after(SETTLE_MAX) {
+        let io = &self.hosted.io;
+        let started = io.now().monotonic;
+        while !self.query(|machine| machine.is_leadership_confirmed_since(started))? {
+            if io.now().monotonic >= started.after(SETTLE_MAX) {
                 return Err(QueryError::EndUnknown);
             }
             io.sleep(CONFIRM_INTERVAL).await;
@@ -402,25 +415,27 @@ impl<I: Io> PartitionHandle<I> {
         Ok(())
     }
 
-    /// Deletes the records below `before` (-1: below the high watermark); gives the new log start
-    /// once it is written down.
+    /// Deletes the records below `before` (-1 means the high watermark). Returns the new log start
+    /// offset once it is checkpointed.
     pub async fn delete_records(&self, before: i64) -> Result<i64, QueryError> {
-        self.settle().await;
-        let (_, answer) = self.cell.ask(|from| Input::DeleteRecords { from, before });
-        let log_start = match answer.await {
+        self.await_high_watermark().await;
+        let (_, reply) = self
+            .hosted
+            .request(|from| Input::DeleteRecords { from, before });
+        let log_start = match reply.await {
             Ok(Answer::RecordsDeleted(result)) => result?,
-            _ => return Err(self.cell.state().why_unusable()),
+            _ => return Err(self.hosted.state().offline_error()),
         };
         if let Some(storage) = self.storage.upgrade()
-            && let Err(error) = storage.checkpoint_folder_of(&self.cell).await
+            && let Err(error) = storage.checkpoint_directory_of(&self.hosted).await
         {
-            tracing::error!(partition = %self.cell.name, %error, "the log start cannot be written down");
+            tracing::error!(partition = %self.hosted.name, %error, "failed to checkpoint the log start offset");
             return Err(QueryError::Offline);
         }
         Ok(log_start)
     }
 
-    /// The end of what was written under `leader_epoch`; -1 and -1 if nothing is known of it.
+    /// The end offset of `leader_epoch`. Epoch and offset are -1 if the epoch is unknown.
     pub fn epoch_end_offset(
         &self,
         current_leader_epoch: Option<i32>,
@@ -429,30 +444,30 @@ impl<I: Io> PartitionHandle<I> {
         self.query(|machine| machine.epoch_end_offset(current_leader_epoch, leader_epoch))
     }
 
-    /// The producers that are active on it.
+    /// The active producers, as DescribeProducers reports them.
     pub fn producers(&self) -> Result<Producers, QueryError> {
         self.query(Partition::producers)
     }
 
-    /// Where its log stands. All zero while it could not be opened: whoever decides by it that there is
-    /// nothing asks [`Self::opened`].
+    /// The log's offsets, all zero while the log is not open. Use [`Self::offsets_if_open`] to tell
+    /// that case from an empty log.
     pub fn offsets(&self) -> Offsets {
-        self.opened().unwrap_or_default()
+        self.offsets_if_open().unwrap_or_default()
     }
 
-    /// Where its log stands, or none while it could not be opened.
-    pub fn opened(&self) -> Option<Offsets> {
-        self.cell.state().machine.as_ref().map(Partition::offsets)
+    /// The log's offsets, or `None` while the log is not open.
+    pub fn offsets_if_open(&self) -> Option<Offsets> {
+        self.hosted.state().machine.as_ref().map(Partition::offsets)
     }
 
-    /// See [`Partition::counted`].
-    pub fn counted(&self) -> Option<(i32, i32, Vec<i32>)> {
-        self.cell.state().machine.as_ref()?.maximal_isr()
+    /// See [`Partition::maximal_isr`].
+    pub fn maximal_isr(&self) -> Option<(i32, i32, Vec<i32>)> {
+        self.hosted.state().machine.as_ref()?.maximal_isr()
     }
 
     /// See [`Partition::needs_snapshot`].
     pub(crate) fn needs_snapshot(&self, offset: i64, last_fetched_epoch: Option<i32>) -> bool {
-        let state = self.cell.state();
+        let state = self.hosted.state();
         let machine = state.machine.as_ref();
         machine.is_some_and(|machine| machine.needs_snapshot(offset, last_fetched_epoch))
     }
@@ -462,7 +477,7 @@ impl<I: Io> PartitionHandle<I> {
         self.offsets().log_start
     }
 
-    /// The high watermark.
+    /// The offset after the last committed record; 0 while the log is not open.
     pub fn high_watermark(&self) -> i64 {
         self.offsets().high_watermark
     }
@@ -472,30 +487,30 @@ impl<I: Io> PartitionHandle<I> {
         self.offsets().log_end
     }
 
-    /// Where what is written of its log ends; 0 while it is offline.
+    /// The offset after the last record written to the file; 0 while the partition is offline.
     pub fn written_end(&self) -> i64 {
-        let state = self.cell.state();
+        let state = self.hosted.state();
         let machine = state.machine.as_ref();
         machine.map_or(0, |machine| machine.end_for(Isolation::LogEnd))
     }
 
-    /// Bytes of its log, or none while it is offline.
+    /// The size of the log in bytes, or `None` while the partition is offline.
     pub fn size(&self) -> Option<u64> {
-        self.cell
+        self.hosted
             .state()
             .machine
             .as_ref()
             .map(|machine| machine.log().size())
     }
 
-    /// Its configuration.
+    /// The topic's configuration, or the broker's defaults until the metadata is loaded.
     pub fn config(&self) -> PartitionConfig {
-        self.cell.state().config.clone()
+        self.hosted.state().config.clone()
     }
 
-    /// Whether it can be used.
+    /// Whether the log is open and has not failed.
     pub fn is_online(&self) -> bool {
-        self.cell
+        self.hosted
             .state()
             .machine
             .as_ref()
@@ -504,13 +519,18 @@ impl<I: Io> PartitionHandle<I> {
 
     pub(super) fn query<T>(
         &self,
-        question: impl FnOnce(&Partition) -> Result<T, QueryError>,
+        query: impl FnOnce(&Partition) -> Result<T, QueryError>,
     ) -> Result<T, QueryError> {
-        let state = self.cell.state();
-        question(state.machine.as_ref().ok_or_else(|| state.why_unusable())?)
+        let state = self.hosted.state();
+        query(
+            state
+                .machine
+                .as_ref()
+                .ok_or_else(|| state.offline_error())?,
+        )
     }
 
-    /// Where a scan begins, looked up in an index file if need be.
+    /// The file position at which a scan starts. May read the offset index.
     pub(super) async fn position(&self, start: Start) -> Result<u64, ReadError> {
         match start {
             Start::At(position) => Ok(position),
@@ -521,28 +541,28 @@ impl<I: Io> PartitionHandle<I> {
                 offset,
             } => {
                 let search = Search::<OffsetEntry>::new(base, offset, len);
-                let found = self.cell.search(index, search).await?;
+                let found = self.hosted.search(index, search).await?;
                 Ok(found.map_or(0, |entry| entry.position.into()))
             }
         }
     }
 }
 
-/// The offset behind some batches; none if there is anything else among them.
+/// The offset after the last batch. `None` if `records` is empty or ends in an invalid batch.
 fn end_of(records: &[u8]) -> Option<i64> {
     let last = batches_in(records).last()?.ok()?;
     Some(last.next_offset())
 }
 
-/// Waits for data; takes itself off the machine's list when it is dropped early.
-struct Waiting<I: Io> {
-    cell: Arc<Cell<I>>,
+/// A pending wait for records. Dropping it cancels the request in the machine.
+struct PendingWait<I: Io> {
+    hosted: Arc<HostedPartition<I>>,
     ticket: Ticket,
-    answer: oneshot::Receiver<Answer>,
+    reply: oneshot::Receiver<Answer>,
 }
 
-impl<I: Io> Drop for Waiting<I> {
+impl<I: Io> Drop for PendingWait<I> {
     fn drop(&mut self) {
-        self.cell.cancel(self.ticket);
+        self.hosted.cancel(self.ticket);
     }
 }

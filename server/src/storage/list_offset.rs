@@ -1,4 +1,4 @@
-//! Looking offsets up, by time if need be (`ListOffsets`, KIP-79, KIP-734).
+//! Offset lookups, including by timestamp (`ListOffsets`, KIP-79, KIP-734).
 
 use std::cmp::Reverse;
 
@@ -17,18 +17,18 @@ use ottla_wire::records::{BatchView, RecordIter, compression::CompressionError};
 
 use super::{PartitionHandle, ReadError};
 
-/// Bytes read at first in search of a batch: a few index intervals.
+/// The size of the first read in search of a batch: a few index intervals.
 const FIRST_READ_BYTES: usize = 64 << 10;
 
-/// What is left to do when memory alone does not answer.
-enum Look {
-    Answer(ListedOffset),
+/// The result of a lookup, or the file search that it needs.
+enum Lookup {
+    Found(ListedOffset),
     Since(i64, TimePlan),
     Largest(Vec<TimePlan>),
 }
 
 impl<I: Io> PartitionHandle<I> {
-    /// Looks an offset up. [`ListedOffset::NONE`] if there is no such record.
+    /// Looks up an offset. Returns [`ListedOffset::NONE`] if no record matches.
     pub async fn list_offset(
         &self,
         spec: OffsetSpec,
@@ -36,24 +36,27 @@ impl<I: Io> PartitionHandle<I> {
         current_leader_epoch: Option<i32>,
     ) -> Result<ListedOffset, ReadError> {
         if !spec.is_start() {
-            self.settle().await;
+            self.await_high_watermark().await;
         }
         let found = loop {
-            let look = self.query(|machine| {
+            let lookup = self.query(|machine| {
                 machine.check_online()?;
                 machine.check_readable(current_leader_epoch)?;
                 if isolation.needs_leader() && !spec.is_start() {
-                    machine.check_end()?;
+                    machine.check_high_watermark_known()?;
                 }
-                Ok(look(machine, spec, isolation))
+                Ok(plan_lookup(machine, spec, isolation))
             })?;
-            let found = match look {
-                Look::Answer(listed) => return Ok(listed),
-                Look::Since(timestamp, plan) => self.first_since(timestamp, isolation, plan).await,
-                Look::Largest(plans) => self.largest(plans).await,
+            let found = match lookup {
+                Lookup::Found(listed) => return Ok(listed),
+                Lookup::Since(timestamp, plan) => {
+                    self.first_since(timestamp, isolation, plan).await
+                }
+                Lookup::Largest(plans) => self.largest(plans).await,
             };
             match found {
-                // Retention has taken a segment that was planned to be searched: the log begins later now.
+                // Retention deleted a segment of the plan. Plan again from the new log start
+                // offset.
                 Err(ReadError::Query(QueryError::OffsetOutOfRange { .. })) => {}
                 found => break found?,
             }
@@ -69,7 +72,7 @@ impl<I: Io> PartitionHandle<I> {
         })
     }
 
-    /// Offset and timestamp of the first record stamped at `timestamp` or later.
+    /// The offset and timestamp of the first record at or after `timestamp`.
     async fn first_since(
         &self,
         timestamp: i64,
@@ -95,7 +98,7 @@ impl<I: Io> PartitionHandle<I> {
         }
     }
 
-    /// Offset and timestamp of the record with the largest one; of equals the first.
+    /// The offset and timestamp of the first record with the largest timestamp.
     async fn largest(&self, plans: Vec<TimePlan>) -> Result<Option<(i64, i64)>, ReadError> {
         let mut best = None;
         for plan in plans {
@@ -104,31 +107,31 @@ impl<I: Io> PartitionHandle<I> {
                 continue;
             }
             let mut found = self.search(plan).await?;
-            if let (None, Some(anew)) = (found, plan.anew()) {
-                found = self.search(anew).await?;
+            if let (None, Some(unbounded)) = (found, plan.without_lower_bound()) {
+                found = self.search(unbounded).await?;
             }
             best = best.max(found.map(|(offset, time)| (time, segment, offset)));
         }
         Ok(best.map(|(time, _, offset)| (offset, time)))
     }
 
-    /// Searches one segment for the offset and timestamp of the wanted record.
+    /// Searches one segment for the offset and timestamp of the matching record.
     async fn search(&self, plan: TimePlan) -> Result<Option<(i64, i64)>, ReadError> {
         let found = self.search_file(plan).await;
-        found.map_err(|error| self.explain(error, plan.segment, plan.segment))
+        found.map_err(|error| self.map_missing_file(error, plan.segment, plan.segment))
     }
 
     async fn search_file(&self, mut plan: TimePlan) -> Result<Option<(i64, i64)>, ReadError> {
         let entry = match plan.search() {
-            Some((index, search)) => self.cell.search(index, search).await?,
+            Some((index, search)) => self.hosted.search(index, search).await?,
             None => None,
         };
         let offset = plan.offset(entry);
         let start = self.query(|machine| Ok(machine.log().plan_position(plan.segment, offset)))?;
         let mut position = self.position(start).await?;
-        let mut opened_max = LOOKUP_BATCH_BYTES_MAX;
+        let mut decompressed_max = LOOKUP_BATCH_BYTES_MAX;
         let file = self
-            .cell
+            .hosted
             .open(FileName::Log(plan.segment), OpenMode::Read)
             .await?;
         let (mut bytes, mut found) = (Bytes::new(), None);
@@ -141,13 +144,13 @@ impl<I: Io> PartitionHandle<I> {
                         .read_at(at, len.max(FIRST_READ_BYTES).min(left))
                         .await?;
                     position = at;
-                    // A file that is shorter than the log says would have us ask for ever.
+                    // A file that is shorter than expected would otherwise cause an endless loop.
                     if bytes.len() < len {
                         return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into());
                     }
                 }
                 TimeAnswer::Batch { bytes: batch, next } => {
-                    if let Some(record) = pick(&batch, position, &plan, &mut opened_max)? {
+                    if let Some(record) = pick(&batch, position, &plan, &mut decompressed_max)? {
                         found = Some(record);
                         match plan.beyond(record.1) {
                             Some(beyond) => plan = beyond,
@@ -162,9 +165,9 @@ impl<I: Io> PartitionHandle<I> {
     }
 }
 
-fn look(machine: &Partition, spec: OffsetSpec, isolation: Isolation) -> Look {
+fn plan_lookup(machine: &Partition, spec: OffsetSpec, isolation: Isolation) -> Lookup {
     let at = |offset: i64, leader_epoch: i32| {
-        Look::Answer(ListedOffset {
+        Lookup::Found(ListedOffset {
             offset,
             timestamp: -1,
             leader_epoch,
@@ -179,24 +182,27 @@ fn look(machine: &Partition, spec: OffsetSpec, isolation: Isolation) -> Look {
         OffsetSpec::Latest => return at(end, machine.replication().epoch()),
         // There is no tiered storage.
         OffsetSpec::EarliestPendingUpload | OffsetSpec::LatestTiered => None,
-        // What is not settled yet does not count.
-        OffsetSpec::MaxTimestamp => return Look::Largest(log.plan_max_timestamp(end)),
+        // Uncommitted records do not count.
+        OffsetSpec::MaxTimestamp => return Lookup::Largest(log.plan_max_timestamp(end)),
         OffsetSpec::Timestamp(timestamp) => {
             let plan = log.plan_time(timestamp, end, None);
-            plan.map(|plan| Look::Since(timestamp, plan))
+            plan.map(|plan| Lookup::Since(timestamp, plan))
         }
     };
-    planned.unwrap_or(Look::Answer(ListedOffset::NONE))
+    planned.unwrap_or(Lookup::Found(ListedOffset::NONE))
 }
 
-/// Opens a batch and picks the wanted record. `opened_max` is what the batches of a search may swell to together: they were
-/// taken from a producer unopened, and each may claim a time that none of its records has. One beyond it
-/// stands for its records as a whole: a reader who begins at its first misses none.
+/// Decompresses a batch and picks the matching record.
+///
+/// `decompressed_max` bounds the total decompressed size of one search. The log may hold batches
+/// that were never decompressed, and each may claim a timestamp that none of its records has. A
+/// batch over the limit is treated as one record, so a consumer that starts at its first offset
+/// misses nothing.
 fn pick(
     bytes: &Bytes,
     position: u64,
     plan: &TimePlan,
-    opened_max: &mut usize,
+    decompressed_max: &mut usize,
 ) -> Result<Option<(i64, i64)>, ReadError> {
     let damaged = || Damaged {
         segment: plan.segment,
@@ -205,7 +211,7 @@ fn pick(
     };
     let batch = BatchView::new(bytes).map_err(|_| damaged())?;
     let offset = batch.base_offset();
-    let payload = match batch.records(*opened_max) {
+    let payload = match batch.records(*decompressed_max) {
         Ok(payload) => payload,
         Err(CompressionError::TooLarge { .. }) => {
             let whole = (offset.max(plan.from), batch.header().max_timestamp);
@@ -213,7 +219,7 @@ fn pick(
         }
         Err(_) => return Err(ReadError::Query(QueryError::Corrupt { offset })),
     };
-    *opened_max = opened_max.saturating_sub(payload.len());
+    *decompressed_max = decompressed_max.saturating_sub(payload.len());
     let records = RecordIter::new(batch.header(), &payload)
         .map_while(Result::ok)
         .map(|record| (record.offset, record.timestamp));

@@ -1,37 +1,37 @@
 //! The log directories of this node and the partitions in them.
 //!
-//! A [`Storage`] holds every partition this node stores. Each is a machine of `ottla_core` (which
-//! decides) behind a mutex, and one task (which performs what the machine asks for, in order); a
-//! [`PartitionHandle`] is the door to one. The files are Kafka's, byte for byte: `meta.properties`,
+//! A [`Storage`] holds every partition that this node hosts. Each partition is a state machine of
+//! `ottla_core` behind a mutex, and one task that executes the machine's effects in order. Callers
+//! use it through a [`PartitionHandle`]. The files are Kafka's, byte for byte: `meta.properties`,
 //! `recovery-point-offset-checkpoint`, `log-start-offset-checkpoint`,
-//! `replication-offset-checkpoint`, `.kafka_cleanshutdown`, and a folder per partition, so either
-//! broker can start on the other's directory.
+//! `replication-offset-checkpoint`, `.kafka_cleanshutdown`, and one directory per partition. Either
+//! broker can start on the other's log directory.
 //!
-//! After a crash, [`Storage::open`] checks what lies above each partition's recovery point, cuts the
-//! torn tail, and says so in one line a partition.
+//! After a crash, [`Storage::open`] validates each log above its recovery point, truncates a torn
+//! tail, and logs one line per truncated partition.
 
-mod cell;
-mod changing;
 mod checkpoints;
 mod directory;
 mod driver;
+mod effect_executor;
 mod error;
 mod files;
-mod folders;
 mod handle;
-mod home;
-mod lanes;
+mod hosted_partition;
 mod list_offset;
-mod lost;
+mod log_location;
 mod moving;
+mod offline_dirs;
 mod open;
+mod outbox;
+mod partition_dirs;
+mod partition_locks;
 mod recovery;
 mod replica;
 mod reserve;
 mod settings;
 #[cfg(test)]
 mod tests;
-mod wishes;
 
 use std::{
     collections::BTreeMap,
@@ -52,8 +52,8 @@ use ottla_core::{
 use ottla_io::{Io, Task};
 
 pub use self::{
-    cell::Leadership,
-    wishes::{Unfit, Wanted, Wishes},
+    hosted_partition::Leadership,
+    outbox::{PendingRequests, ReplicaFault, ReplicaOutbox},
 };
 pub(crate) use directory::{META_PROPERTIES, format_directory};
 pub use error::{CreateError, MoveError, OpenError, ReadError};
@@ -66,24 +66,24 @@ pub use ottla_core::{
         OffsetSpec, Offsets, Origin, ProducerView, QueryError, TopicPartition,
     },
 };
+pub(crate) use outbox::DISK_FAULT_EXPIRY;
 pub use settings::{FlushPolicy, PartitionConfig, StorageSettings, TopicCompression, Uuid};
-pub(crate) use wishes::FULL_DISK_PATIENCE;
 
 #[allow(deprecated, reason = "aliases of released names")]
-pub use crate::compat::produce_forwarding::*;
+pub use crate::compat::{produce_forwarding::*, storage::*};
 
 use self::{
-    cell::{Cell, Identity},
-    checkpoints::Which,
+    checkpoints::CheckpointFiles,
     directory::Directory,
+    effect_executor::{LogLocation, as_millis},
     files::OpenFiles,
-    lanes::{Place, as_millis},
-    lost::Lost,
+    hosted_partition::{HostedPartition, StoredTopicId},
     moving::Moves,
+    offline_dirs::OfflineLogDirs,
     reserve::Reserves,
 };
 
-/// All log directories of a node. Clones are the same storage.
+/// All log directories of a node. Clones refer to the same storage.
 pub struct Storage<I: Io> {
     shared: Arc<Shared<I>>,
 }
@@ -96,23 +96,23 @@ impl<I: Io> Clone for Storage<I> {
     }
 }
 
-/// A log directory as it is shown.
+/// A snapshot of a log directory, as DescribeLogDirs reports it.
 #[derive(Clone, Debug)]
 pub struct DirectoryView {
-    /// Its path.
+    /// The configured path.
     pub path: PathBuf,
-    /// Its id, from `meta.properties`.
+    /// The directory id from `meta.properties`.
     pub id: Uuid,
     /// Whether it gets no new partitions.
     pub is_cordoned: bool,
-    /// The partitions in it with the bytes of their logs; none while one is offline.
+    /// Its partitions with their log sizes in bytes. The size is `None` for an offline partition.
     pub partitions: Vec<(TopicPartition, Option<u64>)>,
-    /// Those that are being moved into it.
+    /// The replicas that are being moved into it.
     pub futures: Vec<FutureReplica>,
 }
 
 impl DirectoryView {
-    /// Whether nothing of what is in it can be used, as where its disk has failed.
+    /// Whether it has partitions and all are offline, as after a disk failure.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         let mut partitions = self.partitions.iter();
@@ -125,34 +125,34 @@ struct Shared<I: Io> {
     cluster_id: String,
     settings: StorageSettings,
     directories: Vec<Directory<I>>,
-    lost: Lost,
+    offline: OfflineLogDirs,
     reserves: Arc<Reserves>,
     files: Arc<OpenFiles<I>>,
-    partitions: Mutex<BTreeMap<TopicPartition, Partition<I>>>,
+    partitions: Mutex<BTreeMap<TopicPartition, PartitionEntry<I>>>,
     /// The names of the topics that have partitions here.
     topics: Mutex<BTreeMap<Uuid, Arc<str>>>,
     /// Numbers partitions in the order in which they were opened.
     next_number: AtomicU64,
-    wishes: Arc<Wishes>,
+    outbox: Arc<ReplicaOutbox>,
     me: Weak<Self>,
-    /// The partitions are being closed: their last checkpoints are not to be written over.
+    /// Set at shutdown, so that the final checkpoints are not overwritten.
     closed: AtomicBool,
-    /// Held while a folder is made, renamed or removed.
-    changing: changing::Changing,
+    /// Held while a partition directory is created, renamed or removed.
+    partition_locks: partition_locks::PartitionLocks,
     moves: Moves,
     background: Mutex<Vec<Task<()>>>,
 }
 
-/// A partition that is held here.
-struct Partition<I: Io> {
-    cell: Arc<Cell<I>>,
-    /// Which of the directories.
+/// A hosted partition with its task.
+struct PartitionEntry<I: Io> {
+    hosted: Arc<HostedPartition<I>>,
+    /// The index of its log directory.
     directory: usize,
     task: Task<()>,
 }
 
 impl<I: Io> Drop for Shared<I> {
-    /// Without a shutdown nothing is written any more, as when the process is killed.
+    /// Without a shutdown nothing more is written, as if the process were killed.
     fn drop(&mut self) {
         for task in self
             .background
@@ -168,18 +168,18 @@ impl<I: Io> Drop for Shared<I> {
             .values()
         {
             partition.task.abort();
-            partition.cell.state().end();
+            partition.hosted.state().end();
         }
     }
 }
 
 impl<I: Io> Storage<I> {
-    /// The cluster that `meta.properties` names.
+    /// The cluster id from `meta.properties`.
     pub fn cluster_id(&self) -> &str {
         &self.shared.cluster_id
     }
 
-    /// The log directories and what is in them.
+    /// The online log directories and their partitions.
     pub fn directories(&self) -> Vec<DirectoryView> {
         let count = self.shared.directories.len();
         let futures: Vec<_> = (0..count).map(|it| self.shared.futures(it)).collect();
@@ -197,23 +197,23 @@ impl<I: Io> Storage<I> {
                 partitions: partitions
                     .values()
                     .filter(|partition| partition.directory == index)
-                    .map(|Partition { cell, .. }| {
-                        let size = cell
+                    .map(|PartitionEntry { hosted, .. }| {
+                        let size = hosted
                             .state()
                             .machine
                             .as_ref()
                             .map(|machine| machine.log().size());
-                        (cell.name.clone(), size)
+                        (hosted.name.clone(), size)
                     })
                     .collect(),
             })
             .collect()
     }
 
-    /// The partition of that name, if this node holds it.
+    /// The partition of that name, if this node hosts it.
     pub fn get(&self, name: &TopicPartition) -> Option<PartitionHandle<I>> {
-        let cell = Arc::clone(&self.shared.partitions().get(name)?.cell);
-        Some(self.handle(cell))
+        let hosted = Arc::clone(&self.shared.partitions().get(name)?.hosted);
+        Some(self.handle(hosted))
     }
 
     /// The name of the topic with this id, if it has partitions here.
@@ -221,20 +221,23 @@ impl<I: Io> Storage<I> {
         self.shared.topics().get(&id).cloned()
     }
 
-    /// Every partition, in the order of their names.
+    /// All hosted partitions, sorted by name.
     pub fn iter(&self) -> Vec<PartitionHandle<I>> {
-        let cells: Vec<_> = self
+        let hosted_partitions: Vec<_> = self
             .shared
             .partitions()
             .values()
-            .map(|partition| Arc::clone(&partition.cell))
+            .map(|partition| Arc::clone(&partition.hosted))
             .collect();
-        cells.into_iter().map(|cell| self.handle(cell)).collect()
+        hosted_partitions
+            .into_iter()
+            .map(|hosted| self.handle(hosted))
+            .collect()
     }
 
-    /// Makes a partition's folder and opens it as leader of `leader_epoch`. One that is there with
-    /// the same topic id is given as it is, with the configuration and epoch set; one that is another
-    /// topic's, or was never finished, is set aside.
+    /// Creates a partition and makes this node its leader in `leader_epoch`. An existing partition
+    /// with the same topic id is reused, with the new configuration and epoch. A directory that
+    /// belongs to another topic, or whose creation did not finish, is renamed as stray.
     pub async fn create(
         &self,
         name: TopicPartition,
@@ -243,11 +246,11 @@ impl<I: Io> Storage<I> {
         leader_epoch: i32,
     ) -> Result<PartitionHandle<I>, CreateError> {
         let leadership = Leadership::alone(leader_epoch);
-        self.hold(name, topic_id, config, leadership).await
+        self.open_replica(name, topic_id, config, leadership).await
     }
 
-    /// As [`Storage::create`], for a replica that may have others beside it.
-    pub async fn hold(
+    /// Like [`Storage::create`], for a replica in any role.
+    pub async fn open_replica(
         &self,
         name: TopicPartition,
         topic_id: Uuid,
@@ -255,83 +258,83 @@ impl<I: Io> Storage<I> {
         leadership: Leadership,
     ) -> Result<PartitionHandle<I>, CreateError> {
         let config = config.into();
-        let _changing = self.shared.changing.one(&name).await;
+        let _partition_lock = self.shared.partition_locks.lock_partition(&name).await;
         if self.shared.closed.load(Ordering::Acquire) {
             return Err(CreateError::Closed);
         }
-        if self.has_lost(&name) {
-            let judged = Box::pin(self.shared.judge(&name, topic_id)).await;
-            judged.map_err(|source| CreateError::Io {
+        if self.is_replica_offline(&name) {
+            let resolved = Box::pin(self.shared.resolve_duplicate(&name, topic_id)).await;
+            resolved.map_err(|source| CreateError::Io {
                 path: PathBuf::from(name.to_string()),
                 source,
             })?;
         }
         let handle = match self.get(&name) {
-            Some(handle) if handle.cell.is_of(topic_id) => {
+            Some(handle) if handle.hosted.is_of(topic_id) => {
                 self.set_config(&name, config);
                 handle
             }
-            Some(handle) if handle.cell.topic == Identity::Unreadable => {
+            Some(handle) if handle.hosted.topic == StoredTopicId::Unreadable => {
                 return Err(CreateError::Unidentified { name });
             }
-            None if self.has_lost(&name) => return Err(CreateError::Lost { name }),
+            None if self.is_replica_offline(&name) => return Err(CreateError::Lost { name }),
             found => {
                 if found.is_some() {
-                    // Its folder is in the way of the new one, and is set aside for that.
-                    self.take_out(&name).await;
+                    // Creating the new partition renames the old directory as stray.
+                    self.remove_partition(&name).await;
                 }
-                let made = self.shared.make_somewhere(&name, topic_id, config);
-                self.handle(made.await?)
+                let created = self.shared.create_partition(&name, topic_id, config);
+                self.handle(created.await?)
             }
         };
         self.set_leadership(&name, leadership);
         Ok(handle)
     }
 
-    /// Renames a partition's folder to `topic-partition.uuid-delete`, fails what waits on it, and
-    /// removes it later. True if there was one.
+    /// Renames a partition's directory to `topic-partition.uuid-delete`, fails its pending
+    /// requests, and removes the directory later. Returns false if the partition did not exist.
     pub async fn delete(&self, name: &TopicPartition) -> io::Result<bool> {
-        let _changing = self.shared.changing.one(name).await;
-        let disputed = self.shared.disputed(name);
-        for &(index, _) in &disputed {
-            let folder = self.shared.directories[index].path.join(name.to_string());
+        let _partition_lock = self.shared.partition_locks.lock_partition(name).await;
+        let duplicates = self.shared.duplicates(name);
+        for &(index, _) in &duplicates {
+            let dir = self.shared.directories[index].path.join(name.to_string());
             let delay = self.shared.settings.delete_delay;
-            let discarded = self.shared.discard(&folder, delay).await;
-            self.shared.gave_up(index, name, discarded)?;
+            let discarded = self.shared.discard(&dir, delay).await;
+            self.shared.forget_renamed(index, name, discarded)?;
         }
-        self.shared.lost.forget(name);
-        let Some(cell) = self.take_out(name).await else {
-            return Ok(!disputed.is_empty());
+        self.shared.offline.forget(name);
+        let Some(hosted) = self.remove_partition(name).await else {
+            return Ok(!duplicates.is_empty());
         };
-        let place = cell.place();
-        let delay = place.delete_delay();
-        self.shared.discard(&place.folder, delay).await?;
+        let location = hosted.location();
+        let delay = location.delete_delay();
+        self.shared.discard(&location.dir, delay).await?;
         Ok(true)
     }
 
-    /// Takes a partition out of service whose topic is not known any more, and renames its folder to
-    /// `topic-partition.uuid-stray`, where it stays until somebody removes it, as at Kafka. True if
-    /// there was one.
-    pub async fn set_aside(&self, name: &TopicPartition) -> io::Result<bool> {
-        let _changing = self.shared.changing.one(name).await;
-        let disputed = self.shared.disputed(name);
-        for &(index, _) in &disputed {
-            self.shared.set_aside_in(index, name).await?;
+    /// Closes a partition whose topic is unknown, and renames its directory to
+    /// `topic-partition.uuid-stray`. As in Kafka, it stays until the operator removes it. Returns
+    /// false if the partition did not exist.
+    pub async fn rename_as_stray(&self, name: &TopicPartition) -> io::Result<bool> {
+        let _partition_lock = self.shared.partition_locks.lock_partition(name).await;
+        let duplicates = self.shared.duplicates(name);
+        for &(index, _) in &duplicates {
+            self.shared.rename_as_stray_in(index, name).await?;
         }
-        self.shared.lost.forget(name);
-        let Some(cell) = self.take_out(name).await else {
-            return Ok(!disputed.is_empty());
+        self.shared.offline.forget(name);
+        let Some(hosted) = self.remove_partition(name).await else {
+            return Ok(!duplicates.is_empty());
         };
-        self.shared.set_aside(&cell.place().folder).await?;
+        self.shared.rename_as_stray(&hosted.location().dir).await?;
         Ok(true)
     }
 
-    /// Ends a partition and forgets it. `changing` is held.
-    async fn take_out(&self, name: &TopicPartition) -> Option<Arc<Cell<I>>> {
+    /// Stops a partition and removes it from the map. The caller holds the partition's lock.
+    async fn remove_partition(&self, name: &TopicPartition) -> Option<Arc<HostedPartition<I>>> {
         self.shared.end_move(name).await;
         let partition = self.shared.partitions().remove(name)?;
-        let Partition {
-            cell,
+        let PartitionEntry {
+            hosted,
             task,
             directory,
         } = partition;
@@ -339,71 +342,73 @@ impl<I: Io> Storage<I> {
             .stale()
             .insert(name.clone());
         for directory in &self.shared.directories {
-            // One that it was being moved to speaks of it as well.
+            // The target directory of a move has a checkpoint entry too.
             directory.forget(name);
         }
-        self.shared.forget_topic(&cell);
-        cell.state().delete();
-        cell.bell.notify_one();
-        // What is under way ends first, so that nothing is written to a folder of that name later.
+        self.shared.forget_topic(&hosted);
+        hosted.state().delete();
+        hosted.wakeup.notify_one();
+        // Wait for effects in flight, so that none writes to a later directory of the same name.
         let _ = task.await;
-        self.shared.files.forget_all(cell.place().number);
-        Some(cell)
+        self.shared.files.forget_all(hosted.location().number);
+        Some(hosted)
     }
 
-    /// Gives a partition another configuration. False if it is not here.
+    /// Changes a partition's configuration. Returns false if this node does not host it.
     pub fn set_config(&self, name: &TopicPartition, config: impl Into<PartitionConfig>) -> bool {
-        let Some(PartitionHandle { cell, .. }) = self.get(name) else {
+        let Some(PartitionHandle { hosted, .. }) = self.get(name) else {
             return false;
         };
         let config = config.into();
-        cell.place().configure(&config);
-        cell.state().configure(&cell.io, config);
-        cell.bell.notify_one();
+        hosted.location().configure(&config);
+        hosted.state().configure(&hosted.io, config);
+        hosted.wakeup.notify_one();
         true
     }
 
-    /// Makes this node leader of a partition from `leader_epoch` on. False if it is not here.
+    /// Makes this node the leader and only replica in `leader_epoch`. Returns false if it does not
+    /// host the partition.
     pub fn set_leader(&self, name: &TopicPartition, leader_epoch: i32) -> bool {
         self.set_leadership(name, Leadership::alone(leader_epoch))
     }
 
-    /// Says who leads a partition from now on. False if it is not here.
+    /// Applies a leader change. Returns false if this node does not host the partition.
     pub fn set_leadership(&self, name: &TopicPartition, leadership: Leadership) -> bool {
-        let Some(PartitionHandle { cell, .. }) = self.get(name) else {
+        let Some(PartitionHandle { hosted, .. }) = self.get(name) else {
             return false;
         };
-        let mut state = cell.state();
-        if state.leads_elsewhere(&leadership) {
+        let mut state = hosted.state();
+        if state.is_unchanged_non_leader(&leadership) {
             return true;
         }
-        let told = state.take_part(&cell.io, leadership);
+        let stepped = state.apply_leadership(&hosted.io, leadership);
         drop(state);
-        if told {
-            cell.bell.notify_one();
+        if stepped {
+            hosted.wakeup.notify_one();
         }
         true
     }
 
-    /// The id of the directory in which a partition lies, if it is here; of the one in which it is about to lie, once the controller is
-    /// to know of that.
+    /// The id of the log directory that holds a partition. Once a move is ready to be reported to
+    /// the controller, this is the target directory.
     pub fn directory_of(&self, name: &TopicPartition) -> Option<Uuid> {
         let here = self.shared.partitions().get(name)?.directory;
-        let index = self.shared.moves.told(name).unwrap_or(here);
+        let index = self.shared.moves.stepped(name).unwrap_or(here);
         Some(self.shared.directories[index].id)
     }
 
-    /// The controller takes a replica to lie in that directory. If it does not, or cannot be used there, it is to be told.
-    pub(crate) fn is_placed(&self, name: &TopicPartition, directory: Uuid) {
-        self.is_known_in(name, directory);
-        let is_fit = self.get(name).is_some_and(|held| held.unfit().is_none());
-        if !is_fit || self.directory_of(name) != Some(directory) {
-            self.shared.wishes.placing.note(name);
+    /// Handles the controller's directory assignment for a replica. Schedules a report if the
+    /// assignment is wrong or the replica has a fault.
+    pub(crate) fn on_directory_assignment(&self, name: &TopicPartition, directory: Uuid) {
+        self.confirm_move_target(name, directory);
+        let is_healthy = self.get(name).is_some_and(|held| held.fault().is_none());
+        if !is_healthy || self.directory_of(name) != Some(directory) {
+            self.shared.outbox.placing.mark_dirty(name);
         }
     }
 
-    /// The epoch of the registration under which this broker was shut down in good order, all of its directories; -1 if it was
-    /// not, and may have lost what it had not synced.
+    /// The broker epoch of the last shutdown, if it was clean in all directories. Otherwise -1: the
+    /// broker may have lost unsynced records.
     pub fn clean_epoch(&self) -> i64 {
         let epochs = self.shared.directories.iter();
         epochs
@@ -412,48 +417,48 @@ impl<I: Io> Storage<I> {
             .unwrap_or(-1)
     }
 
-    /// Where partitions say that they want something of other nodes.
-    pub fn wishes(&self) -> &Arc<Wishes> {
-        &self.shared.wishes
+    /// Signals which partitions have pending requests to other nodes.
+    pub fn outbox(&self) -> &Arc<ReplicaOutbox> {
+        &self.shared.outbox
     }
 
     /// When this broker last stopped leading a replicated partition. The grace period of a
     /// controlled shutdown starts then.
     pub(crate) fn last_resignation(&self) -> Option<Instant> {
         let partitions = self.shared.partitions();
-        let resignations = partitions.values().map(|it| it.cell.state().resigned_at);
+        let resignations = partitions.values().map(|it| it.hosted.state().resigned_at);
         resignations.max().flatten()
     }
 
-    /// Closes every partition, writes the checkpoints and the clean-shutdown markers, and lets the
-    /// directories go. What cannot be closed in good order is recovered at the next start. The markers name the registration
-    /// that those found at the start did: there was no other since.
+    /// Closes every partition, writes the checkpoints and clean shutdown markers, and unlocks the
+    /// directories. A partition that does not close cleanly is recovered at the next start. The
+    /// markers keep the broker epoch found at startup, since the broker has not registered again.
     pub async fn shutdown(&self) {
         self.shutdown_as(self.clean_epoch()).await;
     }
 
-    /// As [`Storage::shutdown`], for a broker that was registered with this epoch: the markers say so,
-    /// and a controller that knows the epoch can tell that this shutdown was the last (KIP-966).
+    /// Like [`Storage::shutdown`], for a broker that registered with this epoch. The markers record
+    /// it, so the controller can tell that the broker's last shutdown was clean (KIP-966).
     pub async fn shutdown_as(&self, broker_epoch: i64) {
-        self.settle_cuts().await;
+        self.await_truncations().await;
         self.shared.stop_moves().await;
-        let _changing = self.shared.changing.all().await;
+        let _partition_lock = self.shared.partition_locks.lock_all().await;
         self.shared.closed.store(true, Ordering::Release);
         for directory in &self.shared.directories {
-            // Whoever writes checkpoints now does so to the end: what is under way at the disk would go on after an abort.
-            drop(directory.writing.lock().await);
+            // Let a running checkpoint write finish: its disk I/O would continue after an abort.
+            drop(directory.checkpoint_lock.lock().await);
         }
         for task in std::mem::take(&mut *self.shared.background()) {
             task.abort();
         }
-        self.shared.wishes.end();
-        // What is written now is to find room.
+        self.shared.outbox.end();
+        // Free disk space for the final writes.
         let reserves = &self.shared.reserves;
-        reserves.give_up_if_short(&self.shared.io).await;
+        reserves.release_if_low(&self.shared.io).await;
         let partitions = std::mem::take(&mut *self.shared.partitions());
         let closing = partitions.values().map(|partition| {
-            let (_, answer) = partition.cell.ask(|from| Input::Close { from });
-            async move { matches!(answer.await, Ok(Answer::Closed { clean: true })) }
+            let (_, reply) = partition.hosted.request(|from| Input::Close { from });
+            async move { matches!(reply.await, Ok(Answer::Closed { clean: true })) }
         });
         let clean = join_all(closing).await;
         for (index, directory) in self.shared.directories.iter().enumerate() {
@@ -461,59 +466,63 @@ impl<I: Io> Storage<I> {
                 .values()
                 .zip(&clean)
                 .filter(|(p, _)| p.directory == index);
-            let (cells, closed): (Vec<_>, Vec<_>) =
-                here.map(|(p, clean)| (Arc::clone(&p.cell), *clean)).unzip();
+            let (hosted_partitions, closed): (Vec<_>, Vec<_>) = here
+                .map(|(p, clean)| (Arc::clone(&p.hosted), *clean))
+                .unzip();
             let written = directory
-                .write_checkpoints(&self.shared.io, Which::All, || Some(cells))
+                .write_checkpoints(&self.shared.io, CheckpointFiles::All, || {
+                    Some(hosted_partitions)
+                })
                 .await;
             let clean =
-                written.is_ok() && directory.is_checked() && closed.iter().all(|clean| *clean);
+                written.is_ok() && directory.is_recovered() && closed.iter().all(|clean| *clean);
             let marked = match written {
                 Ok(()) if clean => directory.mark_clean(&self.shared.io, broker_epoch).await,
                 other => other,
             };
             if let Err(error) = marked {
-                tracing::error!(path = %directory.path.display(), %error, "a log directory cannot be closed in good order");
+                tracing::error!(path = %directory.path.display(), %error, "failed to shut down the log directory cleanly");
             }
         }
-        for Partition { cell, task, .. } in partitions.into_values() {
-            self.shared.files.forget_all(cell.place().number);
-            cell.state().end();
-            cell.bell.notify_one();
+        for PartitionEntry { hosted, task, .. } in partitions.into_values() {
+            self.shared.files.forget_all(hosted.location().number);
+            hosted.state().end();
+            hosted.wakeup.notify_one();
             let _ = task.await;
         }
-        // One of them may have been at its files until now.
+        // Unlock last: a partition's task may have used its files until now.
         self.shared.directories.iter().for_each(Directory::unlock);
     }
 
-    /// Waits for partitions that are being opened anew. Who has just handed over what he led has logs cut that were ahead of his
-    /// successors': closed in the middle of that, they would not count as left in good order, nor would the broker.
-    async fn settle_cuts(&self) {
+    /// Waits for partitions that are being reopened. After a leader handover, this broker truncates
+    /// the logs that were ahead of the new leaders'. Closing one in mid-truncation would make the
+    /// whole shutdown unclean.
+    async fn await_truncations(&self) {
         let io = &self.shared.io;
-        let is_being_cut = || {
+        let is_truncating = || {
             let partitions = self.shared.partitions();
-            let mut cells = partitions.values().map(|partition| &partition.cell);
-            cells.any(|cell| cell.state().reopen.is_some())
+            let mut hosted_partitions = partitions.values().map(|partition| &partition.hosted);
+            hosted_partitions.any(|hosted| hosted.state().reopen.is_some())
         };
         let all_are_open = async {
-            while is_being_cut() {
+            while is_truncating() {
                 io.sleep(PARTITION_CUT_PAUSE).await;
             }
         };
-        // A disk that has failed is not waited for longer.
+        // The timeout bounds the wait for a failed disk.
         let _ = io.timeout(PARTITION_CUT_MAX, all_are_open).await;
     }
 
-    fn handle(&self, cell: Arc<Cell<I>>) -> PartitionHandle<I> {
+    fn handle(&self, hosted: Arc<HostedPartition<I>>) -> PartitionHandle<I> {
         PartitionHandle {
-            cell,
+            hosted,
             storage: Arc::downgrade(&self.shared),
         }
     }
 }
 
 impl<I: Io> Shared<I> {
-    fn partitions(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, Partition<I>>> {
+    fn partitions(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, PartitionEntry<I>>> {
         self.partitions
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -525,20 +534,20 @@ impl<I: Io> Shared<I> {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Where a partition's files are, or will be.
-    fn place(&self, name: &TopicPartition, index: usize) -> Place<I> {
+    /// The location of a partition's files in the log directory with this index.
+    fn location(&self, name: &TopicPartition, index: usize) -> LogLocation<I> {
         let directory = &self.directories[index];
-        Place {
+        LogLocation {
             io: self.io.clone(),
             files: Arc::clone(&self.files),
             number: self.next_number.fetch_add(1, Ordering::Relaxed),
-            folder: directory.path.join(name.to_string()),
+            dir: directory.path.join(name.to_string()),
             delete_delay: Arc::new(AtomicU64::new(as_millis(self.settings.delete_delay))),
-            anchored: Arc::clone(&directory.anchored),
-            wishes: Arc::clone(&self.wishes),
+            anchor_advanced: Arc::clone(&directory.anchor_advanced),
+            outbox: Arc::clone(&self.outbox),
             reserves: Arc::clone(&self.reserves),
             directory: index,
-            is_metadata: name.topic.as_ref() == folders::METADATA_TOPIC,
+            is_metadata: name.topic.as_ref() == partition_dirs::METADATA_TOPIC,
         }
     }
 
@@ -547,27 +556,27 @@ impl<I: Io> Shared<I> {
     }
 
     /// Forgets a topic's id when its last partition is gone.
-    fn forget_topic(&self, cell: &Cell<I>) {
-        let first = TopicPartition::new(Arc::clone(&cell.name.topic), i32::MIN);
+    fn forget_topic(&self, hosted: &HostedPartition<I>) {
+        let first = TopicPartition::new(Arc::clone(&hosted.name.topic), i32::MIN);
         let partitions = self.partitions();
-        let left = partitions.range(first..).next();
-        if left.is_none_or(|(name, _)| name.topic != cell.name.topic) {
-            self.topics().retain(|_, name| *name != cell.name.topic);
+        let remaining = partitions.range(first..).next();
+        if remaining.is_none_or(|(name, _)| name.topic != hosted.name.topic) {
+            self.topics().retain(|_, name| *name != hosted.name.topic);
         }
     }
 
-    /// Starts a partition's task and makes it known.
-    fn install(&self, cell: Arc<Cell<I>>, directory: usize) {
-        let driver = driver::run(Arc::clone(&cell), Weak::clone(&self.me));
+    /// Starts a partition's task and adds the partition to the map.
+    fn install(&self, hosted: Arc<HostedPartition<I>>, directory: usize) {
+        let driver = driver::run(Arc::clone(&hosted), Weak::clone(&self.me));
         let task = self.io.spawn("partition", driver);
-        let name = cell.name.clone();
-        if let Some(id) = cell.topic.id() {
+        let name = hosted.name.clone();
+        if let Some(id) = hosted.topic.id() {
             self.topics().insert(id, Arc::clone(&name.topic));
         }
         self.partitions().insert(
             name,
-            Partition {
-                cell,
+            PartitionEntry {
+                hosted,
                 directory,
                 task,
             },
@@ -575,30 +584,31 @@ impl<I: Io> Shared<I> {
     }
 
     /// Writes the checkpoints of the directory that holds a partition.
-    async fn checkpoint_folder_of(&self, cell: &Arc<Cell<I>>) -> io::Result<()> {
-        let directory = || self.partitions().get(&cell.name).map(|p| p.directory);
+    async fn checkpoint_directory_of(&self, hosted: &Arc<HostedPartition<I>>) -> io::Result<()> {
+        let directory = || self.partitions().get(&hosted.name).map(|p| p.directory);
         loop {
             let Some(here) = directory() else {
-                // It is being closed, or is gone.
+                // The partition is being closed, or was deleted.
                 return Err(io::Error::other("the partition is closed"));
             };
-            let written = match self.checkpoint(here, Which::All).await {
-                // What is to be deleted makes room when that is written down.
+            let written = match self.checkpoint(here, CheckpointFiles::All).await {
+                // Use the reserve: deleting records frees space only once this checkpoint is
+                // written.
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                    self.reserves.give_up_if_short(&self.io).await;
-                    self.checkpoint(here, Which::All).await
+                    self.reserves.release_if_low(&self.io).await;
+                    self.checkpoint(here, CheckpointFiles::All).await
                 }
                 written => written,
             };
-            // If it was moved while this waited for its turn, nothing was written of it.
+            // If the partition moved during the wait for the lock, the write did not include it.
             if written.is_err() || directory().is_none_or(|now| now == here) {
                 return written;
             }
         }
     }
 
-    async fn checkpoint(&self, directory: usize, which: Which) -> io::Result<()> {
-        let cells = || {
+    async fn checkpoint(&self, directory: usize, which: CheckpointFiles) -> io::Result<()> {
+        let hosted_partitions = || {
             let partitions = self.partitions();
             if self.closed.load(Ordering::Acquire) {
                 return None;
@@ -606,19 +616,23 @@ impl<I: Io> Shared<I> {
             let here = partitions
                 .values()
                 .filter(|partition| partition.directory == directory);
-            Some(here.map(|partition| Arc::clone(&partition.cell)).collect())
+            Some(
+                here.map(|partition| Arc::clone(&partition.hosted))
+                    .collect(),
+            )
         };
         self.directories[directory]
-            .write_checkpoints(&self.io, which, cells)
+            .write_checkpoints(&self.io, which, hosted_partitions)
             .await
     }
 
-    /// The directory for a new partition: the one with the fewest, of those that can make one, are not cordoned and have room.
-    fn place_for(&self, name: &TopicPartition) -> usize {
-        if name.topic.as_ref() == folders::METADATA_TOPIC {
+    /// Chooses the log directory for a new partition. It avoids directories with a recent failure,
+    /// then cordoned ones, then those low on space, and picks the one with the fewest partitions.
+    fn choose_directory(&self, name: &TopicPartition) -> usize {
+        if name.topic.as_ref() == partition_dirs::METADATA_TOPIC {
             return open::metadata_directory(&self.settings, &self.directories);
         }
-        // A metadata directory of its own takes no data.
+        // A dedicated metadata directory holds no topic partitions.
         let is_for_data = |index: &usize| {
             let path = &self.directories[*index].path;
             self.settings.log_dirs.contains(path)
@@ -630,16 +644,21 @@ impl<I: Io> Shared<I> {
         let partitions = self.partitions();
         let held = |index: usize| {
             let here = partitions.values().filter(|p| p.directory == index);
-            here.count() + self.directories[index].being_made()
+            here.count() + self.directories[index].creations_in_progress()
         };
         let data = (0..self.directories.len()).filter(is_for_data);
         let now = self.io.now().monotonic;
-        let price = |&index: &usize| {
-            let has_refused = self.directories[index].has_refused(now);
-            let is_spent = self.reserves.is_spent(index);
-            (has_refused, self.is_cordoned(index), is_spent, held(index))
+        let cost = |&index: &usize| {
+            let recently_failed = self.directories[index].recently_failed(now);
+            let is_released = self.reserves.is_released(index);
+            (
+                recently_failed,
+                self.is_cordoned(index),
+                is_released,
+                held(index),
+            )
         };
-        data.min_by_key(price).unwrap_or(0)
+        data.min_by_key(cost).unwrap_or(0)
     }
 
     fn is_cordoned(&self, directory: usize) -> bool {

@@ -1,4 +1,4 @@
-//! Opening the log directories and recovering what is in them.
+//! Opens the log directories and recovers their partitions.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -20,32 +20,33 @@ use ottla_io::{Disk, Io};
 
 use super::{
     OpenError, Shared, Storage, StorageSettings,
-    cell::{Cell, Identity, NOTHING_IS_CUT},
-    changing::Changing,
-    checkpoints::{Checkpoints, Which},
-    directory::{Directory, Survey, check_surveys},
+    checkpoints::{CheckpointFiles, Checkpoints},
+    directory::{Directory, DirectoryScan, check_scans},
+    effect_executor::LogLocation,
     files::OpenFiles,
-    folders::{self, Folder},
-    lanes::Place,
-    lost::Lost,
+    hosted_partition::{HostedPartition, NO_TRUNCATION, StoredTopicId},
     moving::{FoundCopy, Moves},
-    recovery::{self, Known},
+    offline_dirs::OfflineLogDirs,
+    partition_dirs::{self, DirKind},
+    partition_locks::PartitionLocks,
+    recovery::{self, CheckpointedState},
     reserve::{RESERVE, Reserves},
 };
-use crate::at_disk::{Hands, at_disk};
+use crate::parallel_io::{IoConcurrency, run_parallel_io};
 
-/// A partition's folder that was found.
-struct Found {
+/// A partition directory that was found at startup.
+struct FoundPartition {
     name: TopicPartition,
     directory: usize,
 }
 
 impl<I: Io> Storage<I> {
-    /// Locks and loads the log directories and recovers their partitions. No partition has a leader
-    /// yet: [`Storage::set_leader`] says so once the metadata is known. A partition that cannot be
-    /// recovered is there, offline, and tried again if the disk alone failed; the others work.
+    /// Locks and loads the log directories, and recovers their partitions. No partition has a
+    /// leader until [`Storage::set_leader`] is called with the loaded metadata. A partition that
+    /// cannot be recovered is offline, and is retried if the cause was an I/O error. The other
+    /// partitions work.
     pub async fn open(io: I, settings: StorageSettings) -> Result<Self, OpenError> {
-        let (directories, checkpoints, lost) = open_directories(&io, &settings).await?;
+        let (directories, checkpoints, offline) = open_directories(&io, &settings).await?;
         let cluster_id = directories
             .first()
             .map(|directory| directory.cluster_id.clone())
@@ -64,61 +65,61 @@ impl<I: Io> Storage<I> {
             io,
             cluster_id,
             directories,
-            lost,
+            offline,
             reserves,
             files,
             partitions: Default::default(),
             topics: Default::default(),
             next_number: AtomicU64::new(0),
-            wishes: Arc::default(),
+            outbox: Arc::default(),
             me: Weak::clone(me),
             closed: AtomicBool::new(false),
-            changing: Changing::default(),
+            partition_locks: PartitionLocks::default(),
             moves: Moves::default(),
             background: Default::default(),
             settings,
         });
-        let (found, copies) = shared.look_around(&checkpoints).await?;
-        // What follows writes, and so do the metadata's first records.
-        shared.reserves.give_up_if_short(&shared.io).await;
+        let (found, copies) = shared.scan_directories(&checkpoints).await?;
+        // Recovery needs disk space, and so do the first metadata records.
+        shared.reserves.release_if_low(&shared.io).await;
         shared.recover(found, &checkpoints).await?;
-        // What recovery found out need not be found out again, if that can be written down.
+        // Checkpoint the result, so that the next start need not repeat the recovery.
         for (index, directory) in shared.directories.iter().enumerate() {
-            if let Err(error) = shared.checkpoint(index, Which::All).await {
+            if let Err(error) = shared.checkpoint(index, CheckpointFiles::All).await {
                 tracing::warn!(
                     path = %directory.path.display(), %error,
-                    "the checkpoints cannot be written: after a crash more is checked"
+                    "failed to write the checkpoints; recovery after a crash will take longer"
                 );
             }
         }
         if shared.settings.reserve_bytes > 0 {
             let (io, reserves) = (shared.io.clone(), Arc::clone(&shared.reserves));
-            let keeper = async move { reserves.keep(&io).await };
-            let keeper = shared.io.spawn("reserves", keeper);
-            shared.background().push(keeper);
+            let task = async move { reserves.maintain(&io).await };
+            let task = shared.io.spawn("reserves", task);
+            shared.background().push(task);
         }
         for index in 0..shared.directories.len() {
-            let keeper = keep_checkpoints(Arc::downgrade(&shared), shared.io.clone(), index);
-            let keeper = shared.io.spawn("checkpoints", keeper);
-            shared.background().push(keeper);
+            let task = checkpoint_loop(Arc::downgrade(&shared), shared.io.clone(), index);
+            let task = shared.io.spawn("checkpoints", task);
+            shared.background().push(task);
         }
         shared.resume_moves(copies).await;
         Ok(Self { shared })
     }
 }
 
-/// The directory that the metadata log is in, or will be.
+/// The index of the directory for the metadata log.
 pub(super) fn metadata_directory<I: Io>(
     settings: &StorageSettings,
     directories: &[Directory<I>],
 ) -> usize {
-    let wanted = settings.metadata_log_dir.as_ref();
-    let is_wanted = |directory: &Directory<I>| Some(&directory.path) == wanted;
-    directories.iter().position(is_wanted).unwrap_or(0)
+    let configured = settings.metadata_log_dir.as_ref();
+    let is_configured = |directory: &Directory<I>| Some(&directory.path) == configured;
+    directories.iter().position(is_configured).unwrap_or(0)
 }
 
-/// The directories that can be used, what their checkpoints say, and what is lost.
-type Opened<I> = (Vec<Directory<I>>, Vec<Checkpoints>, Lost);
+/// The online directories, their checkpoints, and the offline directories.
+type Opened<I> = (Vec<Directory<I>>, Vec<Checkpoints>, OfflineLogDirs);
 
 async fn open_directories<I: Io>(
     io: &I,
@@ -133,27 +134,27 @@ async fn open_directories<I: Io>(
         paths.push(path);
     }
     let metadata_dir = settings.metadata_log_dir.clone().or(paths.first().cloned());
-    let mut surveys = Vec::with_capacity(paths.len());
+    let mut scans = Vec::with_capacity(paths.len());
     let mut unread = Vec::new();
     for path in &paths {
-        match Survey::of(io, path).await {
-            Ok(survey) => surveys.push(survey),
+        match DirectoryScan::of(io, path).await {
+            Ok(scan) => scans.push(scan),
             Err(error) => unread.push((path.clone(), error)),
         }
     }
-    check_surveys(&surveys, metadata_dir.as_ref())?;
-    let has_run = surveys.iter().any(|survey| survey.used);
-    let mut lost = Lost::default();
-    let go_on_without = |lost: &mut Lost, path: PathBuf, error| match has_run
+    check_scans(&scans, metadata_dir.as_ref())?;
+    let has_run = scans.iter().any(|scan| scan.used);
+    let mut offline = OfflineLogDirs::default();
+    let mark_offline = |offline: &mut OfflineLogDirs, path: PathBuf, error| match has_run
         && metadata_dir.as_ref() != Some(&path)
     {
-        true => lost.add(path, error),
+        true => offline.add(path, error),
         false => Err(error),
     };
     let mut directories: Vec<(Directory<I>, Checkpoints)> = Vec::with_capacity(paths.len());
     for (path, error) in unread {
-        paths.retain(|left| *left != path);
-        go_on_without(&mut lost, path, error)?;
+        paths.retain(|remaining| *remaining != path);
+        mark_offline(&mut offline, path, error)?;
     }
     for path in paths {
         // All directories belong to one cluster: the configured one, or the first directory's.
@@ -169,7 +170,7 @@ async fn open_directories<I: Io>(
         let (directory, checkpoints) = match opened.await {
             Ok(opened) => opened,
             Err(error) => {
-                go_on_without(&mut lost, path, error)?;
+                mark_offline(&mut offline, path, error)?;
                 continue;
             }
         };
@@ -181,41 +182,41 @@ async fn open_directories<I: Io>(
         }
         directories.push((directory, checkpoints));
     }
-    lost.has_spared_data(settings, &directories)?;
-    // A start that is refused before this leaves the markers to the next one.
+    offline.require_online_data_dir(settings, &directories)?;
+    // Consume the markers last, so that a start that fails earlier leaves them for the next one.
     let mut usable = Vec::with_capacity(directories.len());
     for (mut directory, checkpoints) in directories {
         match directory.take_marker(io, settings.is_shared).await {
             Ok(()) => usable.push((directory, checkpoints)),
-            Err(error) => go_on_without(&mut lost, directory.path, error)?,
+            Err(error) => mark_offline(&mut offline, directory.path, error)?,
         }
     }
-    lost.has_spared_data(settings, &usable)?;
+    offline.require_online_data_dir(settings, &usable)?;
     let (directories, checkpoints) = usable.into_iter().unzip();
-    Ok((directories, checkpoints, lost))
+    Ok((directories, checkpoints, offline))
 }
 
-impl Lost {
-    /// Refuses to go on if no directory for data is left.
-    fn has_spared_data<I: Io>(
+impl OfflineLogDirs {
+    /// Fails if no directory of `log.dirs` is online.
+    fn require_online_data_dir<I: Io>(
         &mut self,
         settings: &StorageSettings,
-        left: &[(Directory<I>, Checkpoints)],
+        remaining: &[(Directory<I>, Checkpoints)],
     ) -> Result<(), OpenError> {
         let is_for_data = |path: &PathBuf| settings.log_dirs.contains(path);
         match self.first.take() {
-            Some(error) if !left.iter().any(|(d, _)| is_for_data(&d.path)) => Err(error),
+            Some(error) if !remaining.iter().any(|(d, _)| is_for_data(&d.path)) => Err(error),
             _ => Ok(()),
         }
     }
 }
 
 impl<I: Io> Shared<I> {
-    /// Finds the partitions' folders, and those of copies that were being made of them.
-    async fn look_around(
+    /// Finds the partition directories, and the copies from interrupted moves.
+    async fn scan_directories(
         &self,
         checkpoints: &[Checkpoints],
-    ) -> Result<(Vec<Found>, Vec<FoundCopy>), OpenError> {
+    ) -> Result<(Vec<FoundPartition>, Vec<FoundCopy>), OpenError> {
         let mut found: BTreeMap<TopicPartition, usize> = BTreeMap::new();
         let mut copies = Vec::new();
         for (index, directory) in self.directories.iter().enumerate() {
@@ -230,21 +231,21 @@ impl<I: Io> Shared<I> {
                     }
                     continue;
                 }
-                match folders::parse(&entry.name) {
-                    Folder::Other => {}
-                    Folder::Deleted => {
-                        let folder = directory.path.join(&entry.name);
-                        self.remove_after(Duration::ZERO, folder);
+                match partition_dirs::parse(&entry.name) {
+                    DirKind::Other => {}
+                    DirKind::Deleted => {
+                        let dir = directory.path.join(&entry.name);
+                        self.remove_after(Duration::ZERO, dir);
                     }
-                    Folder::Future(name) => {
+                    DirKind::Future(name) => {
                         copies.push(FoundCopy {
                             name,
                             directory: index,
-                            folder: directory.path.join(&entry.name),
-                            is_wanted: true,
+                            dir: directory.path.join(&entry.name),
+                            should_resume: true,
                         });
                     }
-                    Folder::Partition(name) => {
+                    DirKind::Partition(name) => {
                         let Some(other) = found.insert(name.clone(), index) else {
                             continue;
                         };
@@ -254,68 +255,73 @@ impl<I: Io> Shared<I> {
                             continue;
                         }
                         for index in [other, index] {
-                            self.keep(&name, index, &checkpoints[index]);
+                            self.retain_checkpoint(&name, index, &checkpoints[index]);
                         }
                         let other = &self.directories[other].path;
-                        self.lost.dispute(&name, [other, &directory.path]);
+                        self.offline.mark_duplicate(&name, [other, &directory.path]);
                     }
                 }
             }
         }
         for (index, directory) in self.directories.iter().enumerate() {
-            let kept = directory.kept();
-            let is_here = |name: &_| found.get(name) == Some(&index) || kept.contains_key(name);
+            let unopened = directory.unopened();
+            let is_here = |name: &_| found.get(name) == Some(&index) || unopened.contains_key(name);
             let gone = checkpoints[index].names().filter(|name| !is_here(name));
             directory.stale().extend(gone);
         }
         let found = found
             .into_iter()
-            .filter(|(name, _)| !self.lost.has(name))
-            .map(|(name, directory)| Found { name, directory })
+            .filter(|(name, _)| !self.offline.has(name))
+            .map(|(name, directory)| FoundPartition { name, directory })
             .collect();
         Ok((found, copies))
     }
 
-    /// Holds on to what is written down of a partition that is not opened.
-    fn keep(&self, name: &TopicPartition, directory: usize, checkpoints: &Checkpoints) {
-        let known = checkpoints.known(&name.topic, name.partition, false);
+    /// Retains the checkpoint entries of a partition that is not opened.
+    fn retain_checkpoint(
+        &self,
+        name: &TopicPartition,
+        directory: usize,
+        checkpoints: &Checkpoints,
+    ) {
+        let log_state = checkpoints.log_state(&name.topic, name.partition, false);
         self.directories[directory]
-            .kept()
-            .insert(name.clone(), known);
+            .unopened()
+            .insert(name.clone(), log_state);
     }
 
     /// Recovers the partitions, several of each directory at once.
     async fn recover(
         &self,
-        found: Vec<Found>,
+        found: Vec<FoundPartition>,
         checkpoints: &[Checkpoints],
     ) -> Result<(), OpenError> {
-        let begun = self.io.now().monotonic;
+        let started = self.io.now().monotonic;
         let threads = self.settings.recovery_threads_per_data_dir.max(1) * self.directories.len();
         let threads = threads.saturating_mul(limits::RECOVERY_THREADS_PER_UNIT);
         let count = found.len();
-        // Turn by turn from each directory, so that all disks are busy.
-        let mut queues: Vec<VecDeque<Found>> =
+        // Interleave the directories, so that all disks are busy.
+        let mut queues: Vec<VecDeque<FoundPartition>> =
             self.directories.iter().map(|_| VecDeque::new()).collect();
         for found in found {
             queues[found.directory].push_back(found);
         }
-        let mut turns = Vec::with_capacity(count);
-        while turns.len() < count {
-            let turn = queues.iter_mut().filter_map(VecDeque::pop_front);
-            turns.extend(turn.map(|found| self.recovering(found, checkpoints)));
+        let mut jobs = Vec::with_capacity(count);
+        while jobs.len() < count {
+            let round = queues.iter_mut().filter_map(VecDeque::pop_front);
+            jobs.extend(round.map(|found| self.recovery_job(found, checkpoints)));
         }
-        let hands = Hands {
+        let concurrency = IoConcurrency {
             tasks: threads.min(limits::RECOVERY_THREADS_MAX),
-            at_once: limits::RECOVERIES_PER_THREAD,
+            ops_per_task: limits::RECOVERIES_PER_THREAD,
         };
-        // Many short calls, and checking checksums is work for a processor.
-        let recovered = at_disk(
+        // Recovery makes many short system calls, and verifying checksums is CPU-bound.
+        let recovered = run_parallel_io(
             &self.io,
             "recover-partitions",
-            hands,
-            turns,
-            Recovering::run,
+            concurrency,
+            jobs,
+            RecoveryJob::run,
         );
         let recovered = recovered.await;
         if recovered.len() < count {
@@ -324,48 +330,53 @@ impl<I: Io> Shared<I> {
                 found: count,
             });
         }
-        for (cell, directory) in recovered {
-            self.install(cell, directory);
+        for (hosted, directory) in recovered {
+            self.install(hosted, directory);
         }
-        let took = self.io.now().monotonic.since(begun);
+        let took = self.io.now().monotonic.since(started);
         let clean = self.directories.iter().all(|directory| directory.was_clean);
         tracing::info!(
             partitions = count,
             clean,
-            ?took,
+            took_ms = took.as_millis(),
             "the log directories are open"
         );
         Ok(())
     }
 
-    /// Opens a partition of which the start has left the folder alone.
-    pub(super) async fn open_late(&self, name: TopicPartition, directory: usize, known: Known) {
-        let recovering = Recovering {
-            known,
-            place: self.place(&name, directory),
+    /// Opens a partition that was skipped at startup.
+    pub(super) async fn open_late(
+        &self,
+        name: TopicPartition,
+        directory: usize,
+        log_state: CheckpointedState,
+    ) {
+        let recovery_job = RecoveryJob {
+            log_state,
+            location: self.location(&name, directory),
             config: self.settings.default_config.clone(),
             node_id: self.settings.node_id,
-            found: Found { name, directory },
+            found: FoundPartition { name, directory },
         };
-        let (cell, index) = recovering.run().await;
+        let (hosted, index) = recovery_job.run().await;
         let directory = &self.directories[index];
-        // The checkpoints are to speak of it once.
-        let _writing = directory.writing.lock().await;
-        directory.kept().remove(&cell.name);
-        self.install(cell, index);
+        // The lock keeps the partition from appearing twice in a checkpoint.
+        let _checkpoint_guard = directory.checkpoint_lock.lock().await;
+        directory.unopened().remove(&hosted.name);
+        self.install(hosted, index);
     }
 
-    /// What the recovery of a partition needs.
-    fn recovering(&self, found: Found, checkpoints: &[Checkpoints]) -> Recovering<I> {
+    /// Collects the inputs for a partition's recovery.
+    fn recovery_job(&self, found: FoundPartition, checkpoints: &[Checkpoints]) -> RecoveryJob<I> {
         let TopicPartition { topic, partition } = &found.name;
         let clean = self.directories[found.directory].was_clean;
-        let config = match topic.as_ref() == folders::METADATA_TOPIC {
+        let config = match topic.as_ref() == partition_dirs::METADATA_TOPIC {
             true => &self.settings.metadata_config,
             false => &self.settings.default_config,
         };
-        Recovering {
-            known: checkpoints[found.directory].known(topic, *partition, clean),
-            place: self.place(&found.name, found.directory),
+        RecoveryJob {
+            log_state: checkpoints[found.directory].log_state(topic, *partition, clean),
+            location: self.location(&found.name, found.directory),
             config: config.clone(),
             node_id: self.settings.node_id,
             found,
@@ -373,73 +384,75 @@ impl<I: Io> Shared<I> {
     }
 }
 
-/// A partition that is to be recovered.
-struct Recovering<I: Io> {
-    found: Found,
-    known: Known,
-    place: Place<I>,
+/// The inputs for one partition's recovery.
+struct RecoveryJob<I: Io> {
+    found: FoundPartition,
+    log_state: CheckpointedState,
+    location: LogLocation<I>,
     config: PartitionConfig,
     node_id: i32,
 }
 
-impl<I: Io> Recovering<I> {
-    /// The partition, and the index of its directory.
-    async fn run(self) -> (Arc<Cell<I>>, usize) {
+impl<I: Io> RecoveryJob<I> {
+    /// Returns the partition and the index of its log directory.
+    async fn run(self) -> (Arc<HostedPartition<I>>, usize) {
         let Self {
-            found: Found { name, directory },
-            known,
-            place,
+            found: FoundPartition { name, directory },
+            log_state,
+            location,
             config,
             node_id,
         } = self;
-        let topic = recovery::identity(&place).await;
-        let machine = recovery::open(&place, &name, node_id, config.clone(), known).await;
-        let mut again = false;
+        let topic = recovery::identity(&location).await;
+        let machine = recovery::open(&location, &name, node_id, config.clone(), log_state).await;
+        let mut should_retry = false;
         let machine = match machine {
-            Ok(_) if topic == Identity::Unreadable => {
+            Ok(_) if topic == StoredTopicId::Unreadable => {
                 tracing::error!(
-                    partition = %name, folder = %place.folder.display(),
+                    partition = %name, dir = %location.dir.display(),
                     "partition.metadata cannot be read: the partition stays offline"
                 );
                 None
             }
             Ok(machine) => Some(machine),
             Err(error) => {
-                again = error.may_pass() && topic != Identity::Unreadable;
-                let then = if again {
-                    "is tried again"
+                should_retry = error.is_transient() && topic != StoredTopicId::Unreadable;
+                let then = if should_retry {
+                    "will be retried"
                 } else {
                     "stays offline"
                 };
                 tracing::error!(
-                    partition = %name, folder = %place.folder.display(), %error,
-                    "a partition cannot be opened: it {then}"
+                    partition = %name, dir = %location.dir.display(), %error,
+                    "failed to open the partition; it {then}"
                 );
                 None
             }
         };
-        let cell = Cell::new(name, topic, place, machine, config, known, node_id);
-        if again {
-            cell.state().reopen = Some(NOTHING_IS_CUT);
+        let hosted =
+            HostedPartition::new(name, topic, location, machine, config, log_state, node_id);
+        if should_retry {
+            hosted.state().reopen = Some(NO_TRUNCATION);
         }
-        (cell, directory)
+        (hosted, directory)
     }
 }
 
-/// Writes the checkpoints of a directory from time to time. Where a check after a crash begins is written
-/// sooner when it could begin later: all that was written since would be read again.
-async fn keep_checkpoints<I: Io>(storage: Weak<Shared<I>>, io: I, index: usize) {
-    let Some((interval, anchored)) = storage.upgrade().map(|shared| {
-        let anchored = Arc::clone(&shared.directories[index].anchored);
-        (shared.settings.checkpoint_interval, anchored)
+/// Writes a directory's checkpoints periodically. Recovery points are written early when crash
+/// recovery could start later, because it rereads everything after them.
+async fn checkpoint_loop<I: Io>(storage: Weak<Shared<I>>, io: I, index: usize) {
+    let Some((interval, anchor_advanced)) = storage.upgrade().map(|shared| {
+        let anchor_advanced = Arc::clone(&shared.directories[index].anchor_advanced);
+        (shared.settings.checkpoint_interval, anchor_advanced)
     }) else {
         return;
     };
     let mut due = io.now().monotonic.after(interval);
     loop {
-        let which = match select(pin!(io.sleep_until(due)), pin!(anchored.notified())).await {
-            Either::Left(_) => Which::All,
-            Either::Right(_) => Which::RecoveryPoints,
+        let which = match select(pin!(io.sleep_until(due)), pin!(anchor_advanced.notified())).await
+        {
+            Either::Left(_) => CheckpointFiles::All,
+            Either::Right(_) => CheckpointFiles::RecoveryPoints,
         };
         let Some(shared) = storage.upgrade() else {
             return;
@@ -449,13 +462,13 @@ async fn keep_checkpoints<I: Io>(storage: Weak<Shared<I>>, io: I, index: usize) 
         {
             tracing::error!(
                 path = %shared.directories[index].path.display(), %error,
-                "the checkpoints cannot be written"
+                "failed to write the checkpoints"
             );
         }
         drop(shared);
         match which {
-            Which::All => due = io.now().monotonic.after(interval),
-            Which::RecoveryPoints => {
+            CheckpointFiles::All => due = io.now().monotonic.after(interval),
+            CheckpointFiles::RecoveryPoints => {
                 io.sleep(interval / limits::CHECKPOINTS_PER_INTERVAL_MAX)
                     .await
             }

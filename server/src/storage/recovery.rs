@@ -1,5 +1,5 @@
-//! Opening one partition's log after a stop, clean or not: reads what the log's machines ask for and
-//! performs what they push.
+//! Opens one partition's log after a clean or unclean shutdown: executes the reads and effects that
+//! the recovery and truncation machines emit.
 
 use std::{
     io::{self, ErrorKind},
@@ -12,7 +12,7 @@ use ottla_core::{
     limits,
     log::{
         Effect, FileName, Listed, Log, Recovered, Recovery, RecoveryError, RecoveryInput, Request,
-        Step, TruncationStep, checkpoint, moving::NOTE, read::Damaged,
+        Step, TruncationStep, checkpoint, moving::MOVE_MARKER_FILE, read::Damaged,
     },
     partition::{Partition, PartitionConfig, TopicPartition},
     time::Instant,
@@ -20,25 +20,24 @@ use ottla_core::{
 use ottla_io::{Disk, File, Io, OpenMode};
 
 use super::{
-    cell::Identity,
-    lanes::{self, Place},
+    effect_executor::{self, LogLocation},
+    hosted_partition::StoredTopicId,
     moving,
 };
 
-/// What is known of a partition's log before its files are looked at.
+/// The state of a log that is known before its files are read.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Known {
-    /// Below it everything was synced.
+pub(super) struct CheckpointedState {
+    /// All records below this offset are synced.
     pub(super) recovery_point: i64,
-    /// Where the log starts.
     pub(super) log_start: i64,
-    /// How far it was settled.
     pub(super) high_watermark: i64,
-    /// A write or a sync failed: what lies from here on is taken for lost, whatever the files show.
+    /// Set after a failed write or sync: records from this offset on count as lost, whatever the
+    /// files contain.
     pub(super) cut_to: Option<i64>,
-    /// Whether it was closed in good order.
+    /// Whether the log was closed cleanly.
     pub(super) clean: bool,
-    /// When its retention is due, if that was settled.
+    /// The time of the next retention check, if one was scheduled.
     pub(super) retention_due: Option<Instant>,
 }
 
@@ -48,28 +47,28 @@ pub(super) enum RecoverError {
     /// A file cannot be read or written.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// A file cannot be synced: what is not durable yet may be lost.
+    /// A sync failed, so unsynced data may be lost.
     #[error("a sync failed: {0}")]
     Sync(io::Error),
-    /// What was durable is damaged.
+    /// Durable data is corrupt.
     #[error(transparent)]
     Recovery(#[from] RecoveryError),
-    /// What is to be cut is damaged.
+    /// The segment to truncate is corrupt.
     #[error(transparent)]
     Truncation(#[from] Damaged),
 }
 
 impl RecoverError {
-    /// Whether it may be another time: the disk failed, nothing is known to be damaged.
-    pub(super) fn may_pass(&self) -> bool {
+    /// Whether a retry may succeed: the disk failed, but no corruption was found.
+    pub(super) fn is_transient(&self) -> bool {
         matches!(self, Self::Io(_) | Self::Sync(_))
     }
 }
 
-/// How often a file that says whose a folder is may fail to be read before it is given up.
+/// The maximum attempts to read a file that identifies a partition directory.
 const IDENTITY_READS_MAX: u32 = 8;
 
-/// Reads such a file. An error may pass, unless there is none.
+/// Reads a file that identifies a partition directory. Retries all errors except `NotFound`.
 pub(super) async fn read_identity<I: Io>(io: &I, path: &Path) -> io::Result<Bytes> {
     let mut reads = 1;
     loop {
@@ -83,23 +82,23 @@ pub(super) async fn read_identity<I: Io>(io: &I, path: &Path) -> io::Result<Byte
     }
 }
 
-/// The topic, as the folder says.
-pub(super) async fn identity<I: Io>(place: &Place<I>) -> Identity {
-    let path = place.path(FileName::PartitionMetadata);
-    let contents = match read_identity(&place.io, &path).await {
+/// Reads the topic id from `partition.metadata`.
+pub(super) async fn identity<I: Io>(location: &LogLocation<I>) -> StoredTopicId {
+    let path = location.path(FileName::PartitionMetadata);
+    let contents = match read_identity(&location.io, &path).await {
         Ok(contents) => contents,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Identity::Unsaid,
-        Err(_) => return Identity::Unreadable,
+        Err(error) if error.kind() == ErrorKind::NotFound => return StoredTopicId::Missing,
+        Err(_) => return StoredTopicId::Unreadable,
     };
     let id = checkpoint::parse_partition_metadata(&contents);
     id.ok()
         .and_then(|id| id.parse().ok())
-        .map_or(Identity::Unreadable, Identity::Topic)
+        .map_or(StoredTopicId::Unreadable, StoredTopicId::Topic)
 }
 
-/// Whether a partition's folder has, or had, any record.
-pub(super) async fn was_used<I: Io>(place: &Place<I>) -> io::Result<bool> {
-    let files = place.io.disk().list(&place.folder).await?;
+/// Whether a partition directory has, or ever had, a record.
+pub(super) async fn was_used<I: Io>(location: &LogLocation<I>) -> io::Result<bool> {
+    let files = location.io.disk().list(&location.dir).await?;
     let mut files = files.iter();
     Ok(files.any(|file| match FileName::parse(&file.name) {
         Some((FileName::Log(base), None)) => base > 0 || file.len > 0,
@@ -107,9 +106,9 @@ pub(super) async fn was_used<I: Io>(place: &Place<I>) -> io::Result<bool> {
     }))
 }
 
-/// The files of a partition's folder.
-pub(super) async fn list<I: Io>(io: &I, folder: &Path) -> io::Result<Vec<Listed>> {
-    let listed = io.disk().list(folder).await?.into_iter();
+/// The files in a partition directory.
+pub(super) async fn list<I: Io>(io: &I, dir: &Path) -> io::Result<Vec<Listed>> {
+    let listed = io.disk().list(dir).await?.into_iter();
     let files = listed.filter(|entry| !entry.is_dir).map(|entry| Listed {
         name: entry.name,
         len: entry.len,
@@ -117,70 +116,74 @@ pub(super) async fn list<I: Io>(io: &I, folder: &Path) -> io::Result<Vec<Listed>
     Ok(files.collect())
 }
 
-/// Opens a partition.
+/// Recovers a partition's log, truncates it if required, and returns its machine.
 pub(super) async fn open<I: Io>(
-    place: &Place<I>,
+    location: &LogLocation<I>,
     name: &TopicPartition,
     node_id: i32,
     config: PartitionConfig,
-    known: Known,
+    log_state: CheckpointedState,
 ) -> Result<Partition, RecoverError> {
-    let now = place.io.now();
-    let files = list(&place.io, &place.folder).await?;
-    if files.iter().any(|file| file.name == NOTE) {
-        moving::go_on_in(&place.io, &place.folder).await?;
+    let now = location.io.now();
+    let files = list(&location.io, &location.dir).await?;
+    if files.iter().any(|file| file.name == MOVE_MARKER_FILE) {
+        moving::ensure_marked_active(&location.io, &location.dir).await?;
     }
     let mut recovery = Recovery::new(RecoveryInput {
         config: config.log.clone(),
         files,
-        recovery_point: known.recovery_point,
-        log_start: known.log_start,
-        clean: known.clean,
+        recovery_point: log_state.recovery_point,
+        log_start: log_state.log_start,
+        clean: log_state.clean,
         now: now.wall,
-        seed: place.io.random_u64(),
+        seed: location.io.random_u64(),
     });
     let (mut effects, mut read) = (Vec::new(), None);
     let recovered = loop {
         let step = recovery.step(read.take(), &mut effects);
-        perform_all(place, &mut effects).await?;
+        perform_all(location, &mut effects).await?;
         match step? {
-            Step::Read(request) => read = Some(read_file(place, request).await?),
+            Step::Read(request) => read = Some(read_file(location, request).await?),
             Step::Done(recovered) => break *recovered,
         }
     };
-    report(name, place, &recovered, known);
+    report(name, location, &recovered, log_state);
     let mut log = recovered.log;
-    if let Some(offset) = known.cut_to {
-        // Below its start there is nothing that could be lost. That may lie before all that is there: the log of a
-        // follower whose leader's ends before begins anew.
-        let offset = offset.max(known.log_start);
-        cut(place, &mut log, offset).await?;
+    if let Some(offset) = log_state.cut_to {
+        // Nothing below the log start offset can be lost. That offset may be below all segments: a
+        // follower truncates fully and restarts if its leader's log ends before its own starts.
+        let offset = offset.max(log_state.log_start);
+        truncate(location, &mut log, offset).await?;
     }
-    let mut partition = Partition::open(node_id, log, config, known.high_watermark);
-    partition.keep_retention_due(known.retention_due);
+    let mut partition = Partition::open(node_id, log, config, log_state.high_watermark);
+    partition.keep_retention_due(log_state.retention_due);
     Ok(partition)
 }
 
-/// Cuts a log so that it ends at `offset`.
-async fn cut<I: Io>(place: &Place<I>, log: &mut Log, offset: i64) -> Result<(), RecoverError> {
-    let Some(mut truncation) = log.truncate_to(offset, place.io.now().wall) else {
+/// Truncates a log to end at `offset`.
+async fn truncate<I: Io>(
+    location: &LogLocation<I>,
+    log: &mut Log,
+    offset: i64,
+) -> Result<(), RecoverError> {
+    let Some(mut truncation) = log.truncate_to(offset, location.io.now().wall) else {
         return Ok(());
     };
     let (mut effects, mut read) = (Vec::new(), None);
     loop {
         let step = truncation.step(log, read.take(), &mut effects);
-        perform_all(place, &mut effects).await?;
+        perform_all(location, &mut effects).await?;
         match step? {
-            TruncationStep::Read(request) => read = Some(read_file(place, request).await?),
+            TruncationStep::Read(request) => read = Some(read_file(location, request).await?),
             TruncationStep::Done => return Ok(()),
         }
     }
 }
 
-/// Performs effects in their order, but for those that make different files durable: they wait for the device
-/// together.
+/// Executes effects in order. Consecutive effects that make different files durable run
+/// concurrently, so that they share the wait for the device.
 async fn perform_all<I: Io>(
-    place: &Place<I>,
+    location: &LogLocation<I>,
     effects: &mut Vec<Effect>,
 ) -> Result<(), RecoverError> {
     let mut effects = effects.drain(..).peekable();
@@ -196,12 +199,13 @@ async fn perform_all<I: Io>(
         }
         let performed = together.into_iter().map(|effect| async {
             let syncs = matches!(effect, Effect::Sync(_) | Effect::SyncDir);
-            match lanes::perform(place, effect).await {
+            match effect_executor::perform(location, effect).await {
                 Err(error) if syncs => Err(RecoverError::Sync(error)),
                 result => Ok(result?),
             }
         });
-        // To the end of each: what goes on after an error would meet the next attempt.
+        // Wait for all of them: an effect still running after an error would interfere with the
+        // next attempt.
         for result in join_all(performed).await {
             result?;
         }
@@ -217,7 +221,7 @@ fn makes_durable(effect: &Effect) -> Option<FileName> {
     }
 }
 
-async fn read_file<I: Io>(place: &Place<I>, request: Request) -> io::Result<Bytes> {
+async fn read_file<I: Io>(location: &LogLocation<I>, request: Request) -> io::Result<Bytes> {
     let Request {
         file,
         mark,
@@ -225,40 +229,45 @@ async fn read_file<I: Io>(place: &Place<I>, request: Request) -> io::Result<Byte
         len,
     } = request;
     let opened = match mark {
-        None => place.open(file, OpenMode::Read).await,
+        None => location.open(file, OpenMode::Read).await,
         Some(mark) => {
-            let path = place.folder.join(file.marked(mark));
-            place.io.disk().open(&path, OpenMode::Read).await
+            let path = location.dir.join(file.with_suffix(mark));
+            location.io.disk().open(&path, OpenMode::Read).await
         }
     };
     match opened {
         Ok(file) => file.read_at(at, len).await,
-        // A file that is not there has no bytes: the machine judges that.
+        // A missing file reads as empty. The machine decides what that means.
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Bytes::new()),
         Err(error) => Err(error),
     }
 }
 
-/// Says in one line what was found out of order.
-fn report<I: Io>(name: &TopicPartition, place: &Place<I>, recovered: &Recovered, known: Known) {
-    let folder = place.folder.display();
+/// Logs one line for each repair that recovery made.
+fn report<I: Io>(
+    name: &TopicPartition,
+    location: &LogLocation<I>,
+    recovered: &Recovered,
+    log_state: CheckpointedState,
+) {
+    let dir = location.dir.display();
     if let Some(cut) = &recovered.cut {
         tracing::warn!(
-            partition = %name, %folder, file = %cut.file, position = cut.position, offset = cut.offset,
+            partition = %name, %dir, file = %cut.file, position = cut.position, offset = cut.offset,
             bytes = cut.bytes, reason = %cut.reason,
-            "cut a torn tail that was never synced: the log ends at offset {}", cut.offset
+            "truncated a torn tail that was never synced: the log ends at offset {}", cut.offset
         );
     }
     if let Some(log_end) = recovered.discarded {
         tracing::warn!(
-            partition = %name, %folder, log_end, log_start = recovered.log.log_start(),
-            "all of the log lies below its start: it was removed and begins anew there"
+            partition = %name, %dir, log_end, log_start = recovered.log.log_start(),
+            "the whole log is below its log start offset; deleted it and restarted at that offset"
         );
     }
-    if !known.clean {
+    if !log_state.clean {
         tracing::debug!(
             partition = %name, log_end = recovered.log.log_end(), bytes_checked = recovered.bytes_checked,
-            indexes_rebuilt = recovered.indexes_rebuilt, "recovered after an unclean stop"
+            indexes_rebuilt = recovered.indexes_rebuilt, "recovered after an unclean shutdown"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! What partitions and those who replicate them tell one another.
+//! The interface between a partition and the replication tasks.
 
 use ottla_core::{
     partition::{Input, IsrAnswer, IsrChange, LeaderLog, ReplicaFetch},
@@ -7,88 +7,89 @@ use ottla_core::{
 };
 use ottla_io::Io;
 
-use super::{PartitionHandle, Unfit, Uuid, Wanted};
+use super::{PartitionHandle, PendingRequests, ReplicaFault, Uuid};
 
 impl<I: Io> PartitionHandle<I> {
-    /// What it wants of other nodes now.
-    pub fn wanted(&self) -> Wanted {
-        self.cell.state().wanted()
+    /// The partition's pending Fetch and AlterPartition requests.
+    pub fn pending_requests(&self) -> PendingRequests {
+        self.hosted.state().pending_requests()
     }
 
-    /// Leads others no more before it is elected anew.
-    pub(crate) fn give_up_lead(&self) {
-        self.cell.state().give_up_lead(&self.cell.io);
-        self.cell.bell.notify_one();
+    /// Stops leading followers until this replica is elected again.
+    pub(crate) fn resign(&self) {
+        self.hosted.state().resign(&self.hosted.io);
+        self.hosted.wakeup.notify_one();
     }
 
-    /// Why it cannot lead others, or follow, if it cannot.
-    pub fn unfit(&self) -> Option<Unfit> {
-        let now = self.cell.io.now().monotonic;
-        let place = self.cell.place();
-        let is_short = place.reserves.is_spent(place.directory);
-        self.cell.state().unfit(now, is_short)
+    /// Why the replica cannot lead or follow, if so.
+    pub fn fault(&self) -> Option<ReplicaFault> {
+        let now = self.hosted.io.now().monotonic;
+        let location = self.hosted.location();
+        let is_low_on_space = location.reserves.is_released(location.directory);
+        self.hosted.state().fault(now, is_low_on_space)
     }
 
-    /// Whether `offset` lies in a segment that is written no more.
-    pub(crate) fn is_in_full_segment(&self, offset: i64) -> bool {
+    /// Whether `offset` is below the active segment.
+    pub(crate) fn is_in_sealed_segment(&self, offset: i64) -> bool {
         let is_before = self.query(|machine| Ok(offset < machine.log().active_base()));
         is_before.unwrap_or(false)
     }
 
-    /// The disk failed when it was read from `offset` on: if it does so again and again, others are to lead. True if that was
-    /// not so lately.
-    pub(crate) fn found_unreadable(&self, offset: i64) -> bool {
-        let now = self.cell.io.now().monotonic;
-        self.cell.state().found_unreadable(offset, now)
+    /// Records a failed read at `offset`. Repeated failures move leadership to another replica.
+    /// Returns true if there was no recent failure.
+    pub(crate) fn on_read_error(&self, offset: i64) -> bool {
+        let now = self.hosted.io.now().monotonic;
+        self.hosted.state().on_read_error(offset, now)
     }
 
-    /// Whether it had records that counted when its files were given up since the node started.
+    /// Whether the log had valid records when this process closed it for reopening.
     pub(crate) fn had_records(&self) -> bool {
-        self.cell.state().had_records
+        self.hosted.state().had_records
     }
 
-    /// Whether its folder was made since this node started.
+    /// Whether this process created the partition directory.
     pub(crate) fn is_new(&self) -> bool {
-        self.cell.state().is_new
+        self.hosted.state().is_new
     }
 
-    /// Its leader has answered what was asked of the topic with this id. False if that is a former one of the name, which may have
-    /// wanted the same: then it is still to be asked for this one.
-    pub fn leader_answered(&self, topic_id: Uuid, to: ReplicaFetch, leader: LeaderLog) -> bool {
-        if !self.cell.is_of(topic_id) {
+    /// Delivers the leader's response to the fetch `to`. Returns false if `topic_id` belongs to an
+    /// earlier topic of this name. That topic's fetch may be identical, so the caller must fetch
+    /// again.
+    pub fn on_fetch_response(&self, topic_id: Uuid, to: ReplicaFetch, leader: LeaderLog) -> bool {
+        if !self.hosted.is_of(topic_id) {
             return false;
         }
-        self.cell.state().fulfil(|wanted| {
-            wanted.fetch.take_if(|fetch| *fetch == to);
+        self.hosted.state().update_pending(|pending| {
+            pending.fetch.take_if(|fetch| *fetch == to);
         });
-        self.cell.tell(Input::LeaderAnswered { to, leader });
+        self.hosted.send(Input::LeaderAnswered { to, leader });
         true
     }
 
-    /// The controller has answered.
-    pub fn isr_answered(&self, to: IsrChange, answer: IsrAnswer) {
-        self.cell.state().fulfil(|wanted| {
-            wanted.isr.take_if(|change| *change == to);
+    /// Delivers the controller's response to the ISR change `to`.
+    pub fn on_alter_partition_response(&self, to: IsrChange, answer: IsrAnswer) {
+        self.hosted.state().update_pending(|pending| {
+            pending.isr.take_if(|change| *change == to);
         });
-        self.cell.tell(Input::IsrAnswered { to, answer });
+        self.hosted.send(Input::IsrAnswered { to, answer });
     }
 
-    /// Where its log starts, as a loss of power would leave it. A start that is newer is written down first, if that can be.
+    /// The log start offset that would survive a power loss. Tries to checkpoint a newer one first.
     pub async fn durable_start(&self) -> i64 {
         let is_written = {
-            let mut state = self.cell.state();
-            state.known().log_start <= state.start_written
+            let mut state = self.hosted.state();
+            state.log_state().log_start <= state.checkpointed_log_start
         };
         if let Some(storage) = self.storage.upgrade().filter(|_| !is_written)
-            && let Err(error) = storage.checkpoint_folder_of(&self.cell).await
+            && let Err(error) = storage.checkpoint_directory_of(&self.hosted).await
         {
-            tracing::warn!(partition = %self.cell.name, %error, "where a log starts cannot be written down");
+            tracing::warn!(partition = %self.hosted.name, %error, "failed to checkpoint the log start offset");
         }
-        self.cell.state().start_written
+        self.hosted.state().checkpointed_log_start
     }
 
-    /// A replica has fetched from `durable_end`, and its log, which ends with a record of that epoch, is the beginning of this
-    /// one. It asked after the time `sent_after`.
+    /// Records a follower's fetch at `durable_end`. The follower's log ends in `last_epoch` and is
+    /// a prefix of this one. The follower sent the request after `sent_after`.
     pub fn replica_fetched(
         &self,
         replica: i32,
@@ -97,7 +98,7 @@ impl<I: Io> PartitionHandle<I> {
         broker_epoch: i64,
         sent_after: Instant,
     ) {
-        self.cell.tell(Input::ReplicaFetched {
+        self.hosted.send(Input::ReplicaFetched {
             replica,
             durable_end,
             last_epoch,
@@ -107,17 +108,17 @@ impl<I: Io> PartitionHandle<I> {
         });
     }
 
-    /// The replicas in sync besides this one, which leads, that a reader could go on at from `offset`, each with the end of its
-    /// log.
-    pub fn others_with(&self, offset: i64) -> Vec<(i32, i64)> {
-        let state = self.cell.state();
+    /// The followers in the ISR from which a consumer could read at `offset`, each with its log end
+    /// offset.
+    pub fn read_replica_candidates(&self, offset: i64) -> Vec<(i32, i64)> {
+        let state = self.hosted.state();
         let machine = state.machine.as_ref();
-        machine.map_or_else(Vec::new, |machine| machine.others_with(offset))
+        machine.map_or_else(Vec::new, |machine| machine.read_replica_candidates(offset))
     }
 
-    /// The epoch of the record at `offset`, if the log can be used and has it.
+    /// The leader epoch of the record at `offset`, if the log is online and contains it.
     pub fn epoch_of(&self, offset: i64) -> Option<i32> {
-        let state = self.cell.state();
+        let state = self.hosted.state();
         let machine = state
             .machine
             .as_ref()
@@ -125,30 +126,31 @@ impl<I: Io> PartitionHandle<I> {
         Some(machine.epoch_for(offset)).filter(|epoch| *epoch >= 0)
     }
 
-    /// Whether this node leads under this epoch, as far as its log knows. It hears of a successor before that one can settle
-    /// anything.
-    pub fn is_led_under(&self, epoch: i32) -> bool {
-        let state = self.cell.state();
+    /// Whether this replica is the leader in `epoch`, as far as its log knows. It learns of a new
+    /// leader before that leader can commit anything.
+    pub fn is_leader_in_epoch(&self, epoch: i32) -> bool {
+        let state = self.hosted.state();
         let machine = state.machine.as_ref();
         machine.is_none_or(|machine| machine.check_readable(Some(epoch)).is_ok())
     }
 
-    /// Whether this node leads, and does not know yet how much is settled of what it began with.
-    pub fn has_open_end(&self) -> bool {
-        let state = self.cell.state();
+    /// Whether this replica is a new leader that does not know yet how much of its log is
+    /// committed.
+    pub fn is_high_watermark_unknown(&self) -> bool {
+        let state = self.hosted.state();
         let machine = state.machine.as_ref();
-        machine.is_some_and(|machine| machine.check_end().is_err())
+        machine.is_some_and(|machine| machine.check_high_watermark_known().is_err())
     }
 
-    /// How many settled records it lacks, as far as it knows.
+    /// The number of committed records that this replica knows it lacks.
     pub fn lag(&self) -> i64 {
-        let state = self.cell.state();
+        let state = self.hosted.state();
         state.machine.as_ref().map_or(0, |machine| machine.lag())
     }
 
-    /// Where what is durable of its log ends, and under which epoch; none while it cannot be used.
+    /// The end offset and epoch of the durable log. `None` while the partition is offline.
     pub fn durable_end(&self) -> Option<LogEnd> {
-        let state = self.cell.state();
+        let state = self.hosted.state();
         let machine = state
             .machine
             .as_ref()

@@ -1,8 +1,9 @@
-//! Room in reserve for the metadata.
+//! Disk space reserved for metadata.
 //!
-//! On a full disk nothing could be deleted: a deletion is a record of the metadata, and a start writes some, too. So each
-//! log directory keeps a file that is given up when the disk is short. What comes free belongs to the metadata until the
-//! file can be made anew: everybody else is told that the disk is full, or it would be gone at once.
+//! On a full disk nothing could be deleted, because a deletion is a metadata record, and startup
+//! writes some too. Each log directory therefore keeps a reserve file, which is released when the
+//! disk is low on space. Only metadata may use the freed space until the file can be recreated.
+//! Other writes get a disk-full error, or they would use it up at once.
 
 use std::{
     path::{Path, PathBuf},
@@ -17,108 +18,113 @@ use ottla_core::{
 use ottla_io::{Disk, File, Io, OpenMode};
 use tokio::sync::{Mutex, MutexGuard};
 
-use super::{Storage, directory::remove_if_there};
+use super::{Storage, directory::remove_if_exists};
 
-/// The file's name.
+/// The name of the reserve file.
 pub(super) const RESERVE: &str = "ottla-reserve";
 
-/// How much of it is written at once.
-const PIECE_BYTES: usize = 256 << 10;
+/// The size of one write to the reserve file.
+const CHUNK_BYTES: usize = 256 << 10;
 
-/// The reserves of all log directories of a node. Several may lie on one disk, so all that are short are given up together.
+/// The reserves of all log directories. Several may share a disk, so all that are low on space are
+/// released together.
 pub(super) struct Reserves {
     all: Vec<Reserve>,
-    /// Which of them is the metadata's.
+    /// The index of the metadata directory.
     metadata: usize,
 }
 
 struct Reserve {
-    folder: PathBuf,
-    /// What the file is to hold; 0: there is to be none.
+    dir: PathBuf,
+    /// The target size of the file. 0 disables the reserve.
     bytes: u64,
-    /// How much is to be free before it is made: with less the next who writes would meet a full disk.
-    wanted: u64,
-    /// What the file holds. Locked while that changes.
-    held: Mutex<u64>,
-    /// What is free is the metadata's.
-    is_spent: AtomicBool,
-    /// The file system says that there is more room than there is. Only who looks from time to time tries again: the others would take
-    /// each time what the metadata needs.
-    is_misled: AtomicBool,
+    /// The free space required to create the file. With less, the next write would hit a full disk.
+    required_free: u64,
+    /// The current size of the file. Locked while it changes.
+    size: Mutex<u64>,
+    /// The reserve is released, and only metadata may use the free space.
+    is_released: AtomicBool,
+    /// The file system reports more free space than it has. Only the periodic task retries then:
+    /// retries on every write would keep taking the space that metadata needs.
+    free_space_is_wrong: AtomicBool,
 }
 
 impl Reserves {
     pub(super) fn new<'a>(
-        folders: impl ExactSizeIterator<Item = &'a Path>,
+        dirs: impl ExactSizeIterator<Item = &'a Path>,
         metadata: usize,
         bytes: u64,
     ) -> Self {
-        let wanted = bytes.saturating_mul(folders.len() as u64 + 1);
-        let reserve = |folder: &Path| Reserve {
-            folder: folder.to_owned(),
+        let required_free = bytes.saturating_mul(dirs.len() as u64 + 1);
+        let reserve = |dir: &Path| Reserve {
+            dir: dir.to_owned(),
             bytes,
-            wanted,
-            held: Mutex::default(),
-            is_spent: AtomicBool::new(false),
-            is_misled: AtomicBool::new(false),
+            required_free,
+            size: Mutex::default(),
+            is_released: AtomicBool::new(false),
+            free_space_is_wrong: AtomicBool::new(false),
         };
         Self {
-            all: folders.map(reserve).collect(),
+            all: dirs.map(reserve).collect(),
             metadata,
         }
     }
 
-    /// The file was there at the start, and has so many bytes.
+    /// Records the size of a reserve file that was found at startup.
     pub(super) async fn found(&self, directory: usize, len: u64) {
-        *self.all[directory].held.lock().await = len;
+        *self.all[directory].size.lock().await = len;
     }
 
-    /// Gives up those whose disks are short.
-    pub(super) async fn give_up_if_short<I: Io>(&self, io: &I) {
-        self.give_up(io, false).await;
+    /// Releases the reserves of the disks that are low on space.
+    pub(super) async fn release_if_low<I: Io>(&self, io: &I) {
+        self.release_low(io, false).await;
     }
 
-    /// The metadata has met a full disk. True if there is room now.
-    pub(super) async fn give_up_for_metadata<I: Io>(&self, io: &I) -> bool {
-        self.give_up(io, true).await
+    /// Releases reserves after a metadata write hit a full disk. Returns true if that freed space.
+    pub(super) async fn release_for_metadata<I: Io>(&self, io: &I) -> bool {
+        self.release_low(io, true).await
     }
 
-    async fn give_up<I: Io>(&self, io: &I, has_metadata_met_it: bool) -> bool {
-        // Before any is given up: what comes free would hide that others on the same disk are short.
-        let mut short = Vec::new();
+    async fn release_low<I: Io>(&self, io: &I, metadata_hit_full_disk: bool) -> bool {
+        // Check all before releasing any: freed space would hide that other directories on the same
+        // disk are low.
+        let mut low = Vec::new();
         for (index, reserve) in self.all.iter().enumerate() {
-            // Of a quota that is used up the free space tells nothing.
-            let is_full = has_metadata_met_it && index == self.metadata;
-            if is_full || reserve.is_short(io).await {
-                short.push(reserve);
+            // The reported free space does not reflect an exhausted quota.
+            let is_full = metadata_hit_full_disk && index == self.metadata;
+            if is_full || reserve.is_low_on_space(io).await {
+                low.push(reserve);
             }
         }
-        let mut has_room = false;
-        for reserve in short {
-            has_room |= reserve.spend(io).await;
+        let mut freed_space = false;
+        for reserve in low {
+            freed_space |= reserve.release(io).await;
         }
-        has_room
+        freed_space
     }
 
-    /// Whether the directory takes more than the metadata: it does once its reserve is there again.
-    pub(super) async fn lets_write<I: Io>(&self, directory: usize, io: &I) -> bool {
+    /// Whether the directory accepts writes other than metadata. After a release it does so once
+    /// the reserve is recreated.
+    pub(super) async fn allows_write<I: Io>(&self, directory: usize, io: &I) -> bool {
         let reserve = &self.all[directory];
-        !reserve.is_spent.load(Ordering::Acquire)
-            || !reserve.is_misled() && Box::pin(reserve.make(io)).await
+        !reserve.is_released.load(Ordering::Acquire)
+            || !reserve.free_space_is_wrong() && Box::pin(reserve.create(io)).await
     }
 
-    /// Whether the directory took nothing but the metadata when it was last looked at.
-    pub(super) fn is_spent(&self, directory: usize) -> bool {
-        self.all[directory].is_spent.load(Ordering::Acquire)
+    /// Whether the directory accepted only metadata at the last check.
+    pub(super) fn is_released(&self, directory: usize) -> bool {
+        self.all[directory].is_released.load(Ordering::Acquire)
     }
 
-    /// Makes those that are not there, from time to time, as far as there is room; at first when the start is over.
-    pub(super) async fn keep<I: Io>(&self, io: &I) {
+    /// Periodically recreates missing reserves where space allows. The first round waits for
+    /// startup to finish.
+    pub(super) async fn maintain<I: Io>(&self, io: &I) {
         io.sleep(RESERVE_DELAY).await;
         for round in 0_u32.. {
             for reserve in &self.all {
-                if round.is_multiple_of(RESERVE_INTERVALS_MISLED) || !reserve.is_misled() {
-                    reserve.make(io).await;
+                if round.is_multiple_of(RESERVE_INTERVALS_MISLED) || !reserve.free_space_is_wrong()
+                {
+                    reserve.create(io).await;
                 }
             }
             io.sleep(RESERVE_INTERVAL).await;
@@ -127,127 +133,131 @@ impl Reserves {
 }
 
 impl Reserve {
-    fn is_misled(&self) -> bool {
-        self.is_misled.load(Ordering::Acquire)
+    fn free_space_is_wrong(&self) -> bool {
+        self.free_space_is_wrong.load(Ordering::Acquire)
     }
 
-    async fn is_short<I: Io>(&self, io: &I) -> bool {
-        let needed = match *self.held.lock().await {
-            // What there is was made when there was to be some.
-            held if self.bytes == 0 => return held > 0,
-            // It was given up before the start, or never made: there is to be room for it, too.
-            0 => self.wanted,
+    async fn is_low_on_space<I: Io>(&self, io: &I) -> bool {
+        let needed = match *self.size.lock().await {
+            // The file is left from a configuration with a reserve.
+            size if self.bytes == 0 => return size > 0,
+            // The file was released before startup, or never created, so it needs space too.
+            0 => self.required_free,
             _ => self.bytes,
         };
-        let free = io.disk().free_space(&self.folder).await;
+        let free = io.disk().free_space(&self.dir).await;
         free.is_ok_and(|free| free < needed)
     }
 
-    /// Gives the room up. True if there was any.
-    async fn spend<I: Io>(&self, io: &I) -> bool {
-        // Whoever makes it now may have taken the room that was lacking.
-        let (mut held, had_to_wait) = match self.held.try_lock() {
-            Ok(held) => (held, false),
-            Err(_) => (self.held.lock().await, true),
+    /// Deletes the reserve file. Returns true if that freed space.
+    async fn release<I: Io>(&self, io: &I) -> bool {
+        // A concurrent `create` may have taken the space that was missing.
+        let (mut size, had_to_wait) = match self.size.try_lock() {
+            Ok(size) => (size, false),
+            Err(_) => (self.size.lock().await, true),
         };
-        // Before the room is there, so that nobody else takes it.
-        let is_spent = self.bytes > 0;
-        if self.is_spent.swap(is_spent, Ordering::AcqRel) != is_spent {
+        // Set the flag before freeing the space, so that no other write takes it.
+        let is_released = self.bytes > 0;
+        if self.is_released.swap(is_released, Ordering::AcqRel) != is_released {
             tracing::warn!(
-                path = %self.folder.display(), bytes = self.wanted,
-                "the disk is short: until so much is free it takes only changes of the metadata, such as deletions"
+                path = %self.dir.display(), bytes = self.required_free,
+                "disk is low on space; accepting only metadata changes, such as deletions, until this many bytes are free"
             );
         }
-        if *held == 0 {
+        if *size == 0 {
             return had_to_wait;
         }
-        let removed = self.remove(io, &mut held).await;
+        let removed = self.remove(io, &mut size).await;
         if let Err(error) = &removed {
-            tracing::error!(path = %self.folder.display(), %error, "the room in reserve cannot be given up");
+            tracing::error!(path = %self.dir.display(), %error, "failed to release the reserved disk space");
         }
         removed.is_ok()
     }
 
-    /// Makes the file unless it is there. False if there is no room for it.
-    async fn make<I: Io>(&self, io: &I) -> bool {
-        let mut held = self.held.lock().await;
-        if *held != self.bytes {
-            let free = io.disk().free_space(&self.folder).await;
-            if !free.is_ok_and(|free| free.saturating_add(*held) >= self.wanted) {
+    /// Creates the file unless it exists. Returns false if there is not enough space.
+    async fn create<I: Io>(&self, io: &I) -> bool {
+        let mut size = self.size.lock().await;
+        if *size != self.bytes {
+            let free = io.disk().free_space(&self.dir).await;
+            if !free.is_ok_and(|free| free.saturating_add(*size) >= self.required_free) {
                 return false;
             }
-            if let Err(error) = self.write(io, &mut held).await {
-                tracing::warn!(path = %self.folder.display(), %error, "no room can be kept in reserve");
-                // A part of it would only be in the way.
-                let _ = self.remove(io, &mut held).await;
-                // Or somebody else has taken the room meanwhile: then whoever writes next sees whether it is there again.
-                let free = io.disk().free_space(&self.folder).await;
-                let is_misled = free.is_ok_and(|free| free >= self.wanted);
-                self.is_misled.store(is_misled, Ordering::Release);
+            if let Err(error) = self.write(io, &mut size).await {
+                tracing::warn!(path = %self.dir.display(), %error, "failed to reserve disk space for metadata");
+                // A partial file would only waste space.
+                let _ = self.remove(io, &mut size).await;
+                // If another writer took the space meanwhile, the next write checks again.
+                let free = io.disk().free_space(&self.dir).await;
+                let free_space_is_wrong = free.is_ok_and(|free| free >= self.required_free);
+                self.free_space_is_wrong
+                    .store(free_space_is_wrong, Ordering::Release);
                 return false;
             }
-            self.is_misled.store(false, Ordering::Release);
+            self.free_space_is_wrong.store(false, Ordering::Release);
         }
-        self.is_spent.store(false, Ordering::Release);
+        self.is_released.store(false, Ordering::Release);
         true
     }
 
-    async fn write<I: Io>(&self, io: &I, held: &mut MutexGuard<'_, u64>) -> std::io::Result<()> {
+    async fn write<I: Io>(&self, io: &I, size: &mut MutexGuard<'_, u64>) -> std::io::Result<()> {
         let file = io.disk().open(&self.path(), OpenMode::Create).await?;
         file.truncate(0).await?;
-        **held = 0;
-        // The kernel's own would take a tenth of a second of processor time.
-        let mut chance = SplitMix(io.random_u64());
-        while **held < self.bytes {
-            let left = usize::try_from(self.bytes - **held).unwrap_or(usize::MAX);
-            let piece = random(&mut chance, left.min(PIECE_BYTES));
-            let len = piece.len() as u64;
-            file.write_at(**held, vec![piece]).await?;
-            // Each by itself: who syncs a record meanwhile may have to wait for all that was written, to whatever file.
+        **size = 0;
+        // The kernel's generator would take a tenth of a second of CPU time.
+        let mut rng = SplitMix(io.random_u64());
+        while **size < self.bytes {
+            let left = usize::try_from(self.bytes - **size).unwrap_or(usize::MAX);
+            let chunk = random(&mut rng, left.min(CHUNK_BYTES));
+            let len = chunk.len() as u64;
+            file.write_at(**size, vec![chunk]).await?;
+            // Sync each chunk: a concurrent sync of records may have to wait for all dirty data, in
+            // any file.
             file.sync_data().await?;
-            **held += len;
+            **size += len;
         }
-        io.disk().sync_dir(&self.folder).await
+        io.disk().sync_dir(&self.dir).await
     }
 
-    async fn remove<I: Io>(&self, io: &I, held: &mut MutexGuard<'_, u64>) -> std::io::Result<()> {
-        remove_if_there(io, &self.path()).await?;
-        **held = 0;
-        io.disk().sync_dir(&self.folder).await
+    async fn remove<I: Io>(&self, io: &I, size: &mut MutexGuard<'_, u64>) -> std::io::Result<()> {
+        remove_if_exists(io, &self.path()).await?;
+        **size = 0;
+        io.disk().sync_dir(&self.dir).await
     }
 
     fn path(&self) -> PathBuf {
-        self.folder.join(RESERVE)
+        self.dir.join(RESERVE)
     }
 }
 
-/// Bytes that no file system packs, or finds to be there already.
+/// Bytes that a file system can neither compress nor deduplicate.
 fn random(random: &mut SplitMix, len: usize) -> Bytes {
     let mut bytes = BytesMut::zeroed(len);
-    for piece in bytes.chunks_mut(8) {
-        piece.copy_from_slice(&random.next_u64().to_ne_bytes()[..piece.len()]);
+    for chunk in bytes.chunks_mut(8) {
+        chunk.copy_from_slice(&random.next_u64().to_ne_bytes()[..chunk.len()]);
     }
     bytes.freeze()
 }
 
 impl<I: Io> Storage<I> {
-    /// The metadata has met a full disk. True if it may try again: there was room in reserve.
-    pub(crate) async fn make_room_for_metadata(&self) -> bool {
+    /// Releases reserves after a metadata write hit a full disk. Returns true if the write should
+    /// be retried.
+    pub(crate) async fn release_reserve_for_metadata(&self) -> bool {
         let shared = &self.shared;
-        shared.reserves.give_up_for_metadata(&shared.io).await
+        shared.reserves.release_for_metadata(&shared.io).await
     }
 
-    /// Whether the metadata's directory has nothing in reserve: what is free there is for what makes room.
-    pub(crate) fn is_short_of_room(&self) -> bool {
+    /// Whether the metadata directory's reserve is released. Its free space is then only for
+    /// changes that free space.
+    pub(crate) fn is_metadata_dir_low_on_space(&self) -> bool {
         let reserves = &self.shared.reserves;
-        reserves.is_spent(reserves.metadata)
+        reserves.is_released(reserves.metadata)
     }
 
-    /// Whether the metadata may grow by more than what makes room.
-    pub(crate) async fn has_room_for_more(&self) -> bool {
+    /// Whether the metadata log accepts all changes, not only those that free space.
+    pub(crate) async fn can_metadata_grow(&self) -> bool {
         let reserves = &self.shared.reserves;
         reserves
-            .lets_write(reserves.metadata, &self.shared.io)
+            .allows_write(reserves.metadata, &self.shared.io)
             .await
     }
 }

@@ -1,4 +1,4 @@
-//! What [`super::Storage`] is told when it opens.
+//! The settings with which [`super::Storage`] opens.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -10,41 +10,41 @@ pub use ottla_wire::Uuid;
 pub struct StorageSettings {
     /// `log.dirs`.
     pub log_dirs: Vec<PathBuf>,
-    /// `cordoned.log.dirs`: those of them that get no new partitions.
+    /// `cordoned.log.dirs`: the log directories that get no new partitions.
     pub cordoned_log_dirs: Vec<PathBuf>,
-    /// `metadata.log.dir`; without it the first of `log_dirs`.
+    /// `metadata.log.dir`. Defaults to the first of `log_dirs`.
     pub metadata_log_dir: Option<PathBuf>,
     /// `node.id`.
     pub node_id: i32,
-    /// The cluster a directory must belong to, and the one an empty directory is formatted for.
-    /// Without it any cluster will do, and an empty directory gets a new random one.
+    /// The cluster that directories must belong to, and that an empty one is formatted for. If
+    /// `None`, any cluster is accepted, and an empty directory gets a random cluster id.
     pub cluster_id: Option<String>,
-    /// The id that an empty directory gets; a random one without it.
+    /// The directory id for an empty directory. Random if `None`.
     pub directory_id: Option<Uuid>,
-    /// Whether an empty directory is formatted at once (`kafka-storage.sh format` does it at Kafka).
+    /// Whether an empty directory is formatted on open. Kafka requires `kafka-storage.sh format`.
     pub format_if_empty: bool,
     /// `num.recovery.threads.per.data.dir`: how many partitions of a directory recover at once.
     pub recovery_threads_per_data_dir: usize,
-    /// `log.flush.offset.checkpoint.interval.ms`, and the same for the other checkpoints.
+    /// `log.flush.offset.checkpoint.interval.ms`. It also applies to the other checkpoints.
     pub checkpoint_interval: Duration,
-    /// `log.segment.delete.delay.ms`: how long a deleted segment's files stay for those who read them.
+    /// `log.segment.delete.delay.ms`: how long a deleted segment's files stay for running reads.
     pub delete_delay: Duration,
-    /// Whether other nodes may hold replicas of what is here.
+    /// Whether this node is part of a cluster, so that its partitions may have other replicas.
     pub is_shared: bool,
-    /// `ottla.reserve.bytes`: what each directory keeps in reserve, so that topics can be deleted on a full disk; 0 keeps
-    /// nothing.
+    /// `ottla.reserve.bytes`: the space that each directory reserves so that topics can be deleted
+    /// on a full disk. 0 disables the reserve.
     pub reserve_bytes: u64,
-    /// How many files of partitions are kept open. Without it half of what this process may have open,
+    /// The maximum number of open partition files. Defaults to half the process's descriptor limit,
     /// within bounds.
     pub open_files_max: Option<usize>,
-    /// The configuration of partitions until the metadata says otherwise.
+    /// The configuration of partitions until the metadata is loaded.
     pub default_config: PartitionConfig,
     /// The configuration of `__cluster_metadata-0`.
     pub metadata_config: PartitionConfig,
 }
 
 impl StorageSettings {
-    /// Kafka's defaults for a node whose data is in `log_dirs`, formatted at need.
+    /// Kafka's defaults for a node with these `log_dirs`. Empty directories are formatted.
     #[must_use]
     pub fn new(node_id: i32, log_dirs: Vec<PathBuf>) -> Self {
         Self {

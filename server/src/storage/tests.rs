@@ -1,4 +1,4 @@
-//! The storage on the real backend, in a folder of its own.
+//! Tests of the storage on the real I/O backend, each in a temporary directory.
 
 use std::{future::Future, path::Path, pin::pin, sync::mpsc, thread, time::Duration};
 
@@ -24,16 +24,16 @@ const TOPIC: Uuid = Uuid::from_parts(7, 7);
 /// A test that takes longer is stuck.
 const TEST_TIME_MAX: Duration = Duration::from_mins(3);
 
-/// Runs a test on a thread of its own. One that is stuck may never wait for anything, so that no timer of its own could end it: it
-/// fails here, with its name, and the others go on.
+/// Runs a test on its own thread. A stuck test may never yield, so its own timers could not end it.
+/// It fails here under its name, and the other tests continue.
 fn run<F: Future<Output = ()>>(test: impl FnOnce(RealIo, PathBuf) -> F + Send + 'static) {
     let name = thread::current().name().unwrap_or("a test").to_owned();
     let (running, ended) = mpsc::channel::<()>();
     let body = move || {
         // Dropped last, however the test ends.
         let _running = running;
-        let folder = tempfile::tempdir().unwrap();
-        ottla_io::real::run(|io| test(io, folder.path().to_owned())).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        ottla_io::real::run(|io| test(io, dir.path().to_owned())).unwrap();
     };
     let thread = thread::Builder::new().name(name.clone()).spawn(body);
     let thread = thread.unwrap();
@@ -49,8 +49,8 @@ fn name() -> TopicPartition {
     TopicPartition::new("orders", 0)
 }
 
-fn settings(folder: &Path) -> StorageSettings {
-    let mut settings = StorageSettings::new(1, vec![folder.join("data")]);
+fn settings(dir: &Path) -> StorageSettings {
+    let mut settings = StorageSettings::new(1, vec![dir.join("data")]);
     settings.delete_delay = Duration::ZERO;
     settings
 }
@@ -63,7 +63,7 @@ fn batch(values: &[&str]) -> Bytes {
     builder.build()
 }
 
-/// The values of all records from the log's start to what `isolation` shows.
+/// The values of all records from the log start offset to the end offset of `isolation`.
 async fn values<I: Io>(partition: &PartitionHandle<I>, isolation: Isolation) -> Vec<String> {
     let mut found = Vec::new();
     let mut offset = partition.log_start();
@@ -93,9 +93,9 @@ async fn append<I: Io>(partition: &PartitionHandle<I>, value: &str) -> i64 {
 }
 
 #[test]
-fn what_is_appended_is_read_and_waiters_wake() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+fn append_is_readable_and_wakes_waiters() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let partition = storage
             .create(name(), TOPIC, PartitionConfig::default(), 3)
             .await
@@ -123,9 +123,9 @@ fn what_is_appended_is_read_and_waiters_wake() {
 }
 
 #[test]
-fn appends_are_taken_in_the_order_of_the_calls() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io, settings(&folder)).await.unwrap();
+fn appends_get_offsets_in_call_order() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io, settings(&dir)).await.unwrap();
         let partition = storage
             .create(name(), TOPIC, PartitionConfig::default(), 0)
             .await
@@ -133,8 +133,8 @@ fn appends_are_taken_in_the_order_of_the_calls() {
         let appends: Vec<_> = (0..200)
             .map(|i| partition.append(batch(&[&i.to_string()]), Acks::All, Origin::Client))
             .collect();
-        let taken = join_all(appends.into_iter().rev()).await;
-        let offsets: Vec<_> = taken
+        let results = join_all(appends.into_iter().rev()).await;
+        let offsets: Vec<_> = results
             .into_iter()
             .rev()
             .map(|a| a.unwrap().base_offset)
@@ -144,9 +144,9 @@ fn appends_are_taken_in_the_order_of_the_calls() {
 }
 
 #[test]
-fn after_a_clean_stop_everything_is_there() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+fn clean_shutdown_keeps_all_records() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let cluster = storage.cluster_id().to_owned();
         let partition = storage
             .create(name(), TOPIC, PartitionConfig::default(), 0)
@@ -155,7 +155,7 @@ fn after_a_clean_stop_everything_is_there() {
         append(&partition, "a").await;
         append(&partition, "b").await;
         storage.shutdown().await;
-        assert!(folder.join("data/.kafka_cleanshutdown").exists());
+        assert!(dir.join("data/.kafka_cleanshutdown").exists());
         assert_eq!(
             partition
                 .append(batch(&["late"]), Acks::All, Origin::Client)
@@ -163,16 +163,16 @@ fn after_a_clean_stop_everything_is_there() {
             Err(AppendError::Storage)
         );
 
-        let storage = Storage::open(io, settings(&folder)).await.unwrap();
+        let storage = Storage::open(io, settings(&dir)).await.unwrap();
         assert_eq!(storage.cluster_id(), cluster);
-        assert!(!folder.join("data/.kafka_cleanshutdown").exists());
+        assert!(!dir.join("data/.kafka_cleanshutdown").exists());
         let partition = storage.get(&name()).unwrap();
         assert_eq!(partition.topic_id(), TOPIC);
         assert_eq!(values(&partition, Isolation::LogEnd).await, ["a", "b"]);
-        let refused = partition
+        let rejected = partition
             .append(batch(&["c"]), Acks::All, Origin::Client)
             .await;
-        assert_eq!(refused, Err(AppendError::NotLeader { leader_epoch: -1 }));
+        assert_eq!(rejected, Err(AppendError::NotLeader { leader_epoch: -1 }));
         storage.set_leader(&name(), 1);
         assert_eq!(append(&partition, "c").await, 2);
         assert_eq!(
@@ -183,9 +183,9 @@ fn after_a_clean_stop_everything_is_there() {
 }
 
 #[test]
-fn after_a_kill_everything_acknowledged_is_there_and_a_torn_tail_is_cut() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+fn recovery_keeps_acknowledged_records_and_truncates_a_torn_tail() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let partition = storage
             .create(name(), TOPIC, PartitionConfig::default(), 0)
             .await
@@ -194,7 +194,7 @@ fn after_a_kill_everything_acknowledged_is_there_and_a_torn_tail_is_cut() {
             append(&partition, value).await;
         }
         drop((storage, partition));
-        let log = folder.join("data/orders-0/00000000000000000000.log");
+        let log = dir.join("data/orders-0/00000000000000000000.log");
         let file = io
             .disk()
             .open(&log, ottla_io::OpenMode::ReadWrite)
@@ -206,7 +206,7 @@ fn after_a_kill_everything_acknowledged_is_there_and_a_torn_tail_is_cut() {
             .await
             .unwrap();
 
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let partition = storage.get(&name()).unwrap();
         assert_eq!(values(&partition, Isolation::LogEnd).await, ["a", "b", "c"]);
         assert_eq!(ottla_io::File::len(&file).await.unwrap(), len);
@@ -216,25 +216,25 @@ fn after_a_kill_everything_acknowledged_is_there_and_a_torn_tail_is_cut() {
 }
 
 #[test]
-fn a_directory_in_use_of_another_cluster_or_node_is_refused() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
-        let again = Storage::open(io.clone(), settings(&folder)).await;
+fn open_rejects_a_locked_foreign_or_unformatted_directory() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
+        let again = Storage::open(io.clone(), settings(&dir)).await;
         assert!(matches!(again, Err(OpenError::InUse { .. })));
         storage.shutdown().await;
         let other = StorageSettings {
             cluster_id: Some("other".to_owned()),
-            ..settings(&folder)
+            ..settings(&dir)
         };
-        let refused = Storage::open(io.clone(), other).await;
-        assert!(matches!(refused, Err(OpenError::OtherCluster { .. })));
+        let rejected = Storage::open(io.clone(), other).await;
+        assert!(matches!(rejected, Err(OpenError::OtherCluster { .. })));
         let other = StorageSettings {
             node_id: 2,
-            ..settings(&folder)
+            ..settings(&dir)
         };
-        let refused = Storage::open(io.clone(), other).await;
+        let rejected = Storage::open(io.clone(), other).await;
         assert!(matches!(
-            refused,
+            rejected,
             Err(OpenError::OtherNode {
                 expected: 2,
                 got: 1,
@@ -242,21 +242,21 @@ fn a_directory_in_use_of_another_cluster_or_node_is_refused() {
             })
         ));
         let empty = StorageSettings {
-            log_dirs: vec![folder.join("empty")],
+            log_dirs: vec![dir.join("empty")],
             format_if_empty: false,
-            ..settings(&folder)
+            ..settings(&dir)
         };
-        let refused = Storage::open(io, empty).await;
-        assert!(matches!(refused, Err(OpenError::NotFormatted { .. })));
+        let rejected = Storage::open(io, empty).await;
+        assert!(matches!(rejected, Err(OpenError::NotFormatted { .. })));
     });
 }
 
 #[test]
-fn a_clean_stop_leaves_the_brokers_epoch_in_the_marker() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+fn clean_shutdown_marker_contains_the_broker_epoch() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         storage.shutdown_as(17).await;
-        let path = folder.join("data").join(".kafka_cleanshutdown");
+        let path = dir.join("data").join(".kafka_cleanshutdown");
         let marker = io.disk().read(&path).await.unwrap();
         let epoch = ottla_core::log::checkpoint::parse_clean_shutdown(&marker);
         assert_eq!(epoch, Ok(17));
@@ -264,9 +264,9 @@ fn a_clean_stop_leaves_the_brokers_epoch_in_the_marker() {
 }
 
 #[test]
-fn a_deleted_partition_is_gone_and_its_name_is_free() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+fn deleted_partition_fails_requests_and_can_be_recreated() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let partition = storage
             .create(name(), TOPIC, PartitionConfig::default(), 0)
             .await
@@ -285,65 +285,67 @@ fn a_deleted_partition_is_gone_and_its_name_is_free() {
             .unwrap();
         assert_eq!(append(&partition, "new").await, 0);
         drop((storage, partition));
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         assert_eq!(storage.get(&name()).unwrap().topic_id(), other);
         assert_eq!(storage.iter().len(), 1);
     });
 }
 
 #[test]
-fn a_follower_takes_no_answer_that_was_meant_for_a_former_topic_of_the_name() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io, settings(&folder)).await.unwrap();
+fn follower_ignores_a_fetch_response_for_an_earlier_topic_of_the_same_name() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io, settings(&dir)).await.unwrap();
         let (config, epoch, leader) = (PartitionConfig::default, 0, 2);
         let follows = Leadership::Elsewhere { epoch, leader };
-        let former = storage.hold(name(), TOPIC, config(), follows.clone());
-        let asked = former.await.unwrap().wanted().fetch;
+        let former = storage.open_replica(name(), TOPIC, config(), follows.clone());
+        let first_fetch = former.await.unwrap().pending_requests().fetch;
         assert!(storage.delete(&name()).await.unwrap());
         let topic = Uuid::from_parts(8, 8);
-        let partition = storage.hold(name(), topic, config(), follows).await;
+        let partition = storage.open_replica(name(), topic, config(), follows).await;
         let partition = partition.unwrap();
-        // Both begin with nothing.
-        assert_eq!(partition.wanted().fetch, asked);
-        let answer = LeaderLog {
+        // Both logs start empty, so their fetches are identical.
+        assert_eq!(partition.pending_requests().fetch, first_fetch);
+        let response = LeaderLog {
             log_start: 0,
             high_watermark: 0,
             found: Found::Records(batch(&["a"])),
         };
-        for (meant, is_taken) in [(TOPIC, false), (topic, true)] {
-            let taken = partition.leader_answered(meant, asked.unwrap(), answer.clone());
-            assert_eq!(taken, is_taken);
-            assert_eq!(partition.log_end(), i64::from(is_taken));
+        for (topic_id, is_accepted) in [(TOPIC, false), (topic, true)] {
+            let accepted =
+                partition.on_fetch_response(topic_id, first_fetch.unwrap(), response.clone());
+            assert_eq!(accepted, is_accepted);
+            assert_eq!(partition.log_end(), i64::from(is_accepted));
         }
     });
 }
 
 #[test]
-fn what_was_thrown_away_is_removed_by_one_at_a_time() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
-        let removals = storage.shared.files.removals();
-        let thrown_away = folder.join("thrown-away");
-        io.disk().create_dir_all(&thrown_away).await.unwrap();
-        for is_its_turn in [false, true] {
-            let others = (!is_its_turn).then(|| removals.try_lock().unwrap());
-            let (own, turn, path) = (io.clone(), Arc::clone(&removals), thrown_away.clone());
-            // There a call at the disk is done when it returns.
+fn deleted_directories_are_removed_one_at_a_time() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
+        let removal_lock = storage.shared.files.removal_lock();
+        let deleted_dir = dir.join("thrown-away");
+        io.disk().create_dir_all(&deleted_dir).await.unwrap();
+        for is_unlocked in [false, true] {
+            let others = (!is_unlocked).then(|| removal_lock.try_lock().unwrap());
+            let (task_io, lock, path) =
+                (io.clone(), Arc::clone(&removal_lock), deleted_dir.clone());
+            // On a disk task, I/O calls complete synchronously.
             let removing = io.spawn_disk_task("remove", async move {
-                let removed = folders::remove(&own, &turn, &path).now_or_never();
+                let removed = partition_dirs::remove(&task_io, &lock, &path).now_or_never();
                 removed.is_some()
             });
-            assert_eq!(removing.await, Ok(is_its_turn));
-            assert_eq!(thrown_away.exists(), !is_its_turn);
+            assert_eq!(removing.await, Ok(is_unlocked));
+            assert_eq!(deleted_dir.exists(), !is_unlocked);
             drop(others);
         }
     });
 }
 
 #[test]
-fn what_was_thrown_away_before_a_start_is_removed_behind_it() {
-    run(|io, folder| async move {
-        let settings = settings(&folder);
+fn leftover_deleted_directory_is_removed_after_startup() {
+    run(|io, dir| async move {
+        let settings = settings(&dir);
         let left = "orders-0.0123456789abcdef0123456789abcdef-delete";
         let left = settings.log_dirs[0].join(left);
         io.disk().create_dir_all(&left).await.unwrap();
@@ -356,8 +358,8 @@ fn what_was_thrown_away_before_a_start_is_removed_behind_it() {
 
 #[test]
 fn deleted_records_stay_deleted_after_a_kill() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let mut config = PartitionConfig::default();
         config.log.segment_bytes = 100;
         let partition = storage.create(name(), TOPIC, config, 0).await.unwrap();
@@ -368,7 +370,7 @@ fn deleted_records_stay_deleted_after_a_kill() {
         assert!(partition.delete_records(11).await.is_err());
         assert_eq!(partition.log_start(), 4);
         drop((storage, partition));
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let partition = storage.get(&name()).unwrap();
         assert_eq!(partition.log_start(), 4);
         assert_eq!(values(&partition, Isolation::LogEnd).await.len(), 6);
@@ -377,8 +379,8 @@ fn deleted_records_stay_deleted_after_a_kill() {
 
 #[test]
 fn records_of_many_partitions_are_deleted_with_few_checkpoints() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io, settings(&folder)).await.unwrap();
+    run(|io, dir| async move {
+        let storage = Storage::open(io, settings(&dir)).await.unwrap();
         let mut partitions = Vec::new();
         for index in 0..50 {
             let name = TopicPartition::new("orders", index);
@@ -387,47 +389,51 @@ fn records_of_many_partitions_are_deleted_with_few_checkpoints() {
             append(&partition, "a").await;
             partitions.push(partition);
         }
-        let looks = || storage.shared.directories[0].looks.load(Ordering::Acquire);
-        let before = looks();
+        let checkpoint_generation = || {
+            storage.shared.directories[0]
+                .checkpoint_generation
+                .load(Ordering::Acquire)
+        };
+        let before = checkpoint_generation();
         let deleted = join_all(partitions.iter().map(|one| one.delete_records(1)));
         assert_eq!(deleted.await, [Ok(1); 50]);
-        assert!(looks() - before < 10);
+        assert!(checkpoint_generation() - before < 10);
     });
 }
 
 #[test]
-fn a_sealed_segment_is_not_checked_after_a_kill_though_no_checkpoint_was_due() {
-    run(|io, folder| async move {
+fn segment_roll_checkpoints_the_recovery_point_before_the_interval() {
+    run(|io, dir| async move {
         let settings = StorageSettings {
             checkpoint_interval: Duration::from_hours(1),
-            ..settings(&folder)
+            ..settings(&dir)
         };
         let storage = Storage::open(io.clone(), settings).await.unwrap();
         let mut config = PartitionConfig::default();
         config.log.segment_bytes = 400;
         let partition = storage.create(name(), TOPIC, config, 0).await.unwrap();
-        while partition.cell.state().known().recovery_point < 20 {
+        while partition.hosted.state().log_state().recovery_point < 20 {
             append(&partition, "a few to a segment").await;
         }
-        let path = folder.join("data/recovery-point-offset-checkpoint");
+        let path = dir.join("data/recovery-point-offset-checkpoint");
         let written = async || {
             let contents = io.disk().read(&path).await.unwrap();
             let points = ottla_core::log::checkpoint::parse_offsets(&contents).unwrap();
             points.get(&("orders".to_owned(), 0)).copied()
         };
         let written = async { while written().await.is_none_or(|point| point == 0) {} };
-        let in_vain = pin!(io.sleep(Duration::from_mins(1)));
+        let timeout = pin!(io.sleep(Duration::from_mins(1)));
         assert!(matches!(
-            select(pin!(written), in_vain).await,
+            select(pin!(written), timeout).await,
             Either::Left(_)
         ));
     });
 }
 
 #[test]
-fn offsets_are_found_by_time_in_memory_in_files_and_compressed() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+fn timestamp_lookup_finds_compressed_records_before_and_after_a_restart() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let mut config = PartitionConfig::default();
         (config.log.segment_bytes, config.log.index_interval_bytes) = (400, 1);
         let partition = storage.create(name(), TOPIC, config, 2).await.unwrap();
@@ -451,7 +457,7 @@ fn offsets_are_found_by_time_in_memory_in_files_and_compressed() {
                 (storage.clone(), partition.clone())
             } else {
                 storage.shutdown().await;
-                let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+                let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
                 storage.set_leader(&name(), 3);
                 (storage.clone(), storage.get(&name()).unwrap())
             };
@@ -485,10 +491,10 @@ fn offsets_are_found_by_time_in_memory_in_files_and_compressed() {
 }
 
 #[test]
-fn the_largest_time_is_looked_for_among_the_records_that_are_there_and_settled() {
+fn max_timestamp_lookup_skips_deleted_and_uncommitted_records() {
     for segment_bytes in [150, 1 << 20] {
-        run(move |io, folder| async move {
-            let storage = Storage::open(io, settings(&folder)).await.unwrap();
+        run(move |io, dir| async move {
+            let storage = Storage::open(io, settings(&dir)).await.unwrap();
             let mut config = PartitionConfig::default();
             config.log.segment_bytes = segment_bytes;
             let partition = storage.create(name(), TOPIC, config, 0).await.unwrap();
@@ -516,9 +522,9 @@ fn the_largest_time_is_looked_for_among_the_records_that_are_there_and_settled()
 }
 
 #[test]
-fn a_reader_of_committed_records_is_told_of_the_aborted_transactions_among_what_it_is_given() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io, settings(&folder)).await.unwrap();
+fn read_committed_returns_the_aborted_transactions_of_the_fetched_records() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io, settings(&dir)).await.unwrap();
         let mut config = PartitionConfig::default();
         config.log.segment_bytes = 170;
         let partition = storage.create(name(), TOPIC, config, 0).await.unwrap();
@@ -555,9 +561,9 @@ fn a_reader_of_committed_records_is_told_of_the_aborted_transactions_among_what_
 }
 
 #[test]
-fn the_largest_time_is_found_where_the_log_starts_behind_its_record_within_the_batch() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io, settings(&folder)).await.unwrap();
+fn max_timestamp_lookup_respects_a_log_start_offset_inside_a_batch() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io, settings(&dir)).await.unwrap();
         let config = PartitionConfig::default();
         let partition = storage.create(name(), TOPIC, config, 0).await.unwrap();
         let mut builder = BatchBuilder::new();
@@ -578,8 +584,8 @@ fn the_largest_time_is_found_where_the_log_starts_behind_its_record_within_the_b
 
 #[test]
 fn former_leader_rejects_uncommitted_and_later_appends_with_not_leader() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let config = PartitionConfig::default();
         let partition = storage.create(name(), TOPIC, config, 0).await.unwrap();
         let send = |value| partition.append(batch(&[value]), Acks::All, Origin::Client);

@@ -12,7 +12,7 @@ use ottla_client::{
     IsolationLevel, OffsetSpec,
     consumer::ConsumerConfig,
     load::{
-        Folder, Lines, LoadConfig, LoadError, LoadOptions, OnUnfit, PlainManifests, Progress, Stop,
+        LocalStore, Lines, LoadConfig, LoadError, LoadOptions, OnInvalid, PlainManifests, Progress, Stop,
         Store, Table, load_topic,
     },
 };
@@ -22,15 +22,15 @@ use ottla_sim::app::{Place, SimIo};
 use crate::{
     marks, migration,
     setting::Setting,
-    store::Remote,
+    store::RemoteStore,
     table::LAKE,
-    world::{Book, LOADERS, PARTITIONS, TOPIC, World, client},
+    world::{History, LOADERS, PARTITIONS, TOPIC, World, client},
 };
 
 /// How long the store may take for a step.
 pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a load that ends goes on trying what fails.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often new files get into the table while a load goes on.
 const TABLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -40,21 +40,21 @@ type TopicTable<S> = Table<SimIo, S, PlainManifests>;
 pub(crate) const FILES: usize = 4;
 
 pub(crate) async fn load(at: Place, name: &'static str, world: World) {
-    let ended = match (world.setting.at_home, name == LOADERS[0]) {
+    let ended = match (world.setting.local_store, name == LOADERS[0]) {
         (false, _) => {
-            let store = Remote::new(at.io.clone(), world.shelf.clone());
+            let store = RemoteStore::new(at.io.clone(), world.backend.clone());
             load_into(&at, &world, &store).await
         }
         (true, true) => {
-            let folder = Folder::new(at.io.clone(), "/lake");
+            let folder = LocalStore::new(at.io.clone(), "/lake");
             let ended = load_into(&at, &world, &folder).await;
             // For the judge.
-            ended && world.shelf.copy(&folder).await.is_ok()
+            ended && world.backend.copy(&folder).await.is_ok()
         }
         (true, false) => true,
     };
     if ended {
-        world.book().ended.insert(name);
+        world.history().ended.insert(name);
     }
 }
 
@@ -75,12 +75,12 @@ async fn load_into(at: &Place, world: &World, store: &impl Store) -> bool {
         let follow = world.setting.follow && !at.is_settling();
         match load_once(at, world, store, &table, follow).await {
             Ok(()) => {
-                if settle(at, world, &table).await && world.was_calm(begun) {
+                if settle(at, world, &table).await && world.was_fault_free(begun) {
                     return true;
                 }
             }
             // Nothing in this world is wrong for good.
-            Err(error) if error.is_final() => world.complain(at, &error.to_string()),
+            Err(error) if error.is_final() => world.report_violation(at, &error.to_string()),
             Err(LoadError::Store(_)) => marks::STORE_AWAY.reach(),
             // A broker was away for too long.
             Err(_) => {}
@@ -96,11 +96,11 @@ async fn settle(at: &Place, world: &World, table: &TopicTable<impl Store>) -> bo
     if !world.setting.table {
         return true;
     }
-    let settled = table.settle(PATIENCE).await;
+    let settled = table.settle(RETRY_TIMEOUT).await;
     if let Err(error) = &settled
         && error.is_final()
     {
-        world.complain(at, &error.to_string());
+        world.report_violation(at, &error.to_string());
     }
     settled.is_ok()
 }
@@ -125,7 +125,7 @@ async fn load_once<S: Store>(
         world.look_for_new_partitions(at);
         let all = progress.partitions().into_values();
         let loaded = all.filter(|one| one.files.load(Ordering::Relaxed) > 0);
-        if loaded.count() > world.setting.places {
+        if loaded.count() > world.setting.parallel {
             marks::TURNS.reach();
         }
         stop.stop();
@@ -164,27 +164,27 @@ fn options(at: &Place, setting: &Setting, follow: bool) -> LoadOptions {
             skip_gaps: setting.skip_gaps,
         },
         layout: setting.layout,
-        parallel: if follow { setting.places } else { 2 },
+        parallel: if follow { setting.parallel } else { 2 },
         store_timeout: STORE_TIMEOUT,
-        patience: (!follow).then_some(PATIENCE),
-        unfit: OnUnfit::Stop,
+        patience: (!follow).then_some(RETRY_TIMEOUT),
+        unfit: OnInvalid::Stop,
     }
 }
 
 impl World {
-    fn complain(&self, at: &Place, complaint: &str) {
-        let mut kept = self.shelf.at(at.io.now().monotonic);
-        kept.complain(format!("a load has ended: {complaint}"));
+    fn report_violation(&self, at: &Place, violation: &str) {
+        let mut stored = self.backend.at(at.io.now().monotonic);
+        stored.report_violation(format!("a load has ended: {violation}"));
     }
 
     /// Whoever follows a topic notices within a minute what partitions it has got. The operator adds one at once.
     fn look_for_new_partitions(&self, at: &Place) {
         let new = PARTITIONS[0];
-        let is_written = |book: &Book| book.acknowledged.keys().any(|(of, _)| *of == new);
-        if self.setting.is_followed_for_long() && is_written(&self.book()) {
-            let mut kept = self.shelf.at(at.io.now().monotonic);
-            if kept.loaded(new) == 0 {
-                kept.complain(format!(
+        let is_written = |history: &History| history.acknowledged.keys().any(|(of, _)| *of == new);
+        if self.setting.is_followed_for_long() && is_written(&self.history()) {
+            let mut stored = self.backend.at(at.io.now().monotonic);
+            if stored.loaded(new) == 0 {
+                stored.report_violation(format!(
                     "nobody has noticed that there is a partition {new}"
                 ));
             }

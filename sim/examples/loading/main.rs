@@ -4,7 +4,7 @@
 //! `cargo sim example loading --seeds 100`.
 
 #[cfg(madsim)]
-mod judge;
+mod checker;
 #[cfg(madsim)]
 mod loader;
 #[cfg(madsim)]
@@ -22,7 +22,7 @@ mod table;
 #[cfg(madsim)]
 mod world;
 #[cfg(madsim)]
-mod writer;
+mod producer;
 
 #[cfg(madsim)]
 fn main() -> std::process::ExitCode {

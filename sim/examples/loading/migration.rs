@@ -14,7 +14,7 @@ use ottla_sim::app::Place;
 use crate::{
     loader::STORE_TIMEOUT,
     marks,
-    store::Kept,
+    store::StoreState,
     world::{TOPIC, World, client},
 };
 
@@ -32,7 +32,7 @@ fn columns_name(number: usize, extension: &str) -> String {
 
 /// Creates the version 1 directory, once per seed and before any load.
 pub(crate) async fn prepare(at: &Place, world: &World, store: &impl Store) {
-    while world.setting.format_1 && !world.book().has_format_1 && !at.is_over() {
+    while world.setting.format_1 && !world.history().has_format_1 && !at.is_over() {
         if create(at, world, store).await.is_none() {
             at.io.sleep(Duration::from_millis(100)).await;
         }
@@ -52,56 +52,56 @@ async fn create(at: &Place, world: &World, store: &impl Store) -> Option<()> {
         (columns_name(1, "parquet"), COLUMNS[1].to_owned()),
         (format!("{DEAD_LETTERS}.jsonl"), DEAD_LETTER.to_owned()),
     ];
-    if world.book().has_format_1 {
+    if world.history().has_format_1 {
         return Some(());
     }
     for (name, text) in files {
         let (name, contents) = (format!("{TOPIC}/{name}"), Bytes::from(text));
-        match world.setting.at_home {
+        match world.setting.local_store {
             true => store.replace(&name, contents).await.ok()?,
             // Without an await, so that no other loader sees a part of the directory.
-            false => world.shelf.insert(name, contents, at.io.now().monotonic),
+            false => world.backend.insert(name, contents, at.io.now().monotonic),
         }
     }
-    world.book().has_format_1 = true;
+    world.history().has_format_1 = true;
     Some(())
 }
 
 /// Before a load: checks that a reader finds the columns in any phase of the migration, and
 /// sometimes acts as a version 1 loader that is still running.
 pub(crate) async fn before_load(at: &Place, world: &World, store: &impl Store) {
-    if !world.book().has_format_1 {
+    if !world.history().has_format_1 {
         return;
     }
     let history = ColumnHistory::new(store.clone(), TOPIC, "value");
     if let Some(Ok(found)) = at.io.timeout(STORE_TIMEOUT, history.read(1)).await
         && found.as_deref() != Some(COLUMNS[1].as_bytes())
     {
-        let mut kept = world.shelf.at(at.io.now().monotonic);
-        kept.complain(format!("version 1 of the columns reads as {found:?}"));
+        let mut stored = world.backend.at(at.io.now().monotonic);
+        stored.report_violation(format!("version 1 of the columns reads as {found:?}"));
     }
-    let adds = !world.setting.at_home && !at.is_settling() && at.io.random_u64().is_multiple_of(4);
-    if adds && !std::mem::replace(&mut world.book().has_late_columns, true) {
+    let adds = !world.setting.local_store && !at.is_settling() && at.io.random_u64().is_multiple_of(4);
+    if adds && !std::mem::replace(&mut world.history().has_late_columns, true) {
         let name = format!("{TOPIC}/{}", columns_name(COLUMNS.len(), "parquet"));
         let now = at.io.now().monotonic;
-        world.shelf.insert(name, LATE_COLUMNS.into(), now);
+        world.backend.insert(name, LATE_COLUMNS.into(), now);
     }
 }
 
-fn contents<'a>(kept: &'a Kept, name: &str) -> Option<&'a [u8]> {
-    let file = kept.files.get(&format!("{TOPIC}/{name}"))?;
+fn contents<'a>(stored: &'a StoreState, name: &str) -> Option<&'a [u8]> {
+    let file = stored.files.get(&format!("{TOPIC}/{name}"))?;
     Some(&file.contents)
 }
 
 /// Whether a version 1 loader would accept the directory.
-pub(crate) fn is_format_1(kept: &Kept) -> bool {
-    contents(kept, SETTINGS).is_some_and(|text| text.starts_with(b"ottla-load 1\n"))
+pub(crate) fn is_format_1(stored: &StoreState) -> bool {
+    contents(stored, SETTINGS).is_some_and(|text| text.starts_with(b"ottla-load 1\n"))
 }
 
 /// Checks that the migration is complete and has lost nothing.
-pub(crate) fn check(kept: &Kept, has_late_columns: bool) -> Result<(), String> {
-    let has = |name: &str, text: &str| contents(kept, name) == Some(text.as_bytes());
-    if is_format_1(kept) {
+pub(crate) fn check(stored: &StoreState, has_late_columns: bool) -> Result<(), String> {
+    let has = |name: &str, text: &str| contents(stored, name) == Some(text.as_bytes());
+    if is_format_1(stored) {
         return Err("the directory still has format version 1".to_owned());
     }
     for (name, text) in [
@@ -121,7 +121,7 @@ pub(crate) fn check(kept: &Kept, has_late_columns: bool) -> Result<(), String> {
     let looks_like_data = |name: &&String| {
         name.contains("/_") && (name.ends_with(".parquet") || name.ends_with(".jsonl"))
     };
-    if let Some(name) = kept.files.keys().find(looks_like_data) {
+    if let Some(name) = stored.files.keys().find(looks_like_data) {
         return Err(format!("{name} is no data, but has a data extension"));
     }
     marks::MIGRATED.reach();

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Long enough for a group of loaders to begin, and short beside the minute within which they notice what is new.
-const BEFORE_NEWS: Duration = Duration::from_secs(8);
+const CREATE_PARTITIONS_DELAY: Duration = Duration::from_secs(8);
 
 pub(crate) async fn operate(at: Place, world: World) {
     let connected = Client::new(at.io.clone(), [&at.bootstrap], client("operator"));
@@ -25,7 +25,7 @@ pub(crate) async fn operate(at: Place, world: World) {
     let mut random = SimRandom::new(at.io.random_u64(), "operator");
     if world.setting.is_followed_for_long() {
         // Loaders have asked how many partitions there are before there is one more.
-        at.io.sleep(BEFORE_NEWS).await;
+        at.io.sleep(CREATE_PARTITIONS_DELAY).await;
     }
     let mut grows = true;
     while !at.is_settling() {
@@ -56,7 +56,7 @@ async fn add_partition(admin: &Admin<SimIo>) {
 async fn delete_records(at: &Place, admin: &Admin<SimIo>, world: &World, random: &mut SimRandom) {
     let index = random.index(PARTITIONS[1] as usize) as i32;
     let partition = TopicPartition::new(TOPIC, index);
-    let loaded = world.shelf.at(at.io.now().monotonic).loaded(index);
+    let loaded = world.backend.at(at.io.now().monotonic).loaded(index);
     let mut end = loaded;
     if world.setting.skip_gaps && random.chance(1, 3) {
         let latest = BTreeMap::from([(partition.clone(), OffsetSpec::Latest)]);
@@ -72,7 +72,7 @@ async fn delete_records(at: &Place, admin: &Admin<SimIo>, world: &World, random:
         return;
     }
     // It may be done though nobody says so.
-    world.book().deleted.insert((index, before));
+    world.history().deleted.insert((index, before));
     let answers = admin.delete_records(&[(partition, before)].into()).await;
     if before <= loaded && answers.values().any(Result::is_ok) {
         marks::DELETED_LOADED.reach();

@@ -6,7 +6,7 @@ use ottla_client::load::Decision;
 use serde_json::Value;
 
 use crate::{
-    store::Kept,
+    store::StoreState,
     world::{PARTITIONS, TOPIC},
 };
 
@@ -16,10 +16,10 @@ pub(crate) const LAKE: &str = "sim://lake";
 /// The decisions about each partition.
 type Decided = BTreeMap<i32, Vec<Decision>>;
 
-pub(crate) fn judge(kept: &Kept) -> Result<(), String> {
+pub(crate) fn judge(stored: &StoreState) -> Result<(), String> {
     let mut decided = Decided::new();
     for partition in 0..PARTITIONS[1] {
-        decided.insert(partition, kept.chain(partition)?);
+        decided.insert(partition, stored.chain(partition)?);
     }
     let mut told = BTreeMap::new();
     let folder = format!("{TOPIC}/_iceberg/metadata/v");
@@ -28,14 +28,14 @@ pub(crate) fn judge(kept: &Kept) -> Result<(), String> {
         name.parse::<u64>().ok()
     };
     // Those that are too old are removed.
-    let versions: BTreeSet<u64> = kept.files.keys().filter_map(version).collect();
+    let versions: BTreeSet<u64> = stored.files.keys().filter_map(version).collect();
     for version in versions {
         let name = format!("{folder}{version}.metadata.json");
-        let file = &kept.files[&name];
+        let file = &stored.files[&name];
         let state = serde_json::from_slice(&file.contents);
         let state: Value = state.map_err(|error| format!("{name}: {error}"))?;
         told = offsets(&state["properties"])?;
-        compare(kept, &state, &decided).map_err(|why| format!("{name}: {why}"))?;
+        compare(stored, &state, &decided).map_err(|why| format!("{name}: {why}"))?;
     }
     // Without files there is no table.
     let mut decisions = decided.values().flatten();
@@ -59,7 +59,7 @@ fn offsets(told: &Value) -> Result<BTreeMap<i32, i64>, String> {
 }
 
 /// Holds the files of a state against the decisions up to the offsets that its snapshot tells.
-fn compare(kept: &Kept, state: &Value, decided: &Decided) -> Result<(), String> {
+fn compare(stored: &StoreState, state: &Value, decided: &Decided) -> Result<(), String> {
     let current = &state["current-snapshot-id"];
     let mut snapshots = state["snapshots"].as_array().into_iter().flatten();
     let snapshot = snapshots.find(|snapshot| snapshot["snapshot-id"] == *current);
@@ -74,8 +74,8 @@ fn compare(kept: &Kept, state: &Value, decided: &Decided) -> Result<(), String> 
         let files = chain[..count].iter().flat_map(|decision| &decision.files);
         wanted.extend(files.map(|file| format!("{LAKE}/{TOPIC}/{}", file.path)));
     }
-    for manifest in lines(kept, snapshot["manifest-list"].as_str().unwrap_or_default())? {
-        for file in lines(kept, &manifest)? {
+    for manifest in lines(stored, snapshot["manifest-list"].as_str().unwrap_or_default())? {
+        for file in lines(stored, &manifest)? {
             if !wanted.remove(&file) {
                 return Err(format!("{file} is in it twice, or was not decided on"));
             }
@@ -88,9 +88,9 @@ fn compare(kept: &Kept, state: &Value, decided: &Decided) -> Result<(), String> 
 }
 
 /// The lines of a manifest, or of a list of them.
-fn lines(kept: &Kept, url: &str) -> Result<Vec<String>, String> {
+fn lines(stored: &StoreState, url: &str) -> Result<Vec<String>, String> {
     let name = url.strip_prefix(LAKE).unwrap_or_default();
-    let file = kept.files.get(name.trim_start_matches('/'));
+    let file = stored.files.get(name.trim_start_matches('/'));
     let file = file.ok_or_else(|| format!("{url} is not there"))?;
     let text = String::from_utf8_lossy(&file.contents);
     Ok(text.lines().map(str::to_owned).collect())

@@ -11,13 +11,13 @@ use ottla_core::time::Instant;
 use ottla_sim::app::{Outcome, Simulation};
 
 use crate::{
-    judge::judge,
+    checker::judge,
     loader::load,
     marks,
     operator::operate,
-    setting::{Mishap, Setting},
-    store::{LATE_MAX, Shelf},
-    writer::write,
+    setting::{LoaderFault, Setting},
+    store::{LATE_MAX, Backend},
+    producer::write,
 };
 
 pub(crate) const TOPIC: &str = "views";
@@ -28,19 +28,19 @@ pub(crate) const PARTITIONS: [i32; 2] = [2, 4];
 pub(crate) const LOADERS: [&str; 3] = ["loader1", "loader2", "loader3"];
 
 /// For so long behind the last record the store goes on failing.
-const UNCALM: Duration = Duration::from_secs(3);
+const FAULT_TAIL: Duration = Duration::from_secs(3);
 
 /// What everybody in it has in common. Clones share it.
 #[derive(Clone)]
 pub(crate) struct World {
     pub(crate) setting: Arc<Setting>,
-    pub(crate) shelf: Shelf,
-    book: Arc<Mutex<Book>>,
+    pub(crate) backend: Backend,
+    history: Arc<Mutex<History>>,
 }
 
 /// What the outside world knows, whoever dies.
 #[derive(Default)]
-pub(crate) struct Book {
+pub(crate) struct History {
     /// The time of each value that was ever sent.
     pub(crate) sent: BTreeMap<u64, i64>,
     /// What a broker has acknowledged: the value at each partition and offset.
@@ -58,28 +58,28 @@ pub(crate) struct Book {
 }
 
 impl World {
-    pub(crate) fn book(&self) -> MutexGuard<'_, Book> {
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Nothing more will be written. The store has no more trouble from some time on.
     pub(crate) fn end_writing(&self, now: Instant) {
-        self.book().written = Some(now);
-        self.shelf.at(now).calm = Some(now.after(UNCALM));
+        self.history().written = Some(now);
+        self.backend.at(now).faults_end = Some(now.after(FAULT_TAIL));
     }
 
     /// Whether nothing could be in the way of a load that began then, and nothing came behind it.
-    pub(crate) fn was_calm(&self, begun: Instant) -> bool {
-        let written = self.book().written;
-        written.is_some_and(|written| begun > written.after(UNCALM + LATE_MAX))
+    pub(crate) fn was_fault_free(&self, begun: Instant) -> bool {
+        let written = self.history().written;
+        written.is_some_and(|written| begun > written.after(FAULT_TAIL + LATE_MAX))
     }
 }
 
 pub(crate) fn simulation(seed: u64) -> Outcome {
     let world = World {
-        setting: Arc::new(Setting::drawn(seed)),
-        shelf: Shelf::default(),
-        book: Arc::default(),
+        setting: Arc::new(Setting::generate(seed)),
+        backend: Backend::default(),
+        history: Arc::default(),
     };
     let (writer, operator) = (world.clone(), world.clone());
     let mut simulation = Simulation::new()
@@ -94,13 +94,13 @@ pub(crate) fn simulation(seed: u64) -> Outcome {
         let loader = world.clone();
         simulation = simulation.process(name, move |at| load(at, name, loader.clone()));
     }
-    for mishap in &world.setting.mishaps {
-        let Mishap {
+    for loader_fault in &world.setting.loader_faults {
+        let LoaderFault {
             loader,
             fault,
             at,
             lasts,
-        } = *mishap;
+        } = *loader_fault;
         simulation = simulation.fault(at, fault, loader, lasts);
     }
     simulation.run(seed, move || judge(&world))

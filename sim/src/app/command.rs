@@ -14,7 +14,7 @@ use std::{
 };
 
 use super::{Outcome, marks::Reached};
-use crate::words;
+use crate::log_capture;
 
 /// The command line of an application's simulation: `--seed N`, or `--seeds N [--from M]`.
 #[expect(clippy::print_stdout, reason = "it is a command line")]
@@ -26,7 +26,7 @@ pub fn main(simulation: impl FnOnce(u64) -> Outcome) -> ExitCode {
     };
     match (number("--seed"), number("--seeds")) {
         (Some(seed), None) => {
-            words::to_standard_error("off");
+            log_capture::init("off");
             let outcome = simulation(seed);
             print!("{}", told(&outcome));
             ExitCode::from(u8::from(!outcome.violations.is_empty()))

@@ -302,7 +302,7 @@ fn leave_scenario(folder: &Path, story: &Story, broken: &Broken) -> Result<Strin
     let file = folder.join(format!("seed-{seed}.toml"));
     let scenario = Scenario {
         seed: Some(seed),
-        ..story.scenario.with_drawn_faults(seed)
+        ..story.scenario.with_generated_faults(seed)
     };
     let text = format!(
         "{}# Drawn by fuzz: {}. `shrink` makes it smaller.\n{}",

@@ -5,7 +5,7 @@ use super::{
     source::{Source, Story},
     twice,
 };
-use crate::{picture::PictureOptions, run, words};
+use crate::{log_capture, picture::PictureOptions, run};
 
 /// What to replay, and how to show it.
 #[derive(Debug, clap::Args)]
@@ -24,7 +24,7 @@ pub(super) fn replay(arguments: &Arguments) -> Done {
     if arguments.twice {
         return twice::replay(&story);
     }
-    words::to_standard_error("warn");
+    log_capture::init("warn");
     if arguments.source.file.is_none() {
         println!("# seed {} draws this scenario", story.seed);
         println!("{}", story.scenario.to_toml());

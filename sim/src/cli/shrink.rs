@@ -129,7 +129,7 @@ fn explicit(story: &Story, invariant: &str, first: &Report) -> Scenario {
     if story.scenario.chaos.is_none() {
         return story.scenario.clone();
     }
-    let explicit = story.scenario.with_drawn_faults(story.seed);
+    let explicit = story.scenario.with_generated_faults(story.seed);
     let report = run(&explicit, story.seed);
     if report.hash != first.hash {
         println!("with its faults written out it is another history");

@@ -28,8 +28,8 @@ pub(super) const CLUSTERS_FROM: u64 = 1_000_000_000_000;
 pub(super) fn drawn(seed: u64, cluster: bool) -> Story {
     Story {
         scenario: match cluster || seed >= CLUSTERS_FROM {
-            true => Scenario::drawn_cluster(seed),
-            false => Scenario::drawn(seed),
+            true => Scenario::generate_cluster(seed),
+            false => Scenario::generate(seed),
         },
         seed,
         words: words(seed, cluster),

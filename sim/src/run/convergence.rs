@@ -96,11 +96,11 @@ impl Harness {
                 .collect();
             let are_same = found.iter().all(PartitionReplicas::is_fully_replicated);
             if !found.is_empty() && are_same || clock.now() > deadline {
-                for found in found {
+                for state in found {
                     let work = Work::ReplicasRead {
-                        partition: found.partition,
-                        replicas: found.replicas.into(),
-                        in_sync: found.in_sync.into(),
+                        partition: state.partition,
+                        replicas: state.replicas.into(),
+                        in_sync: state.in_sync.into(),
                     };
                     self.world().recorder().work(self.checker_node().id(), work);
                 }

@@ -27,6 +27,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_ERRORS: u32 = 20;
 /// The number of pipelined requests. It exceeds the number that a connection serves in a row.
 const PIPELINED_REQUESTS: u32 = 150;
+/// How many times the pipelined requests may be attempted.
 const PIPELINE_ATTEMPTS: u32 = 5;
 /// The number of timestamp lookups per partition on the idle cluster.
 const TIMESTAMP_LOOKUPS: u64 = 20;

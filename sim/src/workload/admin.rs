@@ -77,6 +77,7 @@ struct OwnTopic {
     bursts: u32,
     /// The current topic id, if the topic is known to exist.
     id: Option<Uuid>,
+    /// The ids of the earlier topics with this name.
     deleted_ids: BTreeSet<Uuid>,
 }
 

@@ -43,7 +43,7 @@ usage: cargo xtask bench [OPTION...]
 
 Runs the same workloads on Ottla and on other brokers in turn, and prints a table.
 
-  --against LIST  comma-separated brokers to compare with, or `nobody` (kafka)
+  --against LIST  comma-separated brokers to compare with, or `none` (kafka)
                     kafka   Apache Kafka, fetched from Maven Central
                     klite   the binary in $KLITE, or on PATH
                     before  the build of Ottla in $BEFORE
@@ -132,7 +132,9 @@ fn parse(arguments: &[String]) -> Result<Options, Failure> {
         let mut value = || arguments.next().ok_or_else(invalid);
         match argument.as_str() {
             "--against" => {
-                let names = value()?.split(',').filter(|name| *name != "nobody");
+                let names = value()?
+                    .split(',')
+                    .filter(|name| !["none", "nobody"].contains(name));
                 let named = names.map(|name| Contender::named(name).ok_or_else(invalid));
                 options.against = named.collect::<Result<_, _>>()?;
             }

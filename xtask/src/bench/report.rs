@@ -281,7 +281,7 @@ impl Report {
 }
 
 /// Heading of the page's non-generated section, which explains missed targets.
-const REASONS: &str = "\n## What holds back where a target is missed\n";
+const REASONS: &str = "\n## Why targets are missed\n";
 const PROFILES: &str = "\n## Where Ottla's time goes\n";
 
 /// `page` with the reasons section of `before` after its table.

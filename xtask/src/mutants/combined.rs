@@ -177,7 +177,7 @@ fn switch(source: &str, mutant: &Mutant, number: usize) -> Option<(usize, String
     let at = source.find(&mutant.find)?;
     let body = body::around(source, &(at..at + mutant.find.len()))?;
     let mutated_body = source[body.clone()].replacen(&mutant.find, &mutant.replace, 1);
-    let text = format!("\nif crate::__mutant::is({number}) {{ return {{{broken}}}; }}\n");
+    let text = format!("\nif crate::__mutant::is({number}) {{ return {{{mutated_body}}}; }}\n");
     Some((body.start, text))
 }
 

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_test_is_found_whatever_its_attribute_is() {
+    fn test_is_found_with_any_test_attribute() {
         for attribute in ["#[tokio::test]", "    #[tokio::test(start_paused = true)]"] {
             let text = format!("{attribute}\nasync fn a_test_of_it() {{}}");
             assert!(declares_test(&text, "test_of"), "{attribute}");
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_case_is_found_where_the_conformance_suite_is_run_and_nowhere_else() {
+    fn conformance_case_is_found_only_in_packages_that_run_the_suite() {
         let case = "rename_moves_a_directory_with_its_contents";
         let packages = PACKAGES
             .map(|(dir, package)| has_test(&root().join(dir), &[], case).then_some(package));

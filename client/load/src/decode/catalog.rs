@@ -64,7 +64,7 @@ impl Catalog {
         let Some((number, file)) = newest else {
             return Ok(None);
         };
-        let invalid = |why| StoreError::lasting(format!("read {}", self.history.name(number)), why);
+        let invalid = |why| StoreError::permanent(format!("read {}", self.history.name(number)), why);
         if !file.starts_with(PARQUET_MAGIC) {
             return Ok(Some((number, parse(&file).map_err(invalid)?)));
         }
@@ -96,7 +96,7 @@ impl Catalog {
         let mut all = Node::UNKNOWN;
         for file in self.history.late().await? {
             let what = || format!("read the late columns of {}", self.topic);
-            all.extend(&parse_parquet(file).map_err(|why| StoreError::lasting(what(), why))?);
+            all.extend(&parse_parquet(file).map_err(|why| StoreError::permanent(what(), why))?);
         }
         Ok(all)
     }
@@ -104,7 +104,7 @@ impl Catalog {
     /// Stores a version under a number. Returns false if another loader was first.
     pub(super) async fn propose(&self, number: usize, new: &Version) -> Result<bool, StoreError> {
         let what = || format!("write {}", self.history.name(number));
-        let file = format(new).map_err(|why| StoreError::lasting(what(), why))?;
+        let file = format(new).map_err(|why| StoreError::permanent(what(), why))?;
         self.history.propose(number, file.into()).await
     }
 }

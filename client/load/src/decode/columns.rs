@@ -80,14 +80,14 @@ impl Datum {
 
 /// Why the columns cannot hold a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Misfit {
+pub(super) struct ColumnMismatch {
     /// The path of the field; empty for the whole value.
     pub(super) name: String,
     /// Completes the phrase "a value whose NAME".
     pub(super) why: String,
 }
 
-impl Misfit {
+impl ColumnMismatch {
     pub(super) fn new(why: impl Into<String>) -> Self {
         let (name, why) = (String::new(), why.into());
         Self { name, why }
@@ -123,7 +123,7 @@ fn folded(name: &str) -> impl Iterator<Item = char> {
 }
 
 /// Whether two names are equal for Spark and Hive, which ignore case.
-pub(super) fn are_alike(one: &str, other: &str) -> bool {
+pub(super) fn eq_ignore_case(one: &str, other: &str) -> bool {
     match one.is_ascii() && other.is_ascii() {
         true => one.eq_ignore_ascii_case(other),
         false => folded(one).eq(folded(other)),
@@ -131,13 +131,13 @@ pub(super) fn are_alike(one: &str, other: &str) -> bool {
 }
 
 /// The index of a field. Case is ignored: Spark and Hive cannot read a table with both spellings.
-pub(super) fn place(fields: &[Field], name: &str) -> Option<usize> {
+pub(super) fn field_index(fields: &[Field], name: &str) -> Option<usize> {
     let same = fields.iter().position(|field| field.name == name);
-    same.or_else(|| fields.iter().position(|it| are_alike(&it.name, name)))
+    same.or_else(|| fields.iter().position(|it| eq_ignore_case(&it.name, name)))
 }
 
 /// The index of the field that holds a union branch.
-pub(super) fn place_of_branch(fields: &[Field], branch: &str) -> Option<usize> {
+pub(super) fn branch_index(fields: &[Field], branch: &str) -> Option<usize> {
     let mut branches = fields.iter().map(|field| field.branch.as_deref());
     branches.position(|known| known == Some(branch))
 }
@@ -154,7 +154,7 @@ pub(super) fn column_names(fields: &[Field]) -> impl Iterator<Item = String> {
 pub(super) fn unused_name(wanted: &str, taken: &[String]) -> String {
     let numbered = (2..).map(|number| format!("{wanted}{number}"));
     let mut names = std::iter::once(wanted.to_owned()).chain(numbered);
-    let is_unused = |name: &String| !taken.iter().any(|it| are_alike(it, name));
+    let is_unused = |name: &String| !taken.iter().any(|it| eq_ignore_case(it, name));
     names.find(is_unused).unwrap_or_default()
 }
 
@@ -162,15 +162,15 @@ pub(super) fn unused_name(wanted: &str, taken: &[String]) -> String {
 ///
 /// # Errors
 /// If a sibling column or a union branch has that name.
-pub(super) fn place_or_add(fields: &mut Vec<Field>, name: &str) -> Result<usize, Misfit> {
-    let is_sibling = || name.contains("__") && column_names(fields).any(|it| are_alike(&it, name));
-    match place(fields, name) {
+pub(super) fn field_index_or_add(fields: &mut Vec<Field>, name: &str) -> Result<usize, ColumnMismatch> {
+    let is_sibling = || name.contains("__") && column_names(fields).any(|it| eq_ignore_case(&it, name));
+    match field_index(fields, name) {
         Some(at) if fields[at].branch.is_none() => Ok(at),
         None if !is_sibling() => {
             fields.push(Field::new(name, Node::UNKNOWN));
             Ok(fields.len() - 1)
         }
-        _ => Err(Misfit::new("has the name of a column that the loader added").within(name)),
+        _ => Err(ColumnMismatch::new("has the name of a column that the loader added").within(name)),
     }
 }
 
@@ -184,10 +184,10 @@ pub(super) fn distribute(fields: &[Field], datum: Datum) -> Vec<Datum> {
         }
     };
     match datum {
-        Datum::Branch(branch, datum) => set(place_of_branch(fields, &branch), *datum),
+        Datum::Branch(branch, datum) => set(branch_index(fields, &branch), *datum),
         Datum::Record(data) => {
             for (name, datum) in data {
-                set(place(fields, &name), datum);
+                set(field_index(fields, &name), datum);
             }
         }
         _ => {}
@@ -205,9 +205,9 @@ pub(super) fn route(variants: &[(String, Node)], datum: Datum) -> Vec<Datum> {
 }
 
 /// Whether a record has another value under a name that differs from this one in capitals only.
-fn has_alike(data: &[(String, Datum)], name: &str) -> bool {
+fn has_case_duplicate(data: &[(String, Datum)], name: &str) -> bool {
     let mut others = data.iter().filter(|(other, _)| other != name);
-    others.any(|(other, datum)| *datum != Datum::Null && are_alike(other, name))
+    others.any(|(other, datum)| *datum != Datum::Null && eq_ignore_case(other, name))
 }
 
 impl Field {
@@ -291,7 +291,7 @@ impl Node {
     /// The columns of a record's field.
     pub(super) fn field(&self, name: &str) -> Option<&Self> {
         match self.primary() {
-            Self::Record(fields) => place(fields, name).map(|at| &fields[at].node),
+            Self::Record(fields) => field_index(fields, name).map(|at| &fields[at].node),
             _ => None,
         }
     }
@@ -329,7 +329,7 @@ impl Node {
             }
             (Self::Record(own), Self::Record(other)) => {
                 for Field { name, node, .. } in other {
-                    let at = place_or_add(own, name).map_err(|misfit| misfit.name)?;
+                    let at = field_index_or_add(own, name).map_err(|mismatch| mismatch.name)?;
                     let widened = own[at].node.widen(node);
                     widened.map_err(|below| within(name, &below))?;
                 }
@@ -355,7 +355,7 @@ impl Node {
             (own, other) if own.is_empty() => *own = other.clone(),
             (Self::Record(own), Self::Record(other)) => {
                 for field in other {
-                    if let Ok(at) = place_or_add(own, &field.name) {
+                    if let Ok(at) = field_index_or_add(own, &field.name) {
                         own[at].node.extend(&field.node);
                     }
                 }
@@ -433,7 +433,7 @@ impl Node {
     }
 
     /// Checks that the columns hold all of a value, exactly.
-    pub(super) fn check(&self, datum: &Datum) -> Result<(), Misfit> {
+    pub(super) fn check(&self, datum: &Datum) -> Result<(), ColumnMismatch> {
         match (self, datum) {
             (_, Datum::Null) => Ok(()),
             (node, datum) if node.is_empty() && datum.is_blank() => Ok(()),
@@ -446,20 +446,20 @@ impl Node {
             }
             (Self::Leaf(leaf), datum) => leaf.check(datum),
             (Self::Record(fields), Datum::Branch(branch, datum)) => {
-                let at = place_of_branch(fields, branch);
-                let field = &fields[at.ok_or_else(Misfit::too_wide)?];
+                let at = branch_index(fields, branch);
+                let field = &fields[at.ok_or_else(ColumnMismatch::too_wide)?];
                 let fits = field.node.check(datum);
                 fits.map_err(|below| below.within(&field.name))
             }
             (Self::Record(fields), Datum::Record(data)) => {
                 for (name, datum) in data.iter().filter(|(_, datum)| *datum != Datum::Null) {
-                    let fits = match place(fields, name).map(|at| &fields[at]) {
-                        Some(field) if field.name != *name && has_alike(data, name) => Err(
-                            Misfit::new("is there twice, with names that differ only in case"),
+                    let fits = match field_index(fields, name).map(|at| &fields[at]) {
+                        Some(field) if field.name != *name && has_case_duplicate(data, name) => Err(
+                            ColumnMismatch::new("is there twice, with names that differ only in case"),
                         ),
                         Some(field) => field.node.check(datum),
                         None if datum.is_blank() => Ok(()),
-                        None => Err(Misfit::too_wide()),
+                        None => Err(ColumnMismatch::too_wide()),
                     };
                     fits.map_err(|below| below.within(name))?;
                 }
@@ -471,7 +471,7 @@ impl Node {
             (Self::Map(value), Datum::Record(data)) => data
                 .iter()
                 .try_for_each(|(key, datum)| value.check(datum).map_err(|below| below.within(key))),
-            _ => Err(Misfit::of_another_type(datum, &self.type_name())),
+            _ => Err(ColumnMismatch::of_another_type(datum, &self.type_name())),
         }
     }
 

@@ -5,7 +5,7 @@
 
 use super::{
     columns::{
-        Field, Misfit, Node, are_alike, column_names, place_of_branch, place_or_add, unused_name,
+        Field, ColumnMismatch, Node, eq_ignore_case, column_names, branch_index, field_index_or_add, unused_name,
     },
     leaf::Leaf,
     shape::{Form, Shape},
@@ -15,7 +15,7 @@ use super::{
 enum Conflict {
     /// A sibling of the enclosing field, with this label, can take it.
     Sibling(&'static str),
-    Invalid(Misfit),
+    Invalid(ColumnMismatch),
 }
 
 /// Returns the columns of `name` with those of a schema added, and the schema with its types
@@ -28,14 +28,14 @@ pub(super) fn merge_schema(
     name: &str,
     shape: &Shape,
     frozen: &Node,
-) -> Result<(Node, Shape), Misfit> {
+) -> Result<(Node, Shape), ColumnMismatch> {
     let (mut columns, mut shape) = (columns.clone(), shape.clone());
     let frozen = Some(frozen).filter(|frozen| !frozen.is_empty());
     if let Some((label, sibling)) = merge_variants(&mut columns, &mut shape, frozen)? {
         columns.add_sibling(name, label, &[], sibling);
     }
     match columns.is_too_wide() {
-        true => Err(Misfit::too_wide()),
+        true => Err(ColumnMismatch::too_wide()),
         false => Ok((columns, shape)),
     }
 }
@@ -45,7 +45,7 @@ fn merge_variants(
     node: &mut Node,
     shape: &mut Shape,
     frozen: Option<&Node>,
-) -> Result<Option<(&'static str, Node)>, Misfit> {
+) -> Result<Option<(&'static str, Node)>, ColumnMismatch> {
     // When a plain field becomes a union, the branch of its type stays in its column.
     if let (Node::Leaf(own), Form::Union(branches)) = (node.primary(), &mut shape.form) {
         let is_same = |it: &&mut Shape| matches!(&it.form, Form::Leaf(leaf) if leaf == own);
@@ -69,14 +69,14 @@ fn merge_variants(
     }
     let mut sibling = Node::UNKNOWN;
     match (first, merge(&mut sibling, shape, None)) {
-        (Some(Conflict::Invalid(misfit)), _) | (_, Err(Conflict::Invalid(misfit))) => Err(misfit),
+        (Some(Conflict::Invalid(mismatch)), _) | (_, Err(Conflict::Invalid(mismatch))) => Err(mismatch),
         (Some(Conflict::Sibling(label)), Ok(())) => Ok(Some((label, sibling))),
         _ => Err(another_type()),
     }
 }
 
-fn another_type() -> Misfit {
-    Misfit::new("has another type than its column")
+fn another_type() -> ColumnMismatch {
+    ColumnMismatch::new("has another type than its column")
 }
 
 fn merge(node: &mut Node, shape: &mut Shape, frozen: Option<&Node>) -> Result<(), Conflict> {
@@ -131,12 +131,12 @@ fn merge_fields(
     own: &mut Vec<Field>,
     fields: &mut [(String, Shape)],
     frozen: Option<&Node>,
-) -> Result<(), Misfit> {
+) -> Result<(), ColumnMismatch> {
     let mut merged: Vec<&str> = Vec::new();
     for (name, shape) in fields.iter_mut().filter(|(_, shape)| !shape.is_null()) {
         // Of names that differ only in case, the first gives the column its type.
-        if !merged.iter().any(|earlier| are_alike(earlier, name)) {
-            let at = place_or_add(own, name)?;
+        if !merged.iter().any(|earlier| eq_ignore_case(earlier, name)) {
+            let at = field_index_or_add(own, name)?;
             merge_field(own, at, shape, frozen)?;
             merged.push(name);
         }
@@ -148,11 +148,11 @@ fn merge_branch(
     own: &mut Vec<Field>,
     shape: &mut Shape,
     frozen: Option<&Node>,
-) -> Result<(), Misfit> {
-    let at = place_of_branch(own, &shape.id).unwrap_or_else(|| {
+) -> Result<(), ColumnMismatch> {
+    let at = branch_index(own, &shape.id).unwrap_or_else(|| {
         let taken: Vec<_> = column_names(own).collect();
         let short = shape.id.rsplit('.').next().unwrap_or_default();
-        let name = match taken.iter().any(|name| are_alike(name, short)) {
+        let name = match taken.iter().any(|name| eq_ignore_case(name, short)) {
             true => unused_name(&shape.id.replace('.', "_"), &taken),
             false => short.to_owned(),
         };
@@ -171,11 +171,11 @@ fn merge_field(
     at: usize,
     shape: &mut Shape,
     frozen: Option<&Node>,
-) -> Result<(), Misfit> {
+) -> Result<(), ColumnMismatch> {
     let field = &mut own[at];
     let frozen = frozen.and_then(|frozen| frozen.field(&field.name));
     let sibling = merge_variants(&mut field.node, shape, frozen);
-    if let Some((label, sibling)) = sibling.map_err(|misfit| misfit.within(&field.name))? {
+    if let Some((label, sibling)) = sibling.map_err(|mismatch| mismatch.within(&field.name))? {
         let taken: Vec<_> = column_names(own).collect();
         let Field { name, node, .. } = &mut own[at];
         node.add_sibling(name, label, &taken, sibling);

@@ -10,7 +10,7 @@
 //! A column is pinned once a committed file may have it, or if the schema file declares it.
 
 use super::{
-    columns::{Datum, Field, LEAVES_MAX, Misfit, Node, column_names, place, place_or_add},
+    columns::{Datum, Field, LEAVES_MAX, ColumnMismatch, Node, column_names, field_index, field_index_or_add},
     leaf::Leaf,
     number::NumberType,
 };
@@ -67,15 +67,15 @@ impl<'a> Pins<'a> {
 enum Conflict {
     /// A sibling of the enclosing field can hold the value.
     Pinned,
-    Invalid(Misfit),
+    Invalid(ColumnMismatch),
 }
 
 impl Conflict {
     fn within(self, name: &str) -> Self {
         match self {
             Self::Pinned => Self::Pinned,
-            Self::Invalid(misfit) if name.is_empty() => Self::Invalid(misfit),
-            Self::Invalid(misfit) => Self::Invalid(misfit.within(name)),
+            Self::Invalid(mismatch) if name.is_empty() => Self::Invalid(mismatch),
+            Self::Invalid(mismatch) => Self::Invalid(mismatch.within(name)),
         }
     }
 }
@@ -112,7 +112,7 @@ pub(super) fn adapt(
     name: &str,
     datum: &Datum,
     pins: Pins<'_>,
-) -> Result<Node, Misfit> {
+) -> Result<Node, ColumnMismatch> {
     let attempt = |is_crowded| {
         let mut adapted = columns.clone();
         let pins = Pins { is_crowded, ..pins };
@@ -121,18 +121,18 @@ pub(super) fn adapt(
         }
         adapted.check(datum)?;
         match adapted.is_too_wide() {
-            true => Err(columns.check(datum).err().unwrap_or_else(Misfit::too_wide)),
+            true => Err(columns.check(datum).err().unwrap_or_else(ColumnMismatch::too_wide)),
             false => Ok(adapted),
         }
     };
-    attempt(false).or_else(|misfit| match misfit.why == Misfit::too_wide().why {
+    attempt(false).or_else(|mismatch| match mismatch.why == ColumnMismatch::too_wide().why {
         true => attempt(true),
-        false => Err(misfit),
+        false => Err(mismatch),
     })
 }
 
 /// Adapts one of a field's variants to a value, or returns the sibling that the field needs.
-fn fit_variants(node: &mut Node, datum: &Datum, pins: Pins<'_>) -> Result<Option<Node>, Misfit> {
+fn fit_variants(node: &mut Node, datum: &Datum, pins: Pins<'_>) -> Result<Option<Node>, ColumnMismatch> {
     if node.check(datum).is_ok() {
         return Ok(None);
     }
@@ -155,7 +155,7 @@ fn fit_variants(node: &mut Node, datum: &Datum, pins: Pins<'_>) -> Result<Option
                 *sibling = adapted;
                 return Ok(None);
             }
-            Err(Conflict::Invalid(misfit)) => invalid = Some(misfit),
+            Err(Conflict::Invalid(mismatch)) => invalid = Some(mismatch),
             Err(Conflict::Pinned) => {}
         }
     }
@@ -172,8 +172,8 @@ fn fit_variants(node: &mut Node, datum: &Datum, pins: Pins<'_>) -> Result<Option
         };
     }
     Err(match conflict {
-        Conflict::Invalid(misfit) => misfit,
-        Conflict::Pinned => Misfit::of_another_type(datum, &node.type_name()),
+        Conflict::Invalid(mismatch) => mismatch,
+        Conflict::Pinned => ColumnMismatch::of_another_type(datum, &node.type_name()),
     })
 }
 
@@ -194,7 +194,7 @@ pub(super) fn type_of(datum: &Datum) -> Option<Node> {
 }
 
 fn fit(node: &mut Node, datum: &Datum, pins: Pins<'_>) -> Result<(), Conflict> {
-    let Err(misfit) = node.check(datum) else {
+    let Err(mismatch) = node.check(datum) else {
         return Ok(());
     };
     if node.is_empty() {
@@ -211,11 +211,11 @@ fn fit(node: &mut Node, datum: &Datum, pins: Pins<'_>) -> Result<(), Conflict> {
     }
     match (&mut *node, datum) {
         (Node::Leaf(leaf), number) if number.is_number() => {
-            let current = NumberType::of(leaf).ok_or(Conflict::Invalid(misfit))?;
+            let current = NumberType::of(leaf).ok_or(Conflict::Invalid(mismatch))?;
             let is_fraction = matches!(number, Datum::Number(number) if !number.is_integer());
             if is_fraction && pins.declared == Some(&Node::Leaf(Leaf::LONG)) {
                 let why = "has a fraction, but the schema file declares an integer";
-                return Err(Conflict::Invalid(Misfit::new(why)));
+                return Err(Conflict::Invalid(ColumnMismatch::new(why)));
             }
             pins.check()?;
             *leaf = current.next(number).leaf();
@@ -229,7 +229,7 @@ fn fit(node: &mut Node, datum: &Datum, pins: Pins<'_>) -> Result<(), Conflict> {
             Some(map) => pins.check().map(|()| *node = map),
             None => fit_fields(fields, data, pins).map_err(Conflict::Invalid),
         },
-        _ => Err(Conflict::Invalid(misfit)),
+        _ => Err(Conflict::Invalid(mismatch)),
     }
 }
 
@@ -259,18 +259,18 @@ fn fit_fields(
     fields: &mut Vec<Field>,
     data: &[(String, Datum)],
     pins: Pins<'_>,
-) -> Result<(), Misfit> {
+) -> Result<(), ColumnMismatch> {
     for (name, datum) in data {
-        if datum.is_blank() && place(fields, name).is_none() {
+        if datum.is_blank() && field_index(fields, name).is_none() {
             continue;
         }
-        let at = place_or_add(fields, name)?;
+        let at = field_index_or_add(fields, name)?;
         if at >= LEAVES_MAX {
-            return Err(Misfit::too_wide().within(name));
+            return Err(ColumnMismatch::too_wide().within(name));
         }
         let pins = pins.below(|node| node.field(name));
         let sibling = fit_variants(&mut fields[at].node, datum, pins);
-        if let Some(sibling) = sibling.map_err(|misfit| misfit.within(name))? {
+        if let Some(sibling) = sibling.map_err(|mismatch| mismatch.within(name))? {
             let own = data.iter().map(|(name, _)| name.clone());
             let taken: Vec<_> = column_names(fields).chain(own).collect();
             let Field { name, node, .. } = &mut fields[at];
@@ -282,7 +282,7 @@ fn fit_fields(
 
 /// The map that replaces a struct, if the object's keys are data and its values have one type.
 fn as_map(fields: &[Field], data: &[(String, Datum)], pins: Pins<'_>) -> Option<Node> {
-    let is_new = |(key, datum): &(&str, &Datum)| !datum.is_blank() && place(fields, key).is_none();
+    let is_new = |(key, datum): &(&str, &Datum)| !datum.is_blank() && field_index(fields, key).is_none();
     let new: Vec<&str> = entries(data).filter(is_new).map(|(key, _)| key).collect();
     let keys = || (fields.iter().map(|it| it.name.as_str())).chain(new.iter().copied());
     let total = fields.len() + new.len();
@@ -329,21 +329,21 @@ pub(super) fn apply_schema(
     columns: &mut Node,
     declared: &Node,
     frozen: Option<&Node>,
-) -> Result<(), Misfit> {
+) -> Result<(), ColumnMismatch> {
     match (columns.variant_mut(0), declared) {
         (own, declared) if declared.is_empty() || own == declared => Ok(()),
         (Node::Record(own), Node::Record(declared)) => declared.iter().try_for_each(|field| {
-            let at = place_or_add(own, &field.name)?;
+            let at = field_index_or_add(own, &field.name)?;
             let frozen = frozen.and_then(|frozen| frozen.field(&field.name));
             let applied = apply_schema(&mut own[at].node, &field.node, frozen);
-            applied.map_err(|misfit| misfit.within(&field.name))
+            applied.map_err(|mismatch| mismatch.within(&field.name))
         }),
         (Node::List(own), Node::List(declared)) | (Node::Map(own), Node::Map(declared)) => {
             apply_schema(own, declared, frozen.and_then(Node::item))
         }
         (own, declared) if frozen.is_some_and(|frozen| !frozen.is_empty()) => {
             let (declared, own) = (declared.type_name(), own.type_name());
-            Err(Misfit::new(format!(
+            Err(ColumnMismatch::new(format!(
                 "has type {declared} in the schema, but type {own} in the files loaded so far"
             )))
         }

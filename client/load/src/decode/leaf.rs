@@ -3,7 +3,7 @@
 use parquet::basic::{LogicalType, TimeUnit, Type as Physical};
 
 use super::{
-    columns::{Datum, Misfit},
+    columns::{Datum, ColumnMismatch},
     number::NumberType,
 };
 
@@ -98,13 +98,13 @@ impl Leaf {
     }
 
     /// Checks that the column holds the value exactly.
-    pub(super) fn check(&self, datum: &Datum) -> Result<(), Misfit> {
+    pub(super) fn check(&self, datum: &Datum) -> Result<(), ColumnMismatch> {
         if datum.is_number()
             && let Some(number) = NumberType::of(self)
         {
             return match number.store(datum) {
                 Some(_) => Ok(()),
-                None => Err(Misfit::new(format!(
+                None => Err(ColumnMismatch::new(format!(
                     "is a number that its column of type {} cannot hold exactly",
                     self.name()
                 ))),
@@ -114,7 +114,7 @@ impl Leaf {
             (_, Some(LogicalType::Decimal { precision, .. }), Datum::Bytes(number))
                 if !has_digits(number, *precision) =>
             {
-                return Err(Misfit::new("has more digits than its column"));
+                return Err(ColumnMismatch::new("has more digits than its column"));
             }
             (Physical::BOOLEAN, _, Datum::Boolean(_))
             | (Physical::INT64, _, Datum::Long(_))
@@ -126,7 +126,7 @@ impl Leaf {
         };
         match holds {
             true => Ok(()),
-            false => Err(Misfit::of_another_type(datum, &self.name())),
+            false => Err(ColumnMismatch::of_another_type(datum, &self.name())),
         }
     }
 

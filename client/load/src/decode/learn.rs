@@ -6,12 +6,12 @@ use bytes::Bytes;
 use ottla_client::load::StoreError;
 
 use super::{
-    Decoder, Kind, Learnt, Usable,
-    columns::{Misfit, Node},
+    Decoder, Kind, CachedSchema, ResolvedWriterSchema,
+    columns::{ColumnMismatch, Node},
     evolve,
     infer::{self, Pins},
-    members, numbered,
-    registry::{Schemas, Written},
+    members, split_schema_id,
+    registry::{Schemas, WriterSchema},
 };
 
 /// How long a missing or unusable schema is cached before the registry is asked again.
@@ -35,7 +35,7 @@ impl Decoder {
         }
         let schemas = self.fetch_schemas(&all).await?;
         let fetched = schemas.iter().filter_map(|(_, it)| it.as_ref().ok());
-        let written: Vec<&Written> = newest.iter().chain(fetched).collect();
+        let written: Vec<&WriterSchema> = newest.iter().chain(fetched).collect();
         if self.kind == Kind::Json {
             self.learn_json(&all, &written, is_first).await?;
         } else if !written.is_empty() {
@@ -66,8 +66,8 @@ impl Decoder {
     }
 
     fn apply_schema(&self, columns: &mut Node, frozen: &Node) -> Result<(), String> {
-        infer::apply_schema(columns, &self.declared, Some(frozen)).map_err(|misfit| {
-            let (what, Misfit { name, why }) = (self.what, misfit.within(self.what));
+        infer::apply_schema(columns, &self.declared, Some(frozen)).map_err(|mismatch| {
+            let (what, ColumnMismatch { name, why }) = (self.what, mismatch.within(self.what));
             format!(
                 "the schema conflicts with this folder: {name} {why}; change the schema, omit \
                  --{what}-schema, or load into another folder"
@@ -83,12 +83,12 @@ impl Decoder {
         let ids: BTreeSet<u32> = {
             let (known, now) = (self.known(), registry.now());
             let is_unknown = |id: &u32| {
-                let learnt = known.schemas.get(id);
-                learnt.is_none_or(|it| it.schema.is_err() && now.since(it.since) >= UNUSABLE_TTL)
+                let cached = known.schemas.get(id);
+                cached.is_none_or(|it| it.schema.is_err() && now.since(it.since) >= UNUSABLE_TTL)
             };
             // Big-endian UTF-16 starts like a header, but with an id of 2^24 or more.
             let is_id = |id: &u32| self.kind == Kind::Avro || *id < 1 << 24;
-            let ids = all.iter().filter_map(|bytes| Some(numbered(bytes)?.0));
+            let ids = all.iter().filter_map(|bytes| Some(split_schema_id(bytes)?.0));
             ids.filter(is_id).filter(is_unknown).collect()
         };
         registry.schemas(ids).await
@@ -97,7 +97,7 @@ impl Decoder {
     async fn learn_json(
         &self,
         all: &[&Bytes],
-        schemas: &[&Written],
+        schemas: &[&WriterSchema],
         is_first: bool,
     ) -> Result<(), StoreError> {
         let batch = || all.iter().filter_map(|bytes| self.json(bytes).ok());
@@ -106,13 +106,13 @@ impl Decoder {
         if !is_first && schemas.is_empty() && batch().all(|datum| columns.check(&datum).is_ok()) {
             return Ok(());
         }
-        let conflict = |why| StoreError::lasting(format!("apply --{}-schema", self.what), why);
+        let conflict = |why| StoreError::permanent(format!("apply --{}-schema", self.what), why);
         self.columns
             .update(|version| {
                 let (columns, frozen) = (&mut version.columns, &version.frozen);
                 self.apply_schema(columns, frozen).map_err(conflict)?;
                 for schema in schemas {
-                    if let Written::Json(Ok(registered)) = schema {
+                    if let WriterSchema::Json(Ok(registered)) = schema {
                         let mut extended = columns.clone();
                         extended.extend(registered);
                         if !extended.is_too_wide() {
@@ -126,7 +126,7 @@ impl Decoder {
             .await
     }
 
-    async fn learn_avro(&self, schemas: &[&Written]) -> Result<(), StoreError> {
+    async fn learn_avro(&self, schemas: &[&WriterSchema]) -> Result<(), StoreError> {
         let mut shapes: Vec<_> = schemas.iter().flat_map(|it| it.shape()).collect();
         // Unions come first, so that a type has one column in versions with and without a union.
         shapes.sort_by_key(|shape| Reverse(shape.unions()));
@@ -135,7 +135,7 @@ impl Decoder {
             Some((registry, subject)) if has_members => registry.history(subject).await?,
             _ => None,
         };
-        let older: Vec<_> = history.iter().flatten().flat_map(Written::shape).collect();
+        let older: Vec<_> = history.iter().flatten().flat_map(WriterSchema::shape).collect();
         let all: Vec<_> = shapes.iter().chain(&older).collect();
         self.columns
             .update(|version| {
@@ -161,22 +161,22 @@ impl Decoder {
         };
         let state = self.columns.current();
         for (id, schema) in schemas {
-            let shape = |written: &Written| {
+            let shape = |written: &WriterSchema| {
                 let (columns, frozen) = (&state.columns, &state.frozen);
                 match evolve::merge_schema(columns, self.what, &written.shape()?, frozen) {
                     Ok((_, shape)) => Ok(shape),
-                    Err(misfit) => {
-                        let Misfit { name, why } = misfit.within(self.what);
+                    Err(mismatch) => {
+                        let ColumnMismatch { name, why } = mismatch.within(self.what);
                         Err(format!("in its schema {id}, {name} {why}"))
                     }
                 }
             };
             let schema = schema.and_then(|written| {
                 let shape = has_columns.then(|| shape(&written)).transpose()?;
-                Ok(Arc::new(Usable { written, shape }))
+                Ok(Arc::new(ResolvedWriterSchema { written, shape }))
             });
             let since = registry.now();
-            self.known().schemas.insert(id, Learnt { schema, since });
+            self.known().schemas.insert(id, CachedSchema { schema, since });
         }
     }
 }

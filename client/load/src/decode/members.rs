@@ -5,7 +5,7 @@
 //! its old rows, and the branches get new columns under their names.
 
 use super::{
-    columns::{Field, Node, place, place_of_branch},
+    columns::{Field, Node, field_index, branch_index},
     number::NumberType,
     shape::{Form, Shape},
 };
@@ -83,7 +83,7 @@ fn assign_below(node: &mut Node, candidates: &[Candidate<'_>]) {
         Node::Record(fields) => {
             for at in 0..fields.len() {
                 if let Some(id) = branch_of(fields, &fields[at], candidates)
-                    && place_of_branch(fields, id).is_none()
+                    && branch_index(fields, id).is_none()
                 {
                     fields[at].branch = Some(id.to_owned());
                 }
@@ -92,7 +92,7 @@ fn assign_below(node: &mut Node, candidates: &[Candidate<'_>]) {
                     (Form::Record(parts), None) => {
                         let mut parts = parts.iter();
                         parts
-                            .find(|it| place(fields, &it.0) == Some(at))
+                            .find(|it| field_index(fields, &it.0) == Some(at))
                             .map(|it| &it.1)
                     }
                     _ => None,

@@ -28,7 +28,7 @@ use std::{
 
 use apache_avro::{reader::datum::GenericDatumReader, types::Value};
 use bytes::Bytes;
-use ottla_client::load::{StoreError, Unfit};
+use ottla_client::load::{StoreError, EncodeError};
 use ottla_core::time::Instant;
 use ottla_io::real::RealIo;
 use reqwest::Url;
@@ -39,11 +39,11 @@ pub(crate) use self::{
     columns::{Node, within},
 };
 use self::{
-    columns::{Datum, Misfit, are_alike},
+    columns::{Datum, ColumnMismatch, eq_ignore_case},
     infer::Pins,
     json::JsonText,
     leaf::Leaf,
-    registry::{Registry, Written},
+    registry::{Registry, WriterSchema},
     shape::Shape,
     shared::SharedColumns,
 };
@@ -72,13 +72,13 @@ pub(crate) struct Decoder {
     /// The columns that the schema file declares; none without a file.
     declared: Arc<Node>,
     columns: Arc<SharedColumns>,
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<DecoderState>>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct DecoderState {
     /// The registry's schemas by their ids.
-    schemas: BTreeMap<u32, Learnt>,
+    schemas: BTreeMap<u32, CachedSchema>,
     /// Whether the columns were read from the catalog and given the schema file's types.
     begun: bool,
     has_logged_blank: bool,
@@ -86,15 +86,15 @@ struct Known {
 
 /// A schema that the registry was asked for.
 #[derive(Debug)]
-struct Learnt {
+struct CachedSchema {
     /// The schema, or why it is unusable.
-    schema: Result<Arc<Usable>, String>,
+    schema: Result<Arc<ResolvedWriterSchema>, String>,
     since: Instant,
 }
 
 #[derive(Debug)]
-struct Usable {
-    written: Written,
+struct ResolvedWriterSchema {
+    written: WriterSchema,
     /// How the values of an Avro schema map to the columns, if the format has columns.
     shape: Option<Shape>,
 }
@@ -139,7 +139,7 @@ impl Decoder {
     }
 
     /// Shares the columns with the topic's other loaders.
-    pub(crate) fn agreeing(mut self, catalog: Catalog) -> Self {
+    pub(crate) fn with_catalog(mut self, catalog: Catalog) -> Self {
         if matches!(self.kind, Kind::Json | Kind::Avro) {
             self.columns = Arc::new(SharedColumns::new(self.what, Node::UNKNOWN, Some(catalog)));
         }
@@ -157,7 +157,7 @@ impl Decoder {
         }
         let declared = json_schema::columns(schema, &[])?;
         if declared.is_too_wide() {
-            return Err(format!("the schema {}", Misfit::too_wide().why));
+            return Err(format!("the schema {}", ColumnMismatch::too_wide().why));
         }
         if declared.is_empty() {
             tracing::warn!("--{what}-schema declares no types; is the file a JSON Schema?");
@@ -170,7 +170,7 @@ impl Decoder {
         self.kind
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, DecoderState> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -189,64 +189,64 @@ impl Decoder {
         self.columns.freeze().await
     }
 
-    fn unfit(&self, Misfit { name, why }: &Misfit) -> Unfit {
-        Unfit(match name.as_str() {
+    fn encode_error(&self, ColumnMismatch { name, why }: &ColumnMismatch) -> EncodeError {
+        EncodeError(match name.as_str() {
             "" => format!("has a {} that {why}", self.what),
             name => format!("has a {} whose {name} {why}", self.what),
         })
     }
 
     /// The JSON in a key or value; `None` if it is empty or blank.
-    fn json_text(&self, bytes: &Bytes) -> Result<Option<JsonText>, Unfit> {
-        let text = JsonText::read(bytes).map_err(|why| self.unfit(&Misfit::new(why)))?;
+    fn json_text(&self, bytes: &Bytes) -> Result<Option<JsonText>, EncodeError> {
+        let text = JsonText::read(bytes).map_err(|why| self.encode_error(&ColumnMismatch::new(why)))?;
         if text.is_none() && !std::mem::replace(&mut self.known().has_logged_blank, true) {
             tracing::warn!("empty or blank {}s are loaded as null", self.what);
         }
         Ok(text)
     }
 
-    fn json(&self, bytes: &Bytes) -> Result<Datum, Unfit> {
+    fn json(&self, bytes: &Bytes) -> Result<Datum, EncodeError> {
         let datum = self
             .json_text(bytes)?
             .map_or(Ok(Datum::Null), |it| it.datum());
-        datum.map_err(|why| self.unfit(&Misfit::new(why)))
+        datum.map_err(|why| self.encode_error(&ColumnMismatch::new(why)))
     }
 
-    fn avro(&self, bytes: &Bytes) -> Result<(Value, Arc<Usable>), Unfit> {
-        let unfit = |why: &str| Unfit(format!("has a {} that cannot be decoded: {why}", self.what));
+    fn avro(&self, bytes: &Bytes) -> Result<(Value, Arc<ResolvedWriterSchema>), EncodeError> {
+        let encode_error = |why: &str| EncodeError(format!("has a {} that cannot be decoded: {why}", self.what));
         if bytes.is_empty() {
-            return Err(unfit("it is empty"));
+            return Err(encode_error("it is empty"));
         }
         let (id, mut rest) =
-            numbered(bytes).ok_or_else(|| unfit("no schema's number stands before it"))?;
+            split_schema_id(bytes).ok_or_else(|| encode_error("no schema's number stands before it"))?;
         let schema = self.known().schemas.get(&id).map(|it| it.schema.clone());
         let schema = schema.unwrap_or_else(|| Err("its schema is not known".into()));
-        let usable = schema.map_err(|why| unfit(&why))?;
-        let Written::Avro { schema, used } = &usable.written else {
-            return Err(unfit("its schema is not of Avro"));
+        let usable = schema.map_err(|why| encode_error(&why))?;
+        let WriterSchema::Avro { schema, used } = &usable.written else {
+            return Err(encode_error("its schema is not of Avro"));
         };
         let all = used.iter().chain([schema]);
         let reader = GenericDatumReader::builder(schema).writer_schemata(all.collect());
         let value = reader.and_then(|reader| reader.build()?.read_value(&mut rest));
-        let value = value.map_err(|error| unfit(&error.to_string()))?;
+        let value = value.map_err(|error| encode_error(&error.to_string()))?;
         match rest.is_empty() {
             true => Ok((value, usable)),
-            false => Err(unfit(&format!("{} bytes are left behind it", rest.len()))),
+            false => Err(encode_error(&format!("{} bytes are left behind it", rest.len()))),
         }
     }
 
     /// Whether text is text.
-    pub(crate) fn check(&self, bytes: Option<&Bytes>) -> Result<(), Unfit> {
+    pub(crate) fn check(&self, bytes: Option<&Bytes>) -> Result<(), EncodeError> {
         match (self.kind, bytes) {
             (Kind::Text, Some(bytes)) if std::str::from_utf8(bytes).is_err() => {
-                Err(Unfit(format!("has a {} that is not UTF-8", self.what)))
+                Err(EncodeError(format!("has a {} that is not UTF-8", self.what)))
             }
             _ => Ok(()),
         }
     }
 
     /// A key or value for these columns.
-    pub(crate) fn decode(&self, bytes: Option<&Bytes>, columns: &Node) -> Result<Datum, Unfit> {
+    pub(crate) fn decode(&self, bytes: Option<&Bytes>, columns: &Node) -> Result<Datum, EncodeError> {
         self.check(bytes)?;
         let Some(bytes) = bytes else {
             return Ok(Datum::Null);
@@ -256,11 +256,11 @@ impl Decoder {
             Kind::Json => self.json(bytes)?,
             Kind::Avro => {
                 let (value, schema) = self.avro(bytes)?;
-                let unknown = || self.unfit(&Misfit::new("has a schema without columns"));
+                let unknown = || self.encode_error(&ColumnMismatch::new("has a schema without columns"));
                 avro::datum(value, schema.shape.as_ref().ok_or_else(unknown)?)
             }
         };
-        let Err(mut misfit) = columns.check(&datum) else {
+        let Err(mut mismatch) = columns.check(&datum) else {
             return Ok(datum);
         };
         if self.kind == Kind::Json {
@@ -268,13 +268,13 @@ impl Decoder {
             let frozen = self.columns.current().frozen;
             let pins = Pins::new(&frozen, &self.declared);
             let cause = infer::adapt(columns, self.what, &datum, pins).err();
-            misfit = cause.unwrap_or(misfit);
+            mismatch = cause.unwrap_or(mismatch);
         }
-        Err(self.unfit(&misfit))
+        Err(self.encode_error(&mismatch))
     }
 
     /// A key or value as JSON without line ends; none if it is nothing but bytes or text.
-    pub(crate) fn to_json(&self, bytes: Option<&Bytes>) -> Result<Option<Vec<u8>>, Unfit> {
+    pub(crate) fn to_json(&self, bytes: Option<&Bytes>) -> Result<Option<Vec<u8>>, EncodeError> {
         self.check(bytes)?;
         let Some(bytes) = bytes else {
             return Ok(None);
@@ -301,7 +301,7 @@ impl Decoder {
         &self,
         bytes: Option<&Bytes>,
         path: &[String],
-    ) -> Result<Option<String>, Unfit> {
+    ) -> Result<Option<String>, EncodeError> {
         let all = match (self.kind, bytes) {
             (Kind::Json, Some(bytes)) => self.json(bytes)?,
             (Kind::Avro, Some(bytes)) => from_json(avro::json(self.avro(bytes)?.0)),
@@ -315,8 +315,8 @@ impl Decoder {
                 Some(Datum::Long(value)) => value.to_string(),
                 Some(Datum::Number(number)) => number.canonical(),
                 Some(_) => {
-                    let misfit = Misfit::new("is not a single value").within(&path.join("."));
-                    return Err(self.unfit(&misfit));
+                    let mismatch = ColumnMismatch::new("is not a single value").within(&path.join("."));
+                    return Err(self.encode_error(&mismatch));
                 }
             },
         ))
@@ -324,7 +324,7 @@ impl Decoder {
 }
 
 /// The number of a schema, and what stands behind it.
-fn numbered(bytes: &[u8]) -> Option<(u32, &[u8])> {
+fn split_schema_id(bytes: &[u8]) -> Option<(u32, &[u8])> {
     let (id, rest) = bytes.strip_prefix(&[0])?.split_first_chunk()?;
     Some((u32::from_be_bytes(*id), rest))
 }
@@ -336,7 +336,7 @@ fn field_of<'a>(record: &'a Datum, name: &str) -> Option<&'a Datum> {
     };
     let present = || fields.iter().filter(|(_, datum)| *datum != Datum::Null);
     let exact = present().find(|(known, _)| known == name);
-    let found = exact.or_else(|| present().find(|(known, _)| are_alike(known, name)));
+    let found = exact.or_else(|| present().find(|(known, _)| eq_ignore_case(known, name)));
     found.map(|(_, datum)| datum)
 }
 

@@ -28,14 +28,14 @@ pub(super) struct Registry {
 
 /// A schema that values were written with.
 #[derive(Debug)]
-pub(super) enum Written {
+pub(super) enum WriterSchema {
     /// Of Avro, with those that it uses.
     Avro { schema: Schema, used: Vec<Schema> },
     /// Of JSON: the columns that it asks for, or why no table can have them.
     Json(Result<Node, String>),
 }
 
-impl Written {
+impl WriterSchema {
     /// The shape of an Avro schema, or why a table cannot have its columns.
     pub(super) fn shape(&self) -> Result<Shape, String> {
         match self {
@@ -46,12 +46,12 @@ impl Written {
 }
 
 /// Schemas by their numbers, or why one is of no use.
-pub(super) type Schemas = Vec<(u32, Result<Written, String>)>;
+pub(super) type Schemas = Vec<(u32, Result<WriterSchema, String>)>;
 
 /// What it says of a schema.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Said {
+struct SchemaResponse {
     schema: String,
     schema_type: Option<String>,
     #[serde(default)]
@@ -123,7 +123,7 @@ impl Registry {
     }
 
     /// The newest schema of a subject, if there is any that is of use. It is not needed: the columns of what comes are learnt from that.
-    pub(super) async fn newest(&self, subject: &str) -> Result<Option<Written>, StoreError> {
+    pub(super) async fn newest(&self, subject: &str) -> Result<Option<WriterSchema>, StoreError> {
         let Some(said) = self.latest(subject).await? else {
             return Ok(None);
         };
@@ -138,18 +138,18 @@ impl Registry {
         Ok(written.ok())
     }
 
-    async fn latest(&self, subject: &str) -> Result<Option<Said>, StoreError> {
+    async fn latest(&self, subject: &str) -> Result<Option<SchemaResponse>, StoreError> {
         let path = ["subjects", subject, "versions", "latest"];
         self.ask(&path, Deleted::Exclude).await
     }
 
-    async fn version(&self, subject: &str, version: i64) -> Result<Option<Said>, StoreError> {
+    async fn version(&self, subject: &str, version: i64) -> Result<Option<SchemaResponse>, StoreError> {
         let path = ["subjects", subject, "versions", &version.to_string()];
         self.ask(&path, Deleted::Include).await
     }
 
     /// Every readable version of a subject, or `None` if the registry does not provide them all.
-    pub(super) async fn history(&self, subject: &str) -> Result<Option<Vec<Written>>, StoreError> {
+    pub(super) async fn history(&self, subject: &str) -> Result<Option<Vec<WriterSchema>>, StoreError> {
         let path = ["subjects", subject, "versions"];
         let versions = match self.ask::<Vec<i64>>(&path, Deleted::Include).await {
             Ok(Some(versions)) => Some(versions),
@@ -173,7 +173,7 @@ impl Registry {
         Ok(Some(history))
     }
 
-    async fn read(&self, said: Said) -> Result<Result<Written, String>, StoreError> {
+    async fn read(&self, said: SchemaResponse) -> Result<Result<WriterSchema, String>, StoreError> {
         let kind = said.schema_type.as_deref().unwrap_or("AVRO");
         if kind != self.kind {
             return Ok(Err(format!(
@@ -204,13 +204,13 @@ impl Registry {
         }
         if kind == "JSON" {
             let columns = json_schema::columns(said.schema.as_bytes(), &used);
-            return Ok(Ok(Written::Json(columns)));
+            return Ok(Ok(WriterSchema::Json(columns)));
         }
         // Two subjects may hold the same schema.
         let used: BTreeSet<&str> = used.iter().map(|(_, text)| text.as_str()).collect();
         let parsed = Schema::parse_str_with_list(&said.schema, &used);
         Ok(match parsed {
-            Ok((schema, used)) => Ok(Written::Avro {
+            Ok((schema, used)) => Ok(WriterSchema::Avro {
                 schema,
                 used: in_dependency_order(used),
             }),
@@ -232,9 +232,9 @@ impl Registry {
         if deleted == Deleted::Include {
             url.query_pairs_mut().append_pair("deleted", "true");
         }
-        let passing = |why: &dyn ToString| self.error(path, why.to_string(), false);
+        let transient = |why: &dyn ToString| self.error(path, why.to_string(), false);
         let answer = self.client.get(url).send().await;
-        let answer = answer.map_err(|error| passing(&error.without_url()))?;
+        let answer = answer.map_err(|error| transient(&error.without_url()))?;
         match answer.status() {
             StatusCode::OK => {}
             StatusCode::NOT_FOUND => return Ok(None),
@@ -247,13 +247,13 @@ impl Registry {
             }
         }
         let text = answer.bytes().await;
-        let text = text.map_err(|error| passing(&error.without_url()))?;
+        let text = text.map_err(|error| transient(&error.without_url()))?;
         let said = serde_json::from_slice(&text);
         said.map(Some)
-            .map_err(|error| self.lasting(path, &error.to_string()))
+            .map_err(|error| self.permanent(path, &error.to_string()))
     }
 
-    fn lasting(&self, path: &str, why: &str) -> StoreError {
+    fn permanent(&self, path: &str, why: &str) -> StoreError {
         self.error(path, why.to_owned(), true)
     }
 

@@ -66,7 +66,7 @@ struct Loader(Parquet);
 
 impl Loader {
     fn new(io: &RealIo, directory: &Path, schema: Option<&str>) -> Self {
-        let values = decoder(Kind::Json).agreeing(catalog(io, directory));
+        let values = decoder(Kind::Json).with_catalog(catalog(io, directory));
         let values = match schema {
             Some(schema) => values.with_schema(schema.as_bytes()).unwrap(),
             None => values,
@@ -184,14 +184,14 @@ fn a_new_field_ends_the_file_and_is_in_the_next() {
     learn(&format, std::slice::from_ref(&one));
     let mut rows = format.begin();
     rows.push(&one).unwrap();
-    assert!(rows.goes_on());
+    assert!(rows.can_append());
     learn(&format, std::slice::from_ref(&two));
-    assert!(!rows.goes_on());
+    assert!(!rows.can_append());
     assert_eq!(values(rows.finish().unwrap()), ["{a: 1}"]);
     let mut rows = format.begin();
     rows.push(&two).unwrap();
     rows.push(&one).unwrap();
-    assert!(rows.goes_on());
+    assert!(rows.can_append());
     assert_eq!(
         values(rows.finish().unwrap()),
         ["{a: 2, b: 3}", "{a: 1, b: null}"]
@@ -506,7 +506,7 @@ fn avro_files_have_the_fields_of_avro_and_of_all_that_came_before() {
     let keys = Decoder::new(Kind::Text, "key", "t", None).unwrap();
     let format = Avro::new(keys, avro(&[OLD, NEW]), Codec::Zstd).unwrap();
     let mut rows = format.begin();
-    assert!(rows.goes_on());
+    assert!(rows.can_append());
     rows.push(&encoded(7, OLD, old)).unwrap();
     rows.push(&encoded(8, NEW, new)).unwrap();
     let file = rows.finish().unwrap().concat();

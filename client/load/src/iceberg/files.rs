@@ -7,7 +7,7 @@ use parquet::{
 };
 
 use super::columns::Field;
-use crate::parts::Parts;
+use crate::sparse_file::SparseFile;
 
 /// What stands at a file's end.
 pub(crate) struct Footer(ParquetMetaData);
@@ -19,12 +19,12 @@ impl Footer {
         name: &str,
         file: &Loaded,
     ) -> Result<Option<Self>, StoreError> {
-        let Some((footer, _)) = Parts::footer(store, name, file.bytes).await? else {
+        let Some((footer, _)) = SparseFile::footer(store, name, file.bytes).await? else {
             return Ok(None);
         };
         if count(footer.file_metadata().num_rows()) != file.records {
             let why = "it has not as many records as were written";
-            return Err(StoreError::lasting(format!("read {name}"), why));
+            return Err(StoreError::permanent(format!("read {name}"), why));
         }
         Ok(Some(Self(footer)))
     }

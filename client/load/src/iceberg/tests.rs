@@ -3,7 +3,7 @@
 use apache_avro::{Reader, types::Value};
 use bytes::Bytes;
 use ottla_client::load::{
-    Decision, Folder, Format as _, Loaded, Manifest, Manifests as _, Rows as _, Store as _, Table,
+    Decision, LocalStore, Format as _, Loaded, Manifest, Manifests as _, Rows as _, Store as _, Table,
     decision_name,
 };
 use ottla_io::real::{self, RealIo};
@@ -27,7 +27,7 @@ fn file() -> Bytes {
 }
 
 /// Adds a range of partition 3 with a file, or the load's beginning.
-async fn decide(store: &Folder<RealIo>, start: i64, end: i64) {
+async fn decide(store: &LocalStore<RealIo>, start: i64, end: i64) {
     let contents = file();
     let loaded = Loaded {
         path: format!("00003-{start:020}.parquet"),
@@ -81,7 +81,7 @@ fn values(file: &[u8], path: &[&str]) -> Vec<String> {
 fn a_table_names_each_file_once_with_its_columns_in_manifests_that_readers_find() {
     let folder = tempfile::tempdir().unwrap();
     real::run(|io| async move {
-        let store = Folder::new(io.clone(), folder.path());
+        let store = LocalStore::new(io.clone(), folder.path());
         let table = Table::new(
             io,
             store.clone(),

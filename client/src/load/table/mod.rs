@@ -26,7 +26,7 @@ use bytes::Bytes;
 use ottla_io::Io;
 
 use self::metadata::{Metadata, Snapshot};
-use super::{Decision, LoadError, Store, StoreError, plan, store::InTime};
+use super::{Decision, LoadError, Store, StoreError, plan, store::TimeoutStore};
 
 /// Where the table is, below the topic's folder. Hive and Spark pass over it where they look for files.
 const FOLDER: &str = "_iceberg";
@@ -44,7 +44,7 @@ const FILES_AT_ONCE: usize = if cfg!(test) { 3 } else { 1_000 };
 /// A topic's table.
 pub struct Table<I, S, M> {
     io: I,
-    store: InTime<I, S>,
+    store: TimeoutStore<I, S>,
     manifests: M,
     topic: String,
     url: String,
@@ -69,12 +69,12 @@ struct State<C> {
 }
 
 /// What the next state has more.
-struct News<D> {
+struct PendingAppend<D> {
     offsets: BTreeMap<i32, i64>,
     files: Vec<TableFile<D>>,
 }
 
-impl<D> News<D> {
+impl<D> PendingAppend<D> {
     fn records(&self) -> u64 {
         self.files.iter().map(|file| file.loaded.records).sum()
     }
@@ -89,7 +89,7 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
     /// readers find the topics' folders by: `hdfs://namenode:8020/topics`.
     pub fn new(io: I, store: S, timeout: Duration, manifests: M, topic: &str, url: &str) -> Self {
         Self {
-            store: InTime {
+            store: TimeoutStore {
                 io: io.clone(),
                 store,
                 timeout,
@@ -143,7 +143,7 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
         let mut added = 0;
         loop {
             let state = self.newest().await?;
-            let Some(news) = self.news(state.as_ref(), partitions).await? else {
+            let Some(pending) = self.pending(state.as_ref(), partitions).await? else {
                 if let Some(state) = state {
                     // Whoever committed it may have died before it said so.
                     self.hint(state.version).await;
@@ -151,9 +151,9 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
                 return Ok(added);
             };
             // If somebody else was faster, what is left is seen from there.
-            if self.commit(state, &news).await? {
-                added += news.records();
-                if news.files.len() < FILES_AT_ONCE {
+            if self.commit(state, &pending).await? {
+                added += pending.records();
+                if pending.files.len() < FILES_AT_ONCE {
                     return Ok(added);
                 }
             }
@@ -217,7 +217,7 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
             if listed.is_some() {
                 // Whoever took this for no table would begin another one.
                 let what = format!("list {folder}");
-                return Err(StoreError::passing(what, "what it names is gone").into());
+                return Err(StoreError::transient(what, "what it names is gone").into());
             }
             return Ok(None);
         };
@@ -229,36 +229,36 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
     }
 
     /// What was decided about partitions and is not in the table, or the first of it.
-    async fn news(
+    async fn pending(
         &self,
         state: Option<&State<M::Column>>,
         partitions: &BTreeSet<i32>,
-    ) -> Result<Option<News<M::Details>>, TableError> {
+    ) -> Result<Option<PendingAppend<M::Details>>, TableError> {
         let known = state.and_then(|state| state.metadata.properties.get(OFFSETS));
         let known: BTreeMap<i32, i64> = match known {
             Some(known) => serde_json::from_str(known)?,
             None => BTreeMap::new(),
         };
-        let mut news = News {
+        let mut pending = PendingAppend {
             offsets: known.clone(),
             files: Vec::new(),
         };
         for partition in partitions {
-            if news.files.len() < FILES_AT_ONCE {
-                self.gather(*partition, &mut news).await?;
+            if pending.files.len() < FILES_AT_ONCE {
+                self.gather(*partition, &mut pending).await?;
             }
         }
-        let is_new = news.offsets != known && (state.is_some() || !news.files.is_empty());
-        Ok(is_new.then_some(news))
+        let is_new = pending.offsets != known && (state.is_some() || !pending.files.is_empty());
+        Ok(is_new.then_some(pending))
     }
 
     /// Takes in what was decided about a partition behind what is known, while there is room.
-    async fn gather(&self, partition: i32, news: &mut News<M::Details>) -> Result<(), TableError> {
-        let known = news.offsets.get(&partition).copied();
+    async fn gather(&self, partition: i32, pending: &mut PendingAppend<M::Details>) -> Result<(), TableError> {
+        let known = pending.offsets.get(&partition).copied();
         let start = known.unwrap_or(Decision::ORIGIN);
         let mut next = self.decision(partition, start).await?;
         while let Some(decision) = next
-            && news.files.len() < FILES_AT_ONCE
+            && pending.files.len() < FILES_AT_ONCE
         {
             // Before its files are looked at: by the time that there is another one they have had their names.
             next = self.decision(partition, decision.end).await?;
@@ -284,8 +284,8 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
                     ),
                 }
             }
-            news.files.extend(files);
-            news.offsets.insert(partition, decision.end);
+            pending.files.extend(files);
+            pending.offsets.insert(partition, decision.end);
         }
         Ok(())
     }
@@ -298,7 +298,7 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
     async fn commit(
         &self,
         before: Option<State<M::Column>>,
-        news: &News<M::Details>,
+        pending: &PendingAppend<M::Details>,
     ) -> Result<bool, TableError> {
         let mut unnamed = Vec::new();
         let (version, mut next) = match before {
@@ -315,16 +315,16 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
                 (0, Metadata::new(location, random))
             }
         };
-        self.widen(&mut next, news)?;
+        self.widen(&mut next, pending)?;
         let names = self.manifests.names(next.fields()).to_string();
         next.properties.insert(NAMES.into(), names);
-        let offsets = serde_json::to_string(&news.offsets)?;
+        let offsets = serde_json::to_string(&pending.offsets)?;
         next.properties.insert(OFFSETS.into(), offsets);
         // Times in a table's history do not go back, whatever the clock of this machine says.
         next.last_updated_ms = self.io.now().wall.0.max(next.last_updated_ms);
         let mut written = Vec::new();
-        if !news.files.is_empty() {
-            let snapshot = self.append(&next, news, &mut written).await?;
+        if !pending.files.is_empty() {
+            let snapshot = self.append(&next, pending, &mut written).await?;
             next.add(snapshot);
         }
         let text = Bytes::from(serde_json::to_vec(&next)?);
@@ -377,11 +377,11 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
     fn widen(
         &self,
         next: &mut Metadata<M::Column>,
-        news: &News<M::Details>,
+        pending: &PendingAppend<M::Details>,
     ) -> Result<(), TableError> {
         let mut last = next.last_column_id;
         let mut fields = next.fields().to_vec();
-        for file in &news.files {
+        for file in &pending.files {
             let widened = self.manifests.widen(&fields, &file.details, &mut last);
             fields = widened.map_err(|column| TableError::Column {
                 file: format!("{}/{}", self.topic, file.loaded.path),
@@ -396,7 +396,7 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
     async fn append(
         &self,
         table: &Metadata<M::Column>,
-        news: &News<M::Details>,
+        pending: &PendingAppend<M::Details>,
         written: &mut Vec<String>,
     ) -> Result<Snapshot, TableError> {
         // Ids are positive.
@@ -404,14 +404,14 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
         let sequence = table.last_sequence_number + 1;
         let parent = table.snapshot();
         let schema = (table.current_schema_id, table.fields());
-        let manifest = self.manifests.manifest(id, schema, &news.files);
+        let manifest = self.manifests.manifest(id, schema, &pending.files);
         let manifest = manifest.map_err(TableError::Manifest)?;
         let name = self.place(&format!("{id:016x}-m0.avro"));
         let new = Manifest {
             url: self.url(&name),
             bytes: manifest.len(),
-            files: news.files.len(),
-            records: news.records(),
+            files: pending.files.len(),
+            records: pending.records(),
             snapshot: id,
             sequence,
         };
@@ -433,7 +433,7 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
             sequence_number: sequence,
             timestamp_ms: table.last_updated_ms,
             manifest_list: url,
-            summary: summary(parent, news)?,
+            summary: summary(parent, pending)?,
             schema_id: Some(table.current_schema_id),
             more: serde_json::Map::new(),
         })
@@ -484,16 +484,16 @@ fn version_of(name: &str) -> Option<u64> {
 /// What a snapshot says of itself: what it has added, what there is now, and up to which offsets.
 fn summary<D>(
     before: Option<&Snapshot>,
-    news: &News<D>,
+    pending: &PendingAppend<D>,
 ) -> Result<BTreeMap<String, String>, serde_json::Error> {
     let added = [
-        ("data-files", news.files.len() as u64),
-        ("records", news.records()),
-        ("files-size", news.bytes()),
+        ("data-files", pending.files.len() as u64),
+        ("records", pending.records()),
+        ("files-size", pending.bytes()),
     ];
     let mut told = BTreeMap::from([
         ("operation".to_owned(), "append".to_owned()),
-        (OFFSETS.to_owned(), serde_json::to_string(&news.offsets)?),
+        (OFFSETS.to_owned(), serde_json::to_string(&pending.offsets)?),
     ]);
     for (name, more) in added {
         let total = format!("total-{name}");

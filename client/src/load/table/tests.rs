@@ -9,20 +9,20 @@ use ottla_io::{
 };
 
 use super::*;
-use crate::load::{Loaded, decision_name, testing::Memory};
+use crate::load::{Loaded, decision_name, testing::MemoryStore};
 
 /// Whoever waits in vain for so long has failed.
-const LONG: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The records of each file.
 const RECORDS: u64 = 3;
 const FIRST_STATE: &str = "t/_iceberg/metadata/v1.metadata.json";
 const HINT_FILE: &str = "t/_iceberg/metadata/version-hint.text";
 
-type MemoryTable = Table<RealIo, Memory, PlainManifests>;
+type MemoryTable = Table<RealIo, MemoryStore, PlainManifests>;
 
-fn table(io: &RealIo, store: &Memory) -> MemoryTable {
+fn table(io: &RealIo, store: &MemoryStore) -> MemoryTable {
     let (io, store) = (io.clone(), store.clone());
-    Table::new(io, store, LONG, PlainManifests, "t", "file:///lake")
+    Table::new(io, store, TEST_TIMEOUT, PlainManifests, "t", "file:///lake")
 }
 
 fn file_name(partition: i32, start: i64) -> String {
@@ -30,8 +30,8 @@ fn file_name(partition: i32, start: i64) -> String {
 }
 
 /// A store with a load of so many partitions, each of which begins at 0.
-fn begun(partitions: i32) -> Memory {
-    let store = Memory::default();
+fn begun(partitions: i32) -> MemoryStore {
+    let store = MemoryStore::default();
     for partition in 0..partitions {
         decide(&store, partition, Decision::ORIGIN..0);
     }
@@ -39,7 +39,7 @@ fn begun(partitions: i32) -> Memory {
 }
 
 /// Has a range decided on. Its file has no name yet.
-fn decide(store: &Memory, partition: i32, range: Range<i64>) {
+fn decide(store: &MemoryStore, partition: i32, range: Range<i64>) {
     let file = Loaded {
         path: file_name(partition, range.start),
         records: RECORDS,
@@ -56,15 +56,15 @@ fn decide(store: &Memory, partition: i32, range: Range<i64>) {
     };
     let name = format!("t/{}", decision_name(partition, range.start));
     store
-        .kept()
+        .inner()
         .files
         .insert(name, decision.format().into_bytes());
 }
 
 /// Has a range in a file that has its name.
-fn load(store: &Memory, partition: i32, range: Range<i64>) {
+fn load(store: &MemoryStore, partition: i32, range: Range<i64>) {
     let name = format!("t/{}", file_name(partition, range.start));
-    store.kept().files.insert(name, b"x".to_vec());
+    store.inner().files.insert(name, b"x".to_vec());
     decide(store, partition, range);
 }
 
@@ -91,15 +91,15 @@ fn lines(text: &[u8]) -> Vec<String> {
 }
 
 /// Has a loader give up the first state of its table, which is still on its way. Gives what will arrive.
-async fn given_up(table: &MemoryTable, store: &Memory) -> Vec<u8> {
+async fn given_up(table: &MemoryTable, store: &MemoryStore) -> Vec<u8> {
     for number in 1.. {
         {
-            let mut kept = store.kept();
-            (kept.requests, kept.unanswered) = (0, Some((number, true)));
+            let mut inner = store.inner();
+            (inner.requests, inner.unanswered) = (0, Some((number, true)));
         }
         table.catch_up().await.unwrap_err();
-        store.kept().unanswered = None;
-        if let Some(state) = store.kept().files.remove(FIRST_STATE) {
+        store.inner().unanswered = None;
+        if let Some(state) = store.inner().files.remove(FIRST_STATE) {
             return state;
         }
     }
@@ -117,18 +117,18 @@ fn each_file_is_there_once_wherever_a_loader_is_killed_or_gets_no_answer() {
                 table.catch_up().await.unwrap();
                 load(&store, 0, 20..40);
                 {
-                    let mut kept = store.kept();
-                    (kept.requests, kept.unanswered) = (0, Some((number, is_done)));
+                    let mut inner = store.inner();
+                    (inner.requests, inner.unanswered) = (0, Some((number, is_done)));
                 }
                 // Whoever was killed there is followed by another one.
                 let _ = table.catch_up().await;
-                let was_reached = store.kept().requests >= number;
-                store.kept().unanswered = None;
+                let was_reached = store.inner().requests >= number;
+                store.inner().unanswered = None;
                 table.catch_up().await.unwrap();
                 let files = [file_name(0, 0), file_name(0, 20)];
                 assert_eq!(files_of(&table).await, files, "request {number}");
                 let newest = table.newest().await.unwrap().unwrap().version;
-                let hint = store.kept().files[HINT_FILE].clone();
+                let hint = store.inner().files[HINT_FILE].clone();
                 assert_eq!(hint, newest.to_string().as_bytes(), "request {number}");
                 if !was_reached {
                     assert!(number > 8, "{number} requests");
@@ -165,7 +165,7 @@ fn a_state_is_its_loaders_own_though_the_store_was_asked_for_it_twice() {
     real::run(|io| async move {
         let store = begun(1);
         load(&store, 0, 0..20);
-        store.kept().repeats = true;
+        store.inner().repeats = true;
         let table = table(&io, &store);
         assert_eq!(table.catch_up().await.unwrap(), RECORDS);
         assert_eq!(files_of(&table).await, [file_name(0, 0)]);
@@ -179,10 +179,10 @@ fn two_at_once_add_what_is_new_once_and_the_slower_one_leaves_nothing() {
         let store = begun(1);
         load(&store, 0, 0..20);
         let (one, other) = (table(&io, &store), table(&io, &store));
-        let news = one.news(None, &[0].into()).await.unwrap().unwrap();
+        let pending = one.pending(None, &[0].into()).await.unwrap().unwrap();
         assert_eq!(other.catch_up().await.unwrap(), RECORDS);
         let there = store.list("t/_iceberg").await.unwrap();
-        assert!(!one.commit(None, &news).await.unwrap());
+        assert!(!one.commit(None, &pending).await.unwrap());
         assert_eq!(store.list("t/_iceberg").await.unwrap(), there);
         assert_eq!(one.catch_up().await.unwrap(), 0);
         assert_eq!(files_of(&one).await, [file_name(0, 0)]);
@@ -199,13 +199,13 @@ fn lists_that_lack_the_newest_state_and_a_partition_keep_no_file_out_for_good() 
         table.catch_up().await.unwrap();
         let names = store.list("t").await.unwrap();
         let names = names.iter().map(|name| format!("t/{name}"));
-        store.kept().listed = Some(names.collect());
+        store.inner().listed = Some(names.collect());
         load(&store, 0, 20..40);
         decide(&store, 1, Decision::ORIGIN..0);
         load(&store, 1, 0..10);
         assert_eq!(table.catch_up().await.unwrap(), RECORDS);
         assert_eq!(table.catch_up().await.unwrap(), 0);
-        store.kept().listed = None;
+        store.inner().listed = None;
         assert_eq!(table.catch_up().await.unwrap(), RECORDS);
         let files = [file_name(0, 0), file_name(0, 20), file_name(1, 0)];
         assert_eq!(files_of(&table).await, files);
@@ -224,14 +224,14 @@ fn a_list_of_states_that_are_gone_begins_no_second_table() {
         table.catch_up().await.unwrap();
         {
             // Somebody keeps the newest state only, as tables can be told to.
-            let mut kept = store.kept();
-            kept.files.remove(FIRST_STATE);
-            kept.listed = Some(vec![FIRST_STATE.to_owned()]);
+            let mut inner = store.inner();
+            inner.files.remove(FIRST_STATE);
+            inner.listed = Some(vec![FIRST_STATE.to_owned()]);
         }
         let failed = table.catch_up().await.unwrap_err();
         assert!(!failed.is_final(), "{failed}");
-        assert!(!store.kept().files.contains_key(FIRST_STATE));
-        store.kept().listed = None;
+        assert!(!store.inner().files.contains_key(FIRST_STATE));
+        store.inner().listed = None;
         assert_eq!(table.catch_up().await.unwrap(), 0);
     })
     .unwrap();
@@ -246,7 +246,7 @@ fn a_file_without_its_name_is_waited_for_and_one_that_gets_it_twice_is_there_onc
         let table = table(&io, &store);
         assert_eq!(table.catch_up().await.unwrap(), RECORDS);
         assert_eq!(table.catch_up().await.unwrap(), 0);
-        store.kept().files.insert("t/x".into(), b"x".to_vec());
+        store.inner().files.insert("t/x".into(), b"x".to_vec());
         let name = format!("t/{}", file_name(0, 20));
         for added in [RECORDS, 0] {
             assert!(store.rename("t/x", &name).await.unwrap());
@@ -302,19 +302,19 @@ fn states_go_that_are_named_no_more_and_who_wakes_up_then_commits_nothing_in_the
         let store = begun(1);
         load(&store, 0, 0..20);
         let table = table(&io, &store);
-        let old = table.news(None, &[0].into()).await.unwrap().unwrap();
+        let old = table.pending(None, &[0].into()).await.unwrap().unwrap();
         for start in 1..=102 {
             load(&store, 0, start * 20..start * 20 + 20);
             table.catch_up().await.unwrap();
         }
         let is_there = |version| {
             let name = format!("t/_iceberg/metadata/{}", version_name(version));
-            store.kept().files.contains_key(&name)
+            store.inner().files.contains_key(&name)
         };
         assert!(!is_there(1) && is_there(2) && is_there(102));
         assert!(!table.commit(None, &old).await.unwrap());
         assert!(!is_there(1));
-        assert_eq!(store.kept().files[HINT_FILE], b"102");
+        assert_eq!(store.inner().files[HINT_FILE], b"102");
         assert_eq!(table.catch_up().await.unwrap(), 0);
         assert_eq!(files_of(&table).await.len(), 103);
     })
@@ -325,11 +325,11 @@ fn states_go_that_are_named_no_more_and_who_wakes_up_then_commits_nothing_in_the
 fn a_store_that_hangs_is_given_up_after_the_time_for_a_step() {
     real::run(|io| async move {
         let store = begun(1);
-        store.kept().hangs = true;
+        store.inner().hangs = true;
         let timeout = Duration::from_millis(10);
         let own = store.clone();
         let table = Table::new(io.clone(), own, timeout, PlainManifests, "t", "lake");
-        let failed = io.timeout(LONG, table.catch_up()).await;
+        let failed = io.timeout(TEST_TIMEOUT, table.catch_up()).await;
         let failed = failed.expect("it is given up").unwrap_err();
         assert!(!failed.is_final(), "{failed}");
     })

@@ -31,7 +31,7 @@ fn a_batch_with_garbage_in_it_may_be_passed_over_and_one_that_is_too_large_may_n
     real::run(|io| async move {
         let log = vec![batch(0, 2), garbage(2, 5), large(5, 4 << 20), batch(6, 7)];
         let broker = Broker::start(&io, 1, log).await;
-        let store = Memory::default();
+        let store = MemoryStore::default();
         let stopped = load(&io, &store, options(&broker)).await.unwrap_err();
         let told = "the batch at offset 2 of t-0 is damaged: bad zstd data";
         assert!(stopped.to_string().starts_with(told), "{stopped}");
@@ -75,7 +75,7 @@ impl Format for Moody {
     async fn prepare(&self, records: &[ConsumerRecord]) -> Result<(), StoreError> {
         let mut missing = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match records.iter().any(|record| missing.remove(&record.offset)) {
-            true => Err(StoreError::passing("learn", "not yet")),
+            true => Err(StoreError::transient("learn", "not yet")),
             false => Ok(()),
         }
     }
@@ -85,13 +85,13 @@ impl Format for Moody {
 fn failures_between_which_a_load_has_read_further_do_not_use_up_its_patience_together() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 1, vec![batch(0, 6)]).await;
-        let store = Memory::default();
-        let mut hasty = options(&broker);
-        hasty.consumer.max_poll_records = 1;
+        let store = MemoryStore::default();
+        let mut short_timeout = options(&broker);
+        short_timeout.consumer.max_poll_records = 1;
         // Less than the waits behind the first three take.
-        hasty.patience = Some(Duration::from_millis(500));
+        short_timeout.patience = Some(Duration::from_millis(500));
         let moody = Moody(Arc::new(Mutex::new((1..5).collect())));
-        load_as(&io, &store, &moody, hasty).await.unwrap();
+        load_as(&io, &store, &moody, short_timeout).await.unwrap();
         assert_eq!(loaded(&store), [0, 1, 2, 3, 4, 5]);
     })
     .unwrap();

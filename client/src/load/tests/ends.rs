@@ -9,7 +9,7 @@ fn what_is_written_while_the_first_record_of_a_time_is_looked_for_is_loaded() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 1, vec![batch(0, 2)]).await;
         broker.topic().late = Some(batch(2, 5));
-        let store = Memory::default();
+        let store = MemoryStore::default();
         // The second one goes on where the first has begun.
         for _ in 0..2 {
             let mut young = options(&broker);
@@ -25,11 +25,11 @@ fn what_is_written_while_the_first_record_of_a_time_is_looked_for_is_loaded() {
 fn latest_is_where_a_partition_ends_when_the_load_begins_however_long_it_waits_for_its_place() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 2, vec![batch(0, 2)]).await;
-        let store = Memory::default();
+        let store = MemoryStore::default();
         let first = format!("{TOPIC}/{}", decision_name(0, Decision::ORIGIN));
         let mut has_grown = false;
         let is_enough = || {
-            if !has_grown && store.kept().files.contains_key(&first) {
+            if !has_grown && store.inner().files.contains_key(&first) {
                 has_grown = true;
                 broker.topic().log.push(batch(2, 5));
             }
@@ -54,7 +54,7 @@ fn the_last_range_says_who_led_the_partition_though_more_was_read_than_it_takes(
         let broker = Broker::start(&io, 1, log).await;
         // The load is to end within the batch.
         broker.topic().open = Some(3);
-        let store = Memory::default();
+        let store = MemoryStore::default();
         load(&io, &store, options(&broker)).await.unwrap();
         let decided = decided(&store, TOPIC, &BTreeMap::new()).await.unwrap();
         let last = decided[&0].last().map(|last| (last.end, last.epoch));
@@ -67,9 +67,9 @@ fn the_last_range_says_who_led_the_partition_though_more_was_read_than_it_takes(
 fn a_partition_that_cannot_go_on_stops_no_other_and_the_load_ends_with_what_is_wrong() {
     let told = real::run(|io| async move {
         let broker = Broker::start(&io, 3, vec![batch(0, 2)]).await;
-        let store = Memory::default();
+        let store = MemoryStore::default();
         let name = format!("{TOPIC}/{}", decision_name(0, Decision::ORIGIN));
-        store.kept().files.insert(name, b"nonsense".to_vec());
+        store.inner().files.insert(name, b"nonsense".to_vec());
         let ended = load(&io, &store, options(&broker)).await;
         assert_eq!(loaded(&store), [0, 1, 0, 1]);
         ended.unwrap_err().to_string()
@@ -83,7 +83,7 @@ fn a_partition_that_cannot_go_on_stops_no_other_and_the_load_ends_with_what_is_w
 fn who_may_skip_goes_on_behind_a_log_that_has_lost_what_was_loaded_and_writes_that_down() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 1, vec![batch(0, 9)]).await;
-        let store = Memory::default();
+        let store = MemoryStore::default();
         load(&io, &store, options(&broker)).await.unwrap();
         broker.topic().log = vec![batch(0, 4)];
         let stopped = load(&io, &store, options(&broker)).await.unwrap_err();
@@ -98,7 +98,7 @@ fn who_may_skip_goes_on_behind_a_log_that_has_lost_what_was_loaded_and_writes_th
         assert_eq!(loaded(&store), (0..12).collect::<Vec<_>>());
         // Of somebody who was killed.
         let part = format!("{TOPIC}/{}.5.tmp", lost_name(0, 9));
-        store.kept().files.insert(part, Vec::new());
+        store.inner().files.insert(part, Vec::new());
         let lost = lost(&store, TOPIC).await.unwrap();
         let lost = lost[&0].iter().map(|lost| (lost.start, lost.end));
         assert_eq!(lost.collect::<Vec<_>>(), [(4, 9)]);

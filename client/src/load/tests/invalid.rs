@@ -15,9 +15,9 @@ pub(super) struct Rejecting {
 
 pub(super) struct RejectingRows(&'static [i64], LinesRows);
 
-fn reject(offsets: &[i64], record: &ConsumerRecord) -> Result<(), Unfit> {
+fn reject(offsets: &[i64], record: &ConsumerRecord) -> Result<(), EncodeError> {
     match offsets.contains(&record.offset) {
-        true => Err(Unfit("is invalid".into())),
+        true => Err(EncodeError("is invalid".into())),
         false => Ok(()),
     }
 }
@@ -37,7 +37,7 @@ impl Format for Rejecting {
         RejectingRows(self.offsets, Lines.begin())
     }
 
-    fn folder(&self, record: &ConsumerRecord) -> Result<String, Unfit> {
+    fn folder(&self, record: &ConsumerRecord) -> Result<String, EncodeError> {
         if self.in_folder {
             reject(self.offsets, record)?;
         }
@@ -46,7 +46,7 @@ impl Format for Rejecting {
 }
 
 impl Rows for RejectingRows {
-    fn push(&mut self, record: &ConsumerRecord) -> Result<(), Unfit> {
+    fn push(&mut self, record: &ConsumerRecord) -> Result<(), EncodeError> {
         reject(self.0, record)?;
         self.1.push(record)
     }
@@ -63,17 +63,17 @@ impl Rows for RejectingRows {
         self.1.take()
     }
 
-    fn settle(&mut self) -> Result<(), Unfit> {
+    fn settle(&mut self) -> Result<(), EncodeError> {
         self.1.settle()
     }
 
-    fn finish(self) -> Result<Vec<Bytes>, Unfit> {
+    fn finish(self) -> Result<Vec<Bytes>, EncodeError> {
         self.1.finish()
     }
 }
 
-fn has_empty_file(store: &Memory) -> bool {
-    store.kept().files.values().any(Vec::is_empty)
+fn has_empty_file(store: &MemoryStore) -> bool {
+    store.inner().files.values().any(Vec::is_empty)
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn records_before_an_invalid_one_are_loaded_and_the_error_names_it() {
         // The first record, one in an open file, the first of a file, of a batch, and the last.
         let cases: [&[i64]; 5] = [&[0], &[1, 4], &[2], &[3], &[5]];
         for (offsets, in_folder) in cases.into_iter().flat_map(|it| [(it, false), (it, true)]) {
-            let (store, format) = (Memory::default(), Rejecting { offsets, in_folder });
+            let (store, format) = (MemoryStore::default(), Rejecting { offsets, in_folder });
             for _run in 0..2 {
                 let stopped = load_as(&io, &store, &format, options(&broker)).await;
                 let expected = format!("the record at offset {} of t-0 is invalid", offsets[0]);
@@ -91,7 +91,7 @@ fn records_before_an_invalid_one_are_loaded_and_the_error_names_it() {
                 assert_eq!(loaded(&store), Vec::from_iter(0..offsets[0]));
             }
             let mut continuing = options(&broker);
-            continuing.unfit = OnUnfit::SetAside;
+            continuing.unfit = OnInvalid::SetAside;
             load_as(&io, &store, &format, continuing).await.unwrap();
             let valid = (0..6).filter(|offset| !offsets.contains(offset));
             assert_eq!(loaded(&store), Vec::from_iter(valid));
@@ -109,20 +109,20 @@ fn dead_letters_are_counted_once_and_apart_from_data_when_a_range_is_retried() {
             offsets: &[0, 1, 3],
             in_folder: false,
         };
-        let store = Memory::default();
-        let error = StoreError::passing("write", "a data node is down");
+        let store = MemoryStore::default();
+        let error = StoreError::transient("write", "a data node is down");
         let decision = format!("{TOPIC}/{}", decision_name(0, 0));
-        store.kept().failing_puts.insert(decision, error);
+        store.inner().failing_puts.insert(decision, error);
         let mut options = options(&broker);
-        options.unfit = OnUnfit::SetAside;
+        options.unfit = OnInvalid::SetAside;
         let (options, progress, stop) = (Arc::new(options), Progress::default(), Stop::default());
         let load = load_topic(&io, TOPIC, &store, &format, &options, &progress, &stop);
         load.await.unwrap();
-        assert!(store.kept().failing_puts.is_empty());
+        assert!(store.inner().failing_puts.is_empty());
         let (_, counts) = progress.partitions().pop_first().unwrap();
         let counts = [&counts.records, &counts.files, &counts.set_aside];
         assert_eq!(counts.map(|count| count.load(Ordering::Relaxed)), [2, 2, 3]);
-        let dead = &store.kept().files["t/_dead/00000-00000000000000000000.dead"];
+        let dead = &store.inner().files["t/_dead/00000-00000000000000000000.dead"];
         assert_eq!(String::from_utf8_lossy(dead).lines().count(), 3);
     })
     .unwrap();

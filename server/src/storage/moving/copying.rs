@@ -1,4 +1,4 @@
-//! Copying a partition to another log directory beside its work.
+//! Copies a partition to another log directory while it serves requests.
 
 use std::{
     io, mem,
@@ -13,174 +13,183 @@ use ottla_core::{
     limits::{MOVE_TOLD_MAX, PARTITION_REOPEN_DELAY_MAX, PARTITION_REOPEN_DELAY_MIN},
     log::{
         Log,
-        moving::{self, NOTE, Note, Piece, Steady},
+        moving::{self, CopyChunk, MOVE_MARKER_FILE, MoveMarker, StableRange},
     },
 };
 use ottla_io::{Disk, File, Io, OpenMode};
 
-use super::{Begun, Move, Pace, switching::within};
+use super::{FutureDir, Move, MoveThrottle, switching::with_timeout};
 use crate::storage::{
     Shared,
-    cell::Cell,
-    directory::{random_uuid, remove_if_there},
-    folders,
-    lanes::Place,
-    recovery,
+    directory::{random_uuid, remove_if_exists},
+    effect_executor::LogLocation,
+    hosted_partition::HostedPartition,
+    partition_dirs, recovery,
 };
 
-/// How much is read and written at once.
+/// The size of one read and write.
 const CHUNK_BYTES: u64 = 1 << 20;
 
-/// What may be left to be copied while appends wait: more than is written during one look at it.
+/// The bytes that may remain to be copied while appends are paused. This exceeds what is appended
+/// during one copy pass.
 const REST_BYTES: u64 = 4 << 20;
 
-/// How soon another rate is noticed.
-const PACE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a throttled move rechecks its rate.
+const THROTTLE_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Moves one partition.
 pub(super) struct Mover<I: Io> {
-    /// Not held while something is copied: who drops the storage is not to wait for that.
+    /// Weak, so that dropping the storage does not wait for a copy.
     pub(super) storage: Weak<Shared<I>>,
-    pub(super) cell: Arc<Cell<I>>,
-    pub(super) wanted: Arc<Move>,
-    pub(super) turn: Arc<tokio::sync::Mutex<()>>,
-    pub(super) pace: Arc<Pace>,
+    pub(super) hosted: Arc<HostedPartition<I>>,
+    pub(super) pending: Arc<Move>,
+    pub(super) copy_lock: Arc<tokio::sync::Mutex<()>>,
+    pub(super) throttle: Arc<MoveThrottle>,
 }
 
-/// Why a partition is not moved yet.
-pub(super) enum Setback {
-    /// That is not wanted any more, or there is nobody who could.
-    Over,
-    /// It goes on later with what is copied.
-    Later(io::Error),
-    /// What was copied while appends waited took too long, and may still go on.
-    Late,
-    /// What is copied is of no use.
-    Spoilt(io::Error),
+/// Why an attempt to move a partition did not complete.
+pub(super) enum AttemptError {
+    /// The move was cancelled, or the storage is closed.
+    Cancelled,
+    /// Retry later and keep the copied data.
+    Retry(io::Error),
+    /// The final copy, during which appends are paused, timed out and may still be running.
+    TimedOut,
+    /// The copied data is unusable.
+    Restart(io::Error),
 }
 
-impl From<io::Error> for Setback {
+impl From<io::Error> for AttemptError {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            // Others are to have the room.
-            io::ErrorKind::StorageFull => Self::Spoilt(error),
-            _ => Self::Later(error),
+            // Free the space for other partitions.
+            io::ErrorKind::StorageFull => Self::Restart(error),
+            _ => Self::Retry(error),
         }
     }
 }
 
-impl Setback {
-    pub(super) fn later(why: &'static str) -> Self {
-        Self::Later(io::Error::other(why))
+impl AttemptError {
+    pub(super) fn retry(why: &'static str) -> Self {
+        Self::Retry(io::Error::other(why))
     }
 }
 
 impl<I: Io> Mover<I> {
-    /// Until the partition lies where it is to lie, or that is not wanted any more.
+    /// Retries until the move completes or is cancelled.
     pub(super) async fn run(self) {
-        self.empty_left().await;
-        let mut pause = PARTITION_REOPEN_DELAY_MIN;
+        self.empty_abandoned_dirs().await;
+        let mut backoff = PARTITION_REOPEN_DELAY_MIN;
         loop {
-            let turn = self.turn.lock().await;
-            let error = match self.go_on().await {
-                Ok(()) | Err(Setback::Over) => return,
-                // Its folder was taken away meanwhile.
-                Err(_) if self.is_over() => return,
-                Err(Setback::Later(error)) => error,
-                Err(Setback::Late) => {
-                    if self.keep_whole().await.is_err() {
+            let guard = self.copy_lock.lock().await;
+            let error = match self.attempt().await {
+                Ok(()) | Err(AttemptError::Cancelled) => return,
+                // The cancellation removed the future directory.
+                Err(_) if self.is_stopped() => return,
+                Err(AttemptError::Retry(error)) => error,
+                Err(AttemptError::TimedOut) => {
+                    if self.remove_incomplete_files().await.is_err() {
                         self.start_over().await;
                     }
                     io::Error::from(io::ErrorKind::TimedOut)
                 }
-                Err(Setback::Spoilt(error)) => {
+                Err(AttemptError::Restart(error)) => {
                     self.start_over().await;
                     error
                 }
             };
-            drop(turn);
-            self.stays_for_now();
+            drop(guard);
+            self.revert_reported_target();
             tracing::warn!(
-                partition = %self.cell.name, %error, ?pause,
-                "a partition is not moved to another log directory yet: it is tried again"
+                partition = %self.hosted.name, %error, backoff_ms = backoff.as_millis(),
+                "failed to move the partition to another log directory; retrying"
             );
-            self.wait_for_news(pause).await;
-            pause = (pause * 2).min(PARTITION_REOPEN_DELAY_MAX);
+            self.wait_for_wakeup(backoff).await;
+            backoff = (backoff * 2).min(PARTITION_REOPEN_DELAY_MAX);
         }
     }
 
-    async fn go_on(&self) -> Result<(), Setback> {
+    async fn attempt(&self) -> Result<(), AttemptError> {
         self.begin().await?;
         self.copy().await?;
-        self.tell().await?;
-        // What came meanwhile.
+        self.report_target().await?;
+        // Copy the records that were appended meanwhile.
         self.copy().await?;
         self.switch().await
     }
 
-    /// Makes the folder that the partition is copied to, unless there is one that is of use.
-    async fn begin(&self) -> Result<(), Setback> {
-        let (reopenings, ()) = self.ask(|_| ())?;
-        let begun = self.wanted.state().begun.clone();
-        if begun.is_some_and(|begun| begun.reopenings == reopenings) {
+    /// Creates the future directory, unless a usable one exists.
+    async fn begin(&self) -> Result<(), AttemptError> {
+        let (reopen_count, ()) = self.query_log(|_| ())?;
+        let future_dir = self.pending.state().future_dir.clone();
+        if future_dir.is_some_and(|future_dir| future_dir.reopen_count == reopen_count) {
             return Ok(());
         }
-        self.wanted.spoil();
-        let shared = self.storage.upgrade().ok_or(Setback::Over)?;
+        self.pending.abandon();
+        let shared = self.storage.upgrade().ok_or(AttemptError::Cancelled)?;
         let id = random_uuid(&shared.io);
-        let root = &shared.directories[self.wanted.to].path;
-        let name = folders::future(&self.cell.name, id).ok_or(Setback::Over)?;
-        let begun = Begun {
-            folder: root.join(name),
+        let root = &shared.directories[self.pending.to].path;
+        let name = partition_dirs::future(&self.hosted.name, id).ok_or(AttemptError::Cancelled)?;
+        let future_dir = FutureDir {
+            dir: root.join(name),
             id,
-            reopenings,
+            reopen_count,
         };
-        let folder = begun.folder.clone();
-        let made = match make(&shared.io, root, &begun).await {
-            Ok(()) => self.take_up(&shared, begun).await,
+        let dir = future_dir.dir.clone();
+        let created = match create_future_dir(&shared.io, root, &future_dir).await {
+            Ok(()) => self.mark_source(&shared, future_dir).await,
             Err(error) => Err(error.into()),
         };
-        if made.is_err() {
-            // After a stop it says what was wanted.
-            if !shared.moves.are_over.load(Ordering::Acquire) {
-                shared.throw_away(&folder).await;
+        if created.is_err() {
+            // At shutdown the directory stays, so that the next start resumes the move.
+            if !shared.moves.is_stopped.load(Ordering::Acquire) {
+                shared.delete_copy(&dir).await;
             }
-            return made;
+            return created;
         }
-        let left = mem::take(&mut self.wanted.state().left);
-        for folder in left {
-            shared.throw_away(&folder).await;
+        let abandoned = mem::take(&mut self.pending.state().abandoned);
+        for dir in abandoned {
+            shared.delete_copy(&dir).await;
         }
         Ok(())
     }
 
-    /// Has the partition's own folder say that the copy is its own, for the moment in which both have its name.
-    async fn take_up(&self, shared: &Shared<I>, begun: Begun) -> Result<(), Setback> {
-        let name = &self.cell.name;
-        let _changing = shared.changing.one(name).await;
-        if shared.closed.load(Ordering::Acquire) || self.is_over() {
-            return Err(Setback::Over);
+    /// Writes the move marker to the source directory. The marker links source and copy for the
+    /// moment in which both have the partition's name.
+    async fn mark_source(
+        &self,
+        shared: &Shared<I>,
+        future_dir: FutureDir,
+    ) -> Result<(), AttemptError> {
+        let name = &self.hosted.name;
+        let _partition_lock = shared.partition_locks.range(name).await;
+        if shared.closed.load(Ordering::Acquire) || self.is_stopped() {
+            return Err(AttemptError::Cancelled);
         }
-        let from = self.cell.place();
-        let path = from.folder.join(NOTE);
-        let noted = async {
+        let from = self.hosted.location();
+        let path = from.dir.join(MOVE_MARKER_FILE);
+        let marked = async {
             shared.clear_name(name, from.directory).await?;
-            shared.io.disk().replace(&path, note(&begun)).await
+            shared
+                .io
+                .disk()
+                .replace(&path, move_marker(&future_dir))
+                .await
         };
-        within(&shared.io, noted).await?;
-        self.wanted.state().begun = Some(begun);
+        with_timeout(&shared.io, marked).await?;
+        self.pending.state().future_dir = Some(future_dir);
         Ok(())
     }
 
-    /// Copies what does not change any more, until there is little else.
-    async fn copy(&self) -> Result<(), Setback> {
+    /// Copies the immutable file ranges until little remains.
+    async fn copy(&self) -> Result<(), AttemptError> {
         loop {
             let mut has_copied = false;
-            let (reopenings, steady) = self.ask(Log::steady)?;
-            for one in steady {
-                while let Some((piece, begun)) = self.next_piece(one, reopenings)? {
-                    let bytes = self.copy_piece(&begun.folder, piece, false).await?;
-                    self.wanted.state().copied.has_copied(piece, bytes);
+            let (reopen_count, stable) = self.query_log(Log::stable_ranges)?;
+            for range in stable {
+                while let Some((chunk, future_dir)) = self.next_chunk(range, reopen_count)? {
+                    let bytes = self.copy_chunk(&future_dir.dir, chunk, false).await?;
+                    self.pending.state().copied.has_copied(chunk, bytes);
                     has_copied = true;
                 }
             }
@@ -190,48 +199,54 @@ impl<I: Io> Mover<I> {
         }
     }
 
-    fn next_piece(
+    fn next_chunk(
         &self,
-        steady: Steady,
-        reopenings: u64,
-    ) -> Result<Option<(Piece, Begun)>, Setback> {
-        let state = self.wanted.state();
-        let begun = state.begun.clone().ok_or(Setback::Over)?;
-        if begun.reopenings != reopenings {
-            // Begun anew with the next attempt.
-            return Err(Setback::later("the log was opened anew"));
+        stable: StableRange,
+        reopen_count: u64,
+    ) -> Result<Option<(CopyChunk, FutureDir)>, AttemptError> {
+        let state = self.pending.state();
+        let future_dir = state.future_dir.clone().ok_or(AttemptError::Cancelled)?;
+        if future_dir.reopen_count != reopen_count {
+            // The next attempt restarts the copy.
+            return Err(AttemptError::retry("the log was reopened"));
         }
-        let piece = state.copied.next_piece(&[steady], REST_BYTES);
-        Ok(piece.map(|piece| (piece, begun)))
+        let chunk = state.copied.next_chunk(&[stable], REST_BYTES);
+        Ok(chunk.map(|chunk| (chunk, future_dir)))
     }
 
-    /// Copies a piece of a file, durably. Gives how many bytes there were. `is_rest`: appends wait for it.
-    async fn copy_piece(&self, folder: &Path, piece: Piece, is_rest: bool) -> Result<u64, Setback> {
-        let own = &self.cell.io;
-        let from = match self.cell.open(piece.file, OpenMode::Read).await {
-            // The log has let go of it since.
+    /// Durably copies a chunk of a file and returns its size. `is_rest` means that appends are
+    /// paused for it.
+    async fn copy_chunk(
+        &self,
+        dir: &Path,
+        chunk: CopyChunk,
+        is_rest: bool,
+    ) -> Result<u64, AttemptError> {
+        let io = &self.hosted.io;
+        let from = match self.hosted.open(chunk.file, OpenMode::Read).await {
+            // The log has deleted the file since.
             Err(error) if !is_rest && error.kind() == io::ErrorKind::NotFound => return Ok(0),
             opened => opened?,
         };
-        let reserves = Arc::clone(&self.cell.place().reserves);
-        if !reserves.lets_write(self.wanted.to, own).await {
+        let reserves = Arc::clone(&self.hosted.location().reserves);
+        if !reserves.allows_write(self.pending.to, io).await {
             return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }
-        let path = folder.join(piece.file.to_string());
-        let to = own.disk().open(&path, OpenMode::Create).await?;
-        to.truncate(piece.at).await?;
+        let path = dir.join(chunk.file.to_string());
+        let to = io.disk().open(&path, OpenMode::Create).await?;
+        to.truncate(chunk.at).await?;
         let mut copied = 0;
-        while copied < piece.len {
+        while copied < chunk.len {
             if !is_rest {
-                self.keep_pace().await?;
+                self.await_throttle().await?;
             }
-            let (at, len) = (piece.at + copied, CHUNK_BYTES.min(piece.len - copied));
+            let (at, len) = (chunk.at + copied, CHUNK_BYTES.min(chunk.len - copied));
             let bytes = from.read_at(at, len as usize).await?;
             let read = bytes.len() as u64;
             if read > 0 {
                 to.write_at(at, vec![bytes]).await?;
             }
-            self.pace.has_copied(read);
+            self.throttle.has_copied(read);
             copied += read;
             if read < len {
                 break;
@@ -241,147 +256,166 @@ impl<I: Io> Mover<I> {
         Ok(copied)
     }
 
-    /// Copies what is left, while nothing is written.
-    pub(super) async fn copy_rest(&self, from: &Place<I>, folder: &Path) -> Result<(), Setback> {
-        let listed = recovery::list(&from.io, &from.folder).await?;
-        let in_copy = recovery::list(&from.io, folder).await?;
-        let rest = self.wanted.state().copied.rest(&listed);
-        for file in moving::gone(&in_copy, &listed) {
-            remove_if_there(&from.io, &folder.join(file.to_string())).await?;
+    /// Copies the remainder while writes are paused.
+    pub(super) async fn copy_rest(
+        &self,
+        from: &LogLocation<I>,
+        dir: &Path,
+    ) -> Result<(), AttemptError> {
+        let listed = recovery::list(&from.io, &from.dir).await?;
+        let in_copy = recovery::list(&from.io, dir).await?;
+        let rest = self.pending.state().copied.rest(&listed);
+        for file in moving::obsolete_files(&in_copy, &listed) {
+            remove_if_exists(&from.io, &dir.join(file.to_string())).await?;
         }
         let copies = rest.into_iter().map(|(file, at)| {
             let len = u64::MAX;
-            self.copy_piece(folder, Piece { file, at, len }, true)
+            self.copy_chunk(dir, CopyChunk { file, at, len }, true)
         });
         for copied in join_all(copies).await {
             copied?;
         }
-        Ok(from.io.disk().sync_dir(folder).await?)
+        Ok(from.io.disk().sync_dir(dir).await?)
     }
 
-    /// Has the controller told where the replica is about to lie, and waits until the metadata says so (KIP-858). If it were told
-    /// afterwards, and the new directory lost before that, a start would take the replica for one that was never made.
-    async fn tell(&self) -> Result<(), Setback> {
-        let shared = self.storage.upgrade().ok_or(Setback::Over)?;
+    /// Reports the target directory to the controller, and waits until the metadata shows it
+    /// (KIP-858). If the report came after the switch and the new directory failed in between, the
+    /// next start would treat the replica as never created.
+    async fn report_target(&self) -> Result<(), AttemptError> {
+        let shared = self.storage.upgrade().ok_or(AttemptError::Cancelled)?;
         if !shared.settings.is_shared {
-            // Nobody asks where it lies.
+            // A standalone broker does not use directory assignments.
             return Ok(());
         }
         drop(shared);
-        let own = &self.cell.io;
-        let due = own.now().monotonic.after(MOVE_TOLD_MAX);
-        self.wanted.state().is_told = true;
-        self.cell.place().wishes.placing.note(&self.cell.name);
-        while !self.wanted.state().is_known {
-            let now = own.now().monotonic;
-            if self.is_over() {
-                return Err(Setback::Over);
+        let io = &self.hosted.io;
+        let due = io.now().monotonic.after(MOVE_TOLD_MAX);
+        self.pending.state().is_reported = true;
+        self.hosted
+            .location()
+            .outbox
+            .placing
+            .mark_dirty(&self.hosted.name);
+        while !self.pending.state().is_confirmed {
+            let now = io.now().monotonic;
+            if self.is_stopped() {
+                return Err(AttemptError::Cancelled);
             }
             if now >= due {
-                return Err(Setback::later(
-                    "the metadata does not say yet where it goes",
+                return Err(AttemptError::retry(
+                    "the metadata does not show the target directory yet",
                 ));
             }
-            self.wait_for_news(due.since(now)).await;
+            self.wait_for_wakeup(due.since(now)).await;
         }
         Ok(())
     }
 
-    /// It may be long before there is another attempt. If the controller was told where the partition was to go, it is told now where it
-    /// lies: should that disk be replaced meanwhile, what it held is lost.
-    fn stays_for_now(&self) {
-        let mut state = self.wanted.state();
-        if mem::take(&mut state.is_told) {
-            state.is_known = false;
+    /// Reports the source directory again if the target was reported, because the next attempt may
+    /// be far off. If the source disk is replaced meanwhile, its records must count as lost.
+    fn revert_reported_target(&self) {
+        let mut state = self.pending.state();
+        if mem::take(&mut state.is_reported) {
+            state.is_confirmed = false;
             drop(state);
-            self.cell.place().wishes.placing.note(&self.cell.name);
+            self.hosted
+                .location()
+                .outbox
+                .placing
+                .mark_dirty(&self.hosted.name);
         }
     }
 
-    /// Waits until more may be copied.
-    async fn keep_pace(&self) -> Result<(), Setback> {
+    /// Waits until the throttle allows more bytes.
+    async fn await_throttle(&self) -> Result<(), AttemptError> {
         loop {
-            if self.is_over() {
-                return Err(Setback::Over);
+            if self.is_stopped() {
+                return Err(AttemptError::Cancelled);
             }
-            let wait = self.pace.wait(self.cell.io.now().monotonic);
+            let wait = self.throttle.wait(self.hosted.io.now().monotonic);
             if wait.is_zero() {
                 return Ok(());
             }
-            self.wait_for_news(wait.min(PACE_INTERVAL)).await;
+            self.wait_for_wakeup(wait.min(THROTTLE_RECHECK_INTERVAL))
+                .await;
         }
     }
 
-    async fn wait_for_news(&self, most: Duration) {
-        let news = self.wanted.news.notified();
-        let _ = self.cell.io.timeout(most, news).await;
+    async fn wait_for_wakeup(&self, timeout: Duration) {
+        let wakeup = self.pending.wakeup.notified();
+        let _ = self.hosted.io.timeout(timeout, wakeup).await;
     }
 
-    /// What is copied is of no use.
+    /// Discards the copied data.
     async fn start_over(&self) {
-        self.wanted.spoil();
-        self.empty_left().await;
+        self.pending.abandon();
+        self.empty_abandoned_dirs().await;
     }
 
-    /// Removes the files that somebody may still write to. There will be others of their names.
-    async fn keep_whole(&self) -> io::Result<()> {
-        let begun = self.wanted.state().begun.clone();
-        let Some(Begun { folder, .. }) = begun else {
+    /// Removes the files that a timed-out copy may still write to. The next attempt creates new
+    /// ones.
+    async fn remove_incomplete_files(&self) -> io::Result<()> {
+        let future_dir = self.pending.state().future_dir.clone();
+        let Some(FutureDir { dir, .. }) = future_dir else {
             return Ok(());
         };
-        let own = &self.cell.io;
-        let listed = recovery::list(own, &folder).await?;
-        let dropped = self.wanted.state().copied.keep_whole(&listed);
+        let io = &self.hosted.io;
+        let listed = recovery::list(io, &dir).await?;
+        let dropped = self.pending.state().copied.keep_whole(&listed);
         for file in dropped {
-            remove_if_there(own, &folder.join(file.to_string())).await?;
+            remove_if_exists(io, &dir.join(file.to_string())).await?;
         }
         Ok(())
     }
 
-    /// Removes what is in the folders of copies that are of no use. They themselves stay until there is another one.
-    async fn empty_left(&self) {
-        let own = &self.cell.io;
-        let left = self.wanted.state().left.clone();
-        for folder in left {
-            // One that cannot be read, or is gone, is seen to when it is thrown away.
-            let entries = own.disk().list(&folder).await.unwrap_or_default();
+    /// Empties the abandoned future directories. They stay until a new one exists.
+    async fn empty_abandoned_dirs(&self) {
+        let io = &self.hosted.io;
+        let abandoned = self.pending.state().abandoned.clone();
+        for dir in abandoned {
+            // An unreadable or missing directory is handled when it is deleted.
+            let entries = io.disk().list(&dir).await.unwrap_or_default();
             for entry in entries.iter().filter(|entry| !entry.is_dir) {
-                let _ = remove_if_there(own, &folder.join(&entry.name)).await;
+                let _ = remove_if_exists(io, &dir.join(&entry.name)).await;
             }
         }
     }
 
-    /// Asks the log, if it can be used. Says as well how often its files had been given up before.
-    fn ask<T>(&self, question: impl FnOnce(&Log) -> T) -> Result<(u64, T), Setback> {
-        if self.is_over() {
-            return Err(Setback::Over);
+    /// Queries the log if it is online. Also returns its reopen count.
+    fn query_log<T>(&self, query: impl FnOnce(&Log) -> T) -> Result<(u64, T), AttemptError> {
+        if self.is_stopped() {
+            return Err(AttemptError::Cancelled);
         }
-        let state = self.cell.state();
+        let state = self.hosted.state();
         let machine = state.machine.as_ref().filter(|machine| machine.is_online());
-        let machine = machine.ok_or_else(|| Setback::later("the partition is offline"))?;
-        Ok((state.reopenings, question(machine.log())))
+        let machine = machine.ok_or_else(|| AttemptError::retry("the partition is offline"))?;
+        Ok((state.reopen_count, query(machine.log())))
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        // Not both locks at a time: who looks how far a move is takes them the other way round.
-        let is_over = self.wanted.state().is_over;
-        is_over || self.cell.state().ended
+    pub(super) fn is_stopped(&self) -> bool {
+        // Take one lock at a time: the progress query takes them in the opposite order.
+        let is_stopped = self.pending.state().is_stopped;
+        is_stopped || self.hosted.state().ended
     }
 }
 
-/// Makes the folder of a copy, durably.
-async fn make<I: Io>(own: &I, root: &Path, begun: &Begun) -> io::Result<()> {
-    let disk = own.disk();
-    disk.create_dir_all(&begun.folder).await?;
-    disk.replace(&begun.folder.join(NOTE), note(begun)).await?;
+/// Durably creates the future directory.
+async fn create_future_dir<I: Io>(io: &I, root: &Path, future_dir: &FutureDir) -> io::Result<()> {
+    let disk = io.disk();
+    disk.create_dir_all(&future_dir.dir).await?;
+    disk.replace(
+        &future_dir.dir.join(MOVE_MARKER_FILE),
+        move_marker(future_dir),
+    )
+    .await?;
     disk.sync_dir(root).await
 }
 
-/// What stands in the partition's own folder and in that of its copy.
-fn note(begun: &Begun) -> Bytes {
-    let note = Note {
-        id: begun.id,
+/// The move marker for both the source and the future directory.
+fn move_marker(future_dir: &FutureDir) -> Bytes {
+    let marker = MoveMarker {
+        id: future_dir.id,
         went_on: false,
     };
-    note.format()
+    marker.format()
 }

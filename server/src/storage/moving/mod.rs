@@ -1,8 +1,9 @@
-//! Moving partitions between the log directories of this node while they serve (KIP-113).
+//! Moves partitions between this node's log directories while they serve requests (KIP-113).
 //!
-//! [`copying`] copies a partition beside its work, into a folder whose name ends in `-future` as Kafka's does; by that name a start
-//! knows what was wanted. [`switching`] has appends wait for a moment, copies the rest, and gives the copy the partition's name.
-//! What is durable before what is in `docs/adr/0019-moves-between-directories.md`.
+//! [`copying`] copies a partition in the background into a directory with Kafka's `-future` suffix.
+//! That name lets the next start resume the move. [`switching`] pauses appends briefly, copies the
+//! remainder, and renames the copy to the partition's name.
+//! `docs/adr/0019-moves-between-directories.md` gives the order of the durable steps.
 
 mod copying;
 mod switching;
@@ -20,7 +21,7 @@ use std::{
 
 use futures_util::FutureExt;
 use ottla_core::{
-    log::moving::{self, Copied, NOTE, Note},
+    log::moving::{self, Copied, MOVE_MARKER_FILE, MoveMarker},
     partition::TopicPartition,
     replication::Throttle,
     time::Instant,
@@ -28,124 +29,125 @@ use ottla_core::{
 use ottla_io::{Disk, Io};
 use tokio::sync::Notify;
 
-use self::{copying::Mover, switching::within};
+use self::{copying::Mover, switching::with_timeout};
 use super::{
     MoveError, Shared, Storage, Uuid,
-    cell::Cell,
-    folders::{self, METADATA_TOPIC},
+    hosted_partition::HostedPartition,
+    partition_dirs::{self, METADATA_TOPIC},
     recovery,
 };
 
-/// The moves that are wanted.
+/// The pending moves.
 #[derive(Default)]
 pub(super) struct Moves {
-    wanted: Mutex<BTreeMap<TopicPartition, Arc<Move>>>,
-    /// Held by the one that is copied. They take turns, as at Kafka: each is done sooner, and fewer take room on two disks.
-    turn: Arc<tokio::sync::Mutex<()>>,
-    pace: Arc<Pace>,
-    /// No more are begun.
-    are_over: AtomicBool,
+    pending: Mutex<BTreeMap<TopicPartition, Arc<Move>>>,
+    /// Held by the move that is copying. Moves run one at a time, as in Kafka: each finishes
+    /// sooner, and fewer partitions use space on two disks.
+    copy_lock: Arc<tokio::sync::Mutex<()>>,
+    throttle: Arc<MoveThrottle>,
+    /// Set at shutdown: no more moves start.
+    is_stopped: AtomicBool,
 }
 
-/// A partition that is to lie in another directory.
+/// The pending move of one partition.
 pub(super) struct Move {
-    /// Which of the directories.
+    /// The index of the target log directory.
     to: usize,
     state: Mutex<Progress>,
-    /// Rung when it is taken back, and when the metadata says where the replica is to lie.
-    news: Notify,
+    /// Notified when the move is cancelled, and when the metadata shows the target directory.
+    wakeup: Notify,
 }
 
-/// How far a move is.
 #[derive(Default)]
 struct Progress {
-    begun: Option<Begun>,
+    future_dir: Option<FutureDir>,
     copied: Copied,
-    /// Folders of copies that are of no use any more. They go once there is another one: by them a start knows what is wanted.
-    left: Vec<PathBuf>,
-    /// The controller is told that the replica lies there.
-    is_told: bool,
-    /// The metadata says so.
-    is_known: bool,
-    is_over: bool,
+    /// Abandoned future directories. They stay until a new one exists, so that a restart still
+    /// finds the move.
+    abandoned: Vec<PathBuf>,
+    /// The target directory is being reported to the controller.
+    is_reported: bool,
+    /// The metadata shows the target directory.
+    is_confirmed: bool,
+    is_stopped: bool,
 }
 
-/// The copy that is being made.
+/// The future directory that is being filled.
 #[derive(Clone, Debug)]
-struct Begun {
-    folder: PathBuf,
+struct FutureDir {
+    dir: PathBuf,
     id: Uuid,
-    /// How often the partition's files had been given up before: they are others after the next time.
-    reopenings: u64,
+    /// The partition's reopen count when the copy started. A reopen invalidates the copy.
+    reopen_count: u64,
 }
 
-/// The copy of a partition that is on its way into a log directory.
+/// A replica that is being moved into a log directory.
 #[derive(Clone, Debug)]
 pub struct FutureReplica {
-    /// The partition.
+    /// The partition that is being moved.
     pub name: TopicPartition,
-    /// Bytes of its log that are copied.
+    /// The bytes of the log that are copied.
     pub bytes: u64,
-    /// How many offsets of it are not.
+    /// The number of offsets that are not copied yet.
     pub lag: i64,
 }
 
-/// A folder of a partition that a start has found in another directory than the partition.
+/// A copy of a partition that was found at startup in another log directory.
 pub(super) struct FoundCopy {
     pub(super) name: TopicPartition,
-    /// Which of the directories it is in.
+    /// The index of the copy's log directory.
     pub(super) directory: usize,
-    pub(super) folder: PathBuf,
-    /// Whether the partition was to be moved there.
-    pub(super) is_wanted: bool,
+    pub(super) dir: PathBuf,
+    /// Whether it is the target of a move that should resume.
+    pub(super) should_resume: bool,
 }
 
-/// How fast partitions are copied (`replica.alter.log.dirs.io.max.bytes.per.second`).
+/// Enforces `replica.alter.log.dirs.io.max.bytes.per.second`.
 #[derive(Default)]
-struct Pace(Mutex<Paced>);
+struct MoveThrottle(Mutex<ThrottleState>);
 
 #[derive(Default)]
-struct Paced {
+struct ThrottleState {
     rate: Option<u64>,
     throttle: Throttle,
 }
 
-impl Pace {
+impl MoveThrottle {
     fn has_copied(&self, bytes: u64) {
-        let mut paced = self.lock();
-        if paced.rate.is_some() {
-            paced.throttle.moved(bytes);
+        let mut state = self.lock();
+        if state.rate.is_some() {
+            state.throttle.moved(bytes);
         }
     }
 
-    /// How long nothing more is to be copied.
+    /// The delay before the next chunk may be copied.
     fn wait(&self, now: Instant) -> Duration {
-        let mut paced = self.lock();
-        let Some(rate) = paced.rate else {
+        let mut state = self.lock();
+        let Some(rate) = state.rate else {
             return Duration::ZERO;
         };
-        paced.throttle.wait(now, rate)
+        state.throttle.wait(now, rate)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Paced> {
+    fn lock(&self) -> MutexGuard<'_, ThrottleState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Moves {
-    /// The directory that the controller takes a partition to lie in from now on, though it does not yet.
-    pub(super) fn told(&self, name: &TopicPartition) -> Option<usize> {
-        let wanted = self.of(name)?;
-        let is_told = wanted.state().is_told;
-        is_told.then_some(wanted.to)
+    /// The target directory of a partition's move, if it is being reported to the controller.
+    pub(super) fn reported_target(&self, name: &TopicPartition) -> Option<usize> {
+        let pending = self.of(name)?;
+        let is_reported = pending.state().is_reported;
+        is_reported.then_some(pending.to)
     }
 
     fn of(&self, name: &TopicPartition) -> Option<Arc<Move>> {
-        self.wanted().get(name).cloned()
+        self.pending().get(name).cloned()
     }
 
-    fn wanted(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, Arc<Move>>> {
-        self.wanted.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, Arc<Move>>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -154,32 +156,32 @@ impl Move {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is copied is of no use.
-    fn spoil(&self) {
+    /// Abandons the copied data.
+    fn abandon(&self) {
         let mut state = self.state();
         state.copied = Copied::default();
-        let spoilt = state.begun.take().map(|begun| begun.folder);
-        state.left.extend(spoilt);
+        let dir = state.future_dir.take().map(|future_dir| future_dir.dir);
+        state.abandoned.extend(dir);
     }
 
-    /// It is not wanted any more, or not by this process. Gives the folders of its copies.
+    /// Ends the move, on cancellation or shutdown. Returns its future directories.
     fn end(&self) -> Vec<PathBuf> {
         let mut state = self.state();
-        state.is_over = true;
-        let begun = state.begun.take().map(|begun| begun.folder);
-        let left = mem::take(&mut state.left);
+        state.is_stopped = true;
+        let future_dir = state.future_dir.take().map(|future_dir| future_dir.dir);
+        let abandoned = mem::take(&mut state.abandoned);
         drop(state);
-        self.news.notify_one();
-        left.into_iter().chain(begun).collect()
+        self.wakeup.notify_one();
+        abandoned.into_iter().chain(future_dir).collect()
     }
 }
 
 impl<I: Io> Storage<I> {
-    /// Has a partition lie in the log directory of this path: it is copied there while it serves. Where it lies already, a move
-    /// that is under way is taken back.
+    /// Starts moving a partition to the log directory at `path`, while it serves requests. Naming
+    /// its current directory cancels a move in progress.
     pub async fn move_to(&self, name: &TopicPartition, path: PathBuf) -> Result<(), MoveError> {
         let shared = &self.shared;
-        if folders::future(name, Uuid::ZERO).is_none() {
+        if partition_dirs::future(name, Uuid::ZERO).is_none() {
             return Err(MoveError::NameTooLong);
         }
         let is_for_data = shared.settings.log_dirs.contains(&path);
@@ -187,137 +189,141 @@ impl<I: Io> Storage<I> {
         let to = directories.position(|directory| directory.path == path);
         let to = match to.filter(|_| is_for_data) {
             Some(to) => to,
-            None if self.lost_directories().contains(&path) => return Err(MoveError::Offline),
+            None if self.offline_directories().contains(&path) => return Err(MoveError::Offline),
             None => return Err(MoveError::NoSuchDirectory),
         };
-        let _changing = shared.changing.one(name).await;
-        let held = match self.get(name) {
-            Some(held) if name.topic.as_ref() != METADATA_TOPIC => held,
-            None if self.has_lost(name) => return Err(MoveError::Offline),
+        let _partition_lock = shared.partition_locks.lock_partition(name).await;
+        let replica = match self.get(name) {
+            Some(replica) if name.topic.as_ref() != METADATA_TOPIC => replica,
+            None if self.is_replica_offline(name) => return Err(MoveError::Offline),
             _ => return Err(MoveError::NotHere),
         };
-        if !held.is_online() {
+        if !replica.is_online() {
             return Err(MoveError::Offline);
         }
-        if shared.moves.of(name).is_some_and(|wanted| wanted.to == to) {
+        if shared
+            .moves
+            .of(name)
+            .is_some_and(|pending| pending.to == to)
+        {
             return Ok(());
         }
         shared.end_move(name).await;
-        if held.cell.place().directory == to {
+        if replica.hosted.location().directory == to {
             return Ok(());
         }
-        if !self.lost_directories().is_empty() {
-            // One of them may hold a copy from before.
+        if !self.offline_directories().is_empty() {
+            // An offline directory may hold a copy from an earlier move.
             return Err(MoveError::Offline);
         }
-        shared.begin_move(held.cell, to, Vec::new());
+        shared.begin_move(replica.hosted, to, Vec::new());
         Ok(())
     }
 
-    /// At how many bytes a second partitions are copied between log directories; none: as fast as it goes.
+    /// Sets the limit in bytes per second for moves between log directories. `None` is unlimited.
     pub fn limit_moves(&self, rate: Option<u64>) {
-        self.shared.moves.pace.lock().rate = rate;
+        self.shared.moves.throttle.lock().rate = rate;
     }
 
-    /// Whether a partition is on its way to another directory and the metadata has it in `before`: there it lay when that was wanted, or
-    /// it is to lie there.
+    /// Whether a partition is being moved, and `before`, its directory in the metadata, is the
+    /// source or the target of that move.
     pub(crate) fn is_moving_from(&self, name: &TopicPartition, before: Uuid) -> bool {
-        let wanted = self.shared.moves.of(name);
-        wanted.is_some_and(|wanted| {
-            wanted.state().is_told || self.shared.directories[wanted.to].id == before
+        let pending = self.shared.moves.of(name);
+        pending.is_some_and(|pending| {
+            pending.state().is_reported || self.shared.directories[pending.to].id == before
         })
     }
 
-    /// The metadata says that a replica lies in that directory. One that is on its way there may go on. Metadata from before there
-    /// were directories in it says nothing, and nobody goes by it.
-    pub(crate) fn is_known_in(&self, name: &TopicPartition, directory: Uuid) {
-        if let Some(wanted) = self.shared.moves.of(name) {
-            let to = self.shared.directories[wanted.to].id;
-            let is_known = directory == to || directory == Uuid::MIGRATING_DIR;
-            let mut state = wanted.state();
-            // What it says of an attempt that has failed is being taken back.
-            state.is_known = state.is_told && is_known;
-            if state.is_known {
-                wanted.news.notify_one();
+    /// Lets a move proceed if the metadata assigns the replica to its target. Metadata without
+    /// directory assignments also counts, because nothing relies on it.
+    pub(crate) fn confirm_move_target(&self, name: &TopicPartition, directory: Uuid) {
+        if let Some(pending) = self.shared.moves.of(name) {
+            let to = self.shared.directories[pending.to].id;
+            let is_confirmed = directory == to || directory == Uuid::MIGRATING_DIR;
+            let mut state = pending.state();
+            // An assignment left by a failed attempt does not count: it is being reverted.
+            state.is_confirmed = state.is_reported && is_confirmed;
+            if state.is_confirmed {
+                pending.wakeup.notify_one();
             }
         }
     }
 }
 
 impl<I: Io> Shared<I> {
-    /// The copies that are on their way into a directory.
+    /// The future replicas in a log directory.
     pub(super) fn futures(&self, directory: usize) -> Vec<FutureReplica> {
-        let wanted = self.moves.wanted().clone().into_iter();
-        let futures = wanted.filter_map(|(name, wanted)| {
-            if wanted.to != directory {
+        let pending = self.moves.pending().clone().into_iter();
+        let futures = pending.filter_map(|(name, pending)| {
+            if pending.to != directory {
                 return None;
             }
-            let cell = Arc::clone(&self.partitions().get(&name)?.cell);
-            let state = cell.state();
+            let hosted = Arc::clone(&self.partitions().get(&name)?.hosted);
+            let state = hosted.state();
             let log = state.machine.as_ref()?.log();
-            let (bytes, upto) = wanted.state().copied.progress(log);
+            let (bytes, upto) = pending.state().copied.progress(log);
             let lag = log.log_end() - upto;
             Some(FutureReplica { name, bytes, lag })
         });
         futures.collect()
     }
 
-    /// Begins to move a partition. `left` are folders of earlier copies.
-    fn begin_move(&self, cell: Arc<Cell<I>>, to: usize, left: Vec<PathBuf>) {
-        if self.moves.are_over.load(Ordering::Acquire) {
+    /// Starts a move. `abandoned` lists the directories of earlier copies.
+    fn begin_move(&self, hosted: Arc<HostedPartition<I>>, to: usize, abandoned: Vec<PathBuf>) {
+        if self.moves.is_stopped.load(Ordering::Acquire) {
             return;
         }
         let state = Progress {
-            left,
+            abandoned,
             ..Progress::default()
         };
-        let wanted = Arc::new(Move {
+        let pending = Arc::new(Move {
             to,
             state: Mutex::new(state),
-            news: Notify::new(),
+            wakeup: Notify::new(),
         });
-        let name = cell.name.clone();
-        self.moves.wanted().insert(name, Arc::clone(&wanted));
+        let name = hosted.name.clone();
+        self.moves.pending().insert(name, Arc::clone(&pending));
         let mover = Mover {
             storage: Weak::clone(&self.me),
-            cell,
-            wanted,
-            turn: Arc::clone(&self.moves.turn),
-            pace: Arc::clone(&self.moves.pace),
+            hosted,
+            pending,
+            copy_lock: Arc::clone(&self.moves.copy_lock),
+            throttle: Arc::clone(&self.moves.throttle),
         };
         self.io
             .spawn_detached("move-partition", mover.run().boxed());
     }
 
-    /// Begins no moves any more, and ends the copying for now: the next start goes on with it.
+    /// Stops copying and rejects new moves. The next start resumes the stopped ones.
     pub(super) async fn stop_moves(&self) {
-        self.moves.are_over.store(true, Ordering::Release);
-        let wanted = mem::take(&mut *self.moves.wanted());
-        for one in wanted.values() {
-            // The folders of the copies stay.
+        self.moves.is_stopped.store(true, Ordering::Release);
+        let pending = mem::take(&mut *self.moves.pending());
+        for one in pending.values() {
+            // The future directories stay.
             one.end();
         }
-        drop(self.moves.turn.lock().await);
-        for (name, one) in wanted {
+        drop(self.moves.copy_lock.lock().await);
+        for (name, one) in pending {
             self.directories[one.to].forget(&name);
         }
     }
 
-    /// Takes a move back, if one is under way. `changing` is held.
+    /// Cancels a partition's move, if any. The caller holds the partition's lock.
     pub(super) async fn end_move(&self, name: &TopicPartition) {
-        let Some(wanted) = self.moves.wanted().remove(name) else {
+        let Some(pending) = self.moves.pending().remove(name) else {
             return;
         };
-        self.directories[wanted.to].forget(name);
-        for folder in wanted.end() {
-            self.throw_away(&folder).await;
+        self.directories[pending.to].forget(name);
+        for dir in pending.end() {
+            self.delete_copy(&dir).await;
         }
-        // The controller may have been told that it lies there.
-        self.wishes.placing.note(name);
+        // The target directory may already have been reported to the controller.
+        self.outbox.placing.mark_dirty(name);
     }
 
-    /// Which of two directories holds a partition that has a folder in both, if a move was cut short between the renaming of the
-    /// two; and what the other one has.
+    /// Resolves a move that was interrupted between its two renames, which leaves the partition in
+    /// two directories. Returns the directory with the valid log, and the other copy.
     pub(super) async fn holder(
         &self,
         name: &TopicPartition,
@@ -325,78 +331,86 @@ impl<I: Io> Shared<I> {
     ) -> Option<(usize, FoundCopy)> {
         let [one, other] =
             directories.map(|index| self.directories[index].path.join(name.to_string()));
-        let mut notes = [None; 2];
-        for (note, folder) in notes.iter_mut().zip([&one, &other]) {
-            let read = recovery::read_identity(&self.io, &folder.join(NOTE)).await;
-            *note = Note::parse(&read.ok()?);
+        let mut markers = [None; 2];
+        for (marker, dir) in markers.iter_mut().zip([&one, &other]) {
+            let read = recovery::read_identity(&self.io, &dir.join(MOVE_MARKER_FILE)).await;
+            *marker = MoveMarker::parse(&read.ok()?);
         }
-        let holder = moving::holder(notes)?;
+        let holder = moving::holder(markers)?;
         let copy = FoundCopy {
             name: name.clone(),
             directory: directories[1 - holder],
-            folder: if holder == 0 { other } else { one },
-            is_wanted: false,
+            dir: if holder == 0 { other } else { one },
+            should_resume: false,
         };
         Some((directories[holder], copy))
     }
 
-    /// Goes on with the moves that the last stop cut short. What was copied is copied anew: how much of it is durable is not known.
+    /// Resumes the moves that the last stop interrupted. Each restarts its copy, because it is
+    /// unknown how much of it is durable.
     pub(super) async fn resume_moves(&self, copies: Vec<FoundCopy>) {
         for copy in copies {
             let FoundCopy {
                 name,
                 directory,
-                folder,
-                is_wanted,
+                dir,
+                should_resume,
             } = copy;
-            let cell = self.partitions().get(&name).map(|p| Arc::clone(&p.cell));
-            let is_under_way = self.moves.of(&name).is_some();
-            match cell {
-                Some(cell) if is_wanted && !is_under_way && cell.place().directory != directory => {
-                    self.begin_move(cell, directory, vec![folder]);
+            let hosted = self.partitions().get(&name).map(|p| Arc::clone(&p.hosted));
+            let is_in_progress = self.moves.of(&name).is_some();
+            match hosted {
+                Some(hosted)
+                    if should_resume
+                        && !is_in_progress
+                        && hosted.location().directory != directory =>
+                {
+                    self.begin_move(hosted, directory, vec![dir]);
                 }
-                // Until the partition can be used, nobody knows which of them will be needed.
-                Some(cell) if !is_wanted && cell.state().machine.is_none() => {}
-                Some(_) => self.throw_away(&folder).await,
-                None if self.lost.has(&name) || self.lost.has_taken(&name) => {}
-                // Its disk may have been replaced: whoever wants it has what was copied.
+                // While the partition is offline, either copy may still be needed.
+                Some(hosted) if !should_resume && hosted.state().machine.is_none() => {}
+                Some(_) => self.delete_copy(&dir).await,
+                None if self.offline.has(&name)
+                    || self.offline.mark_offline_if_any_dir_is(&name) => {}
+                // The source disk may have been replaced. Keep the copied data for the operator.
                 None => {
-                    if let Err(error) = self.set_aside(&folder).await {
-                        tracing::warn!(folder = %folder.display(), %error, "a copy cannot be set aside");
+                    if let Err(error) = self.rename_as_stray(&dir).await {
+                        tracing::warn!(dir = %dir.display(), %error, "failed to rename a future replica as stray");
                     }
                 }
             }
         }
     }
 
-    /// Sees to it that no other log directory has a folder of this partition's name, as the end of a move that failed may leave it.
+    /// Ensures that no other log directory has a directory with this partition's name. A failed
+    /// switch can leave one.
     async fn clear_name(&self, name: &TopicPartition, here: usize) -> io::Result<()> {
         for (index, directory) in self.directories.iter().enumerate() {
-            let folder = directory.path.join(name.to_string());
-            if index == here || !is_there(&self.io, &folder).await? {
+            let dir = directory.path.join(name.to_string());
+            if index == here || !exists(&self.io, &dir).await? {
                 continue;
             }
-            match note_in(&self.io, &folder).await? {
-                Some(note) if !note.went_on => self.discard(&folder, Duration::ZERO).await?,
-                // Nobody knows whose it is.
-                _ => self.set_aside(&folder).await?,
+            match read_marker(&self.io, &dir).await? {
+                Some(marker) if !marker.went_on => self.discard(&dir, Duration::ZERO).await?,
+                // The origin of this directory is unknown.
+                _ => self.rename_as_stray(&dir).await?,
             }
         }
         Ok(())
     }
 
-    /// Removes the folder of a copy that is of no use. Others may wait for that: those who follow the metadata, and a stop.
-    async fn throw_away(&self, folder: &Path) {
-        match within(&self.io, self.discard(folder, Duration::ZERO)).await {
+    /// Deletes an unusable copy. The wait is bounded, because the metadata publisher or a shutdown
+    /// may be blocked on it.
+    async fn delete_copy(&self, dir: &Path) {
+        match with_timeout(&self.io, self.discard(dir, Duration::ZERO)).await {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(folder = %folder.display(), %error, "a copy is left behind");
+                tracing::warn!(dir = %dir.display(), %error, "failed to delete an abandoned future replica");
             }
             _ => {}
         }
     }
 }
 
-async fn is_there<I: Io>(io: &I, path: &Path) -> io::Result<bool> {
+async fn exists<I: Io>(io: &I, path: &Path) -> io::Result<bool> {
     match io.disk().metadata(path).await {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -404,25 +418,27 @@ async fn is_there<I: Io>(io: &I, path: &Path) -> io::Result<bool> {
     }
 }
 
-/// What a folder says of the last move that it was part of.
-async fn note_in<I: Io>(io: &I, folder: &Path) -> io::Result<Option<Note>> {
-    match io.disk().read(&folder.join(NOTE)).await {
-        Ok(contents) => Ok(Note::parse(&contents)),
+/// Reads the marker of the last move that involved this directory.
+async fn read_marker<I: Io>(io: &I, dir: &Path) -> io::Result<Option<MoveMarker>> {
+    match io.disk().read(&dir.join(MOVE_MARKER_FILE)).await {
+        Ok(contents) => Ok(MoveMarker::parse(&contents)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// A log goes on in this folder, which says so before anything is written there: another one may have the partition's name as well,
-/// and a start would take either.
-pub(super) async fn go_on_in<I: Io>(io: &I, folder: &Path) -> io::Result<()> {
-    match note_in(io, folder).await? {
-        Some(note) if !note.went_on => say_that_it_goes_on(io, folder, note.id).await,
+/// Marks this directory as the active copy, before anything is written to it. Another directory may
+/// have the partition's name too, and the next start could choose either.
+pub(super) async fn ensure_marked_active<I: Io>(io: &I, dir: &Path) -> io::Result<()> {
+    match read_marker(io, dir).await? {
+        Some(marker) if !marker.went_on => mark_active(io, dir, marker.id).await,
         _ => Ok(()),
     }
 }
 
-async fn say_that_it_goes_on<I: Io>(io: &I, folder: &Path, id: Uuid) -> io::Result<()> {
-    let note = Note { id, went_on: true };
-    io.disk().replace(&folder.join(NOTE), note.format()).await
+async fn mark_active<I: Io>(io: &I, dir: &Path, id: Uuid) -> io::Result<()> {
+    let marker = MoveMarker { id, went_on: true };
+    io.disk()
+        .replace(&dir.join(MOVE_MARKER_FILE), marker.format())
+        .await
 }

@@ -1,4 +1,4 @@
-//! The moment in which a partition changes its folder. Appends wait for it.
+//! Switches a partition to its copy in the target directory. Appends are paused meanwhile.
 
 use std::{
     future::Future,
@@ -11,124 +11,142 @@ use ottla_core::{limits::PARTITION_HELD_MAX, partition::Input};
 use ottla_io::{Disk, Io};
 
 use super::{
-    Begun,
-    copying::{Mover, Setback},
-    say_that_it_goes_on,
+    FutureDir,
+    copying::{AttemptError, Mover},
+    mark_active,
 };
-use crate::storage::{Shared, Uuid, checkpoints::Which, lanes::Place, recovery::Known};
+use crate::storage::{
+    Shared, Uuid, checkpoints::CheckpointFiles, effect_executor::LogLocation,
+    recovery::CheckpointedState,
+};
 
 impl<I: Io> Mover<I> {
-    /// Copies the rest, and has the partition go on in its copy.
-    pub(super) async fn switch(&self) -> Result<(), Setback> {
-        let shared = self.storage.upgrade().ok_or(Setback::Over)?;
-        let name = &self.cell.name;
-        let to = &shared.directories[self.wanted.to];
-        // Where the log starts is written down there before the folder has its name.
-        let known = self.cell.state().known();
-        to.kept().insert(name.clone(), known);
-        shared.checkpoint(self.wanted.to, Which::All).await?;
+    /// Copies the remainder, and makes the copy the partition's log.
+    pub(super) async fn switch(&self) -> Result<(), AttemptError> {
+        let shared = self.storage.upgrade().ok_or(AttemptError::Cancelled)?;
+        let name = &self.hosted.name;
+        let to = &shared.directories[self.pending.to];
+        // Checkpoint the log start offset in the target before the copy gets the partition's name.
+        let log_state = self.hosted.state().log_state();
+        to.unopened().insert(name.clone(), log_state);
+        shared
+            .checkpoint(self.pending.to, CheckpointFiles::All)
+            .await?;
         {
-            let _changing = shared.changing.one(name).await;
-            if shared.closed.load(Ordering::Acquire) || self.is_over() {
+            let _partition_lock = shared.partition_locks.lock_partition(name).await;
+            if shared.closed.load(Ordering::Acquire) || self.is_stopped() {
                 to.forget(name);
-                return Err(Setback::Over);
+                return Err(AttemptError::Cancelled);
             }
-            let begun = self.wanted.state().begun.clone().ok_or(Setback::Over)?;
-            self.switch_to(&shared, &begun, known).await?;
-            shared.moves.wanted().remove(name);
+            let future_dir = self
+                .pending
+                .state()
+                .future_dir
+                .clone()
+                .ok_or(AttemptError::Cancelled)?;
+            self.switch_to(&shared, &future_dir, log_state).await?;
+            shared.moves.pending().remove(name);
         }
-        // Who writes checkpoints now may have looked for the partition before it was there.
-        let _writing = to.writing.lock().await;
-        to.kept().remove(name);
-        tracing::info!(partition = %name, directory = %to.path.display(), "a partition was moved to another log directory");
+        // A running checkpoint writer may have listed the partitions before this one arrived.
+        let _checkpoint_guard = to.checkpoint_lock.lock().await;
+        to.unopened().remove(name);
+        tracing::info!(partition = %name, directory = %to.path.display(), "moved the partition to another log directory");
         Ok(())
     }
 
     async fn switch_to(
         &self,
         shared: &Shared<I>,
-        begun: &Begun,
-        known: Known,
-    ) -> Result<(), Setback> {
-        let (own, name) = (&shared.io, &self.cell.name);
-        let from = self.cell.place();
+        future_dir: &FutureDir,
+        log_state: CheckpointedState,
+    ) -> Result<(), AttemptError> {
+        let (io, name) = (&shared.io, &self.hosted.name);
+        let from = self.hosted.location();
         let (before, to) = (
             &shared.directories[from.directory],
-            &shared.directories[self.wanted.to],
+            &shared.directories[self.pending.to],
         );
-        // Who deletes records from here on is answered when that is written down where the partition lies then.
-        let writing = own.timeout(PARTITION_HELD_MAX, before.writing.lock());
-        let Some(_writing) = writing.await else {
-            return Err(Setback::later("a checkpoint takes long"));
+        // From here on, DeleteRecords waits until it can checkpoint in the partition's final
+        // directory.
+        let checkpoint_lock = io.timeout(PARTITION_HELD_MAX, before.checkpoint_lock.lock());
+        let Some(_checkpoint_guard) = checkpoint_lock.await else {
+            return Err(AttemptError::retry(
+                "timed out waiting for a checkpoint write",
+            ));
         };
-        let still = self.cell.hold_still(begun.reopenings);
-        let Some(still) = own.timeout(PARTITION_HELD_MAX, still).await.flatten() else {
-            self.cell.state().hold = None;
-            // What came meanwhile may begin.
-            self.cell.bell.notify_one();
-            return Err(Setback::later("its files are in use"));
+        let pause_guard = self.hosted.pause_writes(future_dir.reopen_count);
+        let Some(pause_guard) = io.timeout(PARTITION_HELD_MAX, pause_guard).await.flatten() else {
+            self.hosted.state().pause_request = None;
+            // Let the effects that were queued meanwhile start.
+            self.hosted.wakeup.notify_one();
+            return Err(AttemptError::retry(
+                "failed to pause writes to the partition",
+            ));
         };
-        if self.cell.state().known().log_start != known.log_start {
-            return Err(Setback::later("records were deleted meanwhile"));
+        if self.hosted.state().log_state().log_start != log_state.log_start {
+            return Err(AttemptError::retry(
+                "the log start offset changed during the move",
+            ));
         }
-        let rest = self.copy_rest(&from, &begun.folder);
-        match own.timeout(PARTITION_HELD_MAX, rest).await {
+        let rest = self.copy_rest(&from, &future_dir.dir);
+        match io.timeout(PARTITION_HELD_MAX, rest).await {
             Some(Ok(())) => {}
-            Some(Err(Setback::Later(error))) => return Err(Setback::Spoilt(error)),
-            Some(Err(setback)) => return Err(setback),
-            None => return Err(Setback::Late),
+            Some(Err(AttemptError::Retry(error))) => return Err(AttemptError::Restart(error)),
+            Some(Err(error)) => return Err(error),
+            None => return Err(AttemptError::TimedOut),
         }
-        let folder = to.path.join(name.to_string());
-        let named = async {
-            own.disk().rename(&begun.folder, &folder).await?;
-            own.disk().sync_dir(&to.path).await
+        let dir = to.path.join(name.to_string());
+        let renamed = async {
+            io.disk().rename(&future_dir.dir, &dir).await?;
+            io.disk().sync_dir(&to.path).await
         };
-        if let Err(error) = within(own, named).await {
-            self.go_on_in(&from.folder, begun.id).await;
-            return Err(Setback::Spoilt(error));
+        if let Err(error) = with_timeout(io, renamed).await {
+            self.mark_active_or_reopen(&from.dir, future_dir.id).await;
+            return Err(AttemptError::Restart(error));
         }
-        let place = Place {
+        let location = LogLocation {
             number: shared.next_number.fetch_add(1, Ordering::Relaxed),
-            folder: folder.clone(),
-            anchored: Arc::clone(&to.anchored),
-            directory: self.wanted.to,
-            ..Place::clone(&from)
+            dir: dir.clone(),
+            anchor_advanced: Arc::clone(&to.anchor_advanced),
+            directory: self.pending.to,
+            ..LogLocation::clone(&from)
         };
-        // Readers look for a file once more, where it is then, if it is gone.
-        self.cell.settle_at(place, known);
-        if let Some(held) = shared.partitions().get_mut(name) {
-            held.directory = self.wanted.to;
+        // A reader that finds a file missing retries at the new location.
+        self.hosted.set_location(location, log_state);
+        if let Some(entry) = shared.partitions().get_mut(name) {
+            entry.directory = self.pending.to;
         }
         before.stale().insert(name.clone());
         shared.files.forget_all(from.number);
-        let removed = shared.discard(&from.folder, from.delete_delay());
-        if let Err(error) = within(own, removed).await {
-            tracing::error!(folder = %from.folder.display(), %error, "the folder of a partition that was moved is left behind");
-            self.go_on_in(&folder, begun.id).await;
+        let removed = shared.discard(&from.dir, from.delete_delay());
+        if let Err(error) = with_timeout(io, removed).await {
+            tracing::error!(dir = %from.dir.display(), %error, "failed to delete the source directory of a moved partition");
+            self.mark_active_or_reopen(&dir, future_dir.id).await;
         }
-        drop(still);
+        drop(pause_guard);
         Ok(())
     }
 
-    /// Both folders may have the partition's name after a loss of power: the one in which the log goes on says so first. If it
-    /// cannot, its files are given up. Nothing is written there before they are opened anew, and that begins with this note.
-    async fn go_on_in(&self, folder: &Path, id: Uuid) {
-        let said = say_that_it_goes_on(&self.cell.io, folder, id);
-        if let Err(error) = within(&self.cell.io, said).await {
+    /// Marks the directory in which the log continues, because both may have the partition's name
+    /// after a power loss. If that fails, the partition goes offline. Reopening it writes the
+    /// marker before anything else.
+    async fn mark_active_or_reopen(&self, dir: &Path, id: Uuid) {
+        let marked = mark_active(&self.hosted.io, dir, id);
+        if let Err(error) = with_timeout(&self.hosted.io, marked).await {
             tracing::error!(
-                partition = %self.cell.name, folder = %folder.display(), %error,
-                "two log directories cannot be written: the partition goes offline and is opened anew"
+                partition = %self.hosted.name, dir = %dir.display(), %error,
+                "failed to write to both log directories of a move; taking the partition offline and reopening it"
             );
-            self.cell.tell(Input::SyncFailed);
+            self.hosted.send(Input::SyncFailed);
         }
     }
 }
 
-/// Does what others wait for. An error if it takes too long: it may be done all the same, and later.
-pub(super) async fn within<I: Io>(
-    own: &I,
+/// Runs I/O that blocks other work, with a timeout. After a timeout the I/O may still complete.
+pub(super) async fn with_timeout<I: Io>(
+    io: &I,
     work: impl Future<Output = io::Result<()>> + Send,
 ) -> io::Result<()> {
-    let done = own.timeout(PARTITION_HELD_MAX, work).await;
+    let done = io.timeout(PARTITION_HELD_MAX, work).await;
     done.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
 }

@@ -1,30 +1,30 @@
-//! Directories, folders and files that are not as this node left them.
+//! Tests with failed disks, and with directories and files that changed while the broker was down.
 
 use futures_util::FutureExt;
 use ottla_core::log::FileName;
 use ottla_io::{File, OpenMode};
 
 use super::*;
-use crate::storage::recovery::Known;
+use crate::storage::recovery::CheckpointedState;
 
-fn two_directories(folder: &Path) -> StorageSettings {
+fn two_directories(dir: &Path) -> StorageSettings {
     StorageSettings {
-        log_dirs: vec![folder.join("one"), folder.join("two")],
-        ..settings(folder)
+        log_dirs: vec![dir.join("one"), dir.join("two")],
+        ..settings(dir)
     }
 }
 
-/// How many folders were set aside in the log directory.
-async fn strays(io: &RealIo, folder: &Path) -> usize {
-    let entries = io.disk().list(&folder.join("data")).await.unwrap();
+/// The number of stray directories in the log directory.
+async fn strays(io: &RealIo, dir: &Path) -> usize {
+    let entries = io.disk().list(&dir.join("data")).await.unwrap();
     let names = entries.iter().map(|entry| entry.name.as_str());
     names.filter(|name| name.ends_with("-stray")).count()
 }
 
 #[test]
-fn a_read_that_ends_after_the_files_were_given_up_leads_nobody_to_where_it_ended() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+fn read_that_finishes_after_a_reopen_does_not_cache_its_position() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let config = PartitionConfig::default();
         let partition = storage.create(name(), TOPIC, config, 0).await.unwrap();
         for i in 0..3 {
@@ -42,19 +42,19 @@ fn a_read_that_ends_after_the_files_were_given_up_leads_nobody_to_where_it_ended
         for fails in [false, true] {
             let plan = partition.plan_fetch(query).unwrap();
             if fails {
-                partition.cell.tell(Input::SyncFailed);
+                partition.hosted.send(Input::SyncFailed);
             }
             assert!(!partition.read(&plan).await.unwrap().is_empty());
-            let led = partition.cell.state().followed(3, 0);
-            assert_eq!(led.is_some(), !fails);
+            let cached = partition.hosted.state().take_read_position(3, 0);
+            assert_eq!(cached.is_some(), !fails);
         }
     });
 }
 
 #[test]
-fn a_topic_made_anew_is_whole_after_a_kill_whatever_the_checkpoints_said_of_the_one_before() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+fn recreated_topic_ignores_the_old_topics_checkpoints_after_a_kill() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let config = PartitionConfig::default;
         let partition = storage.create(name(), TOPIC, config(), 0).await.unwrap();
         for i in 0..10 {
@@ -67,7 +67,7 @@ fn a_topic_made_anew_is_whole_after_a_kill_whatever_the_checkpoints_said_of_the_
         let partition = storage.create(name(), other, config(), 0).await.unwrap();
         append(&partition, "new").await;
         drop((storage, partition));
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let partition = storage.get(&name()).unwrap();
         assert!(partition.is_online());
         assert_eq!(values(&partition, Isolation::LogEnd).await, ["new"]);
@@ -75,190 +75,201 @@ fn a_topic_made_anew_is_whole_after_a_kill_whatever_the_checkpoints_said_of_the_
 }
 
 #[test]
-fn checkpoints_may_speak_of_a_deleted_partition_until_new_ones_are_written() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+fn deleted_partition_stays_stale_until_the_checkpoint_write_completes() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let config = PartitionConfig::default();
         storage.create(name(), TOPIC, config, 0).await.unwrap();
         assert!(storage.delete(&name()).await.unwrap());
         let directory = &storage.shared.directories[0];
-        let may_speak = || directory.stale().contains(&name());
-        let cells = || {
-            // Who makes it anew now has to wait: a kill would leave the new one with the old one's end.
-            assert!(may_speak());
+        let is_stale = || directory.stale().contains(&name());
+        let hosted_partitions = || {
+            // Recreating the partition must wait: after a kill it would get the old one's offsets.
+            assert!(is_stale());
             Some(Vec::new())
         };
         directory
-            .write_checkpoints(&io, Which::All, cells)
+            .write_checkpoints(&io, CheckpointFiles::All, hosted_partitions)
             .await
             .unwrap();
-        assert!(!may_speak());
+        assert!(!is_stale());
     });
 }
 
 #[test]
-fn a_partition_that_cannot_be_opened_is_not_tried_again_at_each_request() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io, settings(&folder)).await.unwrap();
-        let place = storage.shared.place(&name(), 0);
-        let (config, known) = (PartitionConfig::default(), Known::default());
-        let cell = Cell::new(name(), Identity::Unsaid, place, None, config, known, 1);
-        let (_, answer) = cell.ask(|from| Input::Close { from });
-        assert!(answer.await.is_err());
-        assert!(cell.bell.notified().now_or_never().is_none());
+fn request_to_an_offline_partition_does_not_trigger_a_reopen() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io, settings(&dir)).await.unwrap();
+        let location = storage.shared.location(&name(), 0);
+        let (config, log_state) = (PartitionConfig::default(), CheckpointedState::default());
+        let hosted = HostedPartition::new(
+            name(),
+            StoredTopicId::Missing,
+            location,
+            None,
+            config,
+            log_state,
+            1,
+        );
+        let (_, reply) = hosted.request(|from| Input::Close { from });
+        assert!(reply.await.is_err());
+        assert!(hosted.wakeup.notified().now_or_never().is_none());
     });
 }
 
 #[test]
-fn a_log_directory_that_is_lost_is_named_and_not_formatted() {
-    run(|io, folder| async move {
-        let open = || Storage::open(io.clone(), two_directories(&folder));
+fn missing_log_directory_is_reported_and_not_formatted() {
+    run(|io, dir| async move {
+        let open = || Storage::open(io.clone(), two_directories(&dir));
         open().await.unwrap().shutdown().await;
-        let lost = folder.join("two");
+        let offline = dir.join("two");
         for emptied in [true, false] {
-            io.disk().remove_dir_all(&lost).await.unwrap();
+            io.disk().remove_dir_all(&offline).await.unwrap();
             if emptied {
-                io.disk().create_dir_all(&lost).await.unwrap();
+                io.disk().create_dir_all(&offline).await.unwrap();
             }
-            let refused = open().await.err().unwrap();
+            let rejected = open().await.err().unwrap();
             assert!(
-                matches!(&refused, OpenError::Missing { path, .. } if *path == lost),
-                "{refused}"
+                matches!(&rejected, OpenError::Missing { path, .. } if *path == offline),
+                "{rejected}"
             );
-            assert_eq!(lost.exists(), emptied);
-            assert!(!lost.join("meta.properties").exists());
-            io.disk().create_dir_all(&lost).await.unwrap();
+            assert_eq!(offline.exists(), emptied);
+            assert!(!offline.join("meta.properties").exists());
+            io.disk().create_dir_all(&offline).await.unwrap();
         }
     });
 }
 
 #[test]
-fn a_format_that_a_kill_cut_short_goes_on_at_the_next_start() {
-    run(|io, folder| async move {
+fn interrupted_format_resumes_at_the_next_start() {
+    run(|io, dir| async move {
         let first = StorageSettings {
-            log_dirs: vec![folder.join("one")],
-            ..settings(&folder)
+            log_dirs: vec![dir.join("one")],
+            ..settings(&dir)
         };
         let storage = Storage::open(io.clone(), first).await.unwrap();
         storage.shutdown().await;
-        // What a directory holds right after it was formatted.
-        let one = folder.join("one");
+        // Leave only the file that formatting creates.
+        let one = dir.join("one");
         for entry in io.disk().list(&one).await.unwrap() {
             if entry.name != "meta.properties" {
                 io.disk().remove_file(&one.join(entry.name)).await.unwrap();
             }
         }
-        let storage = Storage::open(io.clone(), two_directories(&folder)).await;
+        let storage = Storage::open(io.clone(), two_directories(&dir)).await;
         assert_eq!(storage.unwrap().directories().len(), 2);
     });
 }
 
 #[test]
-fn a_metadata_log_in_another_directory_is_named_and_nothing_is_written() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), two_directories(&folder)).await;
+fn misplaced_metadata_log_is_reported_and_nothing_is_written() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), two_directories(&dir)).await;
         let storage = storage.unwrap();
-        let metadata = TopicPartition::new(folders::METADATA_TOPIC, 0);
+        let metadata = TopicPartition::new(partition_dirs::METADATA_TOPIC, 0);
         let config = PartitionConfig::default();
-        let made = storage.create(metadata, Uuid::METADATA_TOPIC, config, 0);
-        made.await.unwrap();
+        let created = storage.create(metadata, Uuid::METADATA_TOPIC, config, 0);
+        created.await.unwrap();
         storage.shutdown().await;
-        let mut reordered = two_directories(&folder);
+        let mut reordered = two_directories(&dir);
         reordered.log_dirs.reverse();
-        let refused = Storage::open(io.clone(), reordered).await.err().unwrap();
-        let (one, two) = (folder.join("one"), folder.join("two"));
+        let rejected = Storage::open(io.clone(), reordered).await.err().unwrap();
+        let (one, two) = (dir.join("one"), dir.join("two"));
         assert!(
             matches!(
-                &refused,
+                &rejected,
                 OpenError::MetadataElsewhere { path, expected } if (path, expected) == (&one, &two)
             ),
-            "{refused}"
+            "{rejected}"
         );
         assert!(one.join(".kafka_cleanshutdown").exists());
     });
 }
 
 #[test]
-fn a_folder_without_partition_metadata_or_of_another_topic_is_set_aside() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+fn directory_with_a_missing_or_different_topic_id_is_renamed_as_stray() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let config = PartitionConfig::default;
         let partition = storage.create(name(), TOPIC, config(), 0).await.unwrap();
         append(&partition, "whose?").await;
         drop((storage, partition));
-        let metadata = folder.join("data/orders-0/partition.metadata");
+        let metadata = dir.join("data/orders-0/partition.metadata");
         io.disk().remove_file(&metadata).await.unwrap();
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
-        for (aside, topic) in [(1, TOPIC), (2, Uuid::from_parts(8, 8))] {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
+        for (stray_count, topic) in [(1, TOPIC), (2, Uuid::from_parts(8, 8))] {
             let partition = storage.create(name(), topic, config(), 0).await.unwrap();
             assert_eq!((partition.topic_id(), partition.log_end()), (topic, 0));
             assert_eq!(append(&partition, "ours").await, 0);
-            assert_eq!(strays(&io, &folder).await, aside);
+            assert_eq!(strays(&io, &dir).await, stray_count);
         }
-        assert!(storage.set_aside(&name()).await.unwrap());
+        assert!(storage.rename_as_stray(&name()).await.unwrap());
         assert!(storage.get(&name()).is_none());
-        assert_eq!(strays(&io, &folder).await, 3);
+        assert_eq!(strays(&io, &dir).await, 3);
     });
 }
 
 #[test]
-fn a_folder_whose_partition_metadata_is_damaged_stays_as_it_is_and_offline() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+fn directory_with_corrupt_partition_metadata_stays_untouched_and_offline() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let config = PartitionConfig::default;
         let partition = storage.create(name(), TOPIC, config(), 0).await.unwrap();
         append(&partition, "kept").await;
         assert!(!storage.directories()[0].has_failed());
         drop((storage, partition));
-        let metadata = folder.join("data/orders-0/partition.metadata");
-        let rotted = Bytes::from_static(b"version: 0\ntopic_id: x\0\n");
-        io.disk().replace(&metadata, rotted).await.unwrap();
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+        let metadata = dir.join("data/orders-0/partition.metadata");
+        let corrupt = Bytes::from_static(b"version: 0\ntopic_id: x\0\n");
+        io.disk().replace(&metadata, corrupt).await.unwrap();
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         assert!(!storage.get(&name()).unwrap().is_online());
         assert!(storage.directories()[0].has_failed());
-        let refused = storage.create(name(), TOPIC, config(), 0).await;
-        assert!(matches!(refused, Err(CreateError::Unidentified { .. })));
-        assert_eq!(strays(&io, &folder).await, 0);
+        let rejected = storage.create(name(), TOPIC, config(), 0).await;
+        assert!(matches!(rejected, Err(CreateError::Unidentified { .. })));
+        assert_eq!(strays(&io, &dir).await, 0);
     });
 }
 
 #[test]
-fn a_log_file_that_is_missing_or_rotted_under_an_open_log_is_an_error_and_not_an_empty_answer() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+fn read_of_a_missing_or_corrupt_segment_returns_an_error() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let config = PartitionConfig::default();
         let partition = storage.create(name(), TOPIC, config, 0).await.unwrap();
         append(&partition, "a").await;
         append(&partition, "b").await;
-        let path = partition.cell.place().path(FileName::Log(0));
+        let path = partition.hosted.location().path(FileName::Log(0));
         let file = io.disk().open(&path, OpenMode::ReadWrite).await.unwrap();
-        let sound = file.read_at(0, 8).await.unwrap();
+        let intact = file.read_at(0, 8).await.unwrap();
         let read = async || {
             let read = partition.read_from(0, 1000, Isolation::ReadUncommitted);
             read.await
         };
-        // The first batch's base offset: no checksum covers it.
-        for rotted in [1_i64 << 40, 2] {
-            let bytes = rotted.to_be_bytes().to_vec();
+        // Corrupt the first batch's base offset, which no checksum covers.
+        for corrupt in [1_i64 << 40, 2] {
+            let bytes = corrupt.to_be_bytes().to_vec();
             file.write_at(0, vec![bytes.into()]).await.unwrap();
-            let refused = read().await;
-            assert!(matches!(refused, Err(ReadError::Damaged(_))), "{refused:?}");
+            let rejected = read().await;
+            assert!(
+                matches!(rejected, Err(ReadError::Damaged(_))),
+                "{rejected:?}"
+            );
         }
-        file.write_at(0, vec![sound]).await.unwrap();
+        file.write_at(0, vec![intact]).await.unwrap();
         assert!(!read().await.unwrap().is_empty());
-        let place = partition.cell.place();
-        place.files.forget_all(place.number);
+        let location = partition.hosted.location();
+        location.files.forget_all(location.number);
         io.disk().remove_file(&path).await.unwrap();
-        let refused = read().await;
-        assert!(matches!(refused, Err(ReadError::Io(_))), "{refused:?}");
+        let rejected = read().await;
+        assert!(matches!(rejected, Err(ReadError::Io(_))), "{rejected:?}");
     });
 }
 
 #[test]
-fn deleted_records_stay_deleted_when_a_second_folder_of_the_partition_comes_and_goes() {
-    run(|io, folder| async move {
+fn log_start_offset_survives_a_temporary_duplicate_partition_directory() {
+    run(|io, dir| async move {
         let open = async || {
-            let storage = Storage::open(io.clone(), two_directories(&folder)).await;
+            let storage = Storage::open(io.clone(), two_directories(&dir)).await;
             storage.unwrap()
         };
         let storage = open().await;
@@ -268,9 +279,9 @@ fn deleted_records_stay_deleted_when_a_second_folder_of_the_partition_comes_and_
             append(&partition, value).await;
         }
         assert_eq!(partition.delete_records(2).await, Ok(2));
-        let own = partition.cell.place().directory;
+        let own = partition.hosted.location().directory;
         storage.shutdown().await;
-        let paths = two_directories(&folder).log_dirs;
+        let paths = two_directories(&dir).log_dirs;
         let second = paths[1 - own].join("orders-0");
         io.disk().create_dir_all(&second).await.unwrap();
         for (is_killed, is_marked) in [(false, true), (true, true), (false, false)] {
@@ -278,7 +289,7 @@ fn deleted_records_stay_deleted_when_a_second_folder_of_the_partition_comes_and_
             assert!(storage.get(&name()).is_none());
             if !is_killed {
                 storage.shutdown().await;
-                // After the kill nobody has checked the log.
+                // After the kill, the log has not been recovered.
                 let marker = paths[own].join(".kafka_cleanshutdown");
                 assert_eq!(marker.exists(), is_marked);
             }
@@ -292,11 +303,11 @@ fn deleted_records_stay_deleted_when_a_second_folder_of_the_partition_comes_and_
 }
 
 #[test]
-fn a_topic_made_anew_while_a_log_directory_was_away_goes_on_when_that_is_back() {
-    run(|io, folder| async move {
-        let both = two_directories(&folder);
+fn topic_recreated_while_a_log_directory_was_offline_survives_its_return() {
+    run(|io, dir| async move {
+        let both = two_directories(&dir);
         let [one, two] = [0, 1].map(|index| both.log_dirs[index].join("orders-0"));
-        // New partitions lie in the other one.
+        // New partitions go to the directory that is not cordoned.
         let open = async |cordoned: usize| {
             let cordoned_log_dirs = vec![both.log_dirs[cordoned].clone()];
             let settings = StorageSettings {
@@ -305,7 +316,7 @@ fn a_topic_made_anew_while_a_log_directory_was_away_goes_on_when_that_is_back() 
             };
             Storage::open(io.clone(), settings).await.unwrap()
         };
-        let away = folder.join("away");
+        let away = dir.join("away");
         for (cordoned, topic) in [(1, TOPIC), (0, Uuid::from_parts(8, 8))] {
             let storage = open(cordoned).await;
             let config = PartitionConfig::default();
@@ -328,14 +339,14 @@ fn a_topic_made_anew_while_a_log_directory_was_away_goes_on_when_that_is_back() 
 }
 
 #[test]
-fn a_partition_that_lies_in_two_log_directories_goes_from_both_with_its_topic() {
-    run(|io, folder| async move {
+fn duplicate_partition_is_removed_from_both_log_directories() {
+    run(|io, dir| async move {
         let open = async || {
-            let storage = Storage::open(io.clone(), two_directories(&folder)).await;
+            let storage = Storage::open(io.clone(), two_directories(&dir)).await;
             storage.unwrap()
         };
-        let folders = two_directories(&folder).log_dirs;
-        let [one, two] = [0, 1].map(|index| folders[index].join("orders-0"));
+        let dirs = two_directories(&dir).log_dirs;
+        let [one, two] = [0, 1].map(|index| dirs[index].join("orders-0"));
         for is_deleted in [true, false] {
             let storage = open().await;
             let config = PartitionConfig::default;
@@ -354,15 +365,15 @@ fn a_partition_that_lies_in_two_log_directories_goes_from_both_with_its_topic() 
                 copied.unwrap();
             }
             let storage = open().await;
-            let refused = storage.create(name(), TOPIC, config(), 1).await;
-            assert!(matches!(refused, Err(CreateError::Lost { .. })));
+            let rejected = storage.create(name(), TOPIC, config(), 1).await;
+            assert!(matches!(rejected, Err(CreateError::Lost { .. })));
             let is_gone = match is_deleted {
                 true => storage.delete(&name()).await,
-                false => storage.set_aside(&name()).await,
+                false => storage.rename_as_stray(&name()).await,
             };
             assert!(is_gone.unwrap() && !one.exists() && !two.exists());
-            let made = storage.create(name(), TOPIC, config(), 2).await;
-            assert!(made.is_ok());
+            let created = storage.create(name(), TOPIC, config(), 2).await;
+            assert!(created.is_ok());
             assert!(storage.delete(&name()).await.unwrap());
             storage.shutdown().await;
         }
@@ -370,15 +381,15 @@ fn a_partition_that_lies_in_two_log_directories_goes_from_both_with_its_topic() 
 }
 
 #[test]
-fn a_disk_that_fails_leaves_new_partitions_to_the_others_and_what_was_begun_there_is_nothing() {
-    run(|io, folder| async move {
+fn creation_skips_a_failed_disk_and_ignores_its_partial_directory() {
+    run(|io, dir| async move {
         let open = async || {
-            let storage = Storage::open(io.clone(), two_directories(&folder)).await;
+            let storage = Storage::open(io.clone(), two_directories(&dir)).await;
             storage.unwrap()
         };
         let storage = open().await;
-        // What is a file cannot be read as a directory, by root neither.
-        let (one, away) = (folder.join("one"), folder.join("away"));
+        // Not even root can list a plain file as a directory.
+        let (one, away) = (dir.join("one"), dir.join("away"));
         io.disk().rename(&one, &away).await.unwrap();
         io.disk().replace(&one, Bytes::new()).await.unwrap();
         for index in 0..4 {
@@ -391,12 +402,12 @@ fn a_disk_that_fails_leaves_new_partitions_to_the_others_and_what_was_begun_ther
         drop(storage);
         io.disk().remove_file(&one).await.unwrap();
         io.disk().rename(&away, &one).await.unwrap();
-        let begun = one.join("orders-0");
-        let says = FileName::PartitionMetadata.to_string();
-        let made = folder.join("two/orders-0").join(&says);
-        let contents = io.disk().read(&made).await.unwrap();
-        io.disk().create_dir_all(&begun).await.unwrap();
-        let left_behind = begun.join(&says);
+        let partial = one.join("orders-0");
+        let id_file = FileName::PartitionMetadata.to_string();
+        let created = dir.join("two/orders-0").join(&id_file);
+        let contents = io.disk().read(&created).await.unwrap();
+        io.disk().create_dir_all(&partial).await.unwrap();
+        let left_behind = partial.join(&id_file);
         io.disk().replace(&left_behind, contents).await.unwrap();
         let storage = open().await;
         let config = PartitionConfig::default();
@@ -406,47 +417,47 @@ fn a_disk_that_fails_leaves_new_partitions_to_the_others_and_what_was_begun_ther
 }
 
 #[test]
-fn a_log_is_not_cut_below_its_checkpoint_once_the_storage_closes_or_is_gone() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+fn log_is_not_truncated_below_its_checkpoint_after_the_storage_closes() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let config = PartitionConfig::default();
         let partition = storage.create(name(), TOPIC, config, 0).await.unwrap();
         append(&partition, "a").await;
-        let cell = Arc::clone(&partition.cell);
+        let hosted = Arc::clone(&partition.hosted);
         let shared = Arc::downgrade(&storage.shared);
         storage.shared.closed.store(true, Ordering::Release);
         let closing = std::mem::take(&mut *storage.shared.partitions());
         {
-            let mut state = cell.state();
-            (state.synced_written, state.reopen) = (1, Some(0));
+            let mut state = hosted.state();
+            (state.checkpointed_recovery_point, state.reopen) = (1, Some(0));
         }
-        assert!(!driver::lower_checkpoint(&cell, &shared).await);
+        assert!(!driver::lower_checkpoint(&hosted, &shared).await);
         drop((storage, partition, closing));
-        assert!(!driver::lower_checkpoint(&cell, &shared).await);
+        assert!(!driver::lower_checkpoint(&hosted, &shared).await);
     });
 }
 
 #[test]
-fn retention_is_not_put_off_where_a_partition_is_opened_anew() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+fn reopening_a_partition_does_not_postpone_retention() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let config = PartitionConfig::default();
         let partition = storage.create(name(), TOPIC, config, 0).await.unwrap();
-        let cell = Arc::clone(&partition.cell);
-        let due = || cell.state().machine.as_ref().unwrap().retention_due();
-        let settled = due();
-        assert!(settled.is_some());
-        assert!(driver::reopen_cell(&cell, i64::MAX).await);
-        assert_eq!(due(), settled);
+        let hosted = Arc::clone(&partition.hosted);
+        let due = || hosted.state().machine.as_ref().unwrap().retention_due();
+        let scheduled = due();
+        assert!(scheduled.is_some());
+        assert!(driver::reopen_partition(&hosted, i64::MAX).await);
+        assert_eq!(due(), scheduled);
     });
 }
 
 #[test]
-fn a_stop_without_a_registration_leaves_the_epoch_that_the_marker_had() {
-    run(|io, folder| async move {
+fn shutdown_without_registration_keeps_the_markers_broker_epoch() {
+    run(|io, dir| async move {
         let settings = StorageSettings {
             is_shared: true,
-            ..settings(&folder)
+            ..settings(&dir)
         };
         let open = async || Storage::open(io.clone(), settings.clone()).await.unwrap();
         open().await.shutdown_as(17).await;
@@ -460,16 +471,16 @@ fn a_stop_without_a_registration_leaves_the_epoch_that_the_marker_had() {
 }
 
 #[test]
-fn a_start_that_one_directory_refuses_leaves_the_markers_of_the_others() {
-    run(|io, folder| async move {
-        let open = || Storage::open(io.clone(), two_directories(&folder));
+fn failed_start_keeps_the_clean_shutdown_markers() {
+    run(|io, dir| async move {
+        let open = || Storage::open(io.clone(), two_directories(&dir));
         open().await.unwrap().shutdown().await;
-        let properties = folder.join("two/meta.properties");
-        let sound = io.disk().read(&properties).await.unwrap();
-        let rotted = Bytes::from_static(b"version=7\n");
-        io.disk().replace(&properties, rotted).await.unwrap();
+        let properties = dir.join("two/meta.properties");
+        let intact = io.disk().read(&properties).await.unwrap();
+        let corrupt = Bytes::from_static(b"version=7\n");
+        io.disk().replace(&properties, corrupt).await.unwrap();
         assert!(open().await.is_err());
-        io.disk().replace(&properties, sound).await.unwrap();
+        io.disk().replace(&properties, intact).await.unwrap();
         let storage = open().await.unwrap();
         let mut directories = storage.shared.directories.iter();
         assert!(directories.all(|directory| directory.was_clean));
@@ -477,77 +488,77 @@ fn a_start_that_one_directory_refuses_leaves_the_markers_of_the_others() {
 }
 
 #[test]
-fn a_log_directory_whose_checkpoint_cannot_be_read_is_lost_and_the_others_serve() {
-    run(|io, folder| async move {
-        let open = || Storage::open(io.clone(), two_directories(&folder));
+fn unreadable_checkpoint_takes_only_its_log_directory_offline() {
+    run(|io, dir| async move {
+        let open = || Storage::open(io.clone(), two_directories(&dir));
         open().await.unwrap().shutdown().await;
-        let lost = folder.join("two");
-        let checkpoint = lost.join("recovery-point-offset-checkpoint");
+        let offline = dir.join("two");
+        let checkpoint = offline.join("recovery-point-offset-checkpoint");
         io.disk().remove_file(&checkpoint).await.unwrap();
         io.disk().create_dir_all(&checkpoint).await.unwrap();
         let storage = open().await.unwrap();
-        assert_eq!(storage.lost_directories(), [lost]);
+        assert_eq!(storage.offline_directories(), [offline]);
         assert_eq!(storage.directories().len(), 1);
     });
 }
 
 #[test]
-fn what_the_metadatas_folder_was_formatted_with_stays_when_its_log_cannot_be_made() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
-        // In the way of a file.
-        let obstacle = folder.join("data/__cluster_metadata-0/partition.metadata");
+fn failed_metadata_log_creation_keeps_the_formatted_files() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
+        // A directory blocks the creation of this file.
+        let obstacle = dir.join("data/__cluster_metadata-0/partition.metadata");
         io.disk().create_dir_all(&obstacle).await.unwrap();
-        let metadata = TopicPartition::new(folders::METADATA_TOPIC, 0);
+        let metadata = TopicPartition::new(partition_dirs::METADATA_TOPIC, 0);
         let config = PartitionConfig::default();
-        let made = storage.create(metadata, Uuid::METADATA_TOPIC, config, 0);
-        assert!(matches!(made.await, Err(CreateError::Io { .. })));
+        let created = storage.create(metadata, Uuid::METADATA_TOPIC, config, 0);
+        assert!(matches!(created.await, Err(CreateError::Io { .. })));
         assert!(obstacle.exists());
     });
 }
 
 #[test]
-fn a_disk_that_is_short_at_the_start_is_read_and_takes_records_of_the_metadata_alone() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+fn disk_low_on_space_at_startup_serves_reads_and_accepts_only_metadata() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let config = PartitionConfig::default;
         let partition = storage.create(name(), TOPIC, config(), 0).await.unwrap();
         append(&partition, "a").await;
         storage.shutdown().await;
-        // No disk has as much.
+        // No disk has this much space.
         let short = StorageSettings {
             reserve_bytes: u64::MAX,
-            ..settings(&folder)
+            ..settings(&dir)
         };
         let storage = Storage::open(io.clone(), short).await.unwrap();
         let partition = storage.get(&name()).unwrap();
         storage.set_leader(&name(), 1);
-        let refused = partition.append(batch(&["b"]), Acks::All, Origin::Client);
-        assert_eq!(refused.await, Err(AppendError::Full));
+        let rejected = partition.append(batch(&["b"]), Acks::All, Origin::Client);
+        assert_eq!(rejected.await, Err(AppendError::Full));
         assert_eq!(values(&partition, Isolation::LogEnd).await, ["a"]);
         let other = TopicPartition::new("payments", 0);
-        let refused = storage.create(other, Uuid::from_parts(8, 8), config(), 0);
+        let rejected = storage.create(other, Uuid::from_parts(8, 8), config(), 0);
         let full = |source: &io::Error| source.kind() == io::ErrorKind::StorageFull;
-        assert!(matches!(refused.await, Err(CreateError::Io { source, .. }) if full(&source)));
-        let metadata = TopicPartition::new(folders::METADATA_TOPIC, 0);
+        assert!(matches!(rejected.await, Err(CreateError::Io { source, .. }) if full(&source)));
+        let metadata = TopicPartition::new(partition_dirs::METADATA_TOPIC, 0);
         let metadata = storage.create(metadata, Uuid::METADATA_TOPIC, config(), 0);
         assert_eq!(append(&metadata.await.unwrap(), "deletion").await, 0);
-        assert!(!storage.has_room_for_more().await);
+        assert!(!storage.can_metadata_grow().await);
         assert!(storage.delete(&name()).await.unwrap());
     });
 }
 
 #[test]
-fn what_is_in_reserve_is_given_up_for_the_metadata_and_there_again_before_others_write() {
-    run(|io, folder| async move {
-        let reserves = Reserves::new([folder.as_path()].into_iter(), 0, 100_000);
-        let path = folder.join("ottla-reserve");
+fn reserve_is_released_for_metadata_and_recreated_before_other_writes() {
+    run(|io, dir| async move {
+        let reserves = Reserves::new([dir.as_path()].into_iter(), 0, 100_000);
+        let path = dir.join("ottla-reserve");
         let held = async || io.disk().metadata(&path).await.ok().map(|file| file.len);
-        assert!(!reserves.give_up_for_metadata(&io).await);
+        assert!(!reserves.release_for_metadata(&io).await);
         for _ in 0..2 {
-            assert!(reserves.lets_write(0, &io).await);
+            assert!(reserves.allows_write(0, &io).await);
             assert_eq!(held().await, Some(100_000));
-            assert!(reserves.give_up_for_metadata(&io).await);
+            assert!(reserves.release_for_metadata(&io).await);
             assert_eq!(held().await, None);
         }
     });
@@ -555,8 +566,8 @@ fn what_is_in_reserve_is_given_up_for_the_metadata_and_there_again_before_others
 
 #[test]
 fn a_partition_knows_whether_it_had_records_when_a_sync_failed() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io, settings(&folder)).await.unwrap();
+    run(|io, dir| async move {
+        let storage = Storage::open(io, settings(&dir)).await.unwrap();
         for has_records in [false, true] {
             let name = TopicPartition::new("orders", i32::from(has_records));
             let config = PartitionConfig::default();
@@ -565,34 +576,34 @@ fn a_partition_knows_whether_it_had_records_when_a_sync_failed() {
                 append(&partition, "acknowledged").await;
             }
             assert!(!partition.had_records());
-            partition.cell.tell(Input::SyncFailed);
+            partition.hosted.send(Input::SyncFailed);
             assert_eq!(partition.had_records(), has_records);
         }
     });
 }
 
 #[test]
-fn a_disk_that_fails_again_and_again_where_it_is_read_makes_the_replica_unfit() {
-    run(|io, folder| async move {
-        let storage = Storage::open(io.clone(), settings(&folder)).await.unwrap();
+fn repeated_read_errors_at_one_offset_mark_the_replica_unreadable() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let config = PartitionConfig::default();
         let partition = storage.create(name(), TOPIC, config, 0).await.unwrap();
-        // What fails elsewhere once says nothing of what fails here.
-        for (offset, is_news) in [(5, true), (5, false), (7, false)] {
-            assert_eq!(partition.found_unreadable(offset), is_news);
-            assert_eq!(partition.unfit(), None);
+        // A failure at another offset does not count towards this one.
+        for (offset, is_first) in [(5, true), (5, false), (7, false)] {
+            assert_eq!(partition.on_read_error(offset), is_first);
+            assert_eq!(partition.fault(), None);
         }
-        assert!(!partition.found_unreadable(5));
-        assert_eq!(partition.unfit(), Some(Unfit::Unreadable));
-        let noted = storage.wishes().placing.next().now_or_never();
-        assert!(noted.flatten().is_some_and(|noted| noted.contains(&name())));
+        assert!(!partition.on_read_error(5));
+        assert_eq!(partition.fault(), Some(ReplicaFault::Unreadable));
+        let dirty = storage.outbox().placing.next().now_or_never();
+        assert!(dirty.flatten().is_some_and(|dirty| dirty.contains(&name())));
     });
 }
 
 #[test]
-fn new_partitions_lie_where_no_directory_is_cordoned_unless_all_are() {
-    run(|io, folder| async move {
-        let settings = two_directories(&folder);
+fn new_partitions_avoid_cordoned_directories_unless_all_are_cordoned() {
+    run(|io, dir| async move {
+        let settings = two_directories(&dir);
         let held = |storage: &Storage<RealIo>| {
             let directories = storage.directories().into_iter();
             directories

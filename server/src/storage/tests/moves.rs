@@ -1,43 +1,43 @@
-//! Partitions that are moved between two log directories.
+//! Tests of moves between two log directories.
 
-use ottla_core::log::moving::{NOTE, Note};
+use ottla_core::log::moving::{MOVE_MARKER_FILE, MoveMarker};
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
-fn two_directories(folder: &Path) -> StorageSettings {
+fn two_directories(dir: &Path) -> StorageSettings {
     StorageSettings {
-        log_dirs: vec![folder.join("one"), folder.join("two")],
-        ..settings(folder)
+        log_dirs: vec![dir.join("one"), dir.join("two")],
+        ..settings(dir)
     }
 }
 
-/// Several small segments.
+/// A configuration that produces several small segments.
 fn config() -> PartitionConfig {
     let mut config = PartitionConfig::default();
     config.log.segment_bytes = 400;
     config
 }
 
-/// The folders of the partition in a log directory.
-async fn folders_in(io: &RealIo, directory: &Path) -> Vec<String> {
+/// The partition's directories in a log directory.
+async fn dirs_in(io: &RealIo, directory: &Path) -> Vec<String> {
     let entries = io.disk().list(directory).await.unwrap().into_iter();
-    let folders = entries.filter(|entry| entry.is_dir && entry.name.starts_with("orders-0"));
-    folders.map(|entry| entry.name).collect()
+    let dirs = entries.filter(|entry| entry.is_dir && entry.name.starts_with("orders-0"));
+    dirs.map(|entry| entry.name).collect()
 }
 
-/// Waits until the partition is being copied from one log directory to another: its own folder says so last.
+/// Waits until the copy has started. The marker in the source directory is written last.
 async fn copying(io: &RealIo, [from, to]: [&Path; 2]) {
-    let says = from.join("orders-0").join(NOTE);
-    let begun = async {
+    let marker = from.join("orders-0").join(MOVE_MARKER_FILE);
+    let started = async {
         let is_copy = |name: &String| name.ends_with("-future");
-        while !folders_in(io, to).await.iter().any(is_copy) || !says.exists() {}
+        while !dirs_in(io, to).await.iter().any(is_copy) || !marker.exists() {}
     };
-    io.timeout(PATIENCE, begun).await.unwrap();
+    io.timeout(TIMEOUT, started).await.unwrap();
 }
 
-/// The partition, with some records, and its directory and the other one.
+/// Creates the partition with some records. Returns it, its log directory and the other one.
 async fn filled(
     storage: &Storage<RealIo>,
     paths: &[PathBuf],
@@ -46,68 +46,68 @@ async fn filled(
     for i in 0..20 {
         append(&partition, &format!("{i}")).await;
     }
-    let own = partition.cell.place().directory;
+    let own = partition.hosted.location().directory;
     (partition, paths[own].clone(), paths[1 - own].clone())
 }
 
 #[test]
-fn a_partition_that_moves_while_it_is_written_to_has_everything_there_after_a_kill() {
-    run(|io, folder| async move {
-        let settings = two_directories(&folder);
+fn partition_moved_during_writes_keeps_all_records_after_a_kill() {
+    run(|io, dir| async move {
+        let settings = two_directories(&dir);
         let storage = Storage::open(io.clone(), settings.clone()).await.unwrap();
         let (partition, from, to) = filled(&storage, &settings.log_dirs).await;
         assert_eq!(partition.delete_records(3).await, Ok(3));
         storage.move_to(&name(), to.clone()).await.unwrap();
         let mut count = 20;
         let writing = async {
-            while partition.cell.place().folder != to.join("orders-0") {
+            while partition.hosted.location().dir != to.join("orders-0") {
                 assert_eq!(append(&partition, "meanwhile").await, count);
                 count += 1;
             }
         };
-        io.timeout(PATIENCE, writing).await.unwrap();
+        io.timeout(TIMEOUT, writing).await.unwrap();
         assert_eq!(append(&partition, "afterwards").await, count);
         let read = values(&partition, Isolation::ReadUncommitted).await;
         assert_eq!(read.len() as i64, count + 1 - 3);
-        // Nobody moves anything any more.
+        // Wait for the move to finish.
         storage.shared.stop_moves().await;
         assert_eq!(partition.delete_records(4).await, Ok(4));
-        assert_eq!(folders_in(&io, &to).await, ["orders-0"]);
+        assert_eq!(dirs_in(&io, &to).await, ["orders-0"]);
         assert!(!from.join("orders-0").exists());
         let left = Arc::downgrade(&storage.shared);
         drop((storage, partition));
-        // What has moved it comes to its end.
+        // Wait for the mover's task to exit.
         while left.strong_count() > 0 {
             tokio::task::yield_now().await;
         }
         let storage = Storage::open(io.clone(), settings).await.unwrap();
         let partition = storage.get(&name()).unwrap();
-        assert_eq!(partition.cell.place().folder, to.join("orders-0"));
+        assert_eq!(partition.hosted.location().dir, to.join("orders-0"));
         assert_eq!(partition.log_start(), 4);
         assert_eq!(values(&partition, Isolation::LogEnd).await, read[1..]);
     });
 }
 
 #[test]
-fn a_move_that_a_stop_cut_short_goes_on_and_one_that_is_taken_back_leaves_nothing() {
-    run(|io, folder| async move {
-        let settings = two_directories(&folder);
+fn interrupted_move_resumes_and_cancelled_move_leaves_no_copy() {
+    run(|io, dir| async move {
+        let settings = two_directories(&dir);
         let storage = Storage::open(io.clone(), settings.clone()).await.unwrap();
         let (partition, from, to) = filled(&storage, &settings.log_dirs).await;
         let futures = || -> usize {
             let views = storage.directories();
             views.iter().map(|view| view.futures.len()).sum()
         };
-        // It does not end by itself.
+        // At this rate the move never completes.
         storage.limit_moves(Some(1));
-        for is_taken_back in [true, false] {
+        for is_cancelled in [true, false] {
             storage.move_to(&name(), to.clone()).await.unwrap();
             copying(&io, [&from, &to]).await;
             assert_eq!(futures(), 1);
-            if is_taken_back {
+            if is_cancelled {
                 storage.move_to(&name(), from.clone()).await.unwrap();
                 assert_eq!(futures(), 0);
-                let left = folders_in(&io, &to).await;
+                let left = dirs_in(&io, &to).await;
                 assert!(
                     left.iter().all(|name| name.ends_with("-delete")),
                     "{left:?}"
@@ -119,20 +119,20 @@ fn a_move_that_a_stop_cut_short_goes_on_and_one_that_is_taken_back_leaves_nothin
         let storage = Storage::open(io.clone(), settings).await.unwrap();
         let partition = storage.get(&name()).unwrap();
         let moved = async {
-            while partition.cell.place().folder != to.join("orders-0") {
+            while partition.hosted.location().dir != to.join("orders-0") {
                 tokio::task::yield_now().await;
             }
         };
-        io.timeout(PATIENCE, moved).await.unwrap();
+        io.timeout(TIMEOUT, moved).await.unwrap();
         assert_eq!(values(&partition, Isolation::LogEnd).await.len(), 20);
     });
 }
 
 #[test]
-fn a_crash_between_the_renaming_of_both_folders_leaves_one_and_the_same_records() {
+fn crash_between_the_two_renames_leaves_one_complete_copy() {
     for went_on in [None, Some(0), Some(1)] {
-        run(move |io, folder| async move {
-            let settings = two_directories(&folder);
+        run(move |io, dir| async move {
+            let settings = two_directories(&dir);
             let storage = Storage::open(io.clone(), settings.clone()).await.unwrap();
             let (partition, from, to) = filled(&storage, &settings.log_dirs).await;
             drop(partition);
@@ -144,39 +144,39 @@ fn a_crash_between_the_renaming_of_both_folders_leaves_one_and_the_same_records(
                 let copy = both[1].join(&entry.name);
                 io.disk().replace(&copy, contents).await.unwrap();
             }
-            for (at, folder) in both.iter().enumerate() {
-                let note = Note {
+            for (at, dir) in both.iter().enumerate() {
+                let marker = MoveMarker {
                     id: TOPIC,
                     went_on: went_on == Some(at),
                 };
-                let path = folder.join(NOTE);
-                io.disk().replace(&path, note.format()).await.unwrap();
+                let path = dir.join(MOVE_MARKER_FILE);
+                io.disk().replace(&path, marker.format()).await.unwrap();
             }
             let storage = Storage::open(io.clone(), settings).await.unwrap();
             let partition = storage.get(&name()).unwrap();
             assert_eq!(values(&partition, Isolation::LogEnd).await.len(), 20);
-            let own = partition.cell.place().folder.clone();
+            let own = partition.hosted.location().dir.clone();
             assert!(went_on.is_none_or(|at| both[at] == own));
-            // Should the other one come back, it is known which counts.
-            let note = io.disk().read(&own.join(NOTE)).await.unwrap();
-            assert!(Note::parse(&note).unwrap().went_on);
-            let there = both.iter().filter(|folder| folder.exists());
+            // The marker identifies the active copy if the other one reappears.
+            let marker = io.disk().read(&own.join(MOVE_MARKER_FILE)).await.unwrap();
+            assert!(MoveMarker::parse(&marker).unwrap().went_on);
+            let there = both.iter().filter(|dir| dir.exists());
             assert_eq!(there.count(), 1);
         });
     }
 }
 
 #[test]
-fn a_replica_whose_disk_is_lost_while_it_is_moved_is_lost_however_much_is_copied() {
-    run(|io, folder| async move {
-        let settings = two_directories(&folder);
+fn replica_is_offline_if_its_source_disk_fails_during_a_move() {
+    run(|io, dir| async move {
+        let settings = two_directories(&dir);
         let storage = Storage::open(io.clone(), settings.clone()).await.unwrap();
-        // The first directory has the metadata, without which nothing starts.
+        // Occupy the first directory. It holds the metadata log, so it must stay online.
         let other = TopicPartition::new("payments", 0);
-        let made = storage.create(other, Uuid::from_parts(8, 8), config(), 0);
-        made.await.unwrap();
+        let created = storage.create(other, Uuid::from_parts(8, 8), config(), 0);
+        created.await.unwrap();
         let (partition, from, to) = filled(&storage, &settings.log_dirs).await;
-        assert_eq!(to, folder.join("one"));
+        assert_eq!(to, dir.join("one"));
         storage.limit_moves(Some(1));
         storage.move_to(&name(), to.clone()).await.unwrap();
         copying(&io, [&from, &to]).await;
@@ -186,9 +186,9 @@ fn a_replica_whose_disk_is_lost_while_it_is_moved_is_lost_however_much_is_copied
         io.disk().remove_file(&checkpoint).await.unwrap();
         io.disk().create_dir_all(&checkpoint).await.unwrap();
         let storage = Storage::open(io.clone(), settings).await.unwrap();
-        assert_eq!(storage.lost_directories(), std::slice::from_ref(&from));
-        let refused = storage.create(name(), TOPIC, config(), 0).await;
-        assert!(matches!(refused, Err(CreateError::Lost { .. })));
+        assert_eq!(storage.offline_directories(), std::slice::from_ref(&from));
+        let rejected = storage.create(name(), TOPIC, config(), 0).await;
+        assert!(matches!(rejected, Err(CreateError::Lost { .. })));
         let offline = storage.move_to(&name(), to).await;
         assert_eq!(offline, Err(MoveError::Offline));
         let offline = storage.move_to(&name(), from).await;
@@ -197,16 +197,16 @@ fn a_replica_whose_disk_is_lost_while_it_is_moved_is_lost_however_much_is_copied
 }
 
 #[test]
-fn what_cannot_be_moved_there_is_refused() {
-    run(|io, folder| async move {
-        let settings = two_directories(&folder);
+fn invalid_moves_are_rejected() {
+    run(|io, dir| async move {
+        let settings = two_directories(&dir);
         let storage = Storage::open(io, settings.clone()).await.unwrap();
         let (_, _, to) = filled(&storage, &settings.log_dirs).await;
-        let metadata = TopicPartition::new(folders::METADATA_TOPIC, 0);
+        let metadata = TopicPartition::new(partition_dirs::METADATA_TOPIC, 0);
         let other = TopicPartition::new("payments", 0);
         let long = TopicPartition::new("x".repeat(249), 0);
         for (name, path, error) in [
-            (name(), folder.join("three"), MoveError::NoSuchDirectory),
+            (name(), dir.join("three"), MoveError::NoSuchDirectory),
             (other, to.clone(), MoveError::NotHere),
             (metadata, to.clone(), MoveError::NotHere),
             (long, to, MoveError::NameTooLong),
@@ -217,57 +217,57 @@ fn what_cannot_be_moved_there_is_refused() {
 }
 
 #[test]
-fn a_partition_of_a_cluster_changes_its_directory_only_when_the_metadata_says_so() {
-    run(|io, folder| async move {
+fn move_in_a_cluster_switches_only_after_the_metadata_shows_the_target() {
+    run(|io, dir| async move {
         let settings = StorageSettings {
             is_shared: true,
-            ..two_directories(&folder)
+            ..two_directories(&dir)
         };
         let storage = Storage::open(io.clone(), settings.clone()).await.unwrap();
         let (partition, from, to) = filled(&storage, &settings.log_dirs).await;
         let before = storage.directory_of(&name()).unwrap();
         storage.move_to(&name(), to.clone()).await.unwrap();
-        let noted = io.timeout(PATIENCE, storage.wishes().placing.next()).await;
-        assert!(noted.flatten().unwrap().contains(&name()));
-        let told = storage.directory_of(&name()).unwrap();
-        assert_ne!(told, before);
-        // As long as it says something else, the partition stays.
-        storage.is_placed(&name(), before);
+        let dirty = io.timeout(TIMEOUT, storage.outbox().placing.next()).await;
+        assert!(dirty.flatten().unwrap().contains(&name()));
+        let reported = storage.directory_of(&name()).unwrap();
+        assert_ne!(reported, before);
+        // The partition stays while the metadata shows another directory.
+        storage.on_directory_assignment(&name(), before);
         assert_eq!(append(&partition, "waits").await, 20);
-        assert_eq!(partition.cell.place().folder, from.join("orders-0"));
-        storage.is_placed(&name(), told);
+        assert_eq!(partition.hosted.location().dir, from.join("orders-0"));
+        storage.on_directory_assignment(&name(), reported);
         let moved = async {
-            while partition.cell.place().folder != to.join("orders-0") {
+            while partition.hosted.location().dir != to.join("orders-0") {
                 tokio::task::yield_now().await;
             }
         };
-        io.timeout(PATIENCE, moved).await.unwrap();
+        io.timeout(TIMEOUT, moved).await.unwrap();
         assert_eq!(values(&partition, Isolation::LogEnd).await.len(), 21);
     });
 }
 
 #[test]
-fn while_a_move_fails_that_the_metadata_knows_of_the_controller_hears_where_the_partition_is() {
-    run(|io, folder| async move {
+fn failed_move_reports_the_source_directory_to_the_controller_again() {
+    run(|io, dir| async move {
         let settings = StorageSettings {
             is_shared: true,
-            ..two_directories(&folder)
+            ..two_directories(&dir)
         };
         let storage = Storage::open(io.clone(), settings.clone()).await.unwrap();
         let (_, _, to) = filled(&storage, &settings.log_dirs).await;
         let before = storage.directory_of(&name()).unwrap();
         storage.move_to(&name(), to.clone()).await.unwrap();
-        let noted = async || {
-            let noted = io.timeout(PATIENCE, storage.wishes().placing.next());
-            assert!(noted.await.flatten().unwrap().contains(&name()));
+        let dirty = async || {
+            let dirty = io.timeout(TIMEOUT, storage.outbox().placing.next());
+            assert!(dirty.await.flatten().unwrap().contains(&name()));
             storage.directory_of(&name()).unwrap()
         };
-        let told = noted().await;
-        assert_ne!(told, before);
-        for copy in folders_in(&io, &to).await {
+        let reported = dirty().await;
+        assert_ne!(reported, before);
+        for copy in dirs_in(&io, &to).await {
             io.disk().remove_dir_all(&to.join(copy)).await.unwrap();
         }
-        storage.is_placed(&name(), told);
-        assert_eq!(noted().await, before);
+        storage.on_directory_assignment(&name(), reported);
+        assert_eq!(dirty().await, before);
     });
 }

@@ -1,7 +1,7 @@
 //! A store far away, such as a cluster of HDFS or a bucket. Whoever asks it for something may not hear what became of it.
 
-mod fate;
-mod shelf;
+mod faults;
+mod backend;
 
 use std::{
     sync::{Arc, Weak},
@@ -15,19 +15,19 @@ use ottla_io::{Clock, Random, Spawn};
 use ottla_sim::{app::SimIo, random::SimRandom};
 
 use self::{
-    fate::Fate,
-    shelf::{Change, Commit, LEASE},
+    faults::RequestFault,
+    backend::{Change, Commit, LEASE},
 };
 pub(crate) use self::{
-    fate::LATE_MAX,
-    shelf::{File, Kept, Shelf},
+    faults::LATE_MAX,
+    backend::{File, StoreState, Backend},
 };
-use crate::{judge::is_seen, marks, world::TOPIC};
+use crate::{checker::is_data_file, marks, world::TOPIC};
 
 /// Longer than anybody waits for an answer.
-const FOR_EVER: Duration = Duration::from_secs(30);
+const HANG_DURATION: Duration = Duration::from_secs(30);
 
-impl Shelf {
+impl Backend {
     /// Stores a file at once and without faults, unless it exists.
     pub(crate) fn insert(&self, name: String, contents: Bytes, now: Instant) {
         self.at(now).apply(&Change::PutNew(name, contents), 0, now);
@@ -47,17 +47,17 @@ impl Shelf {
 
 /// A process's way to the store.
 #[derive(Clone)]
-pub(crate) struct Remote {
+pub(crate) struct RemoteStore {
     io: SimIo,
-    shelf: Shelf,
+    backend: Backend,
     /// What the process is known by there.
     owner: u64,
 }
 
-impl Remote {
-    pub(crate) fn new(io: SimIo, shelf: Shelf) -> Self {
+impl RemoteStore {
+    pub(crate) fn new(io: SimIo, backend: Backend) -> Self {
         let owner = io.random_u64();
-        Self { io, shelf, owner }
+        Self { io, backend, owner }
     }
 
     fn now(&self) -> Instant {
@@ -65,39 +65,39 @@ impl Remote {
     }
 
     /// Takes a while, and says what becomes of a request.
-    async fn ask(&self) -> Fate {
+    async fn ask(&self) -> RequestFault {
         let mut random = SimRandom::new(self.io.random_u64(), "request");
-        let is_calm = self.shelf.at(self.now()).is_calm(self.now());
+        let is_fault_free = self.backend.at(self.now()).is_fault_free(self.now());
         let takes = match random.chance(1, 32) {
             // Loads of many small files are to come to their end.
-            _ if is_calm => 200..=2_000,
+            _ if is_fault_free => 200..=2_000,
             // Not long enough for anybody to give up.
             true => 50_000..=900_000,
             false => 200..=20_000,
         };
         self.io.sleep(random.micros(takes)).await;
         let now = self.now();
-        self.shelf.at(now).fate(now, &mut random)
+        self.backend.at(now).fault(now, &mut random)
     }
 
     /// Lets whoever has asked for `what` hear of it, or not.
-    async fn answer(&self, what: &str, fate: Fate) -> Result<(), StoreError> {
-        match fate {
-            Fate::Good | Fate::Twice => Ok(()),
-            Fate::Refused => Err(StoreError::passing(what, "the store is busy")),
-            Fate::Denied => Err(StoreError::passing(what, "the connection was reset")),
-            Fate::Lost | Fate::Unanswered | Fate::Late(_) => {
-                self.io.sleep(FOR_EVER).await;
-                Err(StoreError::passing(what, "no answer"))
+    async fn answer(&self, what: &str, fault: RequestFault) -> Result<(), StoreError> {
+        match fault {
+            RequestFault::Good | RequestFault::Duplicated => Ok(()),
+            RequestFault::Rejected => Err(StoreError::transient(what, "the store is busy")),
+            RequestFault::AppliedWithError => Err(StoreError::transient(what, "the connection was reset")),
+            RequestFault::Lost | RequestFault::ResponseLost | RequestFault::Delayed(_) => {
+                self.io.sleep(HANG_DURATION).await;
+                Err(StoreError::transient(what, "no answer"))
             }
         }
     }
 
     /// Has something changed. Says whether it was.
     async fn change(&self, change: Change) -> Result<bool, StoreError> {
-        let fate = self.ask().await;
-        let done = self.carry_out(&change, fate);
-        self.answer(change.name(), fate).await.map(|()| done)
+        let fault = self.ask().await;
+        let done = self.carry_out(&change, fault);
+        self.answer(change.name(), fault).await.map(|()| done)
     }
 
     /// Says that the writer of a file is there for as long as it writes, as the clients of HDFS do beside that. One that stands still
@@ -107,29 +107,29 @@ impl Remote {
             self.io.sleep(LEASE / 3).await;
             let Some(name) = file.upgrade() else { return };
             let now = self.now();
-            self.shelf.at(now).renew_lease(&name, now);
+            self.backend.at(now).renew_lease(&name, now);
         }
     }
 
-    fn carry_out(&self, change: &Change, fate: Fate) -> bool {
+    fn carry_out(&self, change: &Change, fault: RequestFault) -> bool {
         let (now, owner) = (self.now(), self.owner);
-        let mut kept = self.shelf.at(now);
-        let done = match fate {
-            Fate::Refused | Fate::Lost => false,
-            Fate::Late(by) => {
-                kept.send(now.after(by), change.clone(), owner);
+        let mut stored = self.backend.at(now);
+        let done = match fault {
+            RequestFault::Rejected | RequestFault::Lost => false,
+            RequestFault::Delayed(by) => {
+                stored.send(now.after(by), change.clone(), owner);
                 return false;
             }
-            Fate::Twice if !matches!(change, Change::Create(_)) => {
-                kept.apply(change, owner, now);
-                kept.apply(change, owner, now)
+            RequestFault::Duplicated if !matches!(change, Change::Create(_)) => {
+                stored.apply(change, owner, now);
+                stored.apply(change, owner, now)
             }
-            _ => kept.apply(change, owner, now),
+            _ => stored.apply(change, owner, now),
         };
-        let is_unheard = done && matches!(fate, Fate::Unanswered | Fate::Denied);
+        let is_unheard = done && matches!(fault, RequestFault::ResponseLost | RequestFault::AppliedWithError);
         match change.commits() {
             Some(Commit::Decision) if is_unheard => marks::MADE_UNHEARD.reach(),
-            Some(Commit::Decision) if fate == Fate::Lost => marks::LOST_UNHEARD.reach(),
+            Some(Commit::Decision) if fault == RequestFault::Lost => marks::LOST_UNHEARD.reach(),
             Some(Commit::State) if is_unheard => marks::STATE_UNHEARD.reach(),
             _ => {}
         }
@@ -137,7 +137,7 @@ impl Remote {
     }
 }
 
-impl Store for Remote {
+impl Store for RemoteStore {
     type File = RemoteFile;
 
     async fn create(&self, name: &str) -> Result<RemoteFile, StoreError> {
@@ -153,11 +153,11 @@ impl Store for Remote {
     }
 
     async fn read(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
-        let fate = self.ask().await;
-        self.answer(name, fate).await?;
-        let kept = self.shelf.at(self.now());
-        let file = kept.files.get(name);
-        if file.is_none() && is_seen(name) {
+        let fault = self.ask().await;
+        self.answer(name, fault).await?;
+        let stored = self.backend.at(self.now());
+        let file = stored.files.get(name);
+        if file.is_none() && is_data_file(name) {
             marks::NAME_AWAITED.reach();
         }
         Ok(file.map(|file| file.contents.clone().into()))
@@ -172,7 +172,7 @@ impl Store for Remote {
         self.change(change).await.map(drop)
     }
 
-    fn must_be_tried(&self) -> bool {
+    fn needs_conditional_put_check(&self) -> bool {
         true
     }
 
@@ -182,13 +182,13 @@ impl Store for Remote {
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
-        let fate = self.ask().await;
-        self.answer(folder, fate).await?;
+        let fault = self.ask().await;
+        self.answer(folder, fault).await?;
         // Half of them are up to date.
         let lag = (self.io.random_u64() % 6_000).saturating_sub(3_000);
         let now = self.now();
-        let kept = self.shelf.at(now);
-        Ok(kept.list(folder, now, Duration::from_millis(lag)))
+        let stored = self.backend.at(now);
+        Ok(stored.list(folder, now, Duration::from_millis(lag)))
     }
 
     async fn remove(&self, name: &str) -> Result<(), StoreError> {
@@ -199,7 +199,7 @@ impl Store for Remote {
 
 /// A file that is being written.
 pub(crate) struct RemoteFile {
-    remote: Remote,
+    remote: RemoteStore,
     name: Arc<str>,
     written: usize,
 }
@@ -207,16 +207,16 @@ pub(crate) struct RemoteFile {
 impl RemoteFile {
     /// Does something with what there is of it.
     fn with<T>(&self, act: impl FnOnce(&mut File) -> T) -> Result<T, StoreError> {
-        let mut kept = self.remote.shelf.at(self.remote.now());
-        match kept.files.get_mut(&*self.name) {
-            Some(file) if file.given_up => {
+        let mut stored = self.remote.backend.at(self.remote.now());
+        match stored.files.get_mut(&*self.name) {
+            Some(file) if file.lease_expired => {
                 marks::LEASE_LOST.reach();
-                Err(StoreError::passing(&self.name, "its lease has ended"))
+                Err(StoreError::transient(&self.name, "its lease has ended"))
             }
             Some(file) => Ok(act(file)),
             None => {
                 marks::GONE_WHILE_WRITTEN.reach();
-                Err(StoreError::passing(&self.name, "somebody has removed it"))
+                Err(StoreError::transient(&self.name, "somebody has removed it"))
             }
         }
     }
@@ -224,32 +224,32 @@ impl RemoteFile {
 
 impl StoreFile for RemoteFile {
     async fn write(&mut self, pieces: Vec<Bytes>) -> Result<(), StoreError> {
-        let fate = self.remote.ask().await;
+        let fault = self.remote.ask().await;
         let all = pieces.concat();
         let (half, rest) = all.split_at(all.len() / 2);
         self.written += all.len();
-        self.with(|file| match fate {
-            Fate::Refused | Fate::Lost | Fate::Late(_) => file.contents.extend_from_slice(half),
+        self.with(|file| match fault {
+            RequestFault::Rejected | RequestFault::Lost | RequestFault::Delayed(_) => file.contents.extend_from_slice(half),
             // Something on the way has sent a part again, or forgotten it: only the file's length tells.
-            Fate::Twice if all.len().is_multiple_of(2) => file.contents.extend_from_slice(half),
-            Fate::Twice => file.contents.extend([half, half, rest].concat()),
-            Fate::Good | Fate::Unanswered | Fate::Denied => file.contents.extend_from_slice(&all),
+            RequestFault::Duplicated if all.len().is_multiple_of(2) => file.contents.extend_from_slice(half),
+            RequestFault::Duplicated => file.contents.extend([half, half, rest].concat()),
+            RequestFault::Good | RequestFault::ResponseLost | RequestFault::AppliedWithError => file.contents.extend_from_slice(&all),
         })?;
-        self.remote.answer(&self.name, fate).await
+        self.remote.answer(&self.name, fault).await
     }
 
     async fn close(self) -> Result<u64, StoreError> {
-        let fate = self.remote.ask().await;
-        let is_ended = !matches!(fate, Fate::Refused | Fate::Lost | Fate::Late(_));
+        let fault = self.remote.ask().await;
+        let is_ended = !matches!(fault, RequestFault::Rejected | RequestFault::Lost | RequestFault::Delayed(_));
         let len = self.with(|file| {
-            file.whole = is_ended;
+            file.is_closed = is_ended;
             file.contents.len()
         })?;
         if is_ended {
-            let kept = &self.remote.shelf;
-            kept.at(self.remote.now()).end_lease(&self.name);
+            let stored = &self.remote.backend;
+            stored.at(self.remote.now()).end_lease(&self.name);
         }
-        self.remote.answer(&self.name, fate).await?;
+        self.remote.answer(&self.name, fault).await?;
         if len != self.written {
             marks::WRONG_LENGTH.reach();
         }

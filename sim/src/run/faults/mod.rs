@@ -50,7 +50,7 @@ impl Harness {
             K::ClockJump => self.jump(&fault),
             K::Pause => {
                 self.hold_condition(&fault, pause::condition(self, &fault))
-                    .await
+                    .await;
             }
             K::CutTo | K::CutFrom | K::Cut => {
                 self.hold_condition(&fault, network_partition::condition(self, &fault))
@@ -66,23 +66,23 @@ impl Harness {
             }
             K::Bandwidth => {
                 self.hold_condition(&fault, bandwidth::condition(self, &fault))
-                    .await
+                    .await;
             }
             K::DiskFull => {
                 self.hold_condition(&fault, disk_full::condition(self, &fault))
-                    .await
+                    .await;
             }
             K::SlowDisk => {
                 self.hold_condition(&fault, slow_disk::condition(self, &fault))
-                    .await
+                    .await;
             }
             K::StallDisk => {
                 self.hold_condition(&fault, stall::condition(self, &fault))
-                    .await
+                    .await;
             }
             K::LateReads => {
                 self.hold_condition(&fault, delayed_reads::condition(self, &fault))
-                    .await
+                    .await;
             }
             K::ReadErrors | K::WriteErrors | K::SyncErrors => {
                 self.hold_condition(&fault, io_errors::condition(self, &fault))

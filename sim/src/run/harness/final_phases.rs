@@ -246,6 +246,7 @@ impl Harness {
         let clock = self.world().clock();
         clock.sleep(GROUP_STABILIZE_TIME).await;
         self.record_quiet_period(true);
+        // A stream's label determines its values, so labels must not change.
         if self.is_single_node() && self.world().random("a broker stands still").chance(1, 2) {
             let broker = self.servers()[0].node();
             broker.pause();

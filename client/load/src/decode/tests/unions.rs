@@ -51,7 +51,7 @@ fn five(id: u8, branch: u8) -> Vec<u8> {
 
 fn avro_values(io: &RealIo, directory: &Path, registry: &Url) -> Decoder {
     let values = Decoder::new(Kind::Avro, "value", "t", Some((io, registry)));
-    values.unwrap().agreeing(catalog(io, directory))
+    values.unwrap().with_catalog(catalog(io, directory))
 }
 
 /// One run of a loader.

@@ -21,7 +21,7 @@ pub(super) async fn meet<S: Store>(store: &S, topic: &str) -> Result<(), LoadErr
 
 /// Puts a file in place twice, where the store's kind alone is no promise. One refusal is proof, whoever was the first.
 pub(super) async fn hold<S: Store>(store: &S, topic: &str) -> Result<(), LoadError> {
-    if !store.must_be_tried() {
+    if !store.needs_conditional_put_check() {
         return Ok(());
     }
     for text in ["the first stays\n", "the second is refused\n"] {
@@ -37,16 +37,16 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-    use crate::load::testing::Memory;
+    use crate::load::testing::MemoryStore;
 
     #[test]
     fn a_store_that_replaces_what_is_there_is_found_out_each_time_and_others_never() {
-        let store = Memory::default();
+        let store = MemoryStore::default();
         for _ in 0..3 {
             assert!(hold(&store, "t").now_or_never().unwrap().is_ok());
         }
-        assert_eq!(store.kept().files["t/_ottla/first"], b"the first stays\n");
-        store.kept().replaces = true;
+        assert_eq!(store.inner().files["t/_ottla/first"], b"the first stays\n");
+        store.inner().replaces = true;
         for _ in 0..3 {
             let told = hold(&store, "t").now_or_never().unwrap();
             assert!(matches!(told, Err(LoadError::Replaces)));

@@ -24,17 +24,17 @@ pub(crate) async fn write(at: Place, world: World) {
     let Ok(producer) = producer.client(config).build() else {
         return;
     };
-    let is_short = || world.book().acknowledged.len() < RECORDS_MIN;
+    let is_short = || world.history().acknowledged.len() < RECORDS_MIN;
     while !at.is_settling() || (is_short() && !at.is_over()) {
         let value = at.io.random_u64();
         // Hours apart, so that many files are open at once, and on both sides of every hour's end.
         let minutes = i64::try_from(value % 300).unwrap_or(0);
         let time = at.io.now().wall.0 - minutes * 60_000;
-        world.book().sent.insert(value, time);
+        world.history().sent.insert(value, time);
         let record = Record::to(TOPIC).value(value.to_string()).timestamp(time);
         if let Ok(there) = producer.send(record).await {
             let place = (there.partition.partition, there.offset);
-            world.book().acknowledged.insert(place, value);
+            world.history().acknowledged.insert(place, value);
         }
         at.io.sleep(world.setting.pause).await;
     }

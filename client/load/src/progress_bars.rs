@@ -16,7 +16,7 @@ use crate::terminal::print;
 const TURN: Duration = Duration::from_millis(200);
 
 /// A bar for each topic, on a terminal.
-pub(crate) struct Bars {
+pub(crate) struct ProgressBars {
     progress: Progress,
     topics: Vec<(String, ProgressBar)>,
     all: MultiProgress,
@@ -34,7 +34,7 @@ struct Sums {
     set_aside: u64,
 }
 
-impl Bars {
+impl ProgressBars {
     pub(crate) fn new(topics: &[String], progress: Progress) -> Self {
         let all = MultiProgress::new();
         let template =

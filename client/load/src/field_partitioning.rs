@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use ottla_client::{
     consumer::ConsumerRecord,
-    load::{Format, StoreError, Unfit, field_folder},
+    load::{Format, StoreError, EncodeError, field_folder},
 };
 
 use crate::decode::Decoder;
 
 /// A format whose files lie in such folders, if a field is named.
 #[derive(Clone)]
-pub(crate) struct InFolders<F> {
+pub(crate) struct FieldPartitioned<F> {
     format: F,
     by: Option<Field>,
 }
@@ -24,7 +24,7 @@ struct Field {
     path: Arc<[String]>,
 }
 
-impl<F> InFolders<F> {
+impl<F> FieldPartitioned<F> {
     /// By a field, whose path has dots in it.
     pub(crate) fn new(format: F, values: Decoder, field: Option<&str>) -> Self {
         let by = field.map(|path| Field {
@@ -35,7 +35,7 @@ impl<F> InFolders<F> {
     }
 }
 
-impl<F: Format> Format for InFolders<F> {
+impl<F: Format> Format for FieldPartitioned<F> {
     type Rows = F::Rows;
 
     fn name(&self) -> String {
@@ -65,7 +65,7 @@ impl<F: Format> Format for InFolders<F> {
         self.format.freeze_columns().await
     }
 
-    fn folder(&self, record: &ConsumerRecord) -> Result<String, Unfit> {
+    fn folder(&self, record: &ConsumerRecord) -> Result<String, EncodeError> {
         let Some(Field { values, path }) = &self.by else {
             return Ok(String::new());
         };
@@ -74,7 +74,7 @@ impl<F: Format> Format for InFolders<F> {
         let folder = field_folder(name, value.as_deref());
         folder.ok_or_else(|| {
             let field = path.join(".");
-            Unfit(format!(
+            EncodeError(format!(
                 "has a {field} that is too long for a folder's name"
             ))
         })
@@ -92,13 +92,13 @@ mod tests {
         testing::{decoder, records},
     };
 
-    fn folder(field: &str, value: Option<&'static str>) -> Result<String, Unfit> {
+    fn folder(field: &str, value: Option<&'static str>) -> Result<String, EncodeError> {
         let [record, ..] = records();
         let record = ConsumerRecord {
             value: value.map(|text| Bytes::from_static(text.as_bytes())),
             ..record
         };
-        InFolders::new(Lines, decoder(Kind::Json), Some(field)).folder(&record)
+        FieldPartitioned::new(Lines, decoder(Kind::Json), Some(field)).folder(&record)
     }
 
     #[test]
@@ -129,14 +129,14 @@ mod tests {
     #[test]
     fn what_no_folder_can_be_called_does_not_fit() {
         let long = Box::leak(format!(r#"{{"a": "{}"}}"#, "x".repeat(300)).into_boxed_str());
-        for unfit in [r#"{"a": [1]}"#, r#"{"a": {"b": 1}}"#, "{", long] {
-            assert!(folder("a", Some(unfit)).is_err(), "{unfit}");
+        for encode_error in [r#"{"a": [1]}"#, r#"{"a": {"b": 1}}"#, "{", long] {
+            assert!(folder("a", Some(encode_error)).is_err(), "{encode_error}");
         }
     }
 
     #[test]
     fn loads_by_other_fields_are_others() {
-        let name = |field| InFolders::new(Lines, decoder(Kind::Json), field).name();
+        let name = |field| FieldPartitioned::new(Lines, decoder(Kind::Json), field).name();
         assert_eq!(name(None), "json-lines");
         assert_eq!(name(Some("a.b")), "json-lines by a.b");
     }

@@ -26,7 +26,7 @@ const CLAIMS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A member that reads nothing itself: the group says which partitions are its own, and hears how far they are loaded.
 /// What was committed is advice. Which records are loaded only the store knows.
-pub(super) struct Share<I: Io> {
+pub(super) struct GroupMember<I: Io> {
     io: I,
     consumer: Consumer<I>,
     topic: Str,
@@ -37,7 +37,7 @@ pub(super) struct Share<I: Io> {
     asked: Instant,
 }
 
-impl<I: Io> Share<I> {
+impl<I: Io> GroupMember<I> {
     /// Joins the group, if there is one.
     pub(super) fn new(
         io: &I,
@@ -89,11 +89,11 @@ impl<I: Io> Share<I> {
             Err(error) => tracing::warn!(%error, "the group of loaders has trouble"),
             Ok(_) => {}
         }
-        let mine = self.consumer.assignment();
-        for partition in &mine {
+        let assigned = self.consumer.assignment();
+        for partition in &assigned {
             let _ = self.consumer.pause(partition);
         }
-        self.tell(&mine, progress).await;
+        self.tell(&assigned, progress).await;
         if self.io.now().monotonic.since(self.asked) >= CLAIMS_INTERVAL {
             let claimed = self.io.timeout(CLAIMS_TIMEOUT, self.claimed(all)).await;
             self.asked = self.io.now().monotonic;
@@ -101,16 +101,16 @@ impl<I: Io> Share<I> {
                 return Err(error);
             }
         }
-        Ok(mine.iter().map(|one| one.partition).collect())
+        Ok(assigned.iter().map(|one| one.partition).collect())
     }
 
     /// Commits how far partitions are loaded. What fails is committed with the next turn.
-    async fn tell(&mut self, mine: &BTreeSet<TopicPartition>, progress: &Progress) {
+    async fn tell(&mut self, assigned: &BTreeSet<TopicPartition>, progress: &Progress) {
         let mut offsets = BTreeMap::new();
         for (partition, loaded) in progress.loaded(&self.topic) {
             let news = loaded >= 0 && self.told.get(&partition) != Some(&loaded);
             let partition = TopicPartition::new(self.topic.clone(), partition);
-            if news && mine.contains(&partition) {
+            if news && assigned.contains(&partition) {
                 let metadata = self.target.clone();
                 let offset = OffsetAndMetadata {
                     metadata,
@@ -160,8 +160,8 @@ impl<I: Io> Share<I> {
     /// Leaves the group, after a last word on what is loaded if there is any `progress` to tell of.
     pub(super) async fn leave(mut self, progress: Option<&Progress>) {
         if let Some(progress) = progress {
-            let mine = self.consumer.assignment();
-            self.tell(&mine, progress).await;
+            let assigned = self.consumer.assignment();
+            self.tell(&assigned, progress).await;
         }
         if let Err(error) = self.consumer.close().await {
             tracing::warn!(%error, "the group of loaders was left without a word: the others wait for its session to end");

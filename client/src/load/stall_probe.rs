@@ -36,14 +36,14 @@ const TRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A place where nothing comes though the log goes on.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stuck {
+pub(super) struct Stall {
     pub(super) offset: i64,
     pub(super) since: Instant,
     /// Looks that found damage there.
     looks: u32,
 }
 
-impl Stuck {
+impl Stall {
     pub(super) fn new(offset: i64, since: Instant) -> Self {
         Self {
             offset,
@@ -61,23 +61,23 @@ impl Stuck {
 
 /// What the log has at an offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum ProbeResult {
     /// A whole batch.
     Batch,
     /// What no reader can take, and why.
     Damage(String),
     /// A batch that would be whole if so many bytes were asked for.
-    Cut(usize),
+    Truncated(usize),
 }
 
 /// Asks the leader of a partition for single batches.
-pub(super) struct Look<'a, I: Io> {
+pub(super) struct StallProbe<'a, I: Io> {
     client: Client<I>,
     partition: &'a TopicPartition,
     isolation: IsolationLevel,
 }
 
-impl<'a, I: Io> Look<'a, I> {
+impl<'a, I: Io> StallProbe<'a, I> {
     pub(super) fn new(
         io: &I,
         partition: &'a TopicPartition,
@@ -92,7 +92,7 @@ impl<'a, I: Io> Look<'a, I> {
     }
 
     /// What is there at `offset`: a batch, or damage. Fails if the broker does not say.
-    pub(super) async fn at(&self, offset: i64) -> Result<Found, LoadError> {
+    pub(super) async fn at(&self, offset: i64) -> Result<ProbeResult, LoadError> {
         let mut bytes = 1;
         loop {
             let found = match self.fetch(offset, bytes).await {
@@ -101,7 +101,7 @@ impl<'a, I: Io> Look<'a, I> {
                 Err(error) => Err(error),
             };
             match found {
-                Ok(Found::Cut(needed)) => bytes = needed,
+                Ok(ProbeResult::Truncated(needed)) => bytes = needed,
                 Err(error @ LoadError::Offsets(_)) if !error.is_final() => {
                     return Err(self.unread(offset, error));
                 }
@@ -118,7 +118,7 @@ impl<'a, I: Io> Look<'a, I> {
             let step = 1 + (bad - damaged) / ONE_BY_ONE;
             let at = bad + step.min((good - bad) / 2);
             match self.at_last(at).await? {
-                Found::Damage(_) => bad = at,
+                ProbeResult::Damage(_) => bad = at,
                 _ => good = at,
             }
         }
@@ -126,7 +126,7 @@ impl<'a, I: Io> Look<'a, I> {
     }
 
     /// What is there, as soon as the broker says it.
-    async fn at_last(&self, offset: i64) -> Result<Found, LoadError> {
+    async fn at_last(&self, offset: i64) -> Result<ProbeResult, LoadError> {
         for _ in 1..TRIES {
             match self.at(offset).await {
                 Err(error) if !error.is_final() => self.client.io.sleep(TRY_INTERVAL).await,
@@ -195,7 +195,7 @@ impl<'a, I: Io> Look<'a, I> {
     }
 
     /// What an answer says that was to have so many bytes, or one batch.
-    fn judge(&self, data: &PartitionData, offset: i64, bytes: usize) -> Result<Found, LoadError> {
+    fn judge(&self, data: &PartitionData, offset: i64, bytes: usize) -> Result<ProbeResult, LoadError> {
         let end = match self.isolation {
             // What is behind it belongs to transactions that are open.
             IsolationLevel::ReadCommitted => data.last_stable_offset,
@@ -205,23 +205,23 @@ impl<'a, I: Io> Look<'a, I> {
             ErrorCode::None => {}
             code @ ErrorCode::CorruptMessage => {
                 let why = format!("the broker says {}", code.name());
-                return Ok(Found::Damage(why));
+                return Ok(ProbeResult::Damage(why));
             }
             code => return Err(PartitionError::Broker(BrokerError::new(code)).into()),
         }
         let records = data.records.clone().unwrap_or_default();
         let most = self.client.config().max_response_bytes;
         match batches(records).next() {
-            Some(Ok(_)) => Ok(Found::Batch),
+            Some(Ok(_)) => Ok(ProbeResult::Batch),
             None if end > offset => {
                 let why = format!("the broker gives nothing, though the log goes on to {end}");
                 Err(self.unread(offset, why))
             }
             None => Err(self.unread(offset, format!("the log ends at offset {end} now"))),
             Some(Err(BatchError::TooShort { needed, .. })) if needed > bytes && needed <= most => {
-                Ok(Found::Cut(needed))
+                Ok(ProbeResult::Truncated(needed))
             }
-            Some(Err(error)) => Ok(Found::Damage(error.to_string())),
+            Some(Err(error)) => Ok(ProbeResult::Damage(error.to_string())),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! A controller's registration (KIP-919): where it is reached, and what it can run. A cluster takes up a new feature when
-//! all that may lead it can.
+//! Controller registration (KIP-919): a controller's endpoint and supported features. A feature can
+//! be enabled only if every controller supports it.
 
 use ottla_core::{
     controller::{Request, broker_features},
@@ -17,7 +17,7 @@ use ottla_wire::{
 
 use super::{Metadata, MetadataSettings};
 
-/// What this run of the controller says of itself.
+/// Builds the registration request of this controller incarnation.
 pub(super) fn registration(
     settings: &MetadataSettings,
     incarnation: Uuid,
@@ -42,7 +42,8 @@ pub(super) fn registration(
     }
 }
 
-/// Registers a member of a quorum of several, as soon as the cluster keeps such registrations.
+/// Keeps this controller registered in a multi-node cluster, once the metadata version supports
+/// that.
 pub(super) async fn run<I: Io>(
     io: I,
     metadata: Metadata<I>,
@@ -58,9 +59,9 @@ pub(super) async fn run<I: Io>(
             let mut known = image.controllers();
             let is_known =
                 known.any(|one| (one.controller_id, one.incarnation_id) == (id, incarnation));
-            // One that has just begun does not know the cluster's features yet.
+            // A node that has just started does not know the cluster's features yet.
             let is_new = image.features().is_empty();
-            (is_new, image.knows_controllers() && !is_known)
+            (is_new, image.supports_controller_registration() && !is_known)
         };
         if is_due {
             let request = Request::RegisterController(registration.clone());

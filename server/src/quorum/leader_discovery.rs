@@ -1,4 +1,4 @@
-//! Looking for the leader: a new one tells all voters, but nobody tells one that was started later, or has no vote.
+//! Leader discovery. A new leader notifies the voters, but not observers or nodes that start later.
 
 use std::time::Duration;
 
@@ -9,33 +9,33 @@ use ottla_wire::messages::FetchRequest;
 use super::Quorum;
 use crate::replication::metadata_fetch;
 
-/// Asks one controller after another while no leader is known, or the one that was does not answer.
+/// Polls the controllers in turn while the leader is unknown or unreachable.
 pub(super) async fn run<I: Io>(quorum: Quorum<I>) {
     let io = quorum.shared.io.clone();
     loop {
-        for address in quorum.whom_to_ask() {
+        for address in quorum.discovery_addresses() {
             if quorum.state().is_stopped {
                 return;
             }
             if quorum.shared.leader.borrow().id.is_some() {
-                quorum.shared.lost.notified().await;
+                quorum.shared.leader_unknown.notified().await;
             }
-            quorum.ask_who_leads(address).await;
+            quorum.poll_for_leader(address).await;
             io.sleep(CONTROLLER_SEARCH_PAUSE).await;
         }
         if quorum.state().is_stopped {
             return;
         }
-        // Without any other voter there is none to find; there may be one day.
-        if quorum.whom_to_ask().is_empty() {
-            quorum.shared.lost.notified().await;
+        // There is no other controller to poll now, but one may be added later.
+        if quorum.discovery_addresses().is_empty() {
+            quorum.shared.leader_unknown.notified().await;
         }
     }
 }
 
 impl<I: Io> Quorum<I> {
-    /// The other voters, and whoever the configuration names.
-    fn whom_to_ask(&self) -> Vec<(String, u16)> {
+    /// The addresses of the other voters and the bootstrap servers.
+    fn discovery_addresses(&self) -> Vec<(String, u16)> {
         let settings = &self.shared.settings;
         let voters = self.voters();
         let me = voters.name_of(settings.me);
@@ -50,8 +50,8 @@ impl<I: Io> Quorum<I> {
         addresses
     }
 
-    /// Whoever is asked for records says who leads, and where that one is.
-    async fn ask_who_leads(&self, address: (String, u16)) {
+    /// Sends a Fetch, whose response names the current leader and its address.
+    async fn poll_for_leader(&self, address: (String, u16)) {
         let [peer, ..] = self.peer_at(address);
         let known = *self.shared.leader.borrow();
         let Some(log) = self.durable_end() else {
@@ -71,11 +71,11 @@ impl<I: Io> Quorum<I> {
         }
         let topic = response.responses.first();
         let partition = topic.and_then(|topic| topic.partitions.first());
-        if let Some(told) = partition.map(|partition| &partition.current_leader)
-            && told.leader_epoch >= 0
+        if let Some(hint) = partition.map(|partition| &partition.current_leader)
+            && hint.leader_epoch >= 0
         {
-            let leader = (told.leader_id >= 0).then_some(told.leader_id);
-            self.heard_of(told.leader_epoch, leader);
+            let leader = (hint.leader_id >= 0).then_some(hint.leader_id);
+            self.heard_of(hint.leader_epoch, leader);
         }
     }
 }

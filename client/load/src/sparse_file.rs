@@ -16,14 +16,14 @@ use parquet::{
 const FOOTER_BYTES: u64 = 16 << 10;
 
 /// Parts of a file, which readers find at their places there.
-pub(crate) struct Parts {
+pub(crate) struct SparseFile {
     len: u64,
     /// Where the last part begins, which goes to the file's end.
     tail: u64,
     parts: BTreeMap<u64, Bytes>,
 }
 
-impl Parts {
+impl SparseFile {
     /// The footer of a file of `len` bytes, and the part that has it; none if there is no such file.
     pub(crate) async fn footer<S: Store>(
         store: &S,
@@ -44,7 +44,7 @@ impl Parts {
                 Err(ParquetError::NeedMoreData(more)) if more as u64 > wanted => {
                     wanted = more as u64;
                 }
-                Err(error) => return Err(StoreError::lasting(format!("read {name}"), error)),
+                Err(error) => return Err(StoreError::permanent(format!("read {name}"), error)),
             }
         }
     }
@@ -73,13 +73,13 @@ impl Parts {
     }
 }
 
-impl Length for Parts {
+impl Length for SparseFile {
     fn len(&self) -> u64 {
         self.len
     }
 }
 
-impl ChunkReader for Parts {
+impl ChunkReader for SparseFile {
     type T = Reader<Bytes>;
 
     fn get_read(&self, start: u64) -> Result<Reader<Bytes>> {
@@ -111,7 +111,7 @@ fn parse(end: &Bytes, len: u64) -> Result<ParquetMetaData> {
 mod tests {
     use ottla_client::{
         consumer::ConsumerRecord,
-        load::{Folder, Format as _, Rows as _},
+        load::{LocalStore, Format as _, Rows as _},
     };
     use ottla_io::real;
 
@@ -138,9 +138,9 @@ mod tests {
         let file = Bytes::from(rows.finish().unwrap().concat());
         let folder = tempfile::tempdir().unwrap();
         let found = real::run(|io| async move {
-            let (store, len) = (Folder::new(io, folder.path()), file.len());
+            let (store, len) = (LocalStore::new(io, folder.path()), file.len());
             assert!(store.put_new("f", file).await.unwrap());
-            let footer = Parts::footer(&store, "f", len as u64).await.unwrap();
+            let footer = SparseFile::footer(&store, "f", len as u64).await.unwrap();
             let (footer, mut parts) = footer.unwrap();
             let wanted = ["partition", "offset"];
             let read = parts.read_columns(&store, "f", &footer, &wanted).await;

@@ -1,10 +1,11 @@
-//! A controller's own vote: it joins the quorum if it is to (`controller.quorum.auto.join.enable`), and says so when it is
-//! reached elsewhere than the metadata log has it (KIP-853).
+//! Keeps this controller's entry in the voter set current (KIP-853). The controller adds itself if
+//! `controller.quorum.auto.join.enable` is set, and sends UpdateRaftVoter if its endpoint differs
+//! from the one in the metadata log.
 
 use std::time::Duration;
 
 use ottla_core::{
-    controller::AnswerError,
+    controller::RequestError,
     limits::{OWN_VOTE_INTERVAL, OWN_VOTE_PAUSE},
     quorum::ReplicaKey,
 };
@@ -21,66 +22,75 @@ use ottla_wire::{
 use super::{Answered, ControllerEndpoint, Metadata};
 use crate::quorum::{AskError, Quorum, VoterChange};
 
-/// How long a leader waits for this node to copy the log.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How long the leader waits for this node to catch up before adding it.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a controller wants of its vote.
-pub(super) struct Wanted {
-    /// Where it is reached, if the configuration says so.
+/// The desired state of this controller's voter entry.
+pub(super) struct AutoJoinSettings {
+    /// The advertised endpoint, if the configuration has a host for it.
     pub(super) endpoint: Option<ControllerEndpoint>,
-    /// Whether it votes though nobody adds it.
+    /// Whether the controller adds itself as a voter.
     pub(super) joins: bool,
 }
 
-/// Looks after it until the node takes part no more.
-pub(super) async fn run<I: Io>(io: I, metadata: Metadata<I>, wanted: Wanted) {
+/// Reconciles the voter entry until the quorum stops.
+pub(super) async fn run<I: Io>(io: I, metadata: Metadata<I>, settings: AutoJoinSettings) {
     let Some(quorum) = metadata.quorum().cloned() else {
         return;
     };
-    let (mut first_look, mut told) = (FirstLook::default(), String::new());
+    let (mut first_observation, mut logged_error) = (FirstObservation::default(), String::new());
     while !quorum.is_stopped() {
-        let change = change(&quorum, &wanted);
-        // One that has just begun does not know the voters yet.
-        let is_settled = change.is_none() && quorum.voters().iter().next().is_some();
-        let pause = match is_settled {
+        let change = needed_change(&quorum, &settings);
+        // A node that has just started does not know the voters yet.
+        let is_current = change.is_none() && quorum.voters().iter().next().is_some();
+        let delay = match is_current {
             true => OWN_VOTE_INTERVAL,
             false => OWN_VOTE_PAUSE,
         };
         if let Some(change) = change {
             let changed = async {
                 if let VoterChange::Remove(former) = change {
-                    first_look.check_gone(&quorum, former).await?;
+                    first_observation.check_inactive(&quorum, former).await?;
                 }
-                ask(&metadata, &quorum, change.clone()).await
+                request_change(&metadata, &quorum, change.clone()).await
             };
             match changed.await {
-                Ok(()) => tracing::info!(?change, "this controller has changed its vote"),
+                Ok(()) => tracing::info!(change = describe_change(&change), "changed this controller's voter entry"),
                 Err(error) => {
                     let error = error.to_string();
-                    // Said once for each reason: it is tried again and again.
-                    if error != told {
-                        tracing::warn!(%error, "the voters are not changed");
+                    // The change is retried indefinitely, so log each cause once.
+                    if error != logged_error {
+                        tracing::warn!(%error, "cannot change this controller's voter entry; retrying");
                     }
-                    told = error;
+                    logged_error = error;
                 }
             }
         }
-        io.sleep(pause).await;
+        io.sleep(delay).await;
     }
 }
 
-fn change<I: Io>(quorum: &Quorum<I>, wanted: &Wanted) -> Option<VoterChange> {
+fn describe_change(change: &VoterChange) -> &'static str {
+match change {
+VoterChange::Add(..) => "added",
+VoterChange::Remove(_) => "removed the old directory id",
+VoterChange::Update(..) => "updated the endpoint",
+VoterChange::WriteDown => "upgraded kraft.version",
+}
+}
+
+fn needed_change<I: Io>(quorum: &Quorum<I>, settings: &AutoJoinSettings) -> Option<VoterChange> {
     let (me, voters) = (quorum.settings().me, quorum.voters());
-    let endpoint = wanted.endpoint.clone();
+    let endpoint = settings.endpoint.clone();
     match voters.find(me.id) {
         _ if voters.record().is_none() || voters.iter().next().is_none() => None,
         Some(voter) if voter.key == me => {
-            let elsewhere = endpoint.filter(|endpoint| *endpoint != voter.endpoint)?;
-            Some(VoterChange::Update(me, vec![elsewhere]))
+            let new_endpoint = endpoint.filter(|endpoint| *endpoint != voter.endpoint)?;
+            Some(VoterChange::Update(me, vec![new_endpoint]))
         }
-        // Its disk was replaced.
-        Some(voter) if wanted.joins => Some(VoterChange::Remove(voter.key)),
-        None if wanted.joins => {
+        // Same node id, different directory id: the disk was replaced.
+        Some(voter) if settings.joins => Some(VoterChange::Remove(voter.key)),
+        None if settings.joins => {
             let endpoint = endpoint.unwrap_or_else(|| quorum.settings().endpoint.clone());
             Some(VoterChange::Add(me, vec![endpoint]))
         }
@@ -88,17 +98,18 @@ fn change<I: Io>(quorum: &Quorum<I>, wanted: &Wanted) -> Option<VoterChange> {
     }
 }
 
-/// When the leader of an epoch first said how far the others are, by its own clock. Of one that has not fetched since it leads, it knows
-/// nothing.
+/// The leader's clock at its first DescribeQuorum response in an epoch. It stands in for the last
+/// fetch time of a voter that has not fetched from this leader.
 #[derive(Debug, Default)]
-struct FirstLook {
+struct FirstObservation {
     epoch: i32,
     at: i64,
 }
 
-impl FirstLook {
-    /// Whether the voter with this node's id can be this node before its disk was replaced: not if it is there.
-    async fn check_gone<I: Io>(
+impl FirstObservation {
+    /// Checks that the voter with this node's id has stopped fetching. If it still fetches, it is
+    /// another node and not this node's old disk.
+    async fn check_inactive<I: Io>(
         &mut self,
         quorum: &Quorum<I>,
         former: ReplicaKey,
@@ -116,7 +127,7 @@ impl FirstLook {
         let mut partitions = described.topics.iter().flat_map(|topic| &topic.partitions);
         let partition = partitions.next().ok_or(AskError::NoLeader)?;
         let voters = partition.current_voters.iter();
-        // What it says of itself is the time there.
+        // The leader reports its current time as its own last fetch time.
         let now = voters.clone().map(|voter| voter.last_fetch_timestamp).max();
         let now = now.unwrap_or(-1);
         if self.epoch != partition.leader_epoch {
@@ -127,40 +138,40 @@ impl FirstLook {
         });
         let last = known.next().map(|voter| voter.last_fetch_timestamp);
         let last = last.filter(|at| *at >= 0).unwrap_or(self.at);
-        let silence = Duration::from_millis(now.saturating_sub(last).unsigned_abs());
-        match silence > quorum.settings().timing.fetch {
+        let idle = Duration::from_millis(now.saturating_sub(last).unsigned_abs());
+        match idle > quorum.settings().timing.fetch {
             true => Ok(()),
-            false => Err(VoteError::Taken),
+            false => Err(VoteError::DuplicateNodeId),
         }
     }
 }
 
 #[derive(Debug, thiserror::Error)]
 enum VoteError {
-    #[error("another controller has this node.id, and was there a moment ago")]
-    Taken,
+    #[error("another controller with this node.id fetched recently")]
+    DuplicateNodeId,
     #[error(transparent)]
-    Ask(#[from] AskError),
+    Call(#[from] AskError),
     #[error("{0:?}: {1}")]
-    Refused(ErrorCode, Str),
+    Rejected(ErrorCode, Str),
     #[error(transparent)]
-    Own(#[from] AnswerError),
+    Local(#[from] RequestError),
 }
 
-/// Has the node that leads change the voters.
-async fn ask<I: Io>(
+/// Sends a voter change to the quorum leader.
+async fn request_change<I: Io>(
     metadata: &Metadata<I>,
     quorum: &Quorum<I>,
     change: VoterChange,
 ) -> Result<(), VoteError> {
     if quorum.is_leader() {
-        return Ok(metadata.change_voters(change, Answered::Settled).await?);
+        return Ok(metadata.change_voters(change, Answered::Committed).await?);
     }
     let cluster_id = Some(metadata.cluster_id().clone());
-    let timeout = PATIENCE + quorum.settings().request_timeout;
+    let timeout = CATCH_UP_TIMEOUT + quorum.settings().request_timeout;
     let (code, message) = match change {
-        // Whoever leads is asked for that by people.
-        VoterChange::WriteDown => return Err(AnswerError::not_controller().into()),
+        // Only an operator requests this upgrade.
+        VoterChange::WriteDown => return Err(RequestError::not_controller().into()),
         VoterChange::Add(me, endpoints) => {
             let listener = |endpoint: &ControllerEndpoint| add::Listener {
                 name: Str::from(&endpoint.name),
@@ -170,14 +181,14 @@ async fn ask<I: Io>(
             };
             let request = AddRaftVoterRequest {
                 cluster_id,
-                timeout_ms: i32::try_from(PATIENCE.as_millis()).unwrap_or(i32::MAX),
+                timeout_ms: i32::try_from(CATCH_UP_TIMEOUT.as_millis()).unwrap_or(i32::MAX),
                 voter_id: me.id,
                 voter_directory_id: me.directory_id,
                 listeners: endpoints.iter().map(listener).collect(),
                 ..Default::default()
             };
-            let answer = quorum.ask_leader(timeout, |_| request).await?;
-            (answer.error_code, answer.error_message)
+            let response = quorum.ask_leader(timeout, |_| request).await?;
+            (response.error_code, response.error_message)
         }
         VoterChange::Remove(old) => {
             let request = RemoveRaftVoterRequest {
@@ -186,8 +197,8 @@ async fn ask<I: Io>(
                 voter_directory_id: old.directory_id,
                 ..Default::default()
             };
-            let answer = quorum.ask_leader(timeout, |_| request).await?;
-            (answer.error_code, answer.error_message)
+            let response = quorum.ask_leader(timeout, |_| request).await?;
+            (response.error_code, response.error_message)
         }
         VoterChange::Update(me, endpoints) => {
             let listener = |endpoint: &ControllerEndpoint| update::Listener {
@@ -209,12 +220,12 @@ async fn ask<I: Io>(
                 },
                 ..Default::default()
             };
-            let answer = quorum.ask_leader(timeout, |_| request).await?;
-            (answer.error_code, None)
+            let response = quorum.ask_leader(timeout, |_| request).await?;
+            (response.error_code, None)
         }
     };
     match ErrorCode::from(code) {
         ErrorCode::None => Ok(()),
-        code => Err(VoteError::Refused(code, message.unwrap_or_default())),
+        code => Err(VoteError::Rejected(code, message.unwrap_or_default())),
     }
 }

@@ -20,7 +20,7 @@ const LOCKED: Duration = Duration::from_millis(20);
 
 /// A folder, which several processes of one machine may share.
 #[derive(Clone, Debug)]
-pub struct Folder<I: Io> {
+pub struct LocalStore<I: Io> {
     io: I,
     root: Arc<Path>,
     /// Folders whose names are durable.
@@ -28,14 +28,14 @@ pub struct Folder<I: Io> {
 }
 
 /// A file in it.
-pub struct FolderFile<I: Io> {
+pub struct LocalFile<I: Io> {
     disk: I::Disk,
     file: <I::Disk as Disk>::File,
     path: PathBuf,
     len: u64,
 }
 
-impl<I: Io> Folder<I> {
+impl<I: Io> LocalStore<I> {
     /// A store in the folder `root`, which is made when it is first needed.
     pub fn new(io: I, root: impl Into<PathBuf>) -> Self {
         Self {
@@ -139,14 +139,14 @@ fn failed<'a>(verb: &'a str, path: &'a Path) -> impl Fn(Error) -> StoreError + '
             | ErrorKind::ReadOnlyFilesystem
             | ErrorKind::NotADirectory
             | ErrorKind::AlreadyExists
-            | ErrorKind::StorageFull => StoreError::lasting(what, error),
-            _ => StoreError::passing(what, error),
+            | ErrorKind::StorageFull => StoreError::permanent(what, error),
+            _ => StoreError::transient(what, error),
         }
     }
 }
 
-impl<I: Io> Store for Folder<I> {
-    type File = FolderFile<I>;
+impl<I: Io> Store for LocalStore<I> {
+    type File = LocalFile<I>;
 
     async fn create(&self, name: &str) -> Result<Self::File, StoreError> {
         let path = self.root.join(name);
@@ -155,7 +155,7 @@ impl<I: Io> Store for Folder<I> {
             self.io.disk().open(&path, OpenMode::CreateNew).await
         };
         let file = open.await.map_err(failed("create", &path))?;
-        Ok(FolderFile {
+        Ok(LocalFile {
             disk: self.io.disk().clone(),
             file,
             path,
@@ -236,7 +236,7 @@ impl<I: Io> Store for Folder<I> {
     }
 }
 
-impl<I: Io> StoreFile for FolderFile<I> {
+impl<I: Io> StoreFile for LocalFile<I> {
     async fn write(&mut self, pieces: Vec<Bytes>) -> Result<(), StoreError> {
         let len = pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
         let written = self.file.write_at(self.len, pieces).await;
@@ -257,7 +257,7 @@ impl<I: Io> StoreFile for FolderFile<I> {
         let len = synced.await.map_err(failed("sync", &self.path))?;
         match len == self.len {
             true => Ok(len),
-            false => Err(StoreError::passing(
+            false => Err(StoreError::transient(
                 format!("close {}", self.path.display()),
                 format!("it has {len} bytes, {} were written", self.len),
             )),
@@ -275,7 +275,7 @@ mod tests {
     fn a_file_whose_writer_gave_up_is_there_before_anybody_else_puts_another() {
         let folder = tempfile::tempdir().unwrap();
         let put = real::run(|io| async move {
-            let store = Folder::new(io.clone(), folder.path());
+            let store = LocalStore::new(io.clone(), folder.path());
             let large = Bytes::from(vec![1; 32 << 20]);
             let is_written = async {
                 while !folder.path().join("f.tmp").exists() {

@@ -11,10 +11,10 @@ use ottla_core::time::Instant;
 use crate::{
     loader::FILES,
     marks, migration,
-    setting::AHEAD_MS,
-    store::Kept,
+    setting::UTC_OFFSET_MS,
+    store::StoreState,
     table,
-    world::{Book, LOADERS, PARTITIONS, TOPIC, World},
+    world::{History, LOADERS, PARTITIONS, TOPIC, World},
 };
 
 /// A line that a load has written.
@@ -26,9 +26,9 @@ struct Line {
 }
 
 /// What the files say.
-struct Judge<'a> {
-    book: &'a Book,
-    kept: &'a Kept,
+struct Checker<'a> {
+    history: &'a History,
+    stored: &'a StoreState,
     layout: Layout,
     /// The value at each partition and offset.
     loaded: BTreeMap<(i32, i64), u64>,
@@ -40,26 +40,26 @@ struct Judge<'a> {
 
 pub(crate) fn judge(world: &World) -> Result<(), String> {
     // Whatever is still on its way to the store arrives.
-    let (book, kept) = (world.book(), world.shelf.at(Instant(u64::MAX)));
-    if let Some(complaint) = &kept.complaint {
-        return Err(complaint.clone());
+    let (history, stored) = (world.history(), world.backend.at(Instant(u64::MAX)));
+    if let Some(violation) = &stored.violation {
+        return Err(violation.clone());
     }
-    if let Some(name) = LOADERS.iter().find(|name| !book.ended.contains(*name)) {
+    if let Some(name) = LOADERS.iter().find(|name| !history.ended.contains(*name)) {
         return Err(format!(
             "{name} did not come to an end, though nothing was in its way any more"
         ));
     }
-    let names = kept.files.keys().map(String::as_str);
-    let mut judge = Judge {
-        book: &book,
-        kept: &kept,
+    let names = stored.files.keys().map(String::as_str);
+    let mut judge = Checker {
+        history: &history,
+        stored: &stored,
         layout: world.setting.layout,
         loaded: BTreeMap::new(),
         passed_over: Vec::new(),
-        undecided: names.filter(|name| is_seen(name)).collect(),
+        undecided: names.filter(|name| is_data_file(name)).collect(),
     };
     for partition in 0..PARTITIONS[1] {
-        let chain = kept.chain(partition)?;
+        let chain = stored.chain(partition)?;
         for decision in &chain {
             judge.follow(partition, decision)?;
         }
@@ -72,27 +72,27 @@ pub(crate) fn judge(world: &World) -> Result<(), String> {
     }
     judge.compare()?;
     if world.setting.format_1 {
-        migration::check(&kept, book.has_late_columns)?;
+        migration::check(&stored, history.has_late_columns)?;
     }
     match world.setting.table {
-        true => table::judge(&kept),
+        true => table::judge(&stored),
         false => Ok(()),
     }
 }
 
 /// Whether readers of tables take a file for one of the topic's.
-pub(crate) fn is_seen(name: &str) -> bool {
+pub(crate) fn is_data_file(name: &str) -> bool {
     let mut parts = name.split('/');
     parts.next() == Some(TOPIC) && !parts.any(|part| part.starts_with('_'))
 }
 
-impl Judge<'_> {
+impl Checker<'_> {
     /// Looks whether a range is in its files, each of its records once.
     fn follow(&mut self, partition: i32, decision: &Decision) -> Result<(), String> {
         let Decision { start, end, .. } = *decision;
         if decision.gap || start == Decision::ORIGIN {
             let range = start.max(0)..end;
-            if !range.is_empty() && !self.book.deleted.contains(&(partition, end)) {
+            if !range.is_empty() && !self.history.deleted.contains(&(partition, end)) {
                 return Err(format!(
                     "{range:?} of partition {partition} is passed over, and nobody had that deleted"
                 ));
@@ -125,7 +125,7 @@ impl Judge<'_> {
 
     fn read(&mut self, partition: i32, range: Range<i64>, file: &Loaded) -> Result<(), String> {
         let name = format!("{TOPIC}/{}", file.path);
-        let there = self.kept.files.get(&name);
+        let there = self.stored.files.get(&name);
         let there = there.ok_or_else(|| format!("{name} was loaded, and is not there"))?;
         self.undecided.remove(name.as_str());
         let text = String::from_utf8_lossy(&there.contents);
@@ -141,7 +141,7 @@ impl Judge<'_> {
             if line.partition != partition || !range.contains(&line.offset) {
                 return Err(format!("{at:?} is in {name}, which is of {range:?}"));
             }
-            if self.book.sent.get(&line.value) != Some(&line.time) {
+            if self.history.sent.get(&line.value) != Some(&line.time) {
                 return Err(format!("{name} has {text:?}, which nobody has sent"));
             }
             if !self.is_at_home(&file.path, line.time) {
@@ -159,7 +159,7 @@ impl Judge<'_> {
         let folder = path.rsplit_once('/').map(|(folder, _)| folder);
         match self.layout {
             Layout::Flat => folder.is_none(),
-            _ => folder.and_then(hours) == Some((time + AHEAD_MS).div_euclid(3_600_000)),
+            _ => folder.and_then(hours) == Some((time + UTC_OFFSET_MS).div_euclid(3_600_000)),
         }
     }
 
@@ -170,7 +170,7 @@ impl Judge<'_> {
             let of = name.strip_prefix(&folder)?.split_once('-')?.0;
             Some(of.parse::<i64>().ok()? <= start)
         };
-        let mut names = self.kept.files.keys();
+        let mut names = self.stored.files.keys();
         match names.find(|name| is_left(name) == Some(true)) {
             Some(name) => Err(format!("{name} is still there, though {start} is decided")),
             None => Ok(()),
@@ -179,10 +179,10 @@ impl Judge<'_> {
 
     /// Whether what was acknowledged is loaded, unless it was deleted before.
     fn compare(&self) -> Result<(), String> {
-        if self.book.acknowledged.is_empty() {
+        if self.history.acknowledged.is_empty() {
             return Err("no record was acknowledged".to_owned());
         }
-        for (at, value) in &self.book.acknowledged {
+        for (at, value) in &self.history.acknowledged {
             let (partition, offset) = at;
             let found = self.loaded.get(at);
             let mut passed_over = self.passed_over.iter();

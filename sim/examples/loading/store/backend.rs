@@ -12,7 +12,7 @@ use ottla_client::load::{Decision, decision_name};
 use ottla_core::time::Instant;
 use ottla_sim::random::SimRandom;
 
-use super::fate::{Fate, Outage};
+use super::faults::{RequestFault, Outage};
 use crate::{marks, migration::is_format_1, world::TOPIC};
 
 /// What somebody asks the store to change.
@@ -66,9 +66,9 @@ impl Commit {
 pub(crate) struct File {
     pub(crate) contents: Vec<u8>,
     /// Whether its writer has ended it.
-    pub(super) whole: bool,
+    pub(super) is_closed: bool,
     /// Whether the store has, since its writer was not heard of any more.
-    pub(super) given_up: bool,
+    pub(super) lease_expired: bool,
     /// Who wrote it.
     owner: u64,
     /// When it got its name.
@@ -80,16 +80,16 @@ pub(super) const LEASE: Duration = Duration::from_secs(3);
 
 /// Clones are the same store.
 #[derive(Clone, Default)]
-pub(crate) struct Shelf(Arc<Mutex<Kept>>);
+pub(crate) struct Backend(Arc<Mutex<StoreState>>);
 
 /// What it has at some time.
 #[derive(Default)]
-pub(crate) struct Kept {
+pub(crate) struct StoreState {
     pub(crate) files: BTreeMap<String, File>,
     /// From when on it does what it is asked for.
-    pub(crate) calm: Option<Instant>,
+    pub(crate) faults_end: Option<Instant>,
     /// The first thing that must not be.
-    pub(crate) complaint: Option<String>,
+    pub(crate) violation: Option<String>,
     outage: Option<Outage>,
     /// The files that somebody writes, and until when nobody else may end them: the leases of HDFS.
     leases: BTreeMap<String, Instant>,
@@ -100,29 +100,29 @@ pub(crate) struct Kept {
     sent: u64,
 }
 
-impl Shelf {
+impl Backend {
     /// As it is at a time: what was on its way has arrived.
-    pub(crate) fn at(&self, now: Instant) -> MutexGuard<'_, Kept> {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.receive(now);
-        kept.end_leases(now);
-        kept
+    pub(crate) fn at(&self, now: Instant) -> MutexGuard<'_, StoreState> {
+        let mut stored = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        stored.receive(now);
+        stored.end_leases(now);
+        stored
     }
 }
 
-impl Kept {
-    pub(crate) fn complain(&mut self, complaint: String) {
-        self.complaint.get_or_insert(complaint);
+impl StoreState {
+    pub(crate) fn report_violation(&mut self, violation: String) {
+        self.violation.get_or_insert(violation);
     }
 
-    pub(super) fn is_calm(&self, now: Instant) -> bool {
-        self.calm.is_some_and(|calm| now >= calm)
+    pub(super) fn is_fault_free(&self, now: Instant) -> bool {
+        self.faults_end.is_some_and(|faults_end| now >= faults_end)
     }
 
-    pub(super) fn fate(&mut self, now: Instant, random: &mut SimRandom) -> Fate {
-        match self.is_calm(now) {
-            true => Fate::Good,
-            false => Fate::drawn(&mut self.outage, now, random),
+    pub(super) fn fault(&mut self, now: Instant, random: &mut SimRandom) -> RequestFault {
+        match self.is_fault_free(now) {
+            true => RequestFault::Good,
+            false => RequestFault::generate(&mut self.outage, now, random),
         }
     }
 
@@ -167,7 +167,7 @@ impl Kept {
         let ended = self.leases.extract_if(.., |_, until| *until <= now);
         for (name, _) in ended {
             if let Some(file) = self.files.get_mut(&name) {
-                file.given_up = true;
+                file.lease_expired = true;
                 marks::LEASE_ENDED.reach();
             }
         }
@@ -175,10 +175,10 @@ impl Kept {
 
     /// Does what was asked for. False if something is in the way, or not there.
     pub(super) fn apply(&mut self, change: &Change, owner: u64, now: Instant) -> bool {
-        let file = |contents, whole| File {
+        let file = |contents, is_closed| File {
             contents,
-            whole,
-            given_up: false,
+            is_closed,
+            lease_expired: false,
             owner,
             named: now,
         };
@@ -187,7 +187,7 @@ impl Kept {
                 // In HDFS the lease of whoever began it keeps all others off it, also when that loader is dead.
                 let before = self.files.insert(name.clone(), file(Vec::new(), false));
                 if before.is_some() {
-                    self.complain(format!("{name} was begun twice"));
+                    self.report_violation(format!("{name} was begun twice"));
                 }
                 self.leases.insert(name.clone(), now.after(LEASE));
                 true
@@ -217,11 +217,11 @@ impl Kept {
             Change::Rename(from, to) => self.rename(from, to, owner, now),
             Change::Remove(name) => {
                 if name.ends_with(".parquet") && is_format_1(self) {
-                    self.complain(format!("{name} is removed while old loaders can start"));
+                    self.report_violation(format!("{name} is removed while old loaders can start"));
                 }
                 if let Some(file) = self.files.remove(name) {
                     self.gone.insert(name.clone(), now);
-                    if !file.whole {
+                    if !file.is_closed {
                         marks::CUT_UPLOAD.reach();
                     }
                 }
@@ -240,8 +240,8 @@ impl Kept {
             }
             return is_there;
         };
-        if !file.whole {
-            self.complain(format!("{from} got the name {to} before it was whole"));
+        if !file.is_closed {
+            self.report_violation(format!("{from} got the name {to} before it was whole"));
         }
         if file.owner != owner && is_data {
             marks::NAMED_BY_ANOTHER.reach();
@@ -249,14 +249,14 @@ impl Kept {
         self.gone.insert(from.to_owned(), now);
         let file = File { named: now, ..file };
         if self.files.insert(to.to_owned(), file).is_some() {
-            self.complain(format!("{to} was there, and was overwritten"));
+            self.report_violation(format!("{to} was there, and was overwritten"));
         }
         true
     }
 
     /// The names in a folder and below it. What has changed within the last `lag` is not seen.
     pub(super) fn list(&self, folder: &str, now: Instant, lag: Duration) -> Vec<String> {
-        let is_new = |since: Instant| now.since(since) < lag && !self.is_calm(now);
+        let is_new = |since: Instant| now.since(since) < lag && !self.is_fault_free(now);
         let below = |name: &String| {
             let name = name.strip_prefix(folder)?.strip_prefix('/')?;
             Some(name.to_owned())

@@ -1,0 +1,436 @@
+//! Executes a partition's effects in two queues: one for changes and one for syncs.
+//!
+//! Effects start in the order in which the machine emitted them. A change (a write, a new file)
+//! starts when the previous change is done. A sync starts when all earlier changes are done, and
+//! runs concurrently with later writes. A sync therefore never covers a write that had not
+//! happened, and the next writes proceed while it runs: this is the group commit.
+//!
+//! Creating, replacing, truncating or deleting a file waits for the running syncs. A new segment
+//! must not exist before its predecessor is durable, or a crash leaves a gap.
+
+use std::{
+    collections::VecDeque,
+    io,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, future::BoxFuture};
+use ottla_core::{
+    log::{Effect, FileName, FileSuffix},
+    partition::{EffectId, PartitionConfig},
+};
+use ottla_io::{Disk, File, Io, OpenMode};
+use tokio::sync::Notify;
+
+use super::{
+    directory::remove_if_exists, files::OpenFiles, outbox::ReplicaOutbox, reserve::Reserves,
+};
+
+/// The maximum bytes in one vectored write. This fills a device's queue; more would only make the
+/// first append wait for the last.
+const GATHERED_BYTES_MAX: usize = 4 << 20;
+
+/// The maximum buffers in one vectored write: the kernel accepts 1024 per call.
+const GATHERED_PIECES_MAX: usize = 1024;
+
+/// The result of one effect, or of several that were merged.
+#[derive(Debug)]
+pub(super) enum Done {
+    /// The result of all changes up to this one.
+    Changed(EffectId, io::Result<()>),
+    /// The result of all syncs up to this one.
+    Synced(EffectId, io::Result<()>),
+}
+
+/// A partition's directory, and the resources of its log directory.
+pub(super) struct LogLocation<I: Io> {
+    pub(super) io: I,
+    pub(super) files: Arc<OpenFiles<I>>,
+    pub(super) number: u64,
+    pub(super) dir: PathBuf,
+    /// How long deleted files stay, in milliseconds.
+    pub(super) delete_delay: Arc<AtomicU64>,
+    /// [`Directory::anchor_advanced`](super::directory::Directory::anchored).
+    pub(super) anchor_advanced: Arc<Notify>,
+    /// Where the partition signals pending requests to other nodes.
+    pub(super) outbox: Arc<ReplicaOutbox>,
+    /// The disk space reserved for metadata.
+    pub(super) reserves: Arc<Reserves>,
+    /// The index of the log directory.
+    pub(super) directory: usize,
+    /// Whether this is the metadata log.
+    pub(super) is_metadata: bool,
+}
+
+impl<I: Io> Clone for LogLocation<I> {
+    fn clone(&self) -> Self {
+        Self {
+            io: self.io.clone(),
+            files: Arc::clone(&self.files),
+            number: self.number,
+            dir: self.dir.clone(),
+            delete_delay: Arc::clone(&self.delete_delay),
+            anchor_advanced: Arc::clone(&self.anchor_advanced),
+            outbox: Arc::clone(&self.outbox),
+            reserves: Arc::clone(&self.reserves),
+            directory: self.directory,
+            is_metadata: self.is_metadata,
+        }
+    }
+}
+
+impl<I: Io> LogLocation<I> {
+    pub(super) fn delete_delay(&self) -> Duration {
+        Duration::from_millis(self.delete_delay.load(Ordering::Relaxed))
+    }
+
+    /// Applies the partition's `file.delete.delay.ms`, if set.
+    pub(super) fn configure(&self, config: &PartitionConfig) {
+        if let Some(delay) = config.file_delete_delay {
+            self.delete_delay.store(as_millis(delay), Ordering::Relaxed);
+        }
+    }
+}
+
+impl<I: Io> LogLocation<I> {
+    /// Whether the space reserve allows more records. The write itself may still hit a full disk.
+    pub(super) async fn accepts_records(&self) -> bool {
+        self.is_metadata || self.reserves.allows_write(self.directory, &self.io).await
+    }
+
+    /// If a change to the metadata log hit a full disk, releases the reserve and executes `again`.
+    async fn with_reserve(&self, changed: io::Result<()>, again: Option<Effect>) -> io::Result<()> {
+        match (changed, again) {
+            (Err(error), Some(effect))
+                if error.kind() == io::ErrorKind::StorageFull
+                    && Box::pin(self.reserves.release_for_metadata(&self.io)).await =>
+            {
+                Box::pin(perform(self, effect)).await
+            }
+            (changed, _) => changed,
+        }
+    }
+}
+
+pub(super) fn as_millis(delay: Duration) -> u64 {
+    u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// The effects in flight.
+pub(super) struct EffectExecutor {
+    running_change: Option<BoxFuture<'static, Done>>,
+    running_sync: Option<BoxFuture<'static, Done>>,
+    syncs: VecDeque<(EffectId, Effect)>,
+}
+
+/// Contiguous writes to one file.
+struct WriteRun {
+    file: FileName,
+    at: u64,
+    end: u64,
+    pieces: Vec<Bytes>,
+}
+
+impl EffectExecutor {
+    pub(super) fn new() -> Self {
+        Self {
+            running_change: None,
+            running_sync: None,
+            syncs: VecDeque::new(),
+        }
+    }
+
+    /// Whether nothing is in flight.
+    pub(super) fn is_idle(&self) -> bool {
+        self.running_change.is_none() && self.running_sync.is_none() && self.syncs.is_empty()
+    }
+
+    /// Starts as many of `effects` as the ordering rules allow.
+    pub(super) fn fill<I: Io>(
+        &mut self,
+        location: &LogLocation<I>,
+        effects: &mut VecDeque<(EffectId, Effect)>,
+    ) {
+        while self.running_change.is_none() {
+            match effects.front() {
+                None => break,
+                Some((_, Effect::Sync(_) | Effect::SyncDir)) => {
+                    self.syncs.extend(effects.pop_front());
+                }
+                Some((_, Effect::Write { .. })) => {
+                    self.running_change = Some(write(location, effects))
+                }
+                Some(_) if self.running_sync.is_some() || !self.syncs.is_empty() => break,
+                Some(_) => self.change(location, effects.pop_front()),
+            }
+        }
+        if self.running_sync.is_none() && !self.syncs.is_empty() {
+            let syncs: Vec<_> = self.syncs.drain(..).collect();
+            let location = location.clone();
+            self.running_sync = Some(sync_all(location, syncs).boxed());
+        }
+    }
+
+    /// The next completion. Never returns if nothing is in flight.
+    pub(super) async fn next(&mut self) -> Done {
+        let done = std::future::poll_fn(|cx| {
+            for slot in [&mut self.running_sync, &mut self.running_change] {
+                if let Some(running) = slot
+                    && let std::task::Poll::Ready(done) = running.poll_unpin(cx)
+                {
+                    *slot = None;
+                    return std::task::Poll::Ready(done);
+                }
+            }
+            std::task::Poll::Pending
+        });
+        done.await
+    }
+
+    /// Waits for the running sync, if any, and drops the queued ones.
+    pub(super) async fn drain_syncs(&mut self) -> Option<Done> {
+        self.syncs.clear();
+        match self.running_sync.take() {
+            Some(running) => Some(running.await),
+            None => None,
+        }
+    }
+
+    /// Waits for the running effects and drops the queued ones, before the files are closed.
+    pub(super) async fn drain(&mut self) {
+        self.drain_syncs().await;
+        if let Some(running) = self.running_change.take() {
+            running.await;
+        }
+    }
+
+    fn change<I: Io>(&mut self, location: &LogLocation<I>, effect: Option<(EffectId, Effect)>) {
+        self.running_change = effect.map(|(id, effect)| {
+            let location = location.clone();
+            async move {
+                let again = location.is_metadata.then(|| effect.clone());
+                let changed = perform(&location, effect).await;
+                Done::Changed(id, location.with_reserve(changed, again).await)
+            }
+            .boxed()
+        });
+    }
+}
+
+/// Executes the writes at the front of the queue.
+fn write<I: Io>(
+    location: &LogLocation<I>,
+    effects: &mut VecDeque<(EffectId, Effect)>,
+) -> BoxFuture<'static, Done> {
+    let (last, runs) = gather(effects);
+    let location = location.clone();
+    async move { Done::Changed(last, write_runs(&location, runs).await) }.boxed()
+}
+
+/// Takes writes from the front of the queue, and merges contiguous ones per file.
+fn gather(effects: &mut VecDeque<(EffectId, Effect)>) -> (EffectId, Vec<WriteRun>) {
+    let mut runs: Vec<WriteRun> = Vec::new();
+    let mut last = EffectId(0);
+    let (mut bytes, mut count) = (0, 0);
+    while let Some((id, Effect::Write { file, at, pieces })) = effects.front_mut() {
+        let size: usize = pieces.iter().map(Bytes::len).sum();
+        let full = bytes + size > GATHERED_BYTES_MAX || count + pieces.len() > GATHERED_PIECES_MAX;
+        if full && !runs.is_empty() {
+            break;
+        }
+        bytes += size;
+        count += pieces.len();
+        last = *id;
+        let pieces = std::mem::take(pieces);
+        match runs.iter_mut().rev().find(|run| run.file == *file) {
+            Some(run) if run.end == *at => {
+                run.end += size as u64;
+                run.pieces.extend(pieces);
+            }
+            _ => runs.push(WriteRun {
+                file: *file,
+                at: *at,
+                end: *at + size as u64,
+                pieces,
+            }),
+        }
+        effects.pop_front();
+    }
+    (last, runs)
+}
+
+async fn write_runs<I: Io>(location: &LogLocation<I>, runs: Vec<WriteRun>) -> io::Result<()> {
+    let has_records = runs.iter().any(|run| matches!(run.file, FileName::Log(_)));
+    if has_records && !location.accepts_records().await {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+    for WriteRun {
+        file, at, pieces, ..
+    } in runs
+    {
+        let again = location.is_metadata.then(|| Effect::Write {
+            file,
+            at,
+            pieces: pieces.clone(),
+        });
+        let written = match location.open(file, OpenMode::Create).await {
+            Ok(opened) => opened.write_at(at, pieces).await,
+            Err(error) => Err(error),
+        };
+        location.with_reserve(written, again).await?;
+    }
+    Ok(())
+}
+
+/// Syncs each file once, then the directory.
+async fn sync_all<I: Io>(location: LogLocation<I>, syncs: Vec<(EffectId, Effect)>) -> Done {
+    let last = syncs.last().map_or(EffectId(0), |(id, _)| *id);
+    let mut names: Vec<FileName> = Vec::new();
+    let mut syncs_dir = false;
+    for (_, effect) in syncs {
+        match effect {
+            Effect::Sync(name) if !names.contains(&name) => names.push(name),
+            Effect::SyncDir => syncs_dir = true,
+            _ => {}
+        }
+    }
+    let synced = async {
+        for name in names {
+            match location.open(name, OpenMode::Read).await {
+                Ok(file) => file.sync_data().await?,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        if syncs_dir {
+            location.io.disk().sync_dir(&location.dir).await?;
+        }
+        Ok(())
+    };
+    Done::Synced(last, synced.await)
+}
+
+/// Executes a single effect.
+pub(super) async fn perform<I: Io>(location: &LogLocation<I>, effect: Effect) -> io::Result<()> {
+    match effect {
+        Effect::Create(name) => {
+            // Create a new file instead of truncating: a reader may have the old one mapped.
+            location.files.forget(location.number, name);
+            remove_if_exists(&location.io, &location.path(name)).await?;
+            location.open(name, OpenMode::Create).await.map(|_| ())
+        }
+        Effect::Write { file, at, pieces } => {
+            location
+                .open(file, OpenMode::Create)
+                .await?
+                .write_at(at, pieces)
+                .await
+        }
+        Effect::Sync(name) => match location.open(name, OpenMode::Read).await {
+            Ok(file) => file.sync_data().await,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error),
+        },
+        Effect::SyncDir => location.io.disk().sync_dir(&location.dir).await,
+        Effect::Truncate { file, len } => match location.open(file, OpenMode::Read).await {
+            Ok(opened) if opened.len().await? > len => {
+                // A cached mapping must not extend past the new end.
+                location.files.forget(location.number, file);
+                opened.truncate(len).await
+            }
+            Ok(_) => Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error),
+        },
+        Effect::Recut { file, len } => {
+            let opened = location.open(file, OpenMode::Create).await?;
+            // A cached mapping must not extend past the new end.
+            location.files.forget(location.number, file);
+            // Truncating a file to its apparent length would do nothing.
+            opened.truncate(len + 1).await?;
+            opened.truncate(len).await
+        }
+        Effect::Replace { file, contents } => {
+            location.files.forget(location.number, file);
+            let replaced = location
+                .io
+                .disk()
+                .replace(&location.path(file), contents)
+                .await;
+            location.files.forget(location.number, file);
+            replaced
+        }
+        Effect::Delete(names) => delete(location, names).await,
+        Effect::Remove(names) => {
+            for name in names {
+                remove_if_exists(&location.io, &location.dir.join(name)).await?;
+            }
+            // Cached files must be opened again: they may be gone or recreated.
+            location.files.forget_all(location.number);
+            Ok(())
+        }
+        Effect::Unmark { file, mark } => {
+            let marked = location.dir.join(file.with_suffix(mark));
+            location
+                .io
+                .disk()
+                .rename(&marked, &location.path(file))
+                .await?;
+            location.files.forget(location.number, file);
+            Ok(())
+        }
+    }
+}
+
+/// Renames files at once and removes them after a delay, so that planned reads can still use the
+/// files that they have open.
+async fn delete<I: Io>(location: &LogLocation<I>, names: Vec<FileName>) -> io::Result<()> {
+    let disk = location.io.disk();
+    let mut renamed = Vec::with_capacity(names.len());
+    for name in names {
+        let to = location.dir.join(name.with_suffix(FileSuffix::Deleted));
+        match disk.rename(&location.path(name), &to).await {
+            Ok(()) => renamed.push(to),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+        location.files.forget(location.number, name);
+    }
+    let (io, removal_lock) = (location.io.clone(), location.files.removal_lock());
+    let delay = location.delete_delay();
+    location.io.spawn_detached(
+        "delete-segment",
+        async move {
+            io.sleep(delay).await;
+            for path in renamed {
+                let _guard = removal_lock.lock().await;
+                // Any remains are removed when the partition is next opened.
+                if let Err(error) = remove_if_exists(&io, &path).await {
+                    tracing::warn!(path = %path.display(), %error, "failed to remove a file of a deleted segment");
+                }
+            }
+        }
+        .boxed(),
+    );
+    Ok(())
+}
+
+impl<I: Io> LogLocation<I> {
+    pub(super) fn path(&self, name: FileName) -> PathBuf {
+        self.dir.join(name.to_string())
+    }
+
+    pub(super) async fn open(
+        &self,
+        name: FileName,
+        mode: OpenMode,
+    ) -> io::Result<<I::Disk as Disk>::File> {
+        self.files.get(self.number, &self.dir, name, mode).await
+    }
+}

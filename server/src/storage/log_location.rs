@@ -1,0 +1,99 @@
+//! Access to a partition's files, which may move to another log directory while in use. Readers
+//! retry at the new location, and writes pause briefly.
+
+use std::{
+    io,
+    sync::{Arc, PoisonError},
+};
+
+use ottla_core::{
+    log::{
+        FileName,
+        index::{Entry, Search},
+    },
+    partition::Partition,
+};
+use ottla_io::{Disk, File, Io, OpenMode};
+use tokio::sync::oneshot;
+
+use super::{
+    effect_executor::LogLocation, hosted_partition::HostedPartition, recovery::CheckpointedState,
+};
+
+/// A request to pause file changes. The partition's task signals `paused` when no effect is in
+/// flight, and starts none until `resumed` is closed.
+pub(super) struct PauseRequest {
+    pub(super) paused: oneshot::Sender<()>,
+    pub(super) resumed: oneshot::Receiver<()>,
+}
+
+/// File changes stay paused until this is dropped.
+pub(super) struct PauseGuard {
+    _resume: oneshot::Sender<()>,
+}
+
+impl<I: Io> HostedPartition<I> {
+    /// The current location of the files.
+    pub(super) fn location(&self) -> Arc<LogLocation<I>> {
+        Arc::clone(&self.location.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Opens a file, following a concurrent move.
+    pub(super) async fn open(
+        &self,
+        name: FileName,
+        mode: OpenMode,
+    ) -> io::Result<<I::Disk as Disk>::File> {
+        loop {
+            let location = self.location();
+            let opened = location.open(name, mode).await;
+            // After a failure, retry if the partition has moved.
+            if opened.is_ok() || Arc::ptr_eq(&location, &self.location()) {
+                return opened;
+            }
+        }
+    }
+
+    /// Runs `search` on an index file.
+    pub(super) async fn search<E: Entry>(
+        &self,
+        index: FileName,
+        mut search: Search<E>,
+    ) -> io::Result<Option<E>> {
+        let file = self.open(index, OpenMode::Read).await?;
+        while let Some((at, len)) = search.next_read() {
+            let bytes = file.read_at(at, len).await?;
+            if bytes.len() < len {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            search.on_read(&bytes);
+        }
+        Ok(search.found())
+    }
+
+    /// Pauses file changes once those in flight complete. Appends are still accepted, and
+    /// acknowledged later. Returns `None` if the log is offline or its reopen count differs from
+    /// `reopen_count`.
+    pub(super) async fn pause_writes(&self, reopen_count: u64) -> Option<PauseGuard> {
+        let (paused, guard) = oneshot::channel();
+        let (resume, resumed) = oneshot::channel();
+        {
+            let mut state = self.state();
+            let is_online = state.machine.as_ref().is_some_and(Partition::is_online);
+            if !is_online || state.reopen_count != reopen_count {
+                return None;
+            }
+            state.pause_request = Some(PauseRequest { paused, resumed });
+        }
+        self.wakeup.notify_one();
+        guard.await.ok()?;
+        let guard = PauseGuard { _resume: resume };
+        (self.state().reopen_count == reopen_count).then_some(guard)
+    }
+
+    /// Switches to a new location, whose checkpoints contain `written`.
+    pub(super) fn set_location(&self, location: LogLocation<I>, written: CheckpointedState) {
+        *self.location.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(location);
+        self.state().on_moved(written);
+    }
+}

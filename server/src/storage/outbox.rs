@@ -1,0 +1,110 @@
+//! The pending outbound requests of each partition: Fetch to the leader; AlterPartition and
+//! AssignReplicasToDirs to the controller.
+//!
+//! A partition's state holds its pending requests, and [`ReplicaOutbox`] lists the partitions whose
+//! requests changed. [`crate::replication`] takes those names and then queries each partition.
+
+use std::{
+    collections::BTreeSet,
+    mem,
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use ottla_core::partition::{IsrChange, ReplicaFetch, TopicPartition};
+use tokio::sync::Notify;
+
+/// A full or unreadable disk counts as healthy again after this time, until it fails again.
+pub(crate) const DISK_FAULT_EXPIRY: Duration = Duration::from_secs(10);
+
+/// A single read error may be transient. After this many at one offset, leadership moves to another
+/// replica.
+pub(super) const READ_FAILURES_MAX: u32 = 3;
+
+/// The partitions of a node that have new pending requests.
+#[derive(Debug, Default)]
+pub struct ReplicaOutbox {
+    /// Partitions whose pending Fetch or AlterPartition request changed.
+    pub copying: DirtyPartitions,
+    /// Partitions whose directory assignment or fault may need reporting to the controller.
+    pub placing: DirtyPartitions,
+}
+
+/// A set of changed partitions, with a single consumer.
+#[derive(Debug, Default)]
+pub struct DirtyPartitions {
+    names: Mutex<BTreeSet<TopicPartition>>,
+    wakeup: Notify,
+    is_stopped: AtomicBool,
+}
+
+/// The pending requests of one partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PendingRequests {
+    /// The fetch to send to the leader, until its response arrives.
+    pub fetch: Option<ReplicaFetch>,
+    /// The ISR change to send to the controller, until its response arrives.
+    pub isr: Option<IsrChange>,
+}
+
+/// Why a replica cannot lead or follow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicaFault {
+    /// The replica is offline: its files cannot be read or written.
+    Broken,
+    /// The replica lost records as leader, and must be elected again before it leads.
+    HasLost,
+    /// The disk is full. Other replicas may have space.
+    Full,
+    /// Reads at one offset keep failing. Other replicas may be able to read those records.
+    Unreadable,
+}
+
+impl ReplicaFault {
+    /// Whether the fault expires after [`DISK_FAULT_EXPIRY`] without a recurrence.
+    pub(crate) fn is_transient(self) -> bool {
+        matches!(self, Self::Full | Self::Unreadable)
+    }
+}
+
+impl ReplicaOutbox {
+    /// Closes both sets, which stops their consumers.
+    pub(super) fn end(&self) {
+        self.copying.end();
+        self.placing.end();
+    }
+}
+
+impl DirtyPartitions {
+    pub(crate) fn mark_dirty(&self, name: &TopicPartition) {
+        self.names().insert(name.clone());
+        self.wakeup.notify_one();
+    }
+
+    /// Waits for changed partitions, and takes them all. Returns `None` when the storage is closed.
+    /// Only one task may call this.
+    pub async fn next(&self) -> Option<BTreeSet<TopicPartition>> {
+        loop {
+            if self.is_stopped.load(Ordering::Acquire) {
+                return None;
+            }
+            let new = mem::take(&mut *self.names());
+            if !new.is_empty() {
+                return Some(new);
+            }
+            self.wakeup.notified().await;
+        }
+    }
+
+    fn end(&self) {
+        self.is_stopped.store(true, Ordering::Release);
+        self.wakeup.notify_one();
+    }
+
+    fn names(&self) -> MutexGuard<'_, BTreeSet<TopicPartition>> {
+        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

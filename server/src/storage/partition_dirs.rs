@@ -1,0 +1,337 @@
+//! Partition directories: naming, creation and deletion.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::FutureExt;
+use ottla_core::{
+    log::{FileName, Log, checkpoint},
+    partition::{Partition as Machine, PartitionConfig, TopicPartition},
+};
+use ottla_io::{Disk, Io};
+
+use super::{
+    CreateError, Shared, Uuid,
+    checkpoints::CheckpointFiles,
+    directory, effect_executor,
+    files::RemovalLock,
+    hosted_partition::{HostedPartition, StoredTopicId},
+    recovery::CheckpointedState,
+};
+
+/// The topic of the metadata quorum.
+pub(super) const METADATA_TOPIC: &str = "__cluster_metadata";
+
+/// The suffix of a directory that is being deleted.
+const DELETE: &str = "-delete";
+/// The suffix of a directory that belongs to no topic. It is kept for the operator.
+const STRAY: &str = "-stray";
+/// The suffix of a future replica: the target of a move between log directories.
+const FUTURE: &str = "-future";
+
+/// The kind of a subdirectory of a log directory.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum DirKind {
+    Partition(TopicPartition),
+    /// A future replica that is being moved into this log directory.
+    Future(TopicPartition),
+    /// Renamed for deletion.
+    Deleted,
+    Other,
+}
+
+/// Classifies a directory by its name.
+pub(super) fn parse(name: &str) -> DirKind {
+    if is_deleted(name) {
+        return DirKind::Deleted;
+    }
+    if let Some(of) = strip_id_suffix(name, FUTURE).and_then(partition) {
+        return DirKind::Future(of);
+    }
+    partition(name).map_or(DirKind::Other, DirKind::Partition)
+}
+
+fn partition(name: &str) -> Option<TopicPartition> {
+    let (topic, partition) = name.rsplit_once('-')?;
+    let number = partition.parse::<i32>().ok()?;
+    let plain = number >= 0 && number.to_string() == partition && !topic.is_empty();
+    plain.then(|| TopicPartition::new(topic, number))
+}
+
+/// Whether [`renamed`] produced this name for a deletion. The broker must not remove anything else
+/// from a log directory.
+fn is_deleted(name: &str) -> bool {
+    let is_ours = |prefix| partition(prefix).is_some() || name.len() == NAME_BYTES_MAX;
+    strip_id_suffix(name, DELETE).is_some_and(is_ours)
+}
+
+/// The part before the id in a name that [`renamed`] produced.
+fn strip_id_suffix<'a>(name: &'a str, end: &str) -> Option<&'a str> {
+    let (prefix, id) = name.strip_suffix(end)?.rsplit_once('.')?;
+    let is_id = id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_id.then_some(prefix)
+}
+
+/// The maximum length of a file name.
+const NAME_BYTES_MAX: usize = 255;
+
+/// Kafka's name for a deleted or stray partition directory, shortened to [`NAME_BYTES_MAX`].
+fn renamed(name: &str, id: Uuid, end: &str) -> String {
+    let id: String = id.0.iter().map(|byte| format!("{byte:02x}")).collect();
+    let suffix = format!(".{id}{end}");
+    let mut prefix = name.len().min(NAME_BYTES_MAX - suffix.len());
+    while !name.is_char_boundary(prefix) {
+        prefix -= 1;
+    }
+    format!("{}{suffix}", &name[..prefix])
+}
+
+/// Kafka's name for a future replica's directory. `None` if it would be too long.
+pub(super) fn future(name: &TopicPartition, id: Uuid) -> Option<String> {
+    let renamed = renamed(&name.to_string(), id, FUTURE);
+    (parse(&renamed) == DirKind::Future(name.clone())).then_some(renamed)
+}
+
+impl<I: Io> Shared<I> {
+    /// Removes the traces of an earlier partition of this name, so that they are not mistaken for
+    /// the new one's. The metadata log's directory is exempt, because formatting creates it.
+    async fn clear_previous_partition(
+        &self,
+        name: &TopicPartition,
+        directory: usize,
+    ) -> io::Result<()> {
+        let is_metadata = name.topic.as_ref() == METADATA_TOPIC;
+        let directories = self.directories.iter().enumerate();
+        for (index, other) in directories.filter(|_| !is_metadata) {
+            let dir = other.path.join(name.to_string());
+            match self.free_name(&dir).await {
+                // A failing disk must not block creation on the others. Its leftovers are resolved
+                // when it is readable again.
+                Err(error) if index != directory => {
+                    tracing::warn!(dir = %dir.display(), %error, "failed to check for the directory of an earlier topic with this name");
+                }
+                freed => freed?,
+            }
+        }
+        let stale = self.directories[directory].stale().contains(name);
+        if stale {
+            self.checkpoint(directory, CheckpointFiles::All).await?;
+        }
+        Ok(())
+    }
+
+    /// Renames an existing directory at this path as stray.
+    async fn free_name(&self, dir: &Path) -> io::Result<()> {
+        match self.io.disk().metadata(dir).await {
+            Ok(found) if found.is_dir => self.rename_as_stray(dir).await,
+            // A plain file is not a log. The error asks the operator to remove it.
+            Ok(_) => Err(io::ErrorKind::NotADirectory.into()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Creates a partition. If a log directory fails or is full, tries the others.
+    pub(super) async fn create_partition(
+        &self,
+        name: &TopicPartition,
+        topic_id: Uuid,
+        config: PartitionConfig,
+    ) -> Result<Arc<HostedPartition<I>>, CreateError> {
+        loop {
+            let index = self.choose_directory(name);
+            let directory = &self.directories[index];
+            let creating = directory.creating();
+            let created = self.create_in(name, topic_id, index, config.clone()).await;
+            drop(creating);
+            let Err(error) = &created else {
+                return created;
+            };
+            let now = self.io.now().monotonic;
+            directory.record_create_failure(now);
+            if self.directories[self.choose_directory(name)].recently_failed(now) {
+                return created;
+            }
+            tracing::error!(partition = %name, %error, "failed to create the partition; trying another log directory");
+        }
+    }
+
+    /// Durably creates a partition in one log directory.
+    async fn create_in(
+        &self,
+        name: &TopicPartition,
+        topic_id: Uuid,
+        directory: usize,
+        config: PartitionConfig,
+    ) -> Result<Arc<HostedPartition<I>>, CreateError> {
+        let root = &self.directories[directory].path;
+        let location = self.location(name, directory);
+        location.configure(&config);
+        let failed = |source| CreateError::Io {
+            path: location.dir.clone(),
+            source,
+        };
+        if !location.accepts_records().await {
+            return Err(failed(io::ErrorKind::StorageFull.into()));
+        }
+        self.clear_previous_partition(name, directory)
+            .await
+            .map_err(failed)?;
+        let created: io::Result<Log> = async {
+            let disk = self.io.disk();
+            disk.create_dir_all(&location.dir).await?;
+            let metadata = checkpoint::format_partition_metadata(&topic_id.to_string());
+            disk.replace(&location.path(FileName::PartitionMetadata), metadata)
+                .await?;
+            let mut effects = Vec::new();
+            let (now, seed) = (self.io.now().wall, self.io.random_u64());
+            let log = Log::create(config.log.clone(), 0, now, seed, &mut effects);
+            for effect in effects {
+                effect_executor::perform(&location, effect).await?;
+            }
+            disk.sync_dir(root).await?;
+            Ok(log)
+        }
+        .await;
+        let log = match created {
+            Ok(log) => log,
+            Err(source) => {
+                self.files.forget_all(location.number);
+                // Remove the remains, so that the name is free for a retry. The metadata log's
+                // directory stays: it holds the files that formatting wrote.
+                if !location.is_metadata
+                    && let Err(error) = self.io.disk().remove_dir_all(&location.dir).await
+                    && error.kind() != io::ErrorKind::NotFound
+                {
+                    tracing::warn!(dir = %location.dir.display(), %error, "failed to remove a partly created partition directory");
+                }
+                return Err(failed(source));
+            }
+        };
+        let machine = Machine::open(self.settings.node_id, log, config.clone(), 0);
+        let hosted = HostedPartition::new(
+            name.clone(),
+            StoredTopicId::Topic(topic_id),
+            location,
+            Some(machine),
+            config.clone(),
+            CheckpointedState::default(),
+            self.settings.node_id,
+        );
+        {
+            let mut state = hosted.state();
+            state.is_new = true;
+            state.configure(&self.io, config);
+        }
+        self.install(Arc::clone(&hosted), directory);
+        Ok(hosted)
+    }
+
+    /// Durably renames a directory for deletion, and removes it after `delay`.
+    pub(super) async fn discard(&self, dir: &Path, delay: Duration) -> io::Result<()> {
+        let renamed = self.rename(dir, DELETE).await?;
+        self.remove_after(delay, renamed);
+        Ok(())
+    }
+
+    /// Removes a renamed directory after `delay`, in the background because it may be large.
+    pub(super) fn remove_after(&self, delay: Duration, dir: PathBuf) {
+        let (io, removal_lock) = (self.io.clone(), self.files.removal_lock());
+        self.io.spawn_detached(
+            "delete-partition",
+            async move {
+                io.sleep(delay).await;
+                remove(&io, &removal_lock, &dir).await;
+            }
+            .boxed(),
+        );
+    }
+}
+
+impl<I: Io> Shared<I> {
+    /// Durably renames a directory to `-stray`, which frees its name and keeps its data.
+    pub(super) async fn rename_as_stray(&self, dir: &Path) -> io::Result<()> {
+        let renamed = self.rename(dir, STRAY).await?;
+        tracing::warn!(
+            dir = %dir.display(), renamed = %renamed.display(),
+            "renamed a stray partition directory that belongs to no topic"
+        );
+        Ok(())
+    }
+
+    async fn rename(&self, dir: &Path, end: &str) -> io::Result<PathBuf> {
+        let (Some(root), Some(name)) = (dir.parent(), dir.file_name()) else {
+            return Err(io::ErrorKind::InvalidInput.into());
+        };
+        let name = name.to_string_lossy();
+        // A name with the `-future` suffix inside it would not be recognized later.
+        let name = match parse(&name) {
+            DirKind::Future(of) => of.to_string(),
+            _ => name.into_owned(),
+        };
+        let id = directory::random_uuid(&self.io);
+        let to = root.join(renamed(&name, id, end));
+        self.io.disk().rename(dir, &to).await?;
+        self.io.disk().sync_dir(root).await?;
+        Ok(to)
+    }
+}
+
+/// Removes a renamed directory under the removal lock. The next start removes any remains.
+pub(super) async fn remove<I: Io>(io: &I, removal_lock: &RemovalLock, dir: &Path) {
+    let _guard = removal_lock.lock().await;
+    match io.disk().remove_dir_all(dir).await {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            tracing::warn!(dir = %dir.display(), %error, "failed to remove the directory of a deleted partition");
+        }
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partition_directory_names_match_kafkas() {
+        let partition =
+            |topic: &str, number| DirKind::Partition(TopicPartition::new(topic, number));
+        assert_eq!(parse("orders-0"), partition("orders", 0));
+        assert_eq!(parse("a-b.c_d-12"), partition("a-b.c_d", 12));
+        assert_eq!(
+            parse("__cluster_metadata-0"),
+            partition("__cluster_metadata", 0)
+        );
+        for other in [
+            "orders",
+            "-0",
+            "orders-",
+            "orders-x",
+            "orders-01",
+            "orders--1",
+            "o-0.abc-future",
+            "backup-delete",
+            "o-0.abc-delete",
+            "backup.0123456789abcdef0123456789abcdef-delete",
+        ] {
+            assert!(!matches!(parse(other), DirKind::Deleted), "{other}");
+        }
+        assert_eq!(parse("orders-01"), DirKind::Other);
+        let long = "x".repeat(249);
+        for name in ["orders-0", "a.b-12", &long] {
+            let deleted = renamed(name, Uuid::ONE, DELETE);
+            assert_eq!(parse(&deleted), DirKind::Deleted, "{deleted}");
+            assert!(deleted.len() <= 255);
+            assert_eq!(parse(&renamed(name, Uuid::ONE, STRAY)), DirKind::Other);
+        }
+        let moved = TopicPartition::new("a.b", 12);
+        let copy = future(&moved, Uuid::ONE).unwrap();
+        assert_eq!(copy, "a.b-12.00000000000000000000000000000001-future");
+        assert_eq!(parse(&copy), DirKind::Future(moved));
+        assert_eq!(future(&TopicPartition::new(long, 0), Uuid::ONE), None);
+    }
+}
