@@ -432,6 +432,57 @@ pub const FRAME_GROWTH: usize = 4;
 /// The largest `socket.request.max.bytes`: one such frame must fit into the memory for requests.
 pub const FRAME_BYTES_MAX: usize = REQUEST_BYTES_MAX / 2;
 
+/// Entries of one request: the elements of all its lists, nested ones included, and its tagged
+/// fields. It allows 100,000 topics of one partition each. A handler may hold a shared lock while
+/// it processes the entries, so this also bounds how long other requests wait for that lock.
+pub const REQUEST_ENTRIES_MAX: usize = 250_000;
+
+/// Entries of a request that creates or deletes topics or partitions, or alters configurations.
+/// The controller processes one request at a time, and one request may write only
+/// [`RECORDS_PER_METADATA_REQUEST_MAX`] records. A partition with five replicas takes six entries.
+pub const CONTROLLER_REQUEST_ENTRIES_MAX: usize = 6 * RECORDS_PER_METADATA_REQUEST_MAX;
+
+/// Entries of a request whose lists do not grow with the number of topics or groups (listeners,
+/// features, log directories, filters), and tagged fields of a request header.
+pub const SHORT_REQUEST_ENTRIES_MAX: usize = 1000;
+
+/// Resources other than topics in one DescribeConfigs request. The broker describes every key for
+/// any group name, so the size of the cluster does not bound the response.
+pub const DESCRIBED_NON_TOPIC_RESOURCES_MAX: usize = 10_000;
+
+/// Entries of an OffsetCommit or OffsetDelete request that repeat an earlier partition. Each
+/// becomes a record while the coordinator's lock is held, and no client repeats partitions.
+pub const REPEATED_PARTITIONS_MAX: usize = 1000;
+
+/// Entries of a rejected request that each get an error in the response. Above this the response
+/// would take too much memory, and the broker closes the connection instead.
+pub const REJECTED_ENTRIES_MAX: usize = 1 << 21;
+
+/// Entries of a rejected request that get the error message as well as the error code. The message
+/// is much longer than a typical entry.
+pub const REJECTION_MESSAGES_MAX: usize = 1000;
+
+/// Entries of a request that is processed on the threads that serve connections: about a
+/// millisecond of work. A request with more entries is processed on a separate thread.
+pub const INLINE_ENTRIES_MAX: usize = 256;
+
+/// The same for Produce and Fetch, where thousands of partitions are normal traffic.
+pub const INLINE_DATA_ENTRIES_MAX: usize = 4096;
+
+/// The same for DescribeConfigs, where one entry yields up to hundreds of keys.
+pub const INLINE_CONFIG_ENTRIES_MAX: usize = 8;
+
+/// Bytes of a request, other than Produce, that is processed on the threads that serve connections.
+pub const INLINE_REQUEST_BYTES_MAX: usize = 1 << 20;
+
+/// Threads that process large requests at the same time. They are part of
+/// [`BLOCKING_THREADS_MAX`], most of which must stay available for disk I/O.
+pub const LARGE_REQUEST_THREADS_MAX: usize = 4;
+
+const _: () = assert!(LARGE_REQUEST_THREADS_MAX <= BLOCKING_THREADS_MAX / 4);
+const _: () = assert!(INLINE_ENTRIES_MAX <= SHORT_REQUEST_ENTRIES_MAX);
+const _: () = assert!(REQUEST_ENTRIES_MAX < REJECTED_ENTRIES_MAX);
+
 /// Partitions of one fetch session. About 250 bytes each; a reader of more names them all in every
 /// request, as before there were sessions.
 pub const FETCH_SESSION_PARTITIONS_MAX: usize = 50_000;

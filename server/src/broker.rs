@@ -17,6 +17,7 @@ use ottla_wire::Str;
 
 use crate::{
     coordinator::Groups,
+    dispatch::LargeRequests,
     handlers::{Creations, NextLeaders, client_quotas, fetch::FetchSessions},
     membership::Membership,
     metadata::{self, Metadata},
@@ -52,6 +53,8 @@ pub struct Broker<I: Io> {
     pub(crate) validation: Validation,
     /// Topics that are being made because clients asked for them.
     pub(crate) creations: Creations,
+    /// The threads for large requests.
+    pub(crate) large_requests: LargeRequests,
     /// Keeps to `leader.replication.throttled.rate`.
     pub(crate) throttle: Mutex<Throttle>,
     /// What is counted.
@@ -150,6 +153,7 @@ impl<I: Io> Broker<I> {
             next_leaders: NextLeaders::default(),
             validation: Validation::default(),
             creations: Creations::default(),
+            large_requests: LargeRequests::default(),
             throttle: Mutex::default(),
             metrics,
         });

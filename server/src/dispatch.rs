@@ -7,11 +7,20 @@
 //! A request that cannot be read gets what Kafka gives: the connection is closed, because a client
 //! and a broker that disagree about where a frame's fields lie have nothing more to say to each
 //! other. ApiVersions alone is answered in any version, in the form of version 0 (KIP-35).
+//!
+//! Every request has a limit on its entries (`limited`), and a large request is processed on a
+//! separate thread (`large`). Both apply here, so handlers need no checks of their own.
+
+mod large;
+mod limited;
+mod rejections;
+#[cfg(test)]
+mod tests;
 
 use std::{future::Future, ops::RangeInclusive, pin::Pin, sync::Arc};
 
 use bytes::Bytes;
-use ottla_core::limits::FRAME_BYTES_MAX;
+use ottla_core::limits::{FRAME_BYTES_MAX, SHORT_REQUEST_ENTRIES_MAX};
 use ottla_io::Io;
 use ottla_wire::{
     ApiRequest, DecodeError, Decoder, EncodeError, Encoder, Message, Pieces, Str, UnknownApiKey,
@@ -19,6 +28,7 @@ use ottla_wire::{
     messages::{self, ApiKey, RequestHeader, ResponseHeader, api_versions_response::ApiVersion},
 };
 
+pub(crate) use self::large::LargeRequests;
 use crate::{
     broker::Broker,
     context::{ConnectionInfo, RequestContext},
@@ -98,6 +108,18 @@ pub enum RequestError {
         /// What is wrong.
         error: DecodeError,
     },
+    /// It exceeds a limit, and no response can report that.
+    #[error("{api} version {version} is rejected: it has more than {max} {counted}")]
+    OverLimit {
+        /// The API.
+        api: ApiKey,
+        /// The version.
+        version: i16,
+        /// The limit.
+        max: usize,
+        /// What the limit counts.
+        counted: &'static str,
+    },
     /// The answer cannot be written: a fault of ours.
     #[error("the answer to {api} version {version} cannot be written: {error}")]
     BadAnswer {
@@ -151,14 +173,21 @@ pub fn read_header(
     let budget = frame.len().saturating_mul(ALLOCATION_FACTOR);
     let budget = budget.saturating_add(ALLOCATION_FLOOR).min(FRAME_BYTES_MAX);
     let mut body = Decoder::with_budget(frame, budget);
-    let header =
-        RequestHeader::decode(&mut body, api.request_header_version(version)).map_err(|error| {
-            RequestError::BadHeader {
-                api,
-                version,
-                error,
-            }
-        })?;
+    body.limit_entries(SHORT_REQUEST_ENTRIES_MAX);
+    let header = RequestHeader::decode(&mut body, api.request_header_version(version));
+    let header = header.map_err(|error| match body.exceeded_entry_limit() {
+        true => RequestError::OverLimit {
+            api,
+            version,
+            max: SHORT_REQUEST_ENTRIES_MAX,
+            counted: "tagged fields in its header",
+        },
+        false => RequestError::BadHeader {
+            api,
+            version,
+            error,
+        },
+    })?;
     Ok(Request {
         context: RequestContext {
             api_key: api,
@@ -173,17 +202,35 @@ pub fn read_header(
     })
 }
 
-/// Starts to answer a request. Nothing happens before the future's first poll, which reads the body.
+/// Starts to process a request. Its handler does not run before the future's first poll.
 pub fn answer<I: Io>(broker: &Arc<Broker<I>>, request: Request) -> Answering {
-    let broker = Arc::clone(broker);
+    start(broker, request).answering
+}
+
+/// A request that is being processed.
+pub(crate) struct Started {
+    pub(crate) answering: Answering,
+    /// Whether it is processed on a separate thread. Its handler then runs later than the first
+    /// poll, so the connection must not start another request before this one has completed.
+    pub(crate) is_large: bool,
+}
+
+/// Like [`answer`], for a connection, which has to keep its requests in order.
+pub(crate) fn start<I: Io>(broker: &Arc<Broker<I>>, request: Request) -> Started {
     if request.unsupported_api_versions {
-        let context = request.context;
-        return Box::pin(async move {
-            let response = api_versions::unsupported_version(&context);
-            Ok(Answer::Respond(encode(&context, &response)?))
-        });
+        let response = api_versions::unsupported_version(&request.context);
+        return Started::completed(encode(&request.context, &response).map(Answer::Respond));
     }
-    route(broker, request)
+    route(Arc::clone(broker), request)
+}
+
+impl Started {
+    fn completed(result: Result<Answer, RequestError>) -> Self {
+        Self {
+            answering: Box::pin(std::future::ready(result)),
+            is_large: false,
+        }
+    }
 }
 
 struct Line {
@@ -215,11 +262,9 @@ macro_rules! apis {
             }
         }
 
-        fn route<I: Io>(broker: Arc<Broker<I>>, request: Request) -> Answering {
-            let Request { context, body, .. } = request;
-            match context.api_key {
-                $(ApiKey::$api => Box::pin(async move {
-                    let request = decode::<messages::$request>(&context, body)?;
+        fn route<I: Io>(broker: Arc<Broker<I>>, request: Request) -> Started {
+            match request.context.api_key {
+                $(ApiKey::$api => limited::start(broker, request, |broker, context, request: messages::$request| Box::pin(async move {
                     $(let silent = ($silent as fn(&messages::$request) -> bool)(&request);)?
                     let response = $handler(&broker, &context, request).await;
                     $(if silent {
@@ -231,24 +276,17 @@ macro_rules! apis {
                         return Ok(Answer::Close);
                     })?
                     Ok(Answer::Respond(encode(&context, &response)?))
-                }),)*
+                })),)*
                 #[allow(unreachable_patterns, reason = "the table may come to hold every API")]
-                api => Box::pin(std::future::ready(Err(RequestError::ApiNotServed { api }))),
+                api => Started::completed(Err(RequestError::ApiNotServed { api })),
             }
         }
 
         #[cfg(test)]
-        fn decode_default_of_every_version() {
-            $(for version in line(ApiKey::$api).unwrap().served {
-                let request = messages::$request::default();
-                if let Ok(bytes) = request.to_bytes(version) {
-                    messages::$request::decode_exact(bytes, version).unwrap();
-                }
-                let response = ResponseTo::<messages::$request>::default();
-                if let Ok(bytes) = response.to_bytes(version) {
-                    ResponseTo::<messages::$request>::decode_exact(bytes, version).unwrap();
-                }
-                assert_eq!(<messages::$request as ApiRequest>::KEY, ApiKey::$api);
+        fn for_every_version(check: &mut impl tests::Check) {
+            $(assert_eq!(<messages::$request as ApiRequest>::KEY, ApiKey::$api);
+            for version in line(ApiKey::$api).unwrap().served {
+                check.version::<messages::$request>(version);
             })*
         }
     };
@@ -350,17 +388,6 @@ pub fn advertised(is_for_controllers: bool) -> Vec<ApiVersion> {
     SERVED.iter().filter_map(told).collect()
 }
 
-fn decode<Q: ApiRequest>(context: &RequestContext, body: Decoder) -> Result<Q, RequestError> {
-    let (api, version) = (context.api_key, context.api_version);
-    let mut body = body;
-    // Bytes behind the body are ignored, as Kafka ignores them.
-    Q::decode(&mut body, version).map_err(|error| RequestError::BadBody {
-        api,
-        version,
-        error,
-    })
-}
-
 /// The response's frame: length, header and body. Its payloads are not copied.
 fn encode<M: Message>(context: &RequestContext, response: &M) -> Result<Pieces, RequestError> {
     let (api, version) = (context.api_key, context.api_version);
@@ -378,66 +405,4 @@ fn encode<M: Message>(context: &RequestContext, response: &M) -> Result<Pieces, 
             error,
         })?;
     Ok(encoder.finish())
-}
-
-#[cfg(test)]
-mod tests {
-    use ottla_core::time::Instant;
-
-    use super::*;
-
-    #[test]
-    fn every_advertised_version_is_one_of_the_wire_and_decodes() {
-        decode_default_of_every_version();
-        for told in advertised(false).into_iter().chain(advertised(true)) {
-            let api = ApiKey::try_from(told.api_key).unwrap();
-            let valid = api.valid_versions();
-            assert!(valid.contains(&told.max_version), "{api}");
-            // librdkafka compresses only for a broker that says it takes Produce 0 (KAFKA-18659).
-            assert!(
-                api == ApiKey::Produce || valid.contains(&told.min_version),
-                "{api}"
-            );
-        }
-    }
-
-    #[test]
-    fn the_table_is_in_the_order_of_the_keys() {
-        assert!(SERVED.is_sorted_by(|one, other| one.code() < other.code()));
-    }
-
-    #[test]
-    fn fields_of_a_large_frame_take_no_more_memory_than_it_is_charged_with() {
-        let header = RequestHeader {
-            request_api_key: ApiKey::FindCoordinator.code(),
-            request_api_version: 4,
-            ..Default::default()
-        };
-        let mut encoder = Encoder::new();
-        header.encode(&mut encoder, 2).unwrap();
-        encoder.i8(0);
-        // Nine million groups without a letter in their names: this length says one more.
-        encoder.uvarint(9_000_001);
-        let mut frame = encoder.finish().into_bytes().to_vec();
-        frame.resize(20 << 20, 1);
-        let address = "127.0.0.1:1".parse().unwrap();
-        let info = ConnectionInfo {
-            id: 0,
-            since: Instant::default(),
-            listener: "PLAINTEXT".into(),
-            is_for_controllers: false,
-            broker_id: Default::default(),
-            peer: address,
-            local: address,
-            client_software: Default::default(),
-            fetch_answered: Default::default(),
-        };
-        let request = read_header(frame.into(), &Arc::new(info)).unwrap();
-        let read = decode::<messages::FindCoordinatorRequest>(&request.context, request.body);
-        let error = match read {
-            Err(RequestError::BadBody { error, .. }) => error,
-            other => panic!("{:?}", other.map(|read| read.coordinator_keys.len())),
-        };
-        assert!(matches!(error, DecodeError::TooLarge { .. }), "{error}");
-    }
 }

@@ -123,6 +123,7 @@ impl Describer<'_> {
                 let wanted = resource.configuration_keys.iter().flatten();
                 let wanted: BTreeSet<&Str> = wanted.collect();
                 configs.retain(|config| wanted.is_empty() || wanted.contains(&config.name));
+                configs.shrink_to_fit();
                 result.configs = configs;
             }
             Err((code, words)) => {

@@ -10,6 +10,9 @@
 //! arrives, in the order of arrival on its connection: what it does before its first `.await` that
 //! is pending (taking a log's next offsets, say) therefore happens in that order, while what it
 //! waits for overlaps with the requests behind it.
+//!
+//! The dispatcher limits the entries of every request and polls the handler of a large request on a
+//! separate thread, so a handler may loop over its lists without yielding.
 
 pub mod acls;
 pub mod alter_replica_log_dirs;

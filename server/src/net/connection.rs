@@ -2,7 +2,8 @@
 //!
 //! A request's future is polled once as soon as its frame is complete, in the order of arrival, so
 //! that what must happen in order (taking offsets in a log) does; from then on pipelined requests
-//! overlap, and their answers wait in a queue for those before them. The connection is not read
+//! overlap, and their answers wait in a queue for those before them. A large request runs on another
+//! thread instead, so the next request starts only after it has completed. The connection is not read
 //! while it has too many requests under way, while too much waits to be sent to it, or while all
 //! connections together hold too much memory for requests: TCP then slows the client down.
 //!
@@ -107,6 +108,7 @@ struct Slot {
     api: ApiKey,
     started: Instant,
     frame_bytes: usize,
+    is_large: bool,
     state: SlotState,
 }
 
@@ -229,7 +231,7 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
     }
 
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Closed>> {
-        self.poll_slots(cx)?;
+        self.poll_slots(cx);
         for _ in 0..CONNECTION_STEPS_PER_TURN {
             self.take_answers();
             self.poll_write(cx)?;
@@ -262,12 +264,14 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
         ends && self.slots.is_empty() && self.output_bytes == 0
     }
 
-    /// Polls every request under way.
-    fn poll_slots(&mut self, cx: &mut Context<'_>) -> Result<(), Closed> {
-        for slot in &mut self.slots {
-            poll_slot(slot, cx)?;
+    /// Polls every request in flight. If one fails, those before it still get their responses.
+    fn poll_slots(&mut self, cx: &mut Context<'_>) {
+        let mut slots = self.slots.iter_mut().enumerate();
+        let failed = slots.find_map(|(at, slot)| Some((at, poll_slot(slot, cx).err()?)));
+        if let Some((at, closed)) = failed {
+            self.slots.truncate(at);
+            self.refused = Some(closed);
         }
-        Ok(())
     }
 
     /// Moves the answers at the head of the queue to the output.
@@ -372,6 +376,9 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
                 if self.frames.api_key() == Some(ApiKey::Fetch.code())
                     && self.slots.iter().any(|slot| slot.api == ApiKey::Fetch)
                 {
+                    return Ok(false);
+                }
+                if self.slots.back().is_some_and(|slot| slot.is_large) {
                     return Ok(false);
                 }
                 let need = self.need(len);
@@ -514,12 +521,13 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
         };
         let request = dispatch::read_header(frame, &self.info)?;
         let api = request.context.api_key;
-        let answering = dispatch::answer(&self.broker, request);
+        let started = dispatch::start(&self.broker, request);
         let mut slot = Slot {
             api,
             frame_bytes,
+            is_large: started.is_large,
             started: self.broker.io.now().monotonic,
-            state: SlotState::Answering(answering, leave),
+            state: SlotState::Answering(started.answering, leave),
         };
         poll_slot(&mut slot, cx)?;
         if let SlotState::Answering(_, leave) = &mut slot.state {

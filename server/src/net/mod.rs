@@ -16,6 +16,7 @@ use ottla_core::limits::FRAME_BYTES_MAX;
 pub(crate) use self::{
     answers::{ResponseMemory, Room},
     listener::Network,
+    warnings::Warnings,
 };
 
 /// The network's part of the broker's configuration. How many connections there may be can be changed

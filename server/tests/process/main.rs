@@ -20,6 +20,7 @@ mod config_file;
 mod directories;
 mod dynamic_configs;
 mod kills;
+mod large_requests;
 mod membership;
 mod raw;
 mod strangers;

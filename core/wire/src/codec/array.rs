@@ -132,10 +132,13 @@ impl Decoder {
                 remaining,
             });
         }
+        self.count_entries(count)?;
         self.charge(count.saturating_mul(size_of::<T>()))?;
         let mut elements = Vec::with_capacity(count);
+        let name_len = self.name_len;
         for _ in 0..count {
             elements.push(T::read(self, flex, version)?);
+            self.name_len = name_len;
         }
         Ok(Some(elements))
     }

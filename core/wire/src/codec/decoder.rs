@@ -6,6 +6,8 @@
 //! frame makes us allocate is charged against a budget in proportion to its length, because a wire
 //! element of two bytes may be a struct of sixty. Strings and byte fields are slices of the frame.
 //!
+//! A broker also limits the number of list entries in a request: see [`Decoder::limit_entries`].
+//!
 //! A string that is not UTF-8 is read as Kafka reads it, with U+FFFD for what is none: there are clients
 //! that name themselves in Latin-1, and some that keep bytes with their offsets.
 
@@ -24,6 +26,10 @@ pub const ALLOCATION_FACTOR: usize = 16;
 
 /// What any frame may claim, however short it is.
 pub const ALLOCATION_FLOOR: usize = 1 << 20;
+
+/// A list entry counts once more for each so many bytes of the longest string that it is listed
+/// under. A valid topic name is shorter, so the partitions of a valid topic count once each.
+pub const NAME_BYTES_PER_ENTRY: usize = 256;
 
 /// Why a message could not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -70,7 +76,8 @@ pub enum DecodeError {
         /// How many bytes there are.
         remaining: usize,
     },
-    /// The frame would take more memory than its length justifies.
+    /// The frame would take more memory than its length justifies, or it has more entries than
+    /// [`Decoder::limit_entries`] allows.
     #[error("{needed} more bytes of memory are wanted at {at}, {allowed} are left to the frame")]
     TooLarge {
         /// Where the value begins.
@@ -137,12 +144,17 @@ pub enum DecodeError {
 }
 
 /// Reads values one after the other from a frame. See the module's documentation for its rules.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Decoder {
     frame: Bytes,
     at: usize,
     end: usize,
     budget: usize,
+    /// The entries counted so far, including those of a list that exceeded the limit.
+    entries: usize,
+    entries_max: usize,
+    /// The length of the longest string read so far in the structs that enclose the position.
+    pub(super) name_len: usize,
 }
 
 impl Decoder {
@@ -162,7 +174,40 @@ impl Decoder {
             end: frame.len(),
             frame,
             budget,
+            entries: 0,
+            entries_max: usize::MAX,
+            name_len: 0,
         }
+    }
+
+    /// Allows at most `max` entries from here on, in all lists and tagged fields together.
+    ///
+    /// The receiver of a message often repeats a name for each entry below it (a topic for each
+    /// partition), so entries below a long name count several times: see [`NAME_BYTES_PER_ENTRY`].
+    /// A list that exceeds the limit fails with [`DecodeError::TooLarge`] before its entries are
+    /// read, and [`Decoder::exceeded_entry_limit`] is then true.
+    pub fn limit_entries(&mut self, max: usize) {
+        (self.entries, self.entries_max, self.name_len) = (0, max, 0);
+    }
+
+    /// Whether decoding failed because of [`Decoder::limit_entries`].
+    pub fn exceeded_entry_limit(&self) -> bool {
+        self.entries > self.entries_max
+    }
+
+    /// Counts the entries of a list against the limit.
+    pub(super) fn count_entries(&mut self, count: usize) -> Result<(), DecodeError> {
+        let needed = count.saturating_mul(1 + self.name_len / NAME_BYTES_PER_ENTRY);
+        let allowed = self.entries_max.saturating_sub(self.entries);
+        self.entries = self.entries.saturating_add(needed);
+        if needed > allowed {
+            return Err(DecodeError::TooLarge {
+                at: self.at,
+                needed,
+                allowed,
+            });
+        }
+        Ok(())
     }
 
     /// How many bytes are left.
@@ -364,6 +409,7 @@ impl Decoder {
             return Err(DecodeError::StringTooLong { at, length, max });
         }
         let bytes = self.slice(length)?;
+        self.name_len = self.name_len.max(length);
         match Str::from_utf8(bytes) {
             Ok(text) => Ok(Some(text)),
             Err(_) => self.replaced(at, length).map(Some),

@@ -13,7 +13,9 @@ mod tagged;
 pub mod varint;
 
 pub use array::{Element, Struct};
-pub use decoder::{ALLOCATION_FACTOR, ALLOCATION_FLOOR, DecodeError, Decoder};
+pub use decoder::{
+    ALLOCATION_FACTOR, ALLOCATION_FLOOR, DecodeError, Decoder, NAME_BYTES_PER_ENTRY,
+};
 pub use encoder::{EncodeError, Encoder, Pieces, SHARE_FROM};
 pub use message::{ApiRequest, ApiResponse, Message};
 pub use tagged::RawTaggedField;

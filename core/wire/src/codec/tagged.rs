@@ -32,6 +32,9 @@ impl Decoder {
                 remaining,
             });
         }
+        if count > 0 {
+            self.count_entries(count)?;
+        }
         Ok(count)
     }
 

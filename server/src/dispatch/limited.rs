@@ -1,0 +1,162 @@
+//! Decodes a request within its limits, and decides where it is processed.
+//!
+//! | entries | result |
+//! | --- | --- |
+//! | up to [`Limited::INLINE_MAX`] | the handler runs in the connection's task |
+//! | up to [`Limited::ENTRIES_MAX`] | the handler runs on a separate thread |
+//! | more | the handler does not run; the response is INVALID_REQUEST |
+//!
+//! The decoder counts the entries of every list, so a new API or field is limited automatically.
+
+use std::sync::Arc;
+
+use ottla_core::limits::{
+    INLINE_ENTRIES_MAX, INLINE_REQUEST_BYTES_MAX, REJECTED_ENTRIES_MAX, REJECTION_MESSAGES_MAX,
+    REQUEST_ENTRIES_MAX,
+};
+use ottla_io::Io;
+use ottla_wire::{ApiRequest, Decoder, Str, messages::ApiKey};
+
+use super::{Answer, Answering, Request, RequestError, Started, encode, large};
+use crate::{broker::Broker, context::RequestContext};
+
+/// The limits of a request type. Every API in the table implements this, in `rejections`.
+pub(super) trait Limited: ApiRequest + Send + 'static {
+    /// The most entries that a request may have.
+    const ENTRIES_MAX: usize = REQUEST_ENTRIES_MAX;
+    /// The most entries that are processed in the connection's task.
+    const INLINE_MAX: usize = INLINE_ENTRIES_MAX;
+
+    /// A further limit that the request exceeds. It must be higher than [`Self::INLINE_MAX`].
+    fn exceeded(&self) -> Option<Limit> {
+        None
+    }
+
+    /// The response to a request that exceeds a limit. `None` closes the connection.
+    fn reject(rejection: &mut Rejection<'_>) -> Option<Self::Response>;
+}
+
+/// A limit that a request exceeds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limit {
+    pub(super) max: usize,
+    pub(super) counted: &'static str,
+}
+
+/// What [`Limited::reject`] builds its response from.
+pub(super) struct Rejection<'a> {
+    context: &'a RequestContext,
+    body: Decoder,
+    message: Str,
+    messages_left: usize,
+}
+
+impl<'a> Rejection<'a> {
+    pub(super) fn new(context: &'a RequestContext, body: Decoder, limit: Limit) -> Self {
+        let Limit { max, counted } = limit;
+        Self {
+            context,
+            body,
+            message: format!("The request exceeds the limit of {max} {counted}.").into(),
+            messages_left: REJECTION_MESSAGES_MAX,
+        }
+    }
+
+    pub(super) fn version(&self) -> i16 {
+        self.context.api_version
+    }
+
+    /// The request, for a response that reports an error for each entry. `None` if it is malformed
+    /// or too large even for that.
+    pub(super) fn request<Q: ApiRequest>(&self) -> Option<Q> {
+        decode(self.context, self.body.clone(), REJECTED_ENTRIES_MAX).ok()?
+    }
+
+    /// The error message for the next entry, if the version has one from `first_version` on.
+    pub(super) fn message(&mut self, first_version: i16) -> Option<Str> {
+        self.messages_left = self.messages_left.checked_sub(1)?;
+        (self.version() >= first_version).then(|| self.message.clone())
+    }
+}
+
+/// Calls an API's handler and encodes its response.
+type Handler<I, Q> = fn(Arc<Broker<I>>, RequestContext, Q) -> Answering;
+
+/// Starts to process a request of type `Q`.
+pub(super) fn start<I: Io, Q: Limited>(
+    broker: Arc<Broker<I>>,
+    request: Request,
+    handler: Handler<I, Q>,
+) -> Started {
+    let Request { context, body, .. } = request;
+    // The bytes of a Produce request are records, which decoding does not read.
+    if Q::KEY == ApiKey::Produce || body.remaining() <= INLINE_REQUEST_BYTES_MAX {
+        match decode(&context, body.clone(), Q::INLINE_MAX) {
+            Ok(Some(request)) => {
+                return Started {
+                    answering: handler(broker, context, request),
+                    is_large: false,
+                };
+            }
+            Ok(None) => {}
+            Err(error) => return Started::completed(Err(error)),
+        }
+    }
+    let answering = Box::pin(process_large(Arc::clone(&broker), context, body, handler));
+    Started {
+        answering: Box::pin(large::run(broker, answering)),
+        is_large: true,
+    }
+}
+
+async fn process_large<I: Io, Q: Limited>(
+    broker: Arc<Broker<I>>,
+    context: RequestContext,
+    body: Decoder,
+    handler: Handler<I, Q>,
+) -> Result<Answer, RequestError> {
+    let limit = match decode::<Q>(&context, body.clone(), Q::ENTRIES_MAX)? {
+        Some(request) => match request.exceeded() {
+            Some(limit) => limit,
+            None => {
+                drop(body);
+                return handler(broker, context, request).await;
+            }
+        },
+        None => Limit {
+            max: Q::ENTRIES_MAX,
+            counted: "list entries",
+        },
+    };
+    let Limit { max, counted } = limit;
+    let error = RequestError::OverLimit {
+        api: context.api_key,
+        version: context.api_version,
+        max,
+        counted,
+    };
+    let shared = &broker.large_requests;
+    shared.warn(&context, broker.io.now().monotonic, &error);
+    let _one_at_a_time = shared.rejecting.lock().await;
+    let response = Q::reject(&mut Rejection::new(&context, body, limit)).ok_or(error)?;
+    encode(&context, &response).map(Answer::Respond)
+}
+
+/// Decodes a request. `None` if it has more than `entries_max` entries.
+pub(super) fn decode<Q: ApiRequest>(
+    context: &RequestContext,
+    mut body: Decoder,
+    entries_max: usize,
+) -> Result<Option<Q>, RequestError> {
+    body.limit_entries(entries_max);
+    // Bytes after the body are ignored, as Kafka ignores them.
+    match Q::decode(&mut body, context.api_version) {
+        Ok(request) => Ok(Some(request)),
+        Err(_) if body.exceeded_entry_limit() => Ok(None),
+        Err(error) => Err(RequestError::BadBody {
+            api: context.api_key,
+            version: context.api_version,
+            error,
+        }),
+    }
+}

@@ -1,0 +1,536 @@
+//! The limits of each API, and its response to a request that exceeds them.
+//!
+//! The error is INVALID_REQUEST, which clients do not retry. A response without a top-level error
+//! reports it for every entry, because a client may treat a missing entry as a success.
+
+use std::collections::BTreeSet;
+
+use ottla_core::{
+    limits::{
+        CONTROLLER_REQUEST_ENTRIES_MAX, DESCRIBED_NON_TOPIC_RESOURCES_MAX,
+        INLINE_CONFIG_ENTRIES_MAX, INLINE_DATA_ENTRIES_MAX, REPEATED_PARTITIONS_MAX,
+        REQUEST_ENTRIES_MAX, SHORT_REQUEST_ENTRIES_MAX,
+    },
+    metadata::ResourceType,
+};
+use ottla_wire::{ErrorCode, messages::*};
+
+use super::limited::{Limit, Limited, Rejection};
+
+const INVALID: i16 = ErrorCode::InvalidRequest as i16;
+
+/// A struct with the given fields, and defaults for the others.
+macro_rules! with {
+    ($type:path { $($field:ident: $value:expr),* $(,)? }) => {{
+        type Built = $type;
+        #[allow(clippy::needless_update, reason = "some structs have no other fields")]
+        Built { $($field: $value,)* ..Default::default() }
+    }};
+}
+
+fn each<T, U>(entries: Vec<T>, reject: impl FnMut(T) -> U) -> Vec<U> {
+    entries.into_iter().map(reject).collect()
+}
+
+/// Implements [`Limited`] for APIs whose response has a top-level error in every version, and
+/// optionally a message from some version on.
+macro_rules! top_level {
+    ($max:ident: $($request:ident $((message from $version:literal))?),* $(,)?) => {$(
+        impl Limited for $request {
+            const ENTRIES_MAX: usize = $max;
+
+            fn reject(_rejection: &mut Rejection<'_>) -> Option<Self::Response> {
+                Some(with!(super::ResponseTo<$request> {
+                    error_code: INVALID,
+                    $(error_message: _rejection.message($version),)?
+                }))
+            }
+        }
+    )*};
+}
+
+top_level! { REQUEST_ENTRIES_MAX:
+    AlterPartitionReassignmentsRequest (message from 0),
+    AlterPartitionRequest,
+    AssignReplicasToDirsRequest,
+    DescribeUserScramCredentialsRequest (message from 0),
+    JoinGroupRequest,
+    LeaveGroupRequest,
+    ListPartitionReassignmentsRequest (message from 0),
+    ListTransactionsRequest,
+    SyncGroupRequest,
+}
+
+top_level! { SHORT_REQUEST_ENTRIES_MAX:
+    AddRaftVoterRequest (message from 0),
+    AllocateProducerIdsRequest,
+    ApiVersionsRequest,
+    BeginQuorumEpochRequest,
+    BrokerHeartbeatRequest,
+    BrokerRegistrationRequest,
+    ControllerRegistrationRequest (message from 0),
+    DescribeAclsRequest (message from 0),
+    DescribeClientQuotasRequest (message from 0),
+    DescribeClusterRequest (message from 0),
+    DescribeQuorumRequest (message from 2),
+    EndQuorumEpochRequest,
+    EnvelopeRequest,
+    FetchSnapshotRequest,
+    HeartbeatRequest,
+    InitProducerIdRequest,
+    ListConfigResourcesRequest,
+    ListGroupsRequest,
+    RemoveRaftVoterRequest (message from 0),
+    UnregisterBrokerRequest (message from 0),
+    UpdateFeaturesRequest (message from 0),
+    UpdateRaftVoterRequest,
+    VoteRequest,
+}
+
+/// Implements [`Limited`] for APIs that report the error for each entry of one list.
+macro_rules! per_entry {
+    ($(
+        $request:ident.$list:ident => $results:ident $(, at most $max:ident)?:
+        |$entry:pat_param, $rejection:pat_param| $result:path { $($fields:tt)* }
+    )*) => {$(
+        impl Limited for $request {
+            $(const ENTRIES_MAX: usize = $max;)?
+
+            fn reject(rejection: &mut Rejection<'_>) -> Option<Self::Response> {
+                let entries = rejection.request::<Self>()?.$list;
+                let $rejection = rejection;
+                let results = each(entries, |$entry| with!($result { $($fields)* }));
+                Some(with!(super::ResponseTo<$request> { $results: results }))
+            }
+        }
+    )*};
+}
+
+per_entry! {
+    AlterClientQuotasRequest.entries => entries:
+    |entry, rejection| alter_client_quotas_response::EntryData {
+        error_code: INVALID,
+        error_message: rejection.message(0),
+        entity: each(entry.entity, |part| with!(alter_client_quotas_response::EntityData {
+            entity_type: part.entity_type,
+            entity_name: part.entity_name,
+        })),
+    }
+    AlterConfigsRequest.resources => responses, at most CONTROLLER_REQUEST_ENTRIES_MAX:
+    |resource, rejection| alter_configs_response::AlterConfigsResourceResponse {
+        error_code: INVALID,
+        error_message: rejection.message(0),
+        resource_type: resource.resource_type,
+        resource_name: resource.resource_name,
+    }
+    CreateAclsRequest.creations => results:
+    |_, rejection| create_acls_response::AclCreationResult {
+        error_code: INVALID,
+        error_message: rejection.message(0),
+    }
+    CreatePartitionsRequest.topics => results, at most CONTROLLER_REQUEST_ENTRIES_MAX:
+    |topic, rejection| create_partitions_response::CreatePartitionsTopicResult {
+        name: topic.name,
+        error_code: INVALID,
+        error_message: rejection.message(0),
+    }
+    CreateTopicsRequest.topics => topics, at most CONTROLLER_REQUEST_ENTRIES_MAX:
+    |topic, rejection| create_topics_response::CreatableTopicResult {
+        name: topic.name,
+        error_code: INVALID,
+        error_message: rejection.message(0),
+    }
+    DeleteAclsRequest.filters => filter_results:
+    |_, rejection| delete_acls_response::DeleteAclsFilterResult {
+        error_code: INVALID,
+        error_message: rejection.message(0),
+    }
+    DeleteGroupsRequest.groups_names => results:
+    |group, _| delete_groups_response::DeletableGroupResult {
+        group_id: group,
+        error_code: INVALID,
+    }
+    DeleteRecordsRequest.topics => topics:
+    |topic, _| delete_records_response::DeleteRecordsTopicResult {
+        name: topic.name,
+        partitions: each(topic.partitions, |partition| {
+            with!(delete_records_response::DeleteRecordsPartitionResult {
+                partition_index: partition.partition_index,
+                low_watermark: -1,
+                error_code: INVALID,
+            })
+        }),
+    }
+    DescribeGroupsRequest.groups => groups:
+    |group, rejection| describe_groups_response::DescribedGroup {
+        group_id: group,
+        error_code: INVALID,
+        error_message: rejection.message(6),
+    }
+    DescribeProducersRequest.topics => topics:
+    |topic, rejection| describe_producers_response::TopicResponse {
+        name: topic.name,
+        partitions: each(topic.partition_indexes, |index| {
+            with!(describe_producers_response::PartitionResponse {
+                partition_index: index,
+                error_code: INVALID,
+                error_message: rejection.message(0),
+            })
+        }),
+    }
+    DescribeTopicPartitionsRequest.topics => topics:
+    |topic, _| describe_topic_partitions_response::DescribeTopicPartitionsResponseTopic {
+        name: Some(topic.name),
+        error_code: INVALID,
+    }
+    DescribeTransactionsRequest.transactional_ids => transaction_states:
+    |id, _| describe_transactions_response::TransactionState {
+        transactional_id: id,
+        error_code: INVALID,
+    }
+    IncrementalAlterConfigsRequest.resources => responses, at most CONTROLLER_REQUEST_ENTRIES_MAX:
+    |resource, rejection| incremental_alter_configs_response::AlterConfigsResourceResponse {
+        error_code: INVALID,
+        error_message: rejection.message(0),
+        resource_type: resource.resource_type,
+        resource_name: resource.resource_name,
+    }
+    ListOffsetsRequest.topics => topics:
+    |topic, _| list_offsets_response::ListOffsetsTopicResponse {
+        name: topic.name,
+        partitions: each(topic.partitions, |partition| {
+            with!(list_offsets_response::ListOffsetsPartitionResponse {
+                partition_index: partition.partition_index,
+                error_code: INVALID,
+            })
+        }),
+    }
+    OffsetForLeaderEpochRequest.topics => topics:
+    |topic, _| offset_for_leader_epoch_response::OffsetForLeaderTopicResult {
+        topic: topic.topic,
+        partitions: each(topic.partitions, |partition| {
+            with!(offset_for_leader_epoch_response::EpochEndOffset {
+                partition: partition.partition,
+                error_code: INVALID,
+            })
+        }),
+    }
+    WriteTxnMarkersRequest.markers => markers:
+    |marker, _| write_txn_markers_response::WritableTxnMarkerResult {
+        producer_id: marker.producer_id,
+        topics: each(marker.topics, |topic| {
+            with!(write_txn_markers_response::WritableTxnMarkerTopicResult {
+                name: topic.name,
+                partitions: each(topic.partition_indexes, |index| {
+                    with!(write_txn_markers_response::WritableTxnMarkerPartitionResult {
+                        partition_index: index,
+                        error_code: INVALID,
+                    })
+                }),
+            })
+        }),
+    }
+}
+
+impl Limited for ProduceRequest {
+    const INLINE_MAX: usize = INLINE_DATA_ENTRIES_MAX;
+
+    fn reject(rejection: &mut Rejection<'_>) -> Option<ProduceResponse> {
+        use produce_response::{PartitionProduceResponse, TopicProduceResponse};
+        // With acks=0 the producer reads no response.
+        let request = rejection.request::<Self>().filter(|it| it.acks != 0)?;
+        let responses = each(request.topic_data, |topic| {
+            with!(TopicProduceResponse {
+                name: topic.name,
+                topic_id: topic.topic_id,
+                partition_responses: each(topic.partition_data, |partition| {
+                    with!(PartitionProduceResponse {
+                        index: partition.index,
+                        error_code: INVALID,
+                        base_offset: -1,
+                        error_message: rejection.message(8),
+                    })
+                }),
+            })
+        });
+        Some(with!(ProduceResponse {
+            responses: responses
+        }))
+    }
+}
+
+impl Limited for FetchRequest {
+    const INLINE_MAX: usize = INLINE_DATA_ENTRIES_MAX;
+
+    fn reject(rejection: &mut Rejection<'_>) -> Option<FetchResponse> {
+        use fetch_response::{FetchableTopicResponse, PartitionData};
+        if rejection.version() >= 7 {
+            return Some(with!(FetchResponse {
+                error_code: INVALID
+            }));
+        }
+        let responses = each(rejection.request::<Self>()?.topics, |topic| {
+            with!(FetchableTopicResponse {
+                topic: topic.topic,
+                partitions: each(topic.partitions, |partition| {
+                    with!(PartitionData {
+                        partition_index: partition.partition,
+                        error_code: INVALID,
+                        high_watermark: -1,
+                    })
+                }),
+            })
+        });
+        Some(with!(FetchResponse {
+            responses: responses
+        }))
+    }
+}
+
+impl Limited for MetadataRequest {
+    fn reject(rejection: &mut Rejection<'_>) -> Option<MetadataResponse> {
+        let topics = each(rejection.request::<Self>()?.topics?, |topic| {
+            with!(metadata_response::MetadataResponseTopic {
+                name: Some(topic.name.unwrap_or_default()),
+                topic_id: topic.topic_id,
+                error_code: INVALID,
+            })
+        });
+        Some(with!(MetadataResponse {
+            topics: topics,
+            error_code: INVALID
+        }))
+    }
+}
+
+/// The limit on repeated partitions, if `partitions` exceeds it.
+fn repeats<T: Ord>(partitions: impl Iterator<Item = T>) -> Option<Limit> {
+    let mut seen = BTreeSet::new();
+    let mut repeated = partitions.filter_map(|partition| seen.replace(partition));
+    repeated.nth(REPEATED_PARTITIONS_MAX).map(|_| Limit {
+        max: REPEATED_PARTITIONS_MAX,
+        counted: "repeated partitions",
+    })
+}
+
+impl Limited for OffsetCommitRequest {
+    fn exceeded(&self) -> Option<Limit> {
+        repeats(self.topics.iter().flat_map(|topic| {
+            let partitions = topic.partitions.iter();
+            partitions.map(|partition| (partition.partition_index, topic.topic_id, &topic.name))
+        }))
+    }
+
+    fn reject(rejection: &mut Rejection<'_>) -> Option<OffsetCommitResponse> {
+        use offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
+        let topics = each(rejection.request::<Self>()?.topics, |topic| {
+            with!(OffsetCommitResponseTopic {
+                name: topic.name,
+                topic_id: topic.topic_id,
+                partitions: each(topic.partitions, |partition| {
+                    with!(OffsetCommitResponsePartition {
+                        partition_index: partition.partition_index,
+                        error_code: INVALID,
+                    })
+                }),
+            })
+        });
+        Some(with!(OffsetCommitResponse { topics: topics }))
+    }
+}
+
+impl Limited for OffsetDeleteRequest {
+    fn exceeded(&self) -> Option<Limit> {
+        repeats(self.topics.iter().flat_map(|topic| {
+            let partitions = topic.partitions.iter();
+            partitions.map(|partition| (partition.partition_index, &topic.name))
+        }))
+    }
+
+    fn reject(_: &mut Rejection<'_>) -> Option<OffsetDeleteResponse> {
+        Some(with!(OffsetDeleteResponse {
+            error_code: INVALID
+        }))
+    }
+}
+
+impl Limited for OffsetFetchRequest {
+    fn reject(rejection: &mut Rejection<'_>) -> Option<OffsetFetchResponse> {
+        use offset_fetch_response::{
+            OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponseTopic,
+        };
+        if (2..8).contains(&rejection.version()) {
+            return Some(with!(OffsetFetchResponse {
+                error_code: INVALID
+            }));
+        }
+        // Version 1 lists topics, and versions from 8 on list groups.
+        let request = rejection.request::<Self>()?;
+        let topics = each(request.topics.unwrap_or_default(), |topic| {
+            with!(OffsetFetchResponseTopic {
+                name: topic.name,
+                partitions: each(topic.partition_indexes, |index| {
+                    with!(OffsetFetchResponsePartition {
+                        partition_index: index,
+                        committed_offset: -1,
+                        error_code: INVALID,
+                    })
+                }),
+            })
+        });
+        let groups = each(request.groups, |group| {
+            with!(OffsetFetchResponseGroup {
+                group_id: group.group_id,
+                error_code: INVALID
+            })
+        });
+        Some(with!(OffsetFetchResponse {
+            topics: topics,
+            groups: groups
+        }))
+    }
+}
+
+impl Limited for FindCoordinatorRequest {
+    fn reject(rejection: &mut Rejection<'_>) -> Option<FindCoordinatorResponse> {
+        if rejection.version() < 4 {
+            return Some(with!(FindCoordinatorResponse {
+                error_code: INVALID,
+                error_message: rejection.message(1),
+            }));
+        }
+        let coordinators = each(rejection.request::<Self>()?.coordinator_keys, |key| {
+            with!(find_coordinator_response::Coordinator {
+                key: key,
+                node_id: -1,
+                port: -1,
+                error_code: INVALID,
+                error_message: rejection.message(4),
+            })
+        });
+        Some(with!(FindCoordinatorResponse {
+            coordinators: coordinators
+        }))
+    }
+}
+
+impl Limited for DeleteTopicsRequest {
+    const ENTRIES_MAX: usize = CONTROLLER_REQUEST_ENTRIES_MAX;
+
+    fn reject(rejection: &mut Rejection<'_>) -> Option<DeleteTopicsResponse> {
+        let request = rejection.request::<Self>()?;
+        let mut topics = each(request.topics, |topic| (topic.name, topic.topic_id));
+        topics.extend(each(request.topic_names, |name| {
+            (Some(name), Default::default())
+        }));
+        let responses = each(topics, |(name, topic_id)| {
+            with!(delete_topics_response::DeletableTopicResult {
+                name: name,
+                topic_id: topic_id,
+                error_code: INVALID,
+                error_message: rejection.message(5),
+            })
+        });
+        Some(with!(DeleteTopicsResponse {
+            responses: responses
+        }))
+    }
+}
+
+impl Limited for DescribeConfigsRequest {
+    const INLINE_MAX: usize = INLINE_CONFIG_ENTRIES_MAX;
+
+    fn exceeded(&self) -> Option<Limit> {
+        let resources = self.resources.iter();
+        let others = resources.filter(|it| it.resource_type != ResourceType::Topic as i8);
+        (others.count() > DESCRIBED_NON_TOPIC_RESOURCES_MAX).then_some(Limit {
+            max: DESCRIBED_NON_TOPIC_RESOURCES_MAX,
+            counted: "resources other than topics",
+        })
+    }
+
+    fn reject(rejection: &mut Rejection<'_>) -> Option<DescribeConfigsResponse> {
+        let results = each(rejection.request::<Self>()?.resources, |resource| {
+            with!(describe_configs_response::DescribeConfigsResult {
+                error_code: INVALID,
+                error_message: rejection.message(0),
+                resource_type: resource.resource_type,
+                resource_name: resource.resource_name,
+            })
+        });
+        Some(with!(DescribeConfigsResponse { results: results }))
+    }
+}
+
+impl Limited for AlterReplicaLogDirsRequest {
+    fn reject(rejection: &mut Rejection<'_>) -> Option<AlterReplicaLogDirsResponse> {
+        use alter_replica_log_dirs_response::{
+            AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
+        };
+        let dirs = rejection.request::<Self>()?.dirs.into_iter();
+        let results = each(dirs.flat_map(|dir| dir.topics).collect(), |topic| {
+            with!(AlterReplicaLogDirTopicResult {
+                topic_name: topic.name,
+                partitions: each(topic.partitions, |index| {
+                    with!(AlterReplicaLogDirPartitionResult {
+                        partition_index: index,
+                        error_code: INVALID,
+                    })
+                }),
+            })
+        });
+        Some(with!(AlterReplicaLogDirsResponse { results: results }))
+    }
+}
+
+impl Limited for DescribeLogDirsRequest {
+    fn reject(rejection: &mut Rejection<'_>) -> Option<DescribeLogDirsResponse> {
+        // Earlier versions report errors only for directories, which a request does not list.
+        (rejection.version() >= 3).then(|| {
+            with!(DescribeLogDirsResponse {
+                error_code: INVALID
+            })
+        })
+    }
+}
+
+impl Limited for ElectLeadersRequest {
+    fn reject(rejection: &mut Rejection<'_>) -> Option<ElectLeadersResponse> {
+        use elect_leaders_response::{PartitionResult, ReplicaElectionResult};
+        let results = each(rejection.request::<Self>()?.topic_partitions?, |topic| {
+            with!(ReplicaElectionResult {
+                topic: topic.topic,
+                partition_result: each(topic.partitions, |index| {
+                    with!(PartitionResult {
+                        partition_id: index,
+                        error_code: INVALID,
+                        error_message: rejection.message(0),
+                    })
+                }),
+            })
+        });
+        Some(with!(ElectLeadersResponse {
+            error_code: if rejection.version() >= 1 { INVALID } else { 0 },
+            replica_election_results: results,
+        }))
+    }
+}
+
+impl Limited for AlterUserScramCredentialsRequest {
+    fn reject(rejection: &mut Rejection<'_>) -> Option<AlterUserScramCredentialsResponse> {
+        use alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
+        let request = rejection.request::<Self>()?;
+        let mut users = each(request.deletions, |deletion| deletion.name);
+        users.extend(each(request.upsertions, |upsertion| upsertion.name));
+        let results = each(users, |user| {
+            with!(AlterUserScramCredentialsResult {
+                user: user,
+                error_code: INVALID,
+                error_message: rejection.message(0),
+            })
+        });
+        Some(with!(AlterUserScramCredentialsResponse {
+            results: results
+        }))
+    }
+}
