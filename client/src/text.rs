@@ -1,6 +1,6 @@
 //! Makes untrusted text safe to print in a terminal or a log.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, ffi::OsString, io::IsTerminal};
 
 /// Replaces every character that can move the cursor, start a line or reorder text with a visible
 /// escape: `\n`, `\r`, `\t`, or `\u{1b}` for the others.
@@ -40,6 +40,21 @@ pub fn needs_escape(character: char) -> bool {
         '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
     );
     character.is_control() || is_separator || is_bidi_control
+}
+
+/// The program's arguments, escaped. An argument parser quotes an invalid argument in its error,
+/// so a program that fails to parse its arguments gets a safe error by parsing these instead.
+pub fn escaped_args() -> impl Iterator<Item = OsString> {
+    std::env::args_os().map(|argument| match escape(&argument.to_string_lossy()) {
+        Cow::Owned(escaped) => escaped.into(),
+        Cow::Borrowed(_) => argument.clone(),
+    })
+}
+
+/// Whether colour codes may be written to `stream`: it is a terminal, and `NO_COLOR` is not set.
+#[must_use]
+pub fn allows_color(stream: &impl IsTerminal) -> bool {
+    stream.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
 #[cfg(test)]

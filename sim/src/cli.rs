@@ -35,6 +35,7 @@ use std::{
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum as _};
 use clap_complete::Shell;
+use ottla_client::text::{escape, escaped_args};
 
 /// Runs the broker and its clients in a simulated world: one seed, one history.
 #[derive(Debug, Parser)]
@@ -97,6 +98,12 @@ fn called() -> String {
     std::env::var(CALLED).unwrap_or_else(|_| "ottla-sim".into())
 }
 
+/// Text that may span lines and may quote a scenario or a history, with each line escaped.
+fn printable(text: impl std::fmt::Display) -> String {
+    let text = text.to_string();
+    text.split('\n').map(escape).collect::<Vec<_>>().join("\n")
+}
+
 /// What a shell makes of a program that nobody listens to any more (128 and the number of SIGPIPE).
 const NOBODY_LISTENS: i32 = 141;
 
@@ -120,7 +127,10 @@ pub fn main() -> ExitCode {
     if std::env::var_os(CALLED).is_some() {
         command = command.after_help(CARGOS);
     }
-    let words = command.get_matches();
+    let words = command.clone().try_get_matches().unwrap_or_else(|error| {
+        let escaped = command.try_get_matches_from(escaped_args());
+        escaped.err().unwrap_or(error).exit()
+    });
     let cli = Cli::from_arg_matches(&words).unwrap_or_else(|error| error.exit());
     let done = match cli.command {
         Command::Run(arguments) => run::run(&arguments),
@@ -142,7 +152,7 @@ pub fn main() -> ExitCode {
     match done {
         Ok(status) => ExitCode::from(status as u8),
         Err(Misuse(text)) => {
-            eprintln!("{text}");
+            eprintln!("{}", escape(&text));
             ExitCode::from(2)
         }
     }

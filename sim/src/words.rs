@@ -14,7 +14,7 @@ pub(crate) fn to_standard_error(otherwise: &str) {
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
-        .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
+        .with_ansi(ottla_client::text::allows_color(&std::io::stderr()))
         .with_timer(VirtualTime)
         .init();
 }

@@ -2,7 +2,7 @@
 
 use std::{fs::File, io::BufReader, path::PathBuf};
 
-use super::{Done, Misuse, Status};
+use super::{Done, Misuse, Status, printable};
 use crate::{
     check::{self, History},
     event::{Work, read_lines},
@@ -41,13 +41,13 @@ pub(super) fn check(arguments: &Arguments) -> Done {
         println!(
             "the longest time without an acknowledged write that was waited for: {:.0?} in {}, from {:.3} s on",
             outage.lasted,
-            outage.partition,
+            printable(&outage.partition),
             outage.since as f64 / 1e9
         );
     }
     let violations = check::check(&History::new(events.iter().map(|(_, work)| work)));
     for violation in &violations {
-        println!("VIOLATION {violation}");
+        println!("VIOLATION {}", printable(violation));
     }
     let passed = violations.is_empty();
     println!("{}", if passed { "passed" } else { "FAILED" });

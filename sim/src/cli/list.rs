@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use ottla_client::text::escape;
+
 use super::{Done, Misuse, Status};
 
 /// Which folder.
@@ -29,7 +31,7 @@ pub(super) fn list(arguments: &Arguments) -> Done {
             .unwrap_or_default()
             .trim_start_matches(['#', ' ']);
         let name = file.file_stem().unwrap_or_default().to_string_lossy();
-        println!("{name:<26} {first}");
+        println!("{:<26} {}", escape(&name), escape(first));
     }
     Ok(Status::Passed)
 }

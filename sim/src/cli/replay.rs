@@ -1,7 +1,7 @@
 //! `replay`: a run once more, with every event as text, or as a picture.
 
 use super::{
-    Done, Misuse, Status, called, report,
+    Done, Misuse, Status, called, printable, report,
     source::{Source, Story},
     twice,
 };
@@ -36,7 +36,9 @@ fn told(story: &Story, picture: &PictureOptions) -> Result<bool, Misuse> {
     let outcome = run::run(&story.scenario, story.seed, true);
     let again = format!("{} replay {}", called(), story.words);
     let lines = picture.lines(&outcome, &again).map_err(Misuse)?;
-    lines.iter().for_each(|line| println!("{line}"));
+    lines
+        .iter()
+        .for_each(|line| println!("{}", printable(line)));
     let passed = report::print(&outcome);
     if !passed {
         println!(

@@ -99,7 +99,7 @@ pub(super) fn print(outcome: &Outcome) -> bool {
         outcome.outage
     );
     for violation in &outcome.violations {
-        println!("VIOLATION {violation}");
+        println!("VIOLATION {}", super::printable(violation));
     }
     let passed = outcome.violations.is_empty();
     println!("{}", if passed { "passed" } else { "FAILED" });

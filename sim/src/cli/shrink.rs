@@ -19,7 +19,7 @@ use super::{
     Done, Misuse, Status, called,
     child::Job,
     fuzz::comment,
-    parse,
+    parse, printable,
     progress::Progress,
     report::{Broken, Report},
     source::{Source, Story},
@@ -67,7 +67,7 @@ pub(super) fn shrink(arguments: &Arguments) -> Done {
     let story = arguments.source.story()?;
     let first = run(&story.scenario, story.seed);
     let broken = target(arguments, &story, &first)?;
-    println!("{}: {broken}", story.words);
+    println!("{}: {}", story.words, printable(&broken));
     let start = explicit(&story, &broken.invariant, &first);
     let out = arguments
         .out
@@ -269,7 +269,7 @@ impl Shrinking<'_> {
             return Ok(Status::Failed);
         };
         self.write(best, &broken.detail)?;
-        println!("VIOLATION {broken}");
+        println!("VIOLATION {}", printable(broken));
         let (out, runs) = (self.out.display(), self.runs);
         let took = self.begun.elapsed().as_secs_f64();
         println!("to   {} in {runs} runs, {took:.0} s: {out}", size(best));

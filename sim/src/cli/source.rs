@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use ottla_client::text::escape;
+
 use super::Misuse;
 use crate::scenario::Scenario;
 
@@ -61,11 +63,11 @@ impl Source {
 
 /// The story of a file.
 pub(super) fn from_file(file: &Path, seed: Option<u64>) -> Result<Story, Misuse> {
-    let place = file.display();
+    let place = escape(&file.to_string_lossy()).into_owned();
     let text = std::fs::read_to_string(file).map_err(|error| Misuse::of(&place, error))?;
     let mut story = from_text(&text, seed).map_err(|error| Misuse::of(&place, error))?;
     story.words = match story.scenario.seed {
-        Some(own) if own == story.seed => place.to_string(),
+        Some(own) if own == story.seed => place,
         _ => format!("{place} --seed {}", story.seed),
     };
     Ok(story)
