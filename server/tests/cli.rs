@@ -17,6 +17,11 @@ use std::{
 
 use serde_json::Value;
 
+#[path = "cli/escaping.rs"]
+mod escaping;
+#[path = "cli/produce_input.rs"]
+mod produce_input;
+
 const OTTLA: &str = env!("CARGO_BIN_EXE_ottla");
 
 /// A broker on a port of its own; ended when dropped.
@@ -36,15 +41,20 @@ impl Drop for Node {
 }
 
 fn start() -> Node {
+    start_with(|_| {})
+}
+
+fn start_with(adjust: impl FnOnce(&mut Command)) -> Node {
     let folder = tempfile::tempdir().unwrap();
-    let mut child = Command::new(OTTLA)
+    let mut command = Command::new(OTTLA);
+    command
         .arg("server")
         .args(["--override", "listeners=PLAINTEXT://127.0.0.1:0"])
         .arg("--override")
         .arg(format!("log.dirs={}", folder.path().display()))
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
+        .stdout(Stdio::piped());
+    adjust(&mut command);
+    let mut child = command.spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut first_screen = Vec::new();
     while first_screen
@@ -103,7 +113,10 @@ impl Node {
 
     fn produce(&self, line: &str, input: &[u8]) -> Output {
         let mut child = self.command(line).stdin(Stdio::piped()).spawn().unwrap();
-        child.stdin.take().unwrap().write_all(input).unwrap();
+        // The command may reject its input before it has read all of it.
+        if let Err(error) = child.stdin.take().unwrap().write_all(input) {
+            assert_eq!(error.kind(), std::io::ErrorKind::BrokenPipe);
+        }
         child.wait_with_output().unwrap()
     }
 
@@ -164,7 +177,7 @@ fn what_is_produced_from_a_file_is_consumed_byte_for_byte() {
     let node = start();
     node.ok("topic create bytes --partitions 1");
     let input = b"a b  c\n\n  lead\ntab\there\n\xff\x00\xfe bin\r\nno newline";
-    node.produced("produce bytes", input);
+    assert!(node.produce("produce bytes", input).status.success());
     let output = node.output("consume bytes --from-beginning --max-messages 6");
     assert!(output.status.success(), "{output:?}");
     assert_eq!(output.stdout, [&input[..], b"\n"].concat());
@@ -324,7 +337,9 @@ fn further_signals_end_a_close_that_waits_for_a_broker_that_says_nothing() {
 #[test]
 fn a_line_that_is_refused_is_told_while_standard_input_is_still_open() {
     let node = start();
-    node.ok("topic create t --partitions 1 --config max.message.bytes=200");
+    // A compacted topic rejects records without a key.
+    let created = node.output("topic create t --partitions 1 --config cleanup.policy=compact");
+    assert!(created.status.success(), "{created:?}");
     let mut produce = node
         .command("produce t")
         .stdin(Stdio::piped())

@@ -1,8 +1,10 @@
-//! `ottla consume`: writes records to standard output, their bytes as they are.
+//! `ottla consume`: writes records to standard output.
+//!
+//! A pipe or a file gets the bytes unchanged. A terminal gets control characters escaped.
 
 use std::{
     collections::BTreeMap,
-    io::{self, Write},
+    io::{self, IsTerminal as _, Write},
     process::ExitCode,
     time::Duration,
 };
@@ -11,6 +13,7 @@ use clap::Args;
 use ottla_client::{
     OffsetSpec, TopicPartition,
     consumer::{AutoOffsetReset, Consumer, ConsumerConfig, ConsumerError, ConsumerRecord},
+    text::escape,
 };
 use ottla_io::real::RealIo;
 use serde_json::json;
@@ -18,6 +21,8 @@ use serde_json::json;
 use super::tool::{self, Cluster, Failure};
 
 /// Writes a topic's records to standard output, one a line, until stopped.
+///
+/// A pipe or a file gets the bytes unchanged. On a terminal, control characters are escaped.
 #[derive(Debug, Args)]
 pub(crate) struct ConsumeArgs {
     /// The topic.
@@ -201,9 +206,14 @@ fn rewind(
 /// Writes a poll's records in one go, so that a slow reader slows the polling down.
 fn write(records: &[ConsumerRecord], args: &ConsumeArgs) -> io::Result<()> {
     let mut out = io::BufWriter::with_capacity(256 << 10, io::stdout().lock());
+    let is_terminal = io::stdout().is_terminal();
+    let put = |out: &mut io::BufWriter<_>, bytes: Option<&[u8]>| match bytes {
+        Some(bytes) if is_terminal => write_escaped(out, bytes),
+        bytes => out.write_all(bytes.unwrap_or(b"null")),
+    };
     for record in records {
         if args.json {
-            writeln!(out, "{}", as_json(record))?;
+            writeln!(out, "{}", tool::escape_json(as_json(record).to_string()))?;
             continue;
         }
         if args.timestamp {
@@ -211,20 +221,29 @@ fn write(records: &[ConsumerRecord], args: &ConsumeArgs) -> io::Result<()> {
         }
         if args.print_headers {
             for (i, header) in record.headers.iter().enumerate() {
-                let comma = if i > 0 { "," } else { "" };
-                write!(out, "{comma}{}:", header.key)?;
-                out.write_all(header.value.as_deref().unwrap_or(b"null"))?;
+                out.write_all(if i > 0 { b"," } else { b"" })?;
+                put(&mut out, Some(header.key.as_bytes()))?;
+                out.write_all(b":")?;
+                put(&mut out, header.value.as_deref())?;
             }
             out.write_all(b"\t")?;
         }
         if args.print_key {
-            out.write_all(record.key.as_deref().unwrap_or(b"null"))?;
+            put(&mut out, record.key.as_deref())?;
             out.write_all(b"\t")?;
         }
-        out.write_all(record.value.as_deref().unwrap_or(b"null"))?;
+        put(&mut out, record.value.as_deref())?;
         out.write_all(b"\n")?;
     }
     out.flush()
+}
+
+/// Writes bytes for a terminal. Bytes that are not UTF-8 become `\xff`.
+fn write_escaped(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
+    bytes.utf8_chunks().try_for_each(|chunk| {
+        let (text, invalid) = (escape(chunk.valid()), chunk.invalid().escape_ascii());
+        write!(out, "{text}{invalid}")
+    })
 }
 
 fn as_json(record: &ConsumerRecord) -> serde_json::Value {
@@ -241,4 +260,16 @@ fn as_json(record: &ConsumerRecord) -> serde_json::Value {
     json!({"topic": record.topic.as_str(), "partition": record.partition, "offset": record.offset,
            "timestamp": record.timestamp, "key": text(&record.key), "value": text(&record.value),
            "headers": headers})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_terminal_gets_control_characters_and_invalid_bytes_escaped() {
+        let mut out = Vec::new();
+        write_escaped(&mut out, b"\xc3\xa4\x1b[2J\n\x9b\xc2\x9b").unwrap();
+        assert_eq!(out, r"ä\u{1b}[2J\n\x9b\u{9b}".as_bytes());
+    }
 }

@@ -7,10 +7,13 @@ mod config_file;
 mod config_warnings;
 mod consume;
 mod group;
+mod lines;
+mod log_format;
 mod metrics_http;
 mod partition;
 mod produce;
 mod scram;
+mod size_limit;
 mod storage;
 mod tool;
 mod topic;
@@ -23,6 +26,7 @@ use std::{
 
 use clap::{CommandFactory as _, Parser, Subcommand, ValueEnum as _};
 use clap_complete::Shell;
+use ottla_client::text;
 
 use self::server::ServerArgs;
 
@@ -75,7 +79,11 @@ fn help_files(folder: &Path) -> io::Result<()> {
 
 /// Does what the command line says.
 pub(crate) fn run() -> ExitCode {
-    match Ottla::parse().command {
+    let parsed = Ottla::try_parse().unwrap_or_else(|error| {
+        let escaped = Ottla::try_parse_from(text::escaped_args());
+        escaped.err().unwrap_or(error).exit()
+    });
+    match parsed.command {
         None => server::run(&ServerArgs::default()),
         Some(Command::Server(args)) => server::run(&args),
         Some(Command::Topic(args)) => topic::run(args),

@@ -147,8 +147,5 @@ fn report(answers: PerPartition<()>, done: &str) -> Result<(), Failure> {
             Err(error) => refused.push(format!("{name}: {error}")),
         }
     }
-    match refused.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::new(refused.join("\n  "))),
-    }
+    Failure::of_all(refused).map_or(Ok(()), Err)
 }

@@ -1,18 +1,23 @@
 //! `ottla produce`: each line of standard input becomes a record.
 
-use std::{
-    io::{self, BufRead},
-    process::ExitCode,
-    time::Duration,
-};
+use std::{io, process::ExitCode, time::Duration};
 
 use clap::{Args, ValueEnum};
-use ottla_client::producer::{Acks, Compression, Delivery, Producer, Record, SendError};
+use ottla_client::producer::{
+    Acks, Compression, Delivery, Producer, ProducerConfig, Record, SendError,
+};
 use tokio::sync::{mpsc, oneshot};
 
-use super::tool::{self, Cluster, Failure};
+use super::{
+    lines::{LineError, Lines, Mode, Warnings, is_blank},
+    size_limit::SizeLimit,
+    tool::{self, Cluster, Failure},
+};
 
 /// Writes the lines of standard input to a topic, one record a line.
+///
+/// A line ends at LF, and all other bytes are sent unchanged. A record may be as large as the
+/// topic's max.message.bytes allows.
 #[derive(Debug, Args)]
 pub(crate) struct ProduceArgs {
     /// The topic.
@@ -34,6 +39,13 @@ pub(crate) struct ProduceArgs {
     /// none, gzip, snappy, lz4 or zstd.
     #[arg(long, default_value = "none")]
     compression: String,
+    /// End lines at LF, CRLF or CR, as Kafka's console producer does. Also drop a UTF-8 byte order
+    /// mark, reject UTF-16, and skip blank lines if there is a key separator.
+    #[arg(long)]
+    text: bool,
+    /// Send no record for a blank line.
+    #[arg(long)]
+    skip_blank_lines: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -75,32 +87,91 @@ pub(crate) fn run(args: ProduceArgs) -> ExitCode {
         }
         // A wrong address is better told now than with the first record.
         let admin = ottla_client::admin::Admin::new(io.clone(), [&args.cluster.bootstrap_server])?;
-        admin.describe_cluster().await?;
+        let cluster = admin.describe_cluster().await?;
+        let broker = cluster.brokers.first().map_or(-1, |broker| broker.id);
+        let mut limit = SizeLimit::of(&io, &admin, &args.topic, broker).await;
         admin.close().await;
+        if compression != Compression::None {
+            limit = limit.before_compression();
+        }
+        // The producer estimates each header at up to 10 bytes more than it takes.
+        let record_bytes = limit.bytes + 10 * template.headers.len();
+        let defaults = ProducerConfig::default();
         let producer = Producer::builder(io.clone(), [&args.cluster.bootstrap_server])
             .acks(acks)
             .compression(compression)
             .batch_size(128 << 10)
+            .max_request_size(record_bytes.max(defaults.max_request_size))
+            .buffer_memory(record_bytes.max(defaults.buffer_memory))
             .build()?;
         let separator = args.key_separator.as_deref().map(str::as_bytes);
-        let sent = lines(&io, &producer, &template, separator).await;
+        let input = Input {
+            template,
+            separator,
+            mode: if args.text { Mode::Text } else { Mode::Bytes },
+            skips_blank_lines: args.skip_blank_lines || (args.text && separator.is_some()),
+            limit,
+        };
+        let sent = lines(&io, &producer, &input).await;
         producer.close().await;
         sent
     })
 }
 
+/// How lines become records.
+struct Input<'a> {
+    template: Record,
+    separator: Option<&'a [u8]>,
+    mode: Mode,
+    skips_blank_lines: bool,
+    limit: SizeLimit,
+}
+
+impl Input<'_> {
+    fn record(&self, number: u64, line: &[u8]) -> Result<Record, Failure> {
+        let mut record = self.template.clone();
+        let mut value = line;
+        if let Some(separator) = self.separator {
+            let at = line.windows(separator.len()).position(|w| w == separator);
+            let at = at.ok_or_else(|| no_separator(number, line))?;
+            record.key = Some(line[..at].to_vec().into());
+            value = &line[at + separator.len()..];
+        }
+        record.value = Some(value.to_vec().into());
+        match self.limit.allows(&record) {
+            true => Ok(record),
+            false => Err(self.too_long(number)),
+        }
+    }
+
+    fn too_long(&self, number: u64) -> Failure {
+        let SizeLimit { bytes, source } = self.limit;
+        Failure::new(format!(
+            "line {number} is too long: its record batch exceeds {bytes} bytes ({source})"
+        ))
+        .hint("this line and those after it are not sent")
+    }
+}
+
+fn no_separator(number: u64, line: &[u8]) -> Failure {
+    if is_blank(line) {
+        return Failure::new(format!("line {number} is blank and has no key separator"))
+            .hint("--text and --skip-blank-lines skip such lines");
+    }
+    Failure::new(format!("line {number} has no key separator"))
+}
+
 async fn lines<I: ottla_io::Io>(
     io: &I,
     producer: &Producer<I>,
-    template: &Record,
-    separator: Option<&[u8]>,
+    input: &Input<'_>,
 ) -> Result<(), Failure> {
     let bar = tool::progress("written");
     let (open, deliveries) = mpsc::channel(OPEN_MAX);
     let (tell, settled) = oneshot::channel();
     let task = settle(io.clone(), producer.clone(), deliveries, tell);
     io.spawn_detached("produce-settle", Box::pin(task));
-    let queued = queue_lines(producer, template, separator, &bar, open).await;
+    let queued = queue_lines(producer, input, &bar, open).await;
     // Whatever ended the reading: what was read before is sent, and its failure told first.
     producer.flush().await;
     // The task ends the process if it cannot say that all went well.
@@ -115,12 +186,10 @@ async fn lines<I: ottla_io::Io>(
 async fn settle<I: ottla_io::Io>(
     io: I,
     producer: Producer<I>,
-    mut deliveries: mpsc::Receiver<Delivery>,
+    mut deliveries: mpsc::Receiver<(u64, Delivery)>,
     done: oneshot::Sender<()>,
 ) {
-    let mut line: u64 = 0;
-    while let Some(mut delivery) = deliveries.recv().await {
-        line += 1;
+    while let Some((line, mut delivery)) = deliveries.recv().await {
         let settled = match io.timeout(SLOW, &mut delivery).await {
             Some(settled) => settled,
             None => {
@@ -144,39 +213,43 @@ async fn settle<I: ottla_io::Io>(
 
 async fn queue_lines<I: ottla_io::Io>(
     producer: &Producer<I>,
-    template: &Record,
-    separator: Option<&[u8]>,
+    input: &Input<'_>,
     bar: &indicatif::ProgressBar,
-    open: mpsc::Sender<Delivery>,
+    open: mpsc::Sender<(u64, Delivery)>,
 ) -> Result<(), Failure> {
     // The producer's task runs on other threads, so this one may block on its input.
-    let mut input = io::BufReader::with_capacity(256 << 10, io::stdin().lock());
+    let stdin = io::BufReader::with_capacity(256 << 10, io::stdin().lock());
+    let line_bytes_max = input.limit.bytes + input.separator.map_or(0, <[u8]>::len);
+    let mut lines = Lines::new(stdin, input.mode, line_bytes_max);
+    let mut warnings = Warnings::default();
     let mut line = Vec::new();
-    let mut number: u64 = 0;
     loop {
-        line.clear();
-        if input.read_until(b'\n', &mut line)? == 0 {
-            return Ok(());
-        }
-        number += 1;
-        if line.last() == Some(&b'\n') {
-            line.pop();
-        }
-        let mut record = template.clone();
-        match separator {
-            None => record.value = Some(line.clone().into()),
-            Some(separator) => {
-                let at = line.windows(separator.len()).position(|w| w == separator);
-                let at =
-                    at.ok_or_else(|| Failure::new(format!("line {number} has no key separator")))?;
-                record.key = Some(line[..at].to_vec().into());
-                record.value = Some(line[at + separator.len()..].to_vec().into());
+        match lines.read(&mut line) {
+            Ok(true) => {}
+            Ok(false) => return Ok(()),
+            Err(LineError::TooLong) => return Err(input.too_long(lines.number())),
+            Err(LineError::Io(error)) => return Err(error.into()),
+            Err(error @ LineError::Utf16) => {
+                let hint = "convert it with `iconv -f UTF-16 -t UTF-8`";
+                return Err(Failure::new(error.to_string()).hint(hint));
             }
         }
+        let number = lines.number();
+        if input.skips_blank_lines && is_blank(&line) {
+            continue;
+        }
+        // With a key separator a blank line is an error, which `record` reports.
+        if input.mode == Mode::Bytes && !(input.separator.is_some() && is_blank(&line)) {
+            warnings.check(number, &line, |warning, hint| {
+                let warning = Failure::new(format!("warning: {warning}")).hint(hint);
+                bar.suspend(|| tool::tell(&warning));
+            });
+        }
+        let record = input.record(number, &line)?;
         let queued = producer.queue(record).await;
         let delivery = queued.map_err(|e| failed(number, &e))?;
         // Its receiver lives until the process ends.
-        let _ = open.send(delivery).await;
+        let _ = open.send((number, delivery)).await;
         bar.inc(1);
     }
 }

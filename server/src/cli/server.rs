@@ -1,20 +1,15 @@
 //! `ottla server`, and `ottla` alone: runs a broker until SIGTERM or SIGINT.
 
-use std::{
-    fs,
-    io::{IsTerminal, Write},
-    path::PathBuf,
-    process::ExitCode,
-};
+use std::{fs, io::Write, path::PathBuf, process::ExitCode};
 
 use clap::Args;
 use ottla::{Broker, BrokerSettings, Loggers, RunningBroker, config::BrokerConfig};
-use ottla_client::text::escape;
+use ottla_client::text::{allows_color, escape};
 use ottla_io::real::{self, DirectIo, RealIo};
 use tracing::{error, info, warn};
 use tracing_subscriber::{filter::Targets, fmt, prelude::*, reload};
 
-use super::{config_file, metrics_http, tool};
+use super::{config_file, log_format::EscapedFields, metrics_http, tool};
 
 /// What `ottla server` is given.
 #[derive(Args, Clone, Debug, Default)]
@@ -56,7 +51,8 @@ fn log_to_stderr(level: &str) -> Loggers {
     let (shown, handle) = reload::Layer::new(levels(&filter));
     let lines = fmt::layer()
         .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal());
+        .fmt_fields(EscapedFields)
+        .with_ansi(allows_color(&std::io::stderr()));
     tracing_subscriber::registry()
         .with(shown)
         .with(lines)
@@ -165,8 +161,13 @@ fn first_screen(config: &BrokerConfig, running: &RunningBroker<RealIo>) -> std::
         env!("CARGO_PKG_VERSION")
     )?;
     writeln!(out, "  listening  {}", addresses.join(", "))?;
-    writeln!(out, "  data       {}", folders.join(", "))?;
-    writeln!(out, "  cluster    {} (node {})", &*cluster, config.node_id)?;
+    writeln!(out, "  data       {}", escape(&folders.join(", ")))?;
+    writeln!(
+        out,
+        "  cluster    {} (node {})",
+        escape(&cluster),
+        config.node_id
+    )?;
     if config.roles.broker {
         writeln!(
             out,

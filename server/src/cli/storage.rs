@@ -277,11 +277,11 @@ async fn format(
         return tool::print("All log directories are formatted already.\n");
     }
     let node = settings.node_id;
-    let lines = formatted.iter().map(|path| {
+    let mut lines = formatted.iter().map(|path| {
         let path = path.display();
         format!("Formatted {path} for node {node} of cluster {cluster_id}.\n")
     });
-    tool::print(&lines.collect::<String>())
+    lines.try_for_each(|line| tool::print(&line))
 }
 
 async fn info(io: &RealIo, config: &Path) -> Result<(), Failure> {

@@ -1,14 +1,24 @@
 //! What the client commands share: where the cluster is, how errors and tables are shown.
+//!
+//! Every function here that prints text escapes its control characters, because the text may come
+//! from a client or a broker.
 
 use std::{
+    borrow::Cow,
+    fmt::Write as _,
     future::Future,
     io::{self, IsTerminal, Write},
     process::ExitCode,
 };
 
 use clap::Args;
-use ottla_client::{BrokerError, ConnectError, ErrorCode, RequestError, admin::AdminError};
+use ottla_client::{
+    BrokerError, ConnectError, ErrorCode, RequestError,
+    admin::AdminError,
+    text::{escape, needs_escape},
+};
 use ottla_io::real::{self, RealIo};
+use unicode_width::UnicodeWidthStr as _;
 
 /// Which cluster to talk to.
 #[derive(Clone, Debug, Args)]
@@ -27,6 +37,8 @@ pub(crate) struct Cluster {
 #[derive(Debug)]
 pub(crate) struct Failure {
     what: String,
+    /// Further failures of the same command, one line each.
+    others: Vec<String>,
     hint: Option<String>,
 }
 
@@ -34,8 +46,19 @@ impl Failure {
     pub(crate) fn new(what: impl Into<String>) -> Self {
         Self {
             what: what.into(),
+            others: Vec::new(),
             hint: None,
         }
+    }
+
+    /// Several failures, one line each. `None` if there are none.
+    pub(crate) fn of_all(failures: Vec<String>) -> Option<Self> {
+        let mut failures = failures.into_iter();
+        let first = Self::new(failures.next()?);
+        Some(Self {
+            others: failures.collect(),
+            ..first
+        })
     }
 
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
@@ -125,10 +148,13 @@ pub(crate) fn exit(done: Result<(), Failure>) -> ExitCode {
 pub(crate) fn tell(failure: &Failure) {
     let mut stderr = io::stderr().lock();
     // Nobody is left to be told if this fails.
-    let _ = writeln!(stderr, "ottla: {}", failure.what);
+    let _ = writeln!(stderr, "ottla: {}", escape(&failure.what));
+    for other in &failure.others {
+        let _ = writeln!(stderr, "  {}", escape(other));
+    }
     if let Some(hint) = &failure.hint {
         let hint = hint.replace("`ottla ", &format!("`{} ", program_name()));
-        let _ = writeln!(stderr, "  {hint}");
+        let _ = writeln!(stderr, "  {}", escape(&hint));
     }
 }
 
@@ -136,7 +162,7 @@ pub(crate) fn tell(failure: &Failure) {
 pub(crate) fn program_name() -> String {
     let first = std::env::args_os().next();
     first.map_or("ottla".to_owned(), |name| {
-        name.to_string_lossy().into_owned()
+        escape(&name.to_string_lossy()).into_owned()
     })
 }
 
@@ -173,12 +199,13 @@ pub(crate) fn reader_is_gone() -> bool {
     poll(&mut fds, Some(&at_once)).is_ok() && fds[0].revents().intersects(gone)
 }
 
-/// Writes text to standard output.
-pub(crate) fn print(text: &str) -> Result<(), Failure> {
-    print_bytes(text.as_bytes())
+/// Writes one line to standard output. Only a newline at the end of `line` is a line ending.
+pub(crate) fn print(line: &str) -> Result<(), Failure> {
+    let line = escape(line.strip_suffix('\n').unwrap_or(line));
+    print_bytes(format!("{line}\n").as_bytes())
 }
 
-/// Writes bytes to standard output.
+/// Writes bytes to standard output, unescaped.
 pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
@@ -189,29 +216,52 @@ pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
 
 /// Prints JSON for programs.
 pub(crate) fn print_json(value: &serde_json::Value) -> Result<(), Failure> {
-    print(&format!("{value:#}\n"))
+    print_bytes(escape_json(format!("{value:#}\n")).as_bytes())
+}
+
+/// Escapes the control characters that JSON allows unescaped in strings. The value is unchanged.
+pub(crate) fn escape_json(json: String) -> String {
+    // The serializer has escaped those below U+0020 in strings; any that remain are indentation.
+    let is_raw = |character: char| character > ' ' && needs_escape(character);
+    if !json.contains(is_raw) {
+        return json;
+    }
+    let mut escaped = String::with_capacity(json.len());
+    for character in json.chars() {
+        if is_raw(character) {
+            // Writing to a string cannot fail.
+            let _ = write!(escaped, "\\u{:04x}", u32::from(character));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
 }
 
 /// Prints rows under headings, in columns as wide as they need to be.
 pub(crate) fn print_table(headings: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
-    let mut widths: Vec<usize> = headings.iter().map(|h| h.chars().count()).collect();
-    for row in rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.chars().count());
+    let mut lines = vec![headings.iter().map(|cell| escape(cell)).collect::<Vec<_>>()];
+    lines.extend(
+        rows.iter()
+            .map(|row| row.iter().map(|cell| escape(cell)).collect()),
+    );
+    // Widths are in terminal columns: a CJK character takes two, and a combining accent none.
+    let mut widths = vec![0; headings.len()];
+    for cells in &lines {
+        for (width, cell) in widths.iter_mut().zip(cells) {
+            *width = cell.width().max(*width);
         }
     }
-    let line = |cells: &[String]| {
-        let padded: Vec<String> = cells
-            .iter()
-            .zip(&widths)
-            .map(|(cell, &width)| format!("{cell:width$}"))
-            .collect();
-        format!("{}\n", padded.join("  ").trim_end())
-    };
-    let headings: Vec<String> = headings.iter().map(|h| (*h).to_owned()).collect();
-    let mut text = line(&headings);
-    rows.iter().for_each(|row| text.push_str(&line(row)));
-    print(&text)
+    let mut text = String::new();
+    for cells in &lines {
+        let pad = |(cell, width): (&Cow<'_, str>, &usize)| {
+            format!("{cell}{}", " ".repeat(width - cell.width()))
+        };
+        let padded: Vec<String> = cells.iter().zip(&widths).map(pad).collect();
+        text.push_str(padded.join("  ").trim_end());
+        text.push('\n');
+    }
+    print_bytes(text.as_bytes())
 }
 
 /// A counter on standard error while it is a terminal, unless the terminal shows the records too:

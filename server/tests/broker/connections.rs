@@ -15,11 +15,12 @@ use ottla_io::{
 };
 use ottla_wire::{
     Encoder, ErrorCode, Message,
+    codec::RawTaggedField,
     messages::{
         ApiKey, ApiVersionsRequest, ApiVersionsResponse, CreateTopicsRequest, CreateTopicsResponse,
         FetchRequest, MetadataRequest, MetadataResponse, RequestHeader, ResponseHeader,
         create_topics_request::CreatableTopic,
-        fetch_request::{FetchPartition, FetchTopic, ForgottenTopic},
+        fetch_request::{FetchPartition, FetchTopic},
         metadata_response::MetadataResponseTopic,
     },
 };
@@ -337,9 +338,9 @@ fn request_behind_as_many_bytes_as_are_taken_at_once_waits_for_them() {
                 ..Default::default()
             }],
             // So that it is large.
-            forgotten_topics_data: vec![ForgottenTopic {
-                partitions: vec![1; REQUEST_BYTES_PER_CONNECTION_MAX / size_of::<i32>()],
-                ..Default::default()
+            unknown_tagged_fields: vec![RawTaggedField {
+                tag: 99,
+                data: vec![1; REQUEST_BYTES_PER_CONNECTION_MAX].into(),
             }],
             session_epoch: -1,
             ..Default::default()
