@@ -55,13 +55,13 @@ fn every_advertised_version_is_one_of_the_wire_and_decodes() {
     let mut unencodable = Unencodable::default();
     for_every_version(&mut unencodable);
     assert_eq!(unencodable.0, [""; 0]);
-    for told in advertised(false).into_iter().chain(advertised(true)) {
-        let api = ApiKey::try_from(told.api_key).unwrap();
+    for range in advertised(false).into_iter().chain(advertised(true)) {
+        let api = ApiKey::try_from(range.api_key).unwrap();
         let valid = api.valid_versions();
-        assert!(valid.contains(&told.max_version), "{api}");
+        assert!(valid.contains(&range.max_version), "{api}");
         // librdkafka compresses only for a broker that says it takes Produce 0 (KAFKA-18659).
         assert!(
-            api == ApiKey::Produce || valid.contains(&told.min_version),
+            api == ApiKey::Produce || valid.contains(&range.min_version),
             "{api}"
         );
     }

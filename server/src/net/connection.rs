@@ -2,10 +2,11 @@
 //!
 //! A request's future is polled once as soon as its frame is complete, in the order of arrival, so
 //! that what must happen in order (taking offsets in a log) does; from then on pipelined requests
-//! overlap, and their answers wait in a queue for those before them. A large request runs on another
-//! thread instead, so the next request starts only after it has completed. The connection is not read
-//! while it has too many requests under way, while too much waits to be sent to it, or while all
-//! connections together hold too much memory for requests: TCP then slows the client down.
+//! overlap, and their answers wait in a queue for those before them. A large request runs on
+//! another thread instead, so the next request starts only after it has completed. The connection
+//! is not read while it has too many requests under way, while too much waits to be sent to it, or
+//! while all connections together hold too much memory for requests: TCP then slows the client
+//! down.
 //!
 //! The whole connection is one hand-written poll function over plain state: nothing in it can be
 //! lost by dropping a future half-way, and one wake-up does all that can be done.
