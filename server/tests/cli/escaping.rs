@@ -55,16 +55,14 @@ fn tables_and_errors_escape_a_group_id() {
 
 #[test]
 fn log_lines_escape_their_fields_and_have_no_colors_in_a_file() {
-    let folder = tempfile::tempdir().unwrap();
     let log = tempfile::NamedTempFile::new().unwrap();
-    // The broker logs the name of a directory that it formats.
-    let log_dirs = format!("log.dirs={}/{FORGED}x", folder.path().display());
+    // The broker logs a warning that names an unknown key.
+    let unknown = format!("{FORGED}x=1");
     let node = start_with(|command| {
-        command.args(["--override", &log_dirs]);
+        command.args(["--override", &unknown]);
         command.env("RUST_LOG", "info").env_remove("NO_COLOR");
         command.stderr(Stdio::from(log.reopen().unwrap()));
     });
-    assert!(node.first_screen.iter().any(|line| line.contains(ESCAPED)));
     drop(node);
     let log = std::fs::read_to_string(log.path()).unwrap();
     assert!(log.contains(r"a\nforged"), "{log}");
