@@ -262,8 +262,8 @@ fn bad_batches_are_refused_with_their_codes_and_nothing_is_written() {
             InvalidRecord,
         ),
         (
-            "the time of its append",
-            with(good.clone(), 21, &8_i16.to_be_bytes()),
+            "the LogAppendTime flag without a timestamp",
+            with(with(good.clone(), 21, &8_i16.to_be_bytes()), 35, &[0xff; 8]),
             InvalidTimestamp,
         ),
         (

@@ -20,8 +20,10 @@ const FILES: [(&str, &str); 5] = [
 
 /// Documents and scenarios, which are where they are in the sources, so that what points from one to the other does there too. Of a
 /// folder all files.
-const KEPT: [&str; 6] = [
+const KEPT: [&str; 8] = [
     "docs/operations.md",
+    "docs/configuration.md",
+    "docs/compatibility.md",
     "docs/loading.md",
     "docs/adr",
     "docs/benchmarks",
