@@ -20,8 +20,10 @@ const FILES: [(&str, &str); 5] = [
 
 /// Documents and scenarios that keep their source paths, so that relative links still work. A
 /// directory includes all of its files.
-const COPIED_AS_IS: [&str; 6] = [
+const COPIED_AS_IS: [&str; 8] = [
     "docs/operations.md",
+    "docs/configuration.md",
+    "docs/compatibility.md",
     "docs/loading.md",
     "docs/adr",
     "docs/benchmarks",

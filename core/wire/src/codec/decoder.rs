@@ -12,6 +12,8 @@
 //!
 //! As in Kafka, invalid UTF-8 in a string is replaced with U+FFFD. Some clients send Latin-1 client
 //! IDs, and some store binary data in offset metadata.
+//!
+//! A broker also limits the number of list entries in a request: see [`Decoder::limit_entries`].
 
 use alloc::string::String;
 
@@ -28,6 +30,10 @@ pub const ALLOCATION_FACTOR: usize = 16;
 
 /// The allocation budget that every frame gets in addition, in bytes.
 pub const ALLOCATION_FLOOR: usize = 1 << 20;
+
+/// A list entry counts once more per this many bytes of the longest string that it is listed
+/// under. A valid topic name is shorter, so the partitions of a valid topic count once each.
+pub const NAME_BYTES_PER_ENTRY: usize = 256;
 
 /// The reason that a message could not be decoded. Positions are byte offsets in the frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -74,7 +80,7 @@ pub enum DecodeError {
         /// Bytes remaining in the frame.
         remaining: usize,
     },
-    /// Decoding would exceed the frame's allocation budget.
+    /// Decoding would exceed the frame's allocation budget, or [`Decoder::limit_entries`].
     #[error("allocation budget exceeded at byte {at}: need {needed} bytes, {allowed} remain")]
     TooLarge {
         /// Position of the value.
@@ -141,12 +147,17 @@ pub enum DecodeError {
 }
 
 /// Reads values sequentially from an untrusted frame, with bounds checks and an allocation budget.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Decoder {
     frame: Bytes,
     at: usize,
     end: usize,
     budget: usize,
+    /// The entries counted so far, including those of a list that exceeded the limit.
+    entries: usize,
+    entries_max: usize,
+    /// The length of the longest string read so far in the structs that enclose the position.
+    pub(super) name_len: usize,
 }
 
 impl Decoder {
@@ -166,7 +177,40 @@ impl Decoder {
             end: frame.len(),
             frame,
             budget,
+            entries: 0,
+            entries_max: usize::MAX,
+            name_len: 0,
         }
+    }
+
+    /// Allows at most `max` entries from here on, in all lists and tagged fields together.
+    ///
+    /// The receiver of a message often repeats a name for each entry below it (a topic for each
+    /// partition), so entries below a long name count several times: see [`NAME_BYTES_PER_ENTRY`].
+    /// A list that exceeds the limit fails with [`DecodeError::TooLarge`] before its entries are
+    /// read, and [`Decoder::exceeded_entry_limit`] is then true.
+    pub fn limit_entries(&mut self, max: usize) {
+        (self.entries, self.entries_max, self.name_len) = (0, max, 0);
+    }
+
+    /// Whether decoding failed because of [`Decoder::limit_entries`].
+    pub fn exceeded_entry_limit(&self) -> bool {
+        self.entries > self.entries_max
+    }
+
+    /// Counts the entries of a list against the limit.
+    pub(super) fn count_entries(&mut self, count: usize) -> Result<(), DecodeError> {
+        let needed = count.saturating_mul(1 + self.name_len / NAME_BYTES_PER_ENTRY);
+        let allowed = self.entries_max.saturating_sub(self.entries);
+        self.entries = self.entries.saturating_add(needed);
+        if needed > allowed {
+            return Err(DecodeError::TooLarge {
+                at: self.at,
+                needed,
+                allowed,
+            });
+        }
+        Ok(())
     }
 
     /// Number of unread bytes in the frame, or in the current tagged field.
@@ -368,6 +412,7 @@ impl Decoder {
             return Err(DecodeError::StringTooLong { at, length, max });
         }
         let bytes = self.slice(length)?;
+        self.name_len = self.name_len.max(length);
         match Str::from_utf8(bytes) {
             Ok(text) => Ok(Some(text)),
             Err(_) => self.lossy_string(at, length).map(Some),
