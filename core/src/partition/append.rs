@@ -216,11 +216,11 @@ impl Partition {
     /// Fails every waiting or queued append with `error`.
     pub(super) fn fail_pending_appends(&mut self, error: AppendError, out: &mut Vec<Output>) {
         let written = self.awaiting_write.drain(..).map(|(_, ticket, _)| ticket);
-        let settled = self.awaiting_commit.drain(..).map(|(_, ticket, _)| ticket);
+        let uncommitted = self.awaiting_commit.drain(..).map(|(_, ticket, _)| ticket);
         let parked = self.parked.drain(..).map(|(ticket, ..)| ticket);
         out.extend(
             written
-                .chain(settled)
+                .chain(uncommitted)
                 .chain(parked)
                 .map(|to| Output::Reply {
                     to,
