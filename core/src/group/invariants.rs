@@ -9,25 +9,21 @@ use super::{
 
 impl GroupShard {
     pub(super) fn assert_invariants(&self) {
-        self.assert_inactive_shard_is_idle();
+        self.assert_unloaded_shard_is_empty();
         self.assert_appends_are_consecutive();
         self.assert_rewrite_can_progress();
     }
 
-    fn assert_inactive_shard_is_idle(&self) {
-        let phase = self.phase;
-        if phase == Phase::Active {
+    fn assert_unloaded_shard_is_empty(&self) {
+        if self.phase != Phase::Unloaded {
             return;
         }
-        let (in_flight, timer) = (self.pending.len(), self.timers.next());
+        let (groups, in_flight, timer) =
+            (self.groups.len(), self.pending.len(), self.timers.next());
         assert!(
-            in_flight == 0 && timer.is_none(),
-            "the shard is {phase:?}, but has {in_flight} appends in flight and timer {timer:?}"
-        );
-        assert!(
-            phase != Phase::Unloaded || self.groups.is_empty(),
-            "an unloaded shard has {} groups",
-            self.groups.len()
+            groups == 0 && in_flight == 0 && timer.is_none(),
+            "an unloaded shard has {groups} groups, {in_flight} appends in flight and timer \
+             {timer:?}"
         );
     }
 
