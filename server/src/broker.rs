@@ -1,7 +1,7 @@
 //! The broker: everything that a node holds, put together.
 //!
-//! [`Broker::start`] opens what is on disk, in the order in which one part needs the other, and only
-//! then listens; [`RunningBroker::shutdown`] takes the same steps backwards. Handlers get the
+//! [`Broker::start`] opens what is on disk, in the order in which one part needs the other, and
+//! only then listens; [`RunningBroker::shutdown`] takes the same steps backwards. Handlers get the
 //! [`Broker`] and find all they need in it.
 
 use std::{
@@ -19,7 +19,7 @@ use crate::{
     coordinator::Groups,
     dispatch::LargeRequests,
     handlers::{Creations, client_quotas, fetch::FetchSessions},
-    membership::Membership,
+    broker_lifecycle::BrokerLifecycle,
     metadata::{self, Metadata},
     metrics::{Metrics, partitions::Partitions},
     net::{Network, ResponseMemory},
@@ -45,7 +45,8 @@ pub struct Broker<I: Io> {
     pub fetch_sessions: FetchSessions,
     /// What answers to clients' fetches may hold.
     pub(crate) response_memory: ResponseMemory,
-    /// What answers to other replicas may hold: writes wait for those, and must not wait for slow readers.
+    /// What answers to other replicas may hold: writes wait for those, and must not wait for slow
+    /// readers.
     pub(crate) replica_memory: ResponseMemory,
     /// Validates produced batches.
     pub(crate) validation: Validation,
@@ -64,7 +65,7 @@ pub struct RunningBroker<I: Io> {
     broker: Arc<Broker<I>>,
     network: Network,
     /// None where this node is all of its cluster, or no broker.
-    membership: Option<Membership>,
+    lifecycle: Option<BrokerLifecycle>,
 }
 
 /// Why a broker cannot start.
@@ -122,12 +123,12 @@ impl<I: Io> Broker<I> {
         };
         let groups = Groups::new(io.clone(), storage.clone(), settings.groups.clone());
         let followed_by = groups.clone();
-        metadata.follow(move |image, delta| followed_by.publish(image, delta));
+        metadata.add_listener(move |image, delta| followed_by.publish(image, delta));
         // Only now a node of a cluster knows what that has.
         let told = Once::new();
-        metadata.follow(move |image, _| told.call_once(|| client_quotas::warn_of_quotas(image)));
+        metadata.add_listener(move |image, _| told.call_once(|| client_quotas::warn_of_quotas(image)));
         let node_id = settings.node_id;
-        metadata.follow(move |image, delta| {
+        metadata.add_listener(move |image, delta| {
             metadata::config_warnings::warn_of_configs(node_id, image, delta);
         });
         let fetch_sessions = FetchSessions::new(
@@ -156,7 +157,7 @@ impl<I: Io> Broker<I> {
         });
         match broker.listen().await {
             Ok((network, endpoints)) => Ok(RunningBroker {
-                membership: broker.join(endpoints),
+                lifecycle: broker.join(endpoints),
                 broker,
                 network,
             }),
@@ -169,14 +170,13 @@ impl<I: Io> Broker<I> {
     }
 
     /// Registers with the controllers of a cluster, and copies what this node follows from then on.
-    fn join(self: &Arc<Self>, endpoints: Vec<Endpoint>) -> Option<Membership> {
+    fn join(self: &Arc<Self>, endpoints: Vec<Endpoint>) -> Option<BrokerLifecycle> {
         let cluster = self.settings.metadata.cluster.clone()?;
         let (io, metadata) = (&self.io, self.metadata.clone());
         replication::start(io, self.storage.clone(), metadata.clone(), &cluster);
-        metadata.probe_brokers(io);
         let epoch = self.storage.clean_epoch();
         let is_broker = cluster.roles.broker;
-        is_broker.then(|| Membership::start(io, metadata, cluster, endpoints, epoch))
+        is_broker.then(|| BrokerLifecycle::start(io, metadata, cluster, endpoints, epoch))
     }
 
     /// Listens. Where an advertised port was left to the system, clients are told the one it chose.
@@ -223,8 +223,9 @@ impl<I: Io> RunningBroker<I> {
         self.network.addresses()
     }
 
-    /// Completes, with the reason, when the node cannot go on: its metadata can no longer be changed, or its cluster
-    /// does not take it in. It must then be shut down, and recovers when it starts again.
+    /// Completes, with the reason, when the node cannot go on: its metadata can no longer be
+    /// changed, or its cluster does not take it in. It must then be shut down, and recovers when it
+    /// starts again.
     pub fn failed(&self) -> impl Future<Output = Arc<str>> + Send + use<I> {
         let mut failed = self.broker.metadata.failed();
         async move {
@@ -238,7 +239,8 @@ impl<I: Io> RunningBroker<I> {
         }
     }
 
-    /// Goes on answering for as long as producers may not know who leads instead: a connection that ends tells them less.
+    /// Goes on answering for as long as producers may not know who leads instead: a connection that
+    /// ends tells them less.
     async fn say_farewell(&self) {
         let Broker { io, storage, .. } = &*self.broker;
         if let Some(resigned_at) = storage.last_resignation() {
@@ -249,8 +251,8 @@ impl<I: Io> RunningBroker<I> {
     /// Stops: no more connections, the requests under way end (within a bound), and everything is
     /// written and marked as cleanly shut down.
     pub async fn shutdown(self) {
-        if let Some(membership) = &self.membership {
-            membership.leave(&self.broker.io).await;
+        if let Some(lifecycle) = &self.lifecycle {
+            lifecycle.shut_down(&self.broker.io).await;
             self.say_farewell().await;
         }
         // Members that wait for a rebalance are told to look elsewhere, or they would hold this up.
@@ -261,8 +263,8 @@ impl<I: Io> RunningBroker<I> {
         }
         self.network.shutdown(&self.broker).await;
         self.broker.groups.shutdown();
-        let epoch = match &self.membership {
-            Some(membership) => membership.epoch(),
+        let epoch = match &self.lifecycle {
+            Some(lifecycle) => lifecycle.epoch(),
             // It has registered itself when it started.
             None => metadata.quorum().is_none().then(|| metadata.broker_epoch()),
         };

@@ -1,13 +1,13 @@
-//! The broker's configuration, as it is when the broker starts.
+//! The broker's static configuration.
 //!
 //! [`BrokerConfig::load`] reads a `server.properties` written for Apache Kafka, and `--override`s.
-//! [`BrokerConfig::from_entries`] checks every value against Kafka's table of keys
-//! ([`ottla_core::config`]), refuses a wrong one with key, value and reason, and names the keys it
-//! does not know. What the rest of the server needs often has a typed field; anything else is read
-//! through [`BrokerConfig::get_i64`] and its like, which look at the dynamic layers' static base.
+//! [`BrokerConfig::from_entries`] validates every value against Kafka's key definitions
+//! ([`ottla_core::config`]). It rejects an invalid value with the key, value and reason, and
+//! collects unknown keys. Frequently used settings have typed fields. The others are read with
+//! [`BrokerConfig::get_i64`] and similar methods, which ignore dynamic configuration.
 //!
-//! A file that Kafka would refuse for lack of `process.roles`, `node.id` or a controller quorum is
-//! taken for a single node: both roles, node 1, a quorum of itself.
+//! A file without `process.roles`, `node.id` or a controller quorum, which Kafka would reject,
+//! configures a standalone node: both roles, node id 1, and itself as the only voter.
 
 mod acted_on;
 mod cordoned;
@@ -41,12 +41,12 @@ use ottla_core::{
 
 use crate::quorum::parse_voter;
 
-/// What a process of this configuration is in the cluster (KIP-500).
+/// The KRaft roles of a node: `process.roles` (KIP-500).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Roles {
-    /// It holds partitions and serves clients.
+    /// The node hosts partitions and serves clients.
     pub broker: bool,
-    /// It takes part in the metadata quorum.
+    /// The node runs a controller for the metadata quorum.
     pub controller: bool,
 }
 
@@ -55,26 +55,27 @@ pub struct Roles {
 pub struct BrokerConfig {
     /// All entries with placeholders resolved, for DescribeConfigs and the keys without a field.
     pub entries: Entries,
-    /// Keys that Kafka does not know either; the caller warns of them once.
+    /// Keys that neither Kafka nor Ottla defines. The caller logs a warning once.
     pub unknown_keys: Vec<String>,
-    /// Keys of Kafka's that change nothing in this version; the caller warns of them once.
+    /// Kafka keys that are set but have no effect in this version. The caller logs a warning once.
     pub without_effect: Vec<String>,
     /// `node.id`, or the old `broker.id`.
     pub node_id: i32,
     /// `process.roles`.
     pub roles: Roles,
-    /// The cluster to format an empty directory for; a random one if not said (`ottla.cluster.id`).
+    /// `ottla.cluster.id`: the cluster id for formatting empty directories; random if unset.
     pub cluster_id: Option<String>,
     /// Where clients and brokers connect: `listeners` without the controller's.
     pub listeners: Vec<Listener>,
     /// Where other controllers and brokers connect to the controller.
     pub controller_listeners: Vec<Listener>,
-    /// What is told to clients: `advertised.listeners`, or the listeners themselves.
+    /// The listeners advertised to clients: `advertised.listeners`, or else `listeners`.
     pub advertised_listeners: Vec<Listener>,
-    /// Of these, the names of those that are bound to every address of the machine and say no host.
+    /// The names of the advertised listeners that bind a wildcard address and have no configured
+    /// host.
     pub wildcard_listeners: Vec<String>,
-    /// Where other nodes reach this one's controller: what is advertised of its listener, or that listener itself. No host
-    /// where that is bound to every address.
+    /// The address at which other nodes reach this controller: its advertised listener, or else the
+    /// bound one. The host is empty for a wildcard address.
     pub advertised_controller: Option<Listener>,
     /// `broker.rack`.
     pub rack: Option<String>,
@@ -82,11 +83,11 @@ pub struct BrokerConfig {
     pub log_dirs: Vec<PathBuf>,
     /// `metadata.log.dir`, or the first of the log directories.
     pub metadata_log_dir: PathBuf,
-    /// `ottla.metrics.listeners`: where `/metrics` is served; nowhere if not said.
+    /// `ottla.metrics.listeners`: the address that serves `/metrics`; disabled if unset.
     pub metrics_address: Option<String>,
-    /// `ottla.direct.io`: whether large writes and first reads may go past the page cache.
+    /// `ottla.direct.io`: whether large writes and first reads may use direct I/O.
     pub direct_io: bool,
-    /// `ottla.reserve.bytes`: what each log directory keeps free for the metadata.
+    /// `ottla.reserve.bytes`: the disk space that each log directory reserves for metadata.
     pub reserve_bytes: u64,
     /// Keys whose values come from a config provider and may be secrets.
     pub(crate) secret_keys: BTreeSet<String>,
@@ -112,13 +113,13 @@ impl BrokerConfig {
                 None => unknown_keys.push(name.clone()),
             }
         }
-        let text = Given { entries: &entries };
+        let text = StaticValues { entries: &entries };
         let roles = roles(&text);
         let (listeners, controller_listeners) = split_listeners(&text, roles)?;
-        let told = told(&text)?;
+        let configured = parse_advertised(&text)?;
         let (advertised_listeners, wildcard_listeners) =
-            advertised(&told, roles, &listeners, &controller_listeners)?;
-        let mut advertised_controller = advertised_controller(&told, &controller_listeners);
+            advertised(&configured, roles, &listeners, &controller_listeners)?;
+        let mut advertised_controller = advertised_controller(&configured, &controller_listeners);
         if roles.broker
             && let Some(name) = text.text("inter.broker.listener.name")
             && !listeners.iter().any(|l| l.name == name.to_uppercase())
@@ -128,14 +129,14 @@ impl BrokerConfig {
         let node_id = node_id(&text)?;
         check_quorum_addresses(&text)?;
         if let Some(controller) = advertised_controller.as_mut().filter(|c| c.host.is_empty()) {
-            // The others know where it is by what stands there of it.
+            // Other nodes use this controller's address from the voter list.
             let voters = text.list("controller.quorum.voters");
             let mut voters = voters.iter().filter_map(|one| parse_voter(one, ""));
             if let Some(voter) = voters.find(|voter| voter.key.id == node_id) {
                 (controller.host, controller.port) = (voter.endpoint.host, voter.endpoint.port);
             }
         }
-        acted_on::refuse_unsupported(&text)?;
+        acted_on::reject_unsupported(&text)?;
         let begins_alone = acted_on::begins_alone(&text, node_id, roles, &controller_listeners);
         if roles.controller && !begins_alone && controller_listeners.is_empty() {
             return Err(ConfigError::UnreachableController);
@@ -172,20 +173,21 @@ impl BrokerConfig {
         })
     }
 
-    /// Whether this node is all of its cluster: no other could reach its controller.
+    /// Whether this is a standalone node: it bootstraps its own cluster and has no controller
+    /// listener through which another node could join.
     #[must_use]
     pub fn is_alone(&self) -> bool {
         self.begins_alone && self.controller_listeners.is_empty()
     }
 
-    /// Whether it makes a cluster by itself where its directories are empty.
+    /// Whether the node bootstraps its own cluster if its directories are empty.
     #[must_use]
     pub fn begins_alone(&self) -> bool {
         self.begins_alone
     }
 
-    /// The listener over which brokers talk to each other: `inter.broker.listener.name`, or without it the one that is
-    /// called like its protocol, as at Kafka.
+    /// The inter-broker listener: `inter.broker.listener.name`, or else the listener named
+    /// PLAINTEXT as in Kafka, or else the first.
     #[must_use]
     pub fn inter_broker_listener(&self) -> String {
         let named = self.get_text("inter.broker.listener.name");
@@ -198,18 +200,19 @@ impl BrokerConfig {
         named.or_else(plain).unwrap_or_default()
     }
 
-    /// Whether others are to be told the machine's name, since a listener is bound to every address and nothing else is said.
+    /// Whether a listener binds a wildcard address without an advertised host, so that the
+    /// machine's host name must be advertised.
     #[must_use]
     pub fn has_wildcards(&self) -> bool {
         let controller = self.advertised_controller.as_ref();
         !self.wildcard_listeners.is_empty() || controller.is_some_and(|one| one.host.is_empty())
     }
 
-    /// Has the listeners that are bound to every address, and advertised under no name of the
-    /// user's, advertised under `host`.
+    /// Advertises `host` for the listeners that bind a wildcard address and have no configured
+    /// host.
     pub fn advertise_wildcards_as(&mut self, host: &str) {
         let controller = self.advertised_controller.as_mut();
-        // No other node would find this one at `localhost`.
+        // Other nodes cannot reach this controller at `localhost`.
         let controller = controller.filter(|one| one.host.is_empty() && host != "localhost");
         if let Some(controller) = controller {
             host.clone_into(&mut controller.host);
@@ -233,7 +236,7 @@ impl BrokerConfig {
         self.secret_keys.contains(key)
     }
 
-    /// What the user should know of what was given, a line each.
+    /// All warnings about the configuration, one line each.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.file_warnings.clone();
@@ -247,22 +250,22 @@ impl BrokerConfig {
         let frame_max = self.get_usize("socket.request.max.bytes");
         if frame_max > FRAME_BYTES_MAX {
             warnings.push(format!(
-                "socket.request.max.bytes={frame_max} is more than this version takes: \
-                 {FRAME_BYTES_MAX} is in force"
+                "socket.request.max.bytes={frame_max} exceeds this version's limit: \
+                 using {FRAME_BYTES_MAX}"
             ));
         }
         warnings
     }
 
-    /// The value of a number key, from the file or its default. Panics on a key that is no number
-    /// key with a default: that is a mistake in the caller.
+    /// The value of an integer key, from the file or its default. Panics if the key is not an
+    /// integer key with a default, which is a bug in the caller.
     #[must_use]
     pub fn get_i64(&self, name: &str) -> i64 {
-        Given {
+        StaticValues {
             entries: &self.entries,
         }
         .integer(name)
-        .unwrap_or_else(|| panic!("{name} is no number key with a default"))
+        .unwrap_or_else(|| panic!("{name} is not an integer key with a default"))
     }
 
     /// As [`BrokerConfig::get_i64`], for sizes and counts; a negative value is 0.
@@ -277,11 +280,11 @@ impl BrokerConfig {
         Duration::from_millis(u64::try_from(self.get_i64(name)).unwrap_or(0))
     }
 
-    /// The value of a key that is true or false; false where there is none.
+    /// The value of a boolean key; false if it has none.
     #[must_use]
     pub fn get_bool(&self, name: &str) -> bool {
         matches!(
-            Given {
+            StaticValues {
                 entries: &self.entries
             }
             .value(name),
@@ -289,31 +292,31 @@ impl BrokerConfig {
         )
     }
 
-    /// The value of a text key; `None` where there is none.
+    /// The value of a string key; `None` if it is unset or empty.
     #[must_use]
     pub fn get_text(&self, name: &str) -> Option<String> {
-        Given {
+        StaticValues {
             entries: &self.entries,
         }
         .text(name)
     }
 
-    /// The value of a list key; empty where there is none.
+    /// The value of a list key; empty if it has none.
     #[must_use]
     pub fn get_list(&self, name: &str) -> Vec<String> {
-        Given {
+        StaticValues {
             entries: &self.entries,
         }
         .list(name)
     }
 }
 
-/// The entries with the keys' defaults behind them.
-struct Given<'a> {
+/// The static entries, with fallback to each key's default.
+struct StaticValues<'a> {
     entries: &'a Entries,
 }
 
-impl Given<'_> {
+impl StaticValues<'_> {
     fn value(&self, name: &str) -> Option<Value> {
         let none = BTreeMap::new();
         Layers {
@@ -341,7 +344,7 @@ impl Given<'_> {
     fn list(&self, name: &str) -> Vec<String> {
         match self.value(name) {
             Some(Value::List(list)) => list,
-            // listener.security.protocol.map is a text at Kafka, though it holds a list.
+            // Kafka types listener.security.protocol.map as a string, although it holds a list.
             Some(Value::Text(text)) => text
                 .split(',')
                 .map(|word| word.trim().to_owned())
@@ -351,7 +354,7 @@ impl Given<'_> {
         }
     }
 
-    fn refuse(&self, name: &str, reason: Reason) -> ConfigError {
+    fn invalid(&self, name: &str, reason: Reason) -> ConfigError {
         let value = self.entries.get(name).cloned().unwrap_or_default();
         ConfigError::Invalid(InvalidValue {
             key: name.to_owned(),
@@ -362,7 +365,7 @@ impl Given<'_> {
 }
 
 /// Rejects a controller address that does not parse, which would otherwise be left out.
-fn check_quorum_addresses(text: &Given<'_>) -> Result<(), ConfigError> {
+fn check_quorum_addresses(text: &StaticValues<'_>) -> Result<(), ConfigError> {
     let check = |key, form, is_valid: fn(&str) -> bool| {
         let mut list = text.list(key).into_iter();
         match list.find(|entry| !entry.is_empty() && !is_valid(entry)) {
@@ -378,8 +381,9 @@ fn check_quorum_addresses(text: &Given<'_>) -> Result<(), ConfigError> {
     })
 }
 
-/// `log.dirs`, else `log.dir`. An empty name would be the directory that the process was started in.
-fn log_dirs(text: &Given<'_>) -> Result<Vec<PathBuf>, ConfigError> {
+/// `log.dirs`, or else `log.dir`. An empty name is rejected, because it would mean the working
+/// directory.
+fn log_dirs(text: &StaticValues<'_>) -> Result<Vec<PathBuf>, ConfigError> {
     let key = if text.entries.contains_key("log.dirs") {
         "log.dirs"
     } else {
@@ -387,19 +391,19 @@ fn log_dirs(text: &Given<'_>) -> Result<Vec<PathBuf>, ConfigError> {
     };
     let names = text.list(key);
     if names.is_empty() || names.iter().any(String::is_empty) {
-        return Err(text.refuse(key, Reason::EmptyName));
+        return Err(text.invalid(key, Reason::EmptyName));
     }
     if let Some((at, _)) = names
         .iter()
         .enumerate()
         .find(|(at, n)| names[..*at].contains(n))
     {
-        return Err(text.refuse(key, Reason::Twice(names[at].clone())));
+        return Err(text.invalid(key, Reason::Twice(names[at].clone())));
     }
     Ok(names.into_iter().map(PathBuf::from).collect())
 }
 
-fn roles(text: &Given<'_>) -> Roles {
+fn roles(text: &StaticValues<'_>) -> Roles {
     let roles = text.list("process.roles");
     let has = |role: &str| roles.is_empty() || roles.iter().any(|given| given == role);
     Roles {
@@ -408,7 +412,7 @@ fn roles(text: &Given<'_>) -> Roles {
     }
 }
 
-fn node_id(text: &Given<'_>) -> Result<i32, ConfigError> {
+fn node_id(text: &StaticValues<'_>) -> Result<i32, ConfigError> {
     let id = |name: &str| text.integer(name).and_then(|id| i32::try_from(id).ok());
     match (id("node.id"), id("broker.id").filter(|id| *id >= 0)) {
         (Some(node_id), Some(broker_id)) if node_id != broker_id => {
@@ -420,17 +424,18 @@ fn node_id(text: &Given<'_>) -> Result<i32, ConfigError> {
 }
 
 fn split_listeners(
-    text: &Given<'_>,
+    text: &StaticValues<'_>,
     roles: Roles,
 ) -> Result<(Vec<Listener>, Vec<Listener>), ConfigError> {
     let controllers = text.list("controller.listener.names");
     let mut protocols = text.list("listener.security.protocol.map");
     if !text.entries.contains_key("listener.security.protocol.map") {
-        // As Kafka does: without a map of the user's own a controller listener is plaintext.
+        // As in Kafka, a controller listener is PLAINTEXT unless the protocol map is set
+        // explicitly.
         protocols = with_plaintext_controllers(text, protocols);
     }
     let all = listeners::parse(&text.list("listeners"), &protocols)
-        .map_err(|error| text.refuse("listeners", Reason::Listener(error)))?;
+        .map_err(|error| text.invalid("listeners", Reason::Listener(error)))?;
     if roles.controller {
         for name in &controllers {
             if !all
@@ -462,52 +467,52 @@ fn split_listeners(
 }
 
 /// Maps the controller listeners to PLAINTEXT unless `protocols` maps them.
-fn with_plaintext_controllers(text: &Given<'_>, protocols: Vec<String>) -> Vec<String> {
+fn with_plaintext_controllers(text: &StaticValues<'_>, protocols: Vec<String>) -> Vec<String> {
     let names = text.list("controller.listener.names").into_iter();
     let defaults = names.map(|name| format!("{name}:PLAINTEXT"));
     defaults.chain(protocols).collect()
 }
 
-/// `advertised.listeners`.
-fn told(text: &Given<'_>) -> Result<Vec<Listener>, ConfigError> {
+/// Parses `advertised.listeners`.
+fn parse_advertised(text: &StaticValues<'_>) -> Result<Vec<Listener>, ConfigError> {
     let protocols = with_plaintext_controllers(text, text.list("listener.security.protocol.map"));
     listeners::parse_advertised(&text.list("advertised.listeners"), &protocols)
-        .map_err(|error| text.refuse("advertised.listeners", Reason::Listener(error)))
+        .map_err(|error| text.invalid("advertised.listeners", Reason::Listener(error)))
 }
 
 fn is_wildcard(host: &str) -> bool {
     matches!(host, "" | "0.0.0.0" | "::" | "[::]")
 }
 
-fn advertised_controller(told: &[Listener], controllers: &[Listener]) -> Option<Listener> {
+fn advertised_controller(configured: &[Listener], controllers: &[Listener]) -> Option<Listener> {
     let own = controllers.first()?;
-    let told = told.iter().find(|one| one.name == own.name);
-    let mut controller = told.unwrap_or(own).clone();
+    let configured = configured.iter().find(|one| one.name == own.name);
+    let mut controller = configured.unwrap_or(own).clone();
     if is_wildcard(&controller.host) {
         controller.host.clear();
     }
     Some(controller)
 }
 
-/// What is advertised to clients, and the names of the listeners without a host that they could use.
+/// The listeners to advertise to clients, and the names of those that have no usable host.
 fn advertised(
-    told: &[Listener],
+    configured: &[Listener],
     roles: Roles,
     listeners: &[Listener],
     controllers: &[Listener],
 ) -> Result<(Vec<Listener>, Vec<String>), ConfigError> {
-    let mut advertised = if told.is_empty() {
+    let mut advertised = if configured.is_empty() {
         listeners.to_vec()
     } else {
         let among = |all: &[Listener], one: &Listener| all.iter().any(|l| l.name == one.name);
-        for one in told {
+        for one in configured {
             if !among(listeners, one) && !among(controllers, one) {
                 let name = one.name.clone();
                 return Err(ConfigError::UnknownAdvertised { name });
             }
         }
-        // A controller's listener may stand there too; clients are not told of it.
-        let for_clients = told.iter().filter(|one| among(listeners, one));
+        // The list may include a controller listener, which is not advertised to clients.
+        let for_clients = configured.iter().filter(|one| among(listeners, one));
         for_clients.cloned().collect()
     };
     if advertised.is_empty() && roles.broker {
@@ -516,12 +521,12 @@ fn advertised(
     let mut wildcards = Vec::new();
     for listener in &mut advertised {
         match listener.host.as_str() {
-            "0.0.0.0" | "::" if !told.is_empty() => {
+            "0.0.0.0" | "::" if !configured.is_empty() => {
                 return Err(ConfigError::WildcardAdvertised {
                     name: listener.name.clone(),
                 });
             }
-            // Bound to every address of the machine: its own clients can always use this one.
+            // A wildcard listener is always reachable at localhost for clients on the same machine.
             "" | "0.0.0.0" | "::" => {
                 wildcards.push(listener.name.clone());
                 listener.host = "localhost".to_owned();

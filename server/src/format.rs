@@ -1,5 +1,5 @@
-//! Formatting a node's log directories before it first starts, as `kafka-storage.sh format` does, and saying what they are. A node
-//! that finds all of them empty does the same by itself, for a cluster of its own.
+//! Formats and inspects a node's log directories, like `kafka-storage.sh format` and `info`. A node
+//! that forms its own cluster formats them itself at startup if all are empty.
 
 use std::{io::ErrorKind, path::PathBuf};
 
@@ -8,39 +8,39 @@ use ottla_io::{Disk, Io};
 
 use crate::{
     BrokerSettings, StartError,
-    metadata::{Beginning, FirstVoters, format_directory},
+    metadata::{BootstrapSettings, InitialVoters, format_directory},
     storage::{self, OpenError, StorageSettings},
 };
 
-/// A log directory, and whose it says it is; nobody's if it is not formatted.
+/// A configured log directory and its identity.
 #[derive(Clone, Debug)]
 pub struct LogDirectory {
-    /// Its path.
+    /// The path as configured.
     pub path: PathBuf,
-    /// Its `meta.properties`.
+    /// The contents of `meta.properties`; `None` if the directory is not formatted.
     pub identity: Option<MetaProperties>,
 }
 
-/// Why directories are not formatted.
+/// Why formatting failed.
 #[derive(Debug, thiserror::Error)]
 pub enum FormatError {
-    /// One was formatted before.
+    /// A directory is already formatted.
     #[error("{path} is already formatted, for the cluster {cluster_id}")]
     AlreadyFormatted {
-        /// The directory.
+        /// The formatted directory.
         path: PathBuf,
-        /// Its cluster.
+        /// The cluster id in its `meta.properties`.
         cluster_id: String,
     },
-    /// One belongs to another cluster or node, or cannot be written.
+    /// A directory belongs to another cluster or node, or cannot be written.
     #[error(transparent)]
     Start(#[from] StartError),
 }
 
-/// What the configured log directories are, the one of the metadata among them.
+/// Reads the identity of each log directory, including the metadata log directory.
 ///
 /// # Errors
-/// If one cannot be read, or its `meta.properties` make no sense.
+/// If a `meta.properties` cannot be read or parsed.
 pub async fn inspect<I: Io>(
     io: &I,
     settings: &BrokerSettings,
@@ -69,15 +69,18 @@ pub async fn inspect<I: Io>(
     Ok(found)
 }
 
-/// Formats the log directories for a cluster, which is to begin so if it is new. Those that are formatted for it are left as they are if `ignore_formatted`. Gives those that were formatted now.
+/// Formats the log directories for a cluster, and returns the newly formatted ones. `bootstrap` is
+/// the initial state of a new cluster. With `ignore_formatted`, directories already formatted for
+/// this cluster and node are skipped.
 ///
 /// # Errors
-/// If one is formatted already, or for something else; then nothing was changed.
+/// If a directory is already formatted, or belongs to another cluster or node. Nothing is changed
+/// in that case.
 pub async fn format<I: Io>(
     io: &I,
     settings: &BrokerSettings,
     cluster_id: &str,
-    beginning: &Beginning,
+    bootstrap: &BootstrapSettings,
     ignore_formatted: bool,
 ) -> Result<Vec<PathBuf>, FormatError> {
     let found = inspect(io, settings).await?;
@@ -93,15 +96,15 @@ pub async fn format<I: Io>(
     }
     let empty = found.into_iter().filter(|found| found.identity.is_none());
     let empty: Vec<PathBuf> = empty.map(|found| found.path).collect();
-    let own_id = match &beginning.voters {
-        FirstVoters::Named(voters) => {
+    let own_id = match &bootstrap.voters {
+        InitialVoters::Named(voters) => {
             let mut keys = voters.iter().map(|voter| voter.key);
             keys.find(|key| key.id == settings.node_id)
         }
         _ => None,
     };
     for path in &empty {
-        // Only the directory of the metadata is known by its id to others.
+        // The voter set refers only to the id of the metadata log directory.
         let id = own_id.filter(|_| *path == settings.metadata.metadata_log_dir);
         let directory = StorageSettings {
             directory_id: id.map(|key| key.directory_id),
@@ -111,7 +114,7 @@ pub async fn format<I: Io>(
             .await
             .map_err(StartError::from)?;
     }
-    format_directory(io, &settings.metadata, beginning)
+    format_directory(io, &settings.metadata, bootstrap)
         .await
         .map_err(StartError::from)?;
     Ok(empty)

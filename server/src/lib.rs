@@ -6,6 +6,7 @@
 //! starts the same [`broker::Broker`] on its own.
 
 pub mod broker;
+mod broker_lifecycle;
 mod compat;
 pub mod config;
 pub mod context;
@@ -14,7 +15,6 @@ pub mod dispatch;
 pub mod format;
 pub mod handlers;
 pub mod loggers;
-mod membership;
 pub mod metadata;
 pub mod metrics;
 pub mod net;

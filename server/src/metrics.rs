@@ -1,8 +1,8 @@
-//! What is counted, in Prometheus' terms: counters end in `_total`, times are seconds, sizes bytes.
+//! Prometheus metrics. Counters end in `_total`, times are in seconds, and sizes are in bytes.
 //!
-//! Parts of the broker hold their own handles ([`Metrics::requests`], [`Metrics::connections`], ..)
-//! so that counting is an atomic addition, never a look-up. What is only known when asked (the size
-//! of each log) is told by a [`Collector`] that is registered with [`Metrics::register_collector`].
+//! Each part of the broker holds its own handles ([`Metrics::requests`], [`Metrics::connections`],
+//! ...), so an update is an atomic addition without a look-up. Values computed at scrape time, such
+//! as log sizes, come from a [`Collector`] added with [`Metrics::register_collector`].
 
 pub(crate) mod partitions;
 
@@ -25,22 +25,22 @@ use prometheus_client::{
     registry::Registry,
 };
 
-/// Everything that is counted. Cheap to clone.
+/// The broker's metric registry and handles. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     registry: Arc<Mutex<Registry>>,
-    /// Requests, by API.
+    /// Request counts and latencies, by API.
     pub requests: RequestMetrics,
-    /// Connections and their bytes.
+    /// Connection counts and network traffic.
     pub connections: ConnectionMetrics,
-    /// What is produced and fetched.
+    /// Produce and fetch throughput.
     pub records: RecordMetrics,
 }
 
-/// Requests, by API.
+/// Request counts and latencies, by API.
 #[derive(Clone, Debug)]
 pub struct RequestMetrics {
-    /// One of each for every API, at the place of its key.
+    /// Indexed by API key.
     by_api: Arc<[ApiMetrics]>,
 }
 
@@ -50,16 +50,16 @@ struct ApiMetrics {
     seconds: Histogram,
 }
 
-/// Connections and their bytes.
+/// Connection counts and network traffic.
 #[derive(Clone, Debug, Default)]
 pub struct ConnectionMetrics {
-    /// How many are open.
+    /// Connections that are open now.
     pub open: Gauge,
-    /// How many were accepted.
+    /// Connections accepted since startup.
     pub accepted: Counter,
-    /// How many were refused for `max.connections.per.ip`.
+    /// Connections rejected because of `max.connections.per.ip`.
     pub refused: Counter,
-    /// How many were closed because what they sent is no request of ours.
+    /// Connections closed because of a malformed or unsupported request.
     pub misbehaved: Counter,
     /// Bytes received.
     pub bytes_in: Counter,
@@ -67,18 +67,18 @@ pub struct ConnectionMetrics {
     pub bytes_out: Counter,
 }
 
-/// What is produced and fetched.
+/// Produce and fetch throughput.
 #[derive(Clone, Debug)]
 pub struct RecordMetrics {
     /// Bytes of record batches that were appended by clients.
     pub produced_bytes: Counter,
     /// Batches that were appended by clients.
     pub produced_batches: Counter,
-    /// Batches that were refused.
+    /// Produced batches that were rejected.
     pub refused_batches: Counter,
-    /// Bytes of record batches that were given to clients.
+    /// Bytes of record batches that were sent to clients.
     pub fetched_bytes: Counter,
-    /// From an append's request to its acknowledgement.
+    /// The time from the start of an append to its acknowledgement.
     pub append_seconds: Histogram,
 }
 
@@ -103,7 +103,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Nothing counted yet.
+    /// Creates a registry with all metrics at zero.
     #[must_use]
     pub fn new() -> Self {
         let mut registry = Registry::with_prefix("ottla");
@@ -119,12 +119,12 @@ impl Metrics {
         }
     }
 
-    /// Adds what is only known when asked.
+    /// Adds a collector, which computes its metrics at scrape time.
     pub fn register_collector(&self, collector: Box<dyn Collector>) {
         self.registry().register_collector(collector);
     }
 
-    /// Adds a metric of another part.
+    /// Adds a metric that another module owns. `name` gets the prefix `ottla_`.
     pub fn register(
         &self,
         name: &str,
@@ -134,10 +134,10 @@ impl Metrics {
         self.registry().register(name, help, metric);
     }
 
-    /// All of it, as Prometheus reads it.
+    /// Encodes all metrics in the Prometheus text format.
     ///
     /// # Errors
-    /// When a collector fails.
+    /// If a collector fails.
     pub fn to_text(&self) -> Result<String, fmt::Error> {
         let mut out = String::new();
         text::encode(&mut out, &self.registry())?;
@@ -149,7 +149,7 @@ impl Metrics {
     }
 }
 
-/// From 100 us, each twice the one before, to about 50 s.
+/// A latency histogram whose buckets double from 100 us to about 50 s.
 fn seconds() -> Histogram {
     Histogram::new(exponential_buckets(0.0001, 2.0, 20))
 }
@@ -158,15 +158,15 @@ impl RequestMetrics {
     fn register(registry: &mut Registry) -> Self {
         let answered = Family::<ApiLabel, Counter>::default();
         let times = Family::<ApiLabel, Histogram>::new_with_constructor(seconds);
-        registry.register("requests", "Requests answered", answered.clone());
+        registry.register("requests", "Requests completed", answered.clone());
         registry.register(
             "request_seconds",
-            "Time from a request's last byte to its answer's place in the output",
+            "Time from receiving a request to queueing its response",
             times.clone(),
         );
         let of = |&api: &ApiKey| {
             let label = ApiLabel { api: ApiName(api) };
-            // Only what is served is shown.
+            // Export only the APIs that the broker serves.
             if crate::dispatch::SERVED.contains(&api) {
                 ApiMetrics {
                     answered: answered.get_or_create(&label).clone(),
@@ -184,7 +184,7 @@ impl RequestMetrics {
         }
     }
 
-    /// Counts an answer that took so long.
+    /// Records a completed request and its latency.
     pub fn answered(&self, api: ApiKey, took: Duration) {
         if let Some(metrics) = self.by_api.get(api as usize) {
             metrics.answered.inc();
@@ -204,12 +204,12 @@ impl ConnectionMetrics {
         );
         registry.register(
             "connections_refused",
-            "Connections refused for max.connections.per.ip",
+            "Connections rejected by max.connections.per.ip",
             metrics.refused.clone(),
         );
         registry.register(
             "connections_misbehaved",
-            "Connections closed for what they sent",
+            "Connections closed because of an invalid request",
             metrics.misbehaved.clone(),
         );
         registry.register("received_bytes", "Bytes received", metrics.bytes_in.clone());
@@ -239,12 +239,12 @@ impl RecordMetrics {
         );
         registry.register(
             "refused_batches",
-            "Record batches refused",
+            "Record batches rejected",
             metrics.refused_batches.clone(),
         );
         registry.register(
             "fetched_bytes",
-            "Bytes of record batches given to clients",
+            "Bytes of record batches sent to clients",
             metrics.fetched_bytes.clone(),
         );
         registry.register(
@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_shows_what_was_counted() {
+    fn text_output_contains_recorded_values() {
         let metrics = Metrics::new();
         metrics
             .requests

@@ -1,4 +1,4 @@
-//! From the configuration, all text, to what each part of the broker is told.
+//! Converts the textual configuration to typed settings for each part of the broker.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -17,47 +17,47 @@ use crate::{
     storage::{PartitionConfig, StorageSettings},
 };
 
-/// How long a clean shutdown waits for requests under way: longer than a consumer's usual long
-/// poll (half a second), shorter than what a service manager waits for (ten seconds and more).
+/// How long a clean shutdown waits for requests in flight: longer than a consumer's usual long poll
+/// (half a second), and shorter than a service manager's stop timeout (ten seconds or more).
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
-/// How long a session must be idle before any other may take its place: Kafka's value.
+/// How long a fetch session must be idle before any other may evict it. Kafka uses the same value.
 const FETCH_SESSION_IDLE_MIN: Duration = Duration::from_secs(120);
 
-/// The selector of replicas that comes with Kafka, besides the one that takes the leader.
+/// Kafka's built-in replica selector for fetching from the closest replica (KIP-392).
 pub(crate) const RACK_AWARE_SELECTOR: &str =
     "org.apache.kafka.common.replica.RackAwareReplicaSelector";
 
-/// What a broker is told when it starts.
+/// The startup settings of a broker.
 #[derive(Clone, Debug)]
 pub struct BrokerSettings {
     /// `node.id`.
     pub node_id: i32,
-    /// Listeners and their bounds.
+    /// Listeners and connection limits.
     pub net: NetSettings,
-    /// Log directories and their bounds.
+    /// Log directories and storage limits.
     pub storage: StorageSettings,
-    /// The metadata quorum, and what this broker tells of itself.
+    /// The metadata quorum and this broker's registration.
     pub metadata: MetadataSettings,
-    /// The groups.
+    /// The group coordinator.
     pub groups: GroupSettings,
     /// `max.incremental.fetch.session.cache.slots`.
     pub fetch_session_slots: usize,
-    /// How long a fetch session must be idle before another may take its place. Kafka has no key for
-    /// it.
+    /// How long a fetch session must be idle before another may evict it. Kafka has no key for
+    /// this.
     pub fetch_session_idle_min: Duration,
-    /// `fetch.max.bytes`: what one answer to a fetch may hold.
+    /// `fetch.max.bytes`: the size limit of one fetch response.
     pub fetch_max_bytes: usize,
     /// Whether consumers are sent to a replica in their rack (`replica.selector.class`, KIP-392).
     pub reads_by_rack: bool,
-    /// The loggers of this process, for who wants to see or change their levels.
+    /// The handle through which admin requests read and change log levels.
     pub loggers: Loggers,
     /// Keys whose values come from a config provider. DescribeConfigs reports them as sensitive.
     pub secret_keys: BTreeSet<String>,
 }
 
 impl BrokerSettings {
-    /// From the broker's configuration.
+    /// Extracts the settings from a validated configuration.
     #[must_use]
     pub fn new(config: &BrokerConfig) -> Self {
         let none = Entries::new();
@@ -86,20 +86,21 @@ impl BrokerSettings {
 }
 
 impl NetSettings {
-    /// From the broker's configuration.
+    /// Extracts the network settings from a validated configuration.
     #[must_use]
     pub fn new(config: &BrokerConfig) -> Self {
-        let between_brokers = config.inter_broker_listener();
-        let is_apart = config.listeners.len() > 1;
+        let inter_broker = config.inter_broker_listener();
+        let has_several_listeners = config.listeners.len() > 1;
         let listener = |listener: &Listener, is_for_controllers| ListenerSettings {
             name: Arc::from(listener.name.as_str()),
             host: listener.host.clone(),
             port: listener.port,
             is_for_controllers,
-            is_for_nodes: is_for_controllers || is_apart && listener.name == between_brokers,
+            is_for_nodes: is_for_controllers
+                || has_several_listeners && listener.name == inter_broker,
         };
         let clients = config.listeners.iter().map(|one| listener(one, false));
-        // Nobody asks the controller of a node that is all of its cluster.
+        // A standalone node opens no controller listener, because no other node contacts it.
         let controllers = config.controller_listeners.iter();
         let controllers = controllers.filter(|_| !config.is_alone());
         let frame_max = config.get_usize("socket.request.max.bytes");
@@ -114,14 +115,14 @@ impl NetSettings {
     }
 }
 
-/// A negative time means never, as at Kafka.
+/// A negative timeout means never, as in Kafka.
 fn idle(ms: i64) -> Duration {
     u64::try_from(ms).map_or(Duration::MAX, Duration::from_millis)
 }
 
 fn storage(config: &BrokerConfig, layers: &Layers<'_>) -> StorageSettings {
     let mut metadata_config = PartitionConfig::default();
-    // Only a snapshot makes records of the metadata log superfluous.
+    // Metadata records may be deleted only once a snapshot covers them.
     metadata_config.log.delete = false;
     metadata_config.log.retention_ms = None;
     metadata_config.log.segment_bytes = u32::try_from(config.get_i64("metadata.log.segment.bytes"))
@@ -137,7 +138,8 @@ fn storage(config: &BrokerConfig, layers: &Layers<'_>) -> StorageSettings {
         delete_delay: config.get_ms("log.segment.delete.delay.ms"),
         default_config: partition_config(layers, &Entries::new()),
         metadata_config,
-        // Each node would make a cluster of its own.
+        // Without a configured cluster id, each node of a multi-node cluster would generate its
+        // own.
         format_if_empty: config.begins_alone() || config.cluster_id.is_some(),
         is_shared: !config.is_alone(),
         reserve_bytes: config.reserve_bytes,
@@ -159,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_segment_has_four_snapshots_and_a_large_one_as_many_as_the_limit_says() {
+    fn producer_snapshot_interval_is_a_quarter_segment_up_to_the_limit() {
         let interval = |segment_bytes: u32| {
             let overrides = [format!("log.segment.bytes={segment_bytes}")];
             let config = BrokerConfig::single_node(&overrides).unwrap();
@@ -171,18 +173,18 @@ mod tests {
     }
 
     #[test]
-    fn groups_are_loaded_in_pieces_of_the_size_that_is_said_and_of_a_mebibyte_at_most() {
-        let pieces = |bytes: u32| {
+    fn offsets_load_buffer_size_is_capped_at_one_mebibyte() {
+        let read_bytes = |bytes: u32| {
             let overrides = [format!("offsets.load.buffer.size={bytes}")];
             let config = BrokerConfig::single_node(&overrides).unwrap();
             BrokerSettings::new(&config).groups.load_read_bytes
         };
-        assert_eq!(pieces(1), 1);
-        assert_eq!(pieces(5_242_880), 1 << 20);
+        assert_eq!(read_bytes(1), 1);
+        assert_eq!(read_bytes(5_242_880), 1 << 20);
     }
 
     #[test]
-    fn bounds_of_connections_are_taken() {
+    fn request_size_and_idle_limits_are_applied() {
         let overrides = [
             "socket.request.max.bytes=1048576".to_owned(),
             "connections.max.idle.ms=-1".to_owned(),

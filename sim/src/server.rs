@@ -13,7 +13,7 @@ use ottla::{
     broker::{Broker, RunningBroker},
     config::BrokerConfig,
     format,
-    metadata::{Beginning, FirstVoters},
+    metadata::{BootstrapSettings, InitialVoters},
     quorum::{Voter, parse_voter},
     settings::BrokerSettings,
 };
@@ -163,7 +163,7 @@ pub struct Server {
     is_broker: bool,
     /// How to format the node's directory before its first start. `None` if the node formats
     /// itself.
-    format_options: Option<Beginning>,
+    format_options: Option<BootstrapSettings>,
     /// Compares the state of the cluster's nodes. `None` for a single node, which has no peer to
     /// disagree with.
     observer: Option<ClusterObserver>,
@@ -206,12 +206,12 @@ impl Server {
                 overrides.remove("advertised.listeners");
             }
             overrides.extend(cluster.config.clone());
-            let format_options = Beginning {
+            let format_options = BootstrapSettings {
                 voters: match entry.member.is_controller && cluster.dynamic_quorum {
-                    true => FirstVoters::Named(
+                    true => InitialVoters::Named(
                         nodes.iter().filter_map(ClusterNode::first_voter).collect(),
                     ),
-                    false => FirstVoters::Configured,
+                    false => InitialVoters::Configured,
                 },
                 levels: cluster.levels().unwrap_or_default(),
                 credentials: Vec::new(),
@@ -369,7 +369,7 @@ impl Server {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let serves = |running: &RunningBroker<SimIo>| {
-            !self.is_broker || running.broker().metadata.is_admitted()
+            !self.is_broker || running.broker().metadata.is_unfenced()
         };
         self.with(|state| state.running.as_ref().is_some_and(serves))
             && self.node.process().is_some()

@@ -1,15 +1,16 @@
-//! The broker's configuration keys: every key of Apache Kafka 4.3, so that any `server.properties`
-//! is understood, with Kafka's types, defaults and bounds.
+//! The broker's configuration keys: every key of Apache Kafka 4.3 with its type, default and
+//! bounds, so that any `server.properties` can be parsed.
 //!
-//! What a key sets is told in our own words, for DescribeConfigs. That is the key's meaning, whether
-//! this version acts on it or not.
+//! The documentation strings, which DescribeConfigs returns, are Ottla's own. They describe a key's
+//! meaning whether or not this version implements it.
 //!
-//! One default differs, on purpose: `log.flush.interval.messages` is 1 here, which means that a
-//! write is acknowledged once it is synced (group commit). Kafka's own default can be set.
+//! One default differs on purpose: `log.flush.interval.messages` is 1, so a write is acknowledged
+//! only after it is synced (group commit). Kafka's default can be configured.
 //!
-//! Some keys that Kafka changes while it runs are read once here and so are read-only: a change is
-//! refused, not taken and left without effect. Those of mechanisms that are not here at all (thread
-//! pools, the cleaner, tiers, TLS and SASL) are taken, as tools set them, and mean nothing.
+//! Some keys that are dynamic in Kafka are read only at startup here. They are read-only, so a
+//! change is rejected rather than silently ignored. Keys of mechanisms that Ottla does not have
+//! (thread pools, the log cleaner, tiered storage, TLS and SASL) are accepted because tools set
+//! them, and have no effect.
 
 use super::{
     Key,

@@ -2,8 +2,8 @@
 //! and its overrides.
 //!
 //! Dynamic configuration is changed over a connection and survives a restart, so a limit that
-//! rejects every client could never be undone. Such a limit is rejected. If the metadata log
-//! already has one, the broker skips it and uses the next layer's value.
+//! blocks every client could never be undone. Such a limit is rejected. If the metadata log already
+//! has one, the broker skips it and uses the next layer's value.
 
 use alloc::{format, string::String, vec::Vec};
 use core::net::{IpAddr, Ipv4Addr};
@@ -89,7 +89,7 @@ pub(super) fn overrides_admit_a_host(layers: &Layers<'_>) -> bool {
     overrides(layers).iter().any(|entry| entry.count > 0)
 }
 
-/// The strongest value of a connection limit that is not zero.
+/// The highest-precedence value of a connection limit that is not zero.
 #[must_use]
 pub fn positive_limit(layers: &Layers<'_>, key: &'static str) -> usize {
     let values = layers.broker(key).into_iter();
@@ -107,7 +107,7 @@ pub struct PerIpLimits {
 }
 
 impl PerIpLimits {
-    /// The limits in force.
+    /// Reads the effective limits.
     #[must_use]
     pub fn new(layers: &Layers<'_>) -> Self {
         let is_allow_list = layers.broker_value(PER_IP) == Some(Value::Integer(0))
@@ -167,12 +167,12 @@ mod tests {
 
     type Pairs<'a> = &'a [(&'a str, &'a str)];
 
-    fn with_layers<T>(cluster: Pairs<'_>, file: Pairs<'_>, ask: impl Fn(&Layers<'_>) -> T) -> T {
+    fn with_layers<T>(cluster: Pairs<'_>, file: Pairs<'_>, read: impl Fn(&Layers<'_>) -> T) -> T {
         let entries = |pairs: Pairs<'_>| -> Entries {
             let owned = pairs.iter().map(|&(key, value)| (key.into(), value.into()));
             owned.collect()
         };
-        ask(&Layers {
+        read(&Layers {
             broker: &Entries::new(),
             cluster: &entries(cluster),
             file: &entries(file),

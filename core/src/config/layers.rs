@@ -1,4 +1,4 @@
-//! Which value of a key is in force, and where it comes from (KIP-226's order).
+//! Resolves the effective value of a key and its source, in the precedence order of KIP-226.
 
 use alloc::{borrow::Cow, string::String, vec::Vec};
 
@@ -8,42 +8,42 @@ use super::{Entries, Value, broker_key, scaled, synonyms, topic_key};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i8)]
 pub enum Source {
-    /// Set for the topic.
+    /// A topic-level override.
     Topic = 1,
-    /// Set for this broker while it runs.
+    /// Dynamic configuration of this broker.
     DynamicBroker = 2,
-    /// Set for all brokers while they run.
+    /// Dynamic cluster-wide default.
     DynamicDefaultBroker = 3,
-    /// In the properties file.
+    /// The properties file.
     StaticBroker = 4,
-    /// Nowhere: the default.
+    /// The key's built-in default.
     Default = 5,
 }
 
-/// One place where a value was found.
+/// A value of a key in one layer: a config synonym in DescribeConfigs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found<'a> {
-    /// The key under which it stands there.
+    /// The key's name in that layer.
     pub name: &'a str,
-    /// The value, in the unit of the key that was asked for; `None` is "no default".
+    /// The value, in the unit of the requested key; `None` if the key has no default.
     pub value: Option<Cow<'a, str>>,
-    /// The place.
+    /// The layer that holds the value.
     pub source: Source,
 }
 
-/// The places that may set a broker key.
+/// The layers that can set a broker key, highest precedence first.
 #[derive(Clone, Copy, Debug)]
 pub struct Layers<'a> {
-    /// Set for this broker while it runs.
+    /// Dynamic configuration of this broker.
     pub broker: &'a Entries,
-    /// Set for all brokers while they run.
+    /// Dynamic cluster-wide defaults.
     pub cluster: &'a Entries,
     /// The properties file and its overrides.
     pub file: &'a Entries,
 }
 
 impl<'a> Layers<'a> {
-    /// Every place that gives the broker key `name` a value, the one in force first.
+    /// All values of the broker key `name`, highest precedence first.
     #[must_use]
     pub fn broker(&self, name: &'a str) -> Vec<Found<'a>> {
         let mut found = Vec::new();
@@ -52,8 +52,8 @@ impl<'a> Layers<'a> {
         found
     }
 
-    /// Every place that gives the topic key `name` a value, the one in force first. `overrides` is
-    /// what the topic itself sets.
+    /// All values of the topic key `name`, highest precedence first. `overrides` is the topic's own
+    /// configuration.
     #[must_use]
     pub fn topic(&self, name: &'a str, overrides: &'a Entries) -> Vec<Found<'a>> {
         let mut found = Vec::new();
@@ -67,7 +67,8 @@ impl<'a> Layers<'a> {
         for (synonym, factor) in synonyms(name) {
             self.push_broker(synonym, *factor, &mut found);
         }
-        // The weakest synonym that has a default gives it (log.retention.hours for retention.ms).
+        // Use the default of the lowest-precedence synonym that has one (log.retention.hours for
+        // retention.ms).
         let default = synonyms(name)
             .iter()
             .rev()
@@ -88,9 +89,9 @@ impl<'a> Layers<'a> {
         found
     }
 
-    /// The topic key's value in force, parsed. `None` for a key that does not exist or has no
-    /// value; a text that is no value of the key (only a properties file written by hand can hold
-    /// one, and the start refuses it) counts as not there.
+    /// The parsed effective value of a topic key; `None` if the key is unknown or has no value.
+    /// Invalid text is skipped. Only a properties file can contain it, and startup rejects such a
+    /// file.
     #[must_use]
     pub fn topic_value(&self, name: &'a str, overrides: &'a Entries) -> Option<Value> {
         let key = topic_key(name)?;
@@ -99,7 +100,7 @@ impl<'a> Layers<'a> {
             .find_map(|found| key.parse(&found.value?).ok())
     }
 
-    /// The broker key's value in force, parsed; as [`Layers::topic_value`].
+    /// The parsed effective value of a broker key; see [`Layers::topic_value`].
     #[must_use]
     pub fn broker_value(&self, name: &'a str) -> Option<Value> {
         let key = broker_key(name)?;
@@ -109,12 +110,12 @@ impl<'a> Layers<'a> {
     }
 
     fn push_broker(&self, name: &'a str, factor: i64, found: &mut Vec<Found<'a>>) {
-        let places = [
+        let layers = [
             (self.broker, Source::DynamicBroker),
             (self.cluster, Source::DynamicDefaultBroker),
             (self.file, Source::StaticBroker),
         ];
-        for (entries, source) in places {
+        for (entries, source) in layers {
             if let Some(value) = entries.get::<String>(&name.into()) {
                 found.push(Found {
                     name,
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn the_topics_own_value_is_stronger_than_every_broker_layer() {
+    fn topic_override_takes_precedence_over_every_broker_layer() {
         let (broker, cluster) = (entries(&[("log.retention.ms", "2")]), entries(&[]));
         let file = entries(&[("log.retention.hours", "1")]);
         let layers = Layers {
@@ -194,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn every_topic_key_but_the_internal_one_has_a_value_in_force() {
+    fn every_topic_key_except_the_internal_one_has_an_effective_value() {
         let none = entries(&[]);
         let layers = Layers {
             broker: &none,

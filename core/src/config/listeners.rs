@@ -1,4 +1,4 @@
-//! Listeners: `NAME://HOST:PORT`, and which security protocol each name speaks.
+//! Parses listeners (`NAME://HOST:PORT`) and their security protocols.
 
 use alloc::{
     string::{String, ToString},
@@ -19,7 +19,7 @@ pub enum SecurityProtocol {
 }
 
 impl SecurityProtocol {
-    /// Kafka's name.
+    /// The name used in Kafka's configuration.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -30,7 +30,7 @@ impl SecurityProtocol {
         }
     }
 
-    /// Kafka's number, as metadata records carry it.
+    /// The numeric id used in metadata records.
     #[must_use]
     pub fn id(self) -> i16 {
         match self {
@@ -53,27 +53,27 @@ impl SecurityProtocol {
     }
 }
 
-/// One listener.
+/// One entry of `listeners` or `advertised.listeners`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listener {
-    /// Its name, in capitals.
+    /// The listener name, in upper case.
     pub name: String,
-    /// The host name or address; empty for all of the machine's addresses.
+    /// The host name or address; empty for all interfaces.
     pub host: String,
-    /// The port.
+    /// The TCP port; 0 lets the operating system choose.
     pub port: u16,
     /// How its connections are secured.
     pub protocol: SecurityProtocol,
 }
 
-/// A listener that does not parse.
+/// Why a listener list is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ListenerError {
-    /// Not of the form.
+    /// An entry is not `NAME://HOST:PORT`.
     #[error("expected NAME://HOST:PORT, got {}", if got.is_empty() { "an empty entry" } else { got })]
     WrongForm {
-        /// What was there.
+        /// The malformed entry.
         got: String,
     },
     /// The name is not in listener.security.protocol.map.
@@ -82,27 +82,28 @@ pub enum ListenerError {
         /// The listener's name.
         name: String,
     },
-    /// The map names a protocol that does not exist.
+    /// An entry of the map is malformed or names an unknown protocol.
     #[error("expected NAME:PROTOCOL in listener.security.protocol.map, got {got}")]
     WrongProtocol {
-        /// What was there.
+        /// The invalid entry.
         got: String,
     },
-    /// Two listeners have one name.
+    /// Two listeners have the same name.
     #[error("listener names must be unique, got {name} twice")]
     SameName {
-        /// The name.
+        /// The duplicate name.
         name: String,
     },
-    /// Two listeners have one port on one host.
+    /// Two listeners have the same host and port.
     #[error("listener ports must be unique, got {port} twice")]
     SamePort {
-        /// The port.
+        /// The duplicate port.
         port: u16,
     },
 }
 
-/// Reads a list of listeners, each with a port of its own. `protocols` is `listener.security.protocol.map`.
+/// Parses `listeners`, whose addresses must be distinct. `protocols` is
+/// `listener.security.protocol.map`.
 pub fn parse(list: &[String], protocols: &[String]) -> Result<Vec<Listener>, ListenerError> {
     let listeners = parse_advertised(list, protocols)?;
     for (at, listener) in listeners.iter().enumerate() {
@@ -118,7 +119,7 @@ pub fn parse(list: &[String], protocols: &[String]) -> Result<Vec<Listener>, Lis
     Ok(listeners)
 }
 
-/// Reads a list of listeners as clients are told of them: several may lie behind one address, a load balancer's.
+/// Parses `advertised.listeners`. Several may share an address, such as a load balancer's.
 pub fn parse_advertised(
     list: &[String],
     protocols: &[String],
@@ -244,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_listener_is_refused() {
+    fn malformed_listener_is_rejected() {
         for text in [
             "",
             "PLAINTEXT",
@@ -275,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn two_listeners_of_one_name_or_one_port_are_refused() {
+    fn duplicate_listener_name_or_port_is_rejected() {
         assert!(matches!(
             read(&["PLAINTEXT://h:1", "PLAINTEXT://h:2"]),
             Err(ListenerError::SameName { .. })

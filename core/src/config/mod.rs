@@ -1,13 +1,13 @@
-//! Configuration: Kafka's keys, what their values may be, and which value is in force.
+//! Kafka's configuration keys, their validation, and the resolution of effective values.
 //!
-//! The tables hold facts (name, type, default, bounds, who may change it when); [`Key::parse`] is
-//! the one place where text becomes a [`Value`] or a refusal that names key, value and reason.
-//! A value comes from one of five places, the strongest first: the topic, the broker's dynamic
-//! configuration, the cluster-wide dynamic configuration, the properties file, the default
-//! (KIP-226). [`Layers`] finds it and says where it was found, as DescribeConfigs reports.
+//! The tables define each key's name, type, default, bounds and update mode. [`Key::parse`] is the
+//! only place that turns text into a [`Value`], or into an error with the key, value and reason. A
+//! value comes from one of five layers, highest precedence first: the topic, the broker's dynamic
+//! configuration, the cluster-wide dynamic configuration, the properties file, and the default
+//! (KIP-226). [`Layers`] resolves the value and its source, as DescribeConfigs reports them.
 //!
-//! [`rules`] checks keys against each other, and [`connections`] turns them into connection limits.
-//! [`properties`] reads the file format; [`listeners`] the listener syntax.
+//! [`rules`] checks keys against each other, and [`connections`] derives connection limits.
+//! [`properties`] parses the file format, and [`listeners`] the listener syntax.
 
 use alloc::{
     borrow::Cow,
@@ -33,7 +33,7 @@ pub use effect::why_no_effect;
 pub use layers::{Found, Layers, Source};
 pub use topic_keys::{TOPIC_KEYS, TOPIC_SYNONYMS};
 
-/// Configuration as it is written: key and value, both text, in the order of the keys.
+/// Unparsed configuration: values by key, both as text.
 pub type Entries = BTreeMap<Text, Text>;
 
 /// A value's type, with Kafka's names.
@@ -51,32 +51,32 @@ pub enum Kind {
     Long,
     /// A floating-point number.
     Double,
-    /// Words separated by commas.
+    /// A comma-separated list.
     List,
     /// The name of a Java class.
     Class,
-    /// Text that is never shown.
+    /// A secret string, hidden in responses and errors.
     Password,
 }
 
-/// What a value must satisfy beyond its type.
+/// The validator of a key, applied after type checking.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Valid {
-    /// Nothing more.
+    /// Any value of the type.
     Any,
-    /// A number not below this.
+    /// A number with this inclusive minimum.
     AtLeast(i64),
-    /// A negative number, which is no limit, or a number not below this.
+    /// A negative number, meaning no limit, or a number with this inclusive minimum.
     UnlimitedOr(i64),
-    /// A number from the first to the second, both included.
+    /// A number in this inclusive range.
     Between(i64, i64),
     /// A fraction from 0 to 1.
     Fraction,
     /// -1, or 1 to 9.
     GzipLevel,
-    /// One of these words.
+    /// One of these strings, in any letter case.
     OneOf(&'static [&'static str]),
-    /// A list of these words.
+    /// A list whose items are all among these strings.
     EachOf(&'static [&'static str]),
     /// `*`, or a list of `partition:broker`.
     ThrottledReplicas,
@@ -84,35 +84,35 @@ pub enum Valid {
     PerIpLimits,
 }
 
-/// Who may change a key while the broker runs.
+/// The dynamic update mode of a key (KIP-226).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Update {
-    /// Nobody: it is read when the broker starts.
+    /// Read at startup; a change needs a restart.
     ReadOnly,
-    /// For one broker.
+    /// Can be updated per broker.
     Broker,
-    /// For one broker, or as the default of all.
+    /// Can be updated per broker or as a cluster-wide default.
     Cluster,
-    /// For one topic.
+    /// Can be updated per topic.
     Topic,
-    /// Kafka's own tests; accepted, never shown.
+    /// Internal to Kafka, mostly for its tests. Accepted, but not described.
     Internal,
 }
 
-/// One configuration key.
+/// The definition of a configuration key.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Key {
-    /// Its name.
+    /// The dotted name, as in Kafka.
     pub name: &'static str,
-    /// Its type.
+    /// The type of its values.
     pub kind: Kind,
-    /// Its default, as text; `None` where there is none.
+    /// The default as text; `None` if the key has none.
     pub default: Option<&'static str>,
-    /// What its values must satisfy.
+    /// The validator for its values.
     pub valid: Valid,
-    /// Who may change it while the broker runs.
+    /// Whether and at which scope it can be updated dynamically.
     pub update: Update,
-    /// What it sets, in a sentence or two, as DescribeConfigs shows it.
+    /// The documentation that DescribeConfigs returns.
     pub doc: &'static str,
 }
 
@@ -133,74 +133,74 @@ const fn key(
     }
 }
 
-/// A value, parsed.
+/// A parsed configuration value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
-    /// Of [`Kind::Boolean`].
+    /// A value of [`Kind::Boolean`].
     Boolean(bool),
-    /// Of the three integer kinds.
+    /// A value of [`Kind::Short`], [`Kind::Int`] or [`Kind::Long`].
     Integer(i64),
-    /// Of [`Kind::Double`].
+    /// A value of [`Kind::Double`].
     Double(f64),
-    /// Of [`Kind::String`], [`Kind::Class`] and [`Kind::Password`].
+    /// A value of [`Kind::String`], [`Kind::Class`] or [`Kind::Password`].
     Text(Text),
-    /// Of [`Kind::List`].
+    /// The trimmed items of a [`Kind::List`].
     List(Vec<Text>),
 }
 
-/// A value that its key does not take.
+/// A value that is invalid for its key.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("Invalid value {value} for configuration {key}: {reason}")]
 pub struct InvalidValue {
-    /// The key.
+    /// The key's name.
     pub key: Text,
-    /// What was given; `[hidden]` for a password.
+    /// The rejected text; `[hidden]` for a password.
     pub value: Text,
-    /// Why not.
+    /// The check that failed.
     pub reason: Reason,
 }
 
-/// Why a value is not taken.
+/// Why a value is invalid.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Reason {
-    /// It does not parse as the key's type.
+    /// The text does not parse as the key's type.
     #[error("Not a {}", kind_in_words(*.0))]
     NotA(Kind),
-    /// It is below the bound.
+    /// The number is below the minimum.
     #[error("Value must be at least {0}")]
     Below(i64),
-    /// It is neither unlimited nor a limit.
+    /// The number is below the minimum, and not negative for "no limit".
     #[error("Value must be -1 (no limit) or at least {0}")]
     NoLimit(i64),
-    /// It is outside the bounds.
+    /// The number is outside the inclusive range.
     #[error("Value must be from {0} to {1}")]
     Outside(i64, i64),
-    /// It is not a fraction.
+    /// The number is not between 0 and 1.
     #[error("Value must be from 0 to 1")]
     NotAFraction,
-    /// It is not one of the words.
+    /// The string is not one of the allowed values.
     #[error("String must be one of: {}", .0.join(", "))]
     NotOneOf(&'static [&'static str]),
-    /// It is no list of throttled replicas.
+    /// The value is not a list of throttled replicas.
     #[error("Must be '*' or a list of partition:broker pairs")]
     NotThrottledReplicas,
     /// The key needs a value.
     #[error("Must be set")]
     Missing,
-    /// A list of names without a name, or with an empty one.
+    /// The list is empty or has an empty item.
     #[error("Must be a list of names, none of them empty")]
     EmptyName,
-    /// A name is there twice.
+    /// The list has a duplicate item.
     #[error("Must be a list of different names, {0} is there twice")]
     Twice(Text),
-    /// It names a directory that is not in `log.dirs`.
+    /// The value names a directory that is not in `log.dirs`.
     #[error("Must be '*' or a list of directories in log.dirs, {0} is not there")]
     NotALogDir(Text),
-    /// It is no list of bounds for addresses.
+    /// The value is not a list of per-address connection limits.
     #[error("Must be a list of ADDRESS:COUNT pairs")]
     NotPerIp,
-    /// It breaks a rule between keys, or between a key's old and new value.
+    /// The value breaks a rule between keys, or between a key's old and new value.
     #[error("{0}")]
     Rule(Text),
     /// A listener that does not parse.
@@ -231,7 +231,7 @@ impl Key {
         self.kind == Kind::Password
     }
 
-    /// Reads `text` as a value of this key.
+    /// Parses and validates `text` as a value of this key.
     pub fn parse(&self, text: &str) -> Result<Value, InvalidValue> {
         let text = if self.kind == Kind::Password {
             text
@@ -342,7 +342,7 @@ fn find(keys: &'static [Key], name: &str) -> Option<&'static Key> {
         .map(|at| &keys[at])
 }
 
-/// The broker key of that name. A listener's own key (`listener.name.NAME.KEY`) is `KEY`'s.
+/// Looks up a broker key. A per-listener override (`listener.name.NAME.KEY`) resolves to `KEY`.
 #[must_use]
 pub fn broker_key(name: &str) -> Option<&'static Key> {
     find(BROKER_KEYS, name).or_else(|| find(BROKER_KEYS, listener_suffix(name)?))
@@ -359,13 +359,14 @@ pub(crate) fn listener_suffix(name: &str) -> Option<&str> {
     Some(name.strip_prefix("listener.name.")?.split_once('.')?.1)
 }
 
-/// The topic key of that name.
+/// Looks up a topic key by name.
 #[must_use]
 pub fn topic_key(name: &str) -> Option<&'static Key> {
     find(TOPIC_KEYS, name)
 }
 
-/// The broker keys that stand for a topic key, the strongest first, with their factors.
+/// The broker synonyms of a topic key, highest precedence first, each with its unit conversion
+/// factor.
 #[must_use]
 pub fn synonyms(topic_key: &str) -> &'static [(&'static str, i64)] {
     TOPIC_SYNONYMS
@@ -373,7 +374,7 @@ pub fn synonyms(topic_key: &str) -> &'static [(&'static str, i64)] {
         .map_or(&[], |at| TOPIC_SYNONYMS[at].1)
 }
 
-/// The value of the broker key `name` in the unit of the topic key that it stands for.
+/// Converts the value of the broker key `name` to the unit of its topic key.
 fn scaled<'a>(name: &str, value: &'a str, factor: i64) -> Cow<'a, str> {
     let is_retention_time = name.starts_with("log.retention.") && name != "log.retention.bytes";
     match (factor, spelling::trim(value).parse::<i64>()) {
@@ -398,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn every_default_is_a_value_that_its_key_takes() {
+    fn every_default_is_valid_for_its_key() {
         for key in BROKER_KEYS.iter().chain(TOPIC_KEYS) {
             if let Some(default) = key.default {
                 key.parse(default).unwrap_or_else(|error| panic!("{error}"));
@@ -407,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_that_is_shown_says_what_it_sets() {
+    fn every_described_key_has_documentation() {
         let keys = BROKER_KEYS.iter().chain(TOPIC_KEYS);
         let shown = keys.filter(|key| key.update != Update::Internal);
         let small = GROUP_KEYS.iter().chain(CLIENT_METRICS_KEYS);
@@ -431,46 +432,46 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_value_is_refused_with_key_value_and_reason() {
-        let refuse = |key: &str, value: &str| topic_key(key).unwrap().parse(value).unwrap_err();
+    fn invalid_value_is_rejected_with_key_value_and_reason() {
+        let reject = |key: &str, value: &str| topic_key(key).unwrap().parse(value).unwrap_err();
         assert_eq!(
-            refuse("retention.ms", "soon").to_string(),
+            reject("retention.ms", "soon").to_string(),
             "Invalid value soon for configuration retention.ms: Not a 64-bit number"
         );
         assert_eq!(
-            refuse("segment.bytes", "1").reason,
+            reject("segment.bytes", "1").reason,
             Reason::Below(1_048_576)
         );
         assert_eq!(
-            refuse("min.cleanable.dirty.ratio", "1.5").reason,
+            reject("min.cleanable.dirty.ratio", "1.5").reason,
             Reason::NotAFraction
         );
         assert!(matches!(
-            refuse("cleanup.policy", "shred").reason,
+            reject("cleanup.policy", "shred").reason,
             Reason::NotOneOf(_)
         ));
         assert_eq!(
-            refuse("leader.replication.throttled.replicas", "a:b").reason,
+            reject("leader.replication.throttled.replicas", "a:b").reason,
             Reason::NotThrottledReplicas
         );
     }
 
     #[test]
-    fn a_retention_for_all_topics_that_would_keep_nothing_is_refused() {
+    fn broker_retention_time_of_zero_is_rejected() {
         for name in [
             "log.retention.ms",
             "log.retention.minutes",
             "log.retention.hours",
         ] {
             let key = broker_key(name).unwrap();
-            for (value, is_taken) in [("-2", true), ("-1", true), ("0", false), ("1", true)] {
-                assert_eq!(key.parse(value).is_ok(), is_taken, "{name}={value}");
+            for (value, is_accepted) in [("-2", true), ("-1", true), ("0", false), ("1", true)] {
+                assert_eq!(key.parse(value).is_ok(), is_accepted, "{name}={value}");
             }
         }
     }
 
     #[test]
-    fn a_password_is_not_shown_when_it_is_refused() {
+    fn rejected_password_is_hidden_in_the_error() {
         let key = Key {
             valid: Valid::OneOf(&["x"]),
             ..*broker_key("ssl.key.password").unwrap()
@@ -484,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listeners_own_key_is_known_by_its_last_part() {
+    fn per_listener_override_resolves_to_its_base_key() {
         assert!(broker_key("listener.name.internal.ssl.keystore.location").is_some());
         assert!(broker_key("listener.name.internal.nothing").is_none());
     }

@@ -1,9 +1,9 @@
-//! Java's properties format, in which Kafka's `server.properties` and `meta.properties` are.
+//! Java's properties format, used by Kafka's `server.properties` and `meta.properties`.
 //!
-//! A line is a key, then `=`, `:` or blank space, then a value. `#` and `!` start a comment; a `\`
-//! at a line's end joins it with the next, whose leading blanks go; `\t \n \r \f \uXXXX` are
-//! escapes, and any other escaped character stands for itself. The last of several equal keys
-//! wins, as in Java. [`decode`] describes the encodings.
+//! A line is a key, then `=`, `:` or white space, then a value. `#` and `!` start a comment. A
+//! trailing `\` continues the line, and the next line's leading white space is dropped.
+//! `\t \n \r \f \uXXXX` are escapes, and any other escaped character stands for itself. As in Java,
+//! the last of several equal keys wins. [`decode`] describes the encodings.
 
 mod encoding;
 
@@ -180,7 +180,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// The character of a `\uXXXX`, two of them for one beyond the basic plane (UTF-16).
+    /// Parses the digits of a `\uXXXX` escape, and of a second one if it is a UTF-16 surrogate
+    /// pair.
     fn unicode(&mut self) -> Result<char, PropertiesError> {
         let line = self.line;
         let wrong = PropertiesError::WrongEscape { line };
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_escape_is_refused_with_its_line() {
+    fn malformed_escape_is_rejected_with_its_line_number() {
         let error = parse(b"a=1\nb=\\u12").unwrap_err();
         assert_eq!(error.to_string(), "line 2: malformed \\uXXXX escape");
         assert!(parse(b"b=\\ud83d").is_err());
@@ -302,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_goes_on_over_lines_that_end_in_windows_fashion() {
+    fn line_continuation_works_with_crlf_line_endings() {
         let text = "a = 1,\\\r\n    2,\\\r\n    3\r\nb : x\r\n  c\\:d   y z\r\ne=\\\r\n\r\nf=6";
         assert_eq!(one(text, "a"), "1,2,3");
         assert_eq!(one(text, "b"), "x");
@@ -318,7 +319,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_back(
+        fn formatted_entries_round_trip(
             entries in prop::collection::btree_map("[^\r]{1,12}", "[^\r]{0,12}", 0..6),
         ) {
             let entries: Entries = entries;
@@ -326,7 +327,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
+        fn arbitrary_bytes_never_panic_the_parser(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
             let _ = parse(&bytes);
         }
     }

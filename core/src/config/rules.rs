@@ -11,9 +11,10 @@ use super::{
     listener_suffix,
 };
 
-/// A condition on the broker keys in force.
+/// A condition on the effective values of broker keys.
 pub(crate) struct Rule {
-    /// The keys that it reads. The first is the one to blame, and the first to give up.
+    /// The keys that the rule reads. The first is named in the error, and is the first to be
+    /// dropped.
     pub(crate) keys: &'static [&'static str],
     /// Whether it applies to the properties file too.
     at_startup: bool,

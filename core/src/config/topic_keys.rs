@@ -1,5 +1,5 @@
-//! The topic's configuration keys (Kafka 4.3's `LogConfig`), and the broker keys that stand for a
-//! topic key where the topic does not set it.
+//! The topic configuration keys (Kafka 4.3's `LogConfig`), and the broker keys that supply their
+//! defaults.
 
 use super::{
     Key,
@@ -48,8 +48,8 @@ pub static TOPIC_KEYS: &[Key] = &[
     key("unclean.leader.election.enable", Boolean, Some("false"), Any, Topic).doc("Whether a replica outside the in-sync set may lead, losing data."),
 ];
 
-/// For each topic key the broker keys that give its default, the strongest first, with the factor
-/// that turns the broker key's unit into the topic key's. Sorted by topic key.
+/// The broker synonyms of each topic key, highest precedence first, with the factor that converts
+/// the broker key's unit to the topic key's. Sorted by topic key.
 #[rustfmt::skip]
 pub static TOPIC_SYNONYMS: &[(&str, &[(&str, i64)])] = &[
     ("cleanup.policy", &[("log.cleanup.policy", 1)]),

@@ -25,6 +25,7 @@ use crate::{
 };
 
 mod handler;
+mod invariants;
 #[cfg(test)]
 mod tests;
 
@@ -236,6 +237,19 @@ impl<K: Clone + Ord> Sessions<K> {
     /// Validates a request against its session, updates the session, and returns the partitions to
     /// read.
     pub fn begin(&mut self, now: Instant, request: Request<K>) -> Result<Context<K>, SessionError> {
+        let id = request.session_id;
+        let context = self.apply_request(now, request);
+        if cfg!(debug_assertions) {
+            self.assert_invariants(id);
+        }
+        context
+    }
+
+    fn apply_request(
+        &mut self,
+        now: Instant,
+        request: Request<K>,
+    ) -> Result<Context<K>, SessionError> {
         if matches!(request.epoch, INITIAL_EPOCH | FINAL_EPOCH) {
             self.remove(request.session_id);
             let kind = if request.epoch == FINAL_EPOCH {
@@ -305,6 +319,23 @@ impl<K: Clone + Ord> Sessions<K> {
     /// one entry per partition of `context`, in the same order. `random` supplies the id of a new
     /// session.
     pub fn finish(
+        &mut self,
+        now: Instant,
+        context: &Context<K>,
+        summaries: &[PartitionResponseSummary],
+        random: u32,
+    ) -> Result<SessionResponse, SessionError> {
+        let response = self.apply_response(now, context, summaries, random);
+        if cfg!(debug_assertions) {
+            let id = response
+                .as_ref()
+                .map_or(INVALID_SESSION_ID, |response| response.session_id);
+            self.assert_invariants(id);
+        }
+        response
+    }
+
+    fn apply_response(
         &mut self,
         now: Instant,
         context: &Context<K>,

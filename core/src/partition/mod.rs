@@ -17,6 +17,7 @@ mod completion;
 mod config;
 mod deletion;
 mod follower;
+mod invariants;
 mod isr;
 mod query;
 #[cfg(test)]
@@ -371,6 +372,13 @@ impl Partition {
 
     /// Handles one input and pushes the resulting actions to `out`.
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
+        self.handle(now, input, out);
+        if cfg!(debug_assertions) {
+            self.assert_invariants();
+        }
+    }
+
+    fn handle(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
         match input {
             Input::Append {
                 from,

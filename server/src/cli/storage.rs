@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use ottla::{
     BrokerSettings,
     format::{self, FormatError, LogDirectory},
-    metadata::{Beginning, FirstVoters},
+    metadata::{BootstrapSettings, InitialVoters},
     quorum::parse_voter,
 };
 use ottla_client::text::escape;
@@ -83,7 +83,7 @@ struct FirstArgs {
 }
 
 impl FirstArgs {
-    fn voters(&self, settings: &BrokerSettings) -> Result<FirstVoters, Failure> {
+    fn voters(&self, settings: &BrokerSettings) -> Result<InitialVoters, Failure> {
         let metadata = &settings.metadata;
         let is_given =
             self.standalone || self.no_initial_controllers || !self.initial_controllers.is_empty();
@@ -93,7 +93,7 @@ impl FirstArgs {
             ));
         }
         if self.standalone {
-            return Ok(FirstVoters::Standalone);
+            return Ok(InitialVoters::Standalone);
         }
         let is_controller = metadata
             .cluster
@@ -125,8 +125,8 @@ impl FirstArgs {
             )));
         }
         Ok(match named.is_empty() {
-            true => FirstVoters::Configured,
-            false => FirstVoters::Named(named),
+            true => InitialVoters::Configured,
+            false => InitialVoters::Named(named),
         })
     }
 }
@@ -224,7 +224,7 @@ pub(crate) fn run(args: StorageArgs) -> ExitCode {
             } => {
                 let settings = settings(&config)?;
                 let levels = features.levels(&settings)?;
-                let beginning = Beginning {
+                let beginning = BootstrapSettings {
                     voters: voters.voters(&settings)?,
                     levels,
                     credentials: credentials(&io, &add_scram, levels)?,
@@ -254,7 +254,7 @@ async fn format(
     io: &RealIo,
     settings: &BrokerSettings,
     cluster_id: &str,
-    beginning: &Beginning,
+    beginning: &BootstrapSettings,
     ignore_formatted: bool,
 ) -> Result<(), Failure> {
     if cluster_id.is_empty() || cluster_id.contains(char::is_whitespace) {

@@ -6,17 +6,13 @@ use ottla_core::partition::{IsrAnswer, IsrChange, LeaderLog, ReplicaFetch};
 use ottla_io::Io;
 
 use crate::storage::{
-    CreateError, DirtyPartitions, Leadership, Offsets, PartitionConfig, PartitionHandle,
-    PendingRequests, ReplicaFault, ReplicaOutbox, Storage, TopicPartition, Uuid,
+    CreateError, Leadership, Offsets, PartitionConfig, PartitionHandle, PendingRequests,
+    ReplicaFault, ReplicaOutbox, Storage, TopicPartition, Uuid,
 };
 
 #[deprecated(note = "use `ReplicaOutbox`")]
 #[doc(hidden)]
 pub type Wishes = ReplicaOutbox;
-
-#[deprecated(note = "use `DirtyPartitions`")]
-#[doc(hidden)]
-pub type News = DirtyPartitions;
 
 #[deprecated(note = "use `PendingRequests`")]
 #[doc(hidden)]
@@ -63,6 +59,12 @@ impl<I: Io> PartitionHandle<I> {
     #[doc(hidden)]
     pub fn wanted(&self) -> PendingRequests {
         self.pending_requests()
+    }
+
+    #[deprecated(note = "use `read_replica_candidates`")]
+    #[doc(hidden)]
+    pub fn others_with(&self, offset: i64) -> Vec<(i32, i64)> {
+        self.read_replica_candidates(offset)
     }
 
     #[deprecated(note = "use `fault`")]

@@ -1,12 +1,12 @@
-//! What this version does with Kafka's keys: acts on them, refuses them, or takes them without
-//! effect, which is then told.
+//! Which of Kafka's keys this version implements, rejects, or accepts with a warning that they have
+//! no effect.
 
 use ottla_core::config::{Entries, broker_key, listeners::Listener, why_no_effect};
 
-use super::{ConfigError, Given, Roles};
+use super::{ConfigError, Roles, StaticValues};
 use crate::settings::RACK_AWARE_SELECTOR;
 
-/// The keys that are acted on, sorted. Every other key of Kafka's changes nothing yet.
+/// The implemented keys, sorted. All other Kafka keys have no effect yet.
 const ACTED_ON: &[&str] = &[
     "advertised.listeners",
     "auto.create.topics.enable",
@@ -116,22 +116,22 @@ pub(super) fn is_read(key: &str) -> bool {
     ACTED_ON.contains(&key)
 }
 
-/// Classes that decide who may do what: a broker that started without them would let in what its
-/// owner keeps out.
-const REFUSED_CLASSES: [&str; 3] = [
+/// Keys that name access control classes. A broker that ignored them would allow requests that the
+/// operator meant to deny.
+const ACCESS_CONTROL_KEYS: [&str; 3] = [
     "alter.config.policy.class.name",
     "authorizer.class.name",
     "create.topic.policy.class.name",
 ];
 
-/// The selectors of replicas that come with Kafka. With another one, consumers read from the leader.
+/// Kafka's built-in replica selectors. With any other class, consumers fetch from the leader.
 const SELECTORS: [&str; 3] = [
     "",
     "org.apache.kafka.common.replica.LeaderSelector",
     RACK_AWARE_SELECTOR,
 ];
 
-/// Set only while a broker runs, so that no file has them (KIP-73).
+/// The replication throttles, which exist only as dynamic configuration (KIP-73).
 const RATES: [&str; 3] = [
     "follower.replication.throttled.rate",
     "leader.replication.throttled.rate",
@@ -146,7 +146,7 @@ pub(crate) fn acts_on(key: &str, value: &str) -> bool {
     }
 }
 
-/// The keys of Kafka's that are given, other than at their default, and have no effect.
+/// The Kafka keys that are set to a non-default value and have no effect.
 pub(super) fn without_effect(entries: &Entries) -> Vec<String> {
     let changes = |(name, value): &(&String, &String)| {
         let Some(key) = broker_key(name) else {
@@ -156,7 +156,7 @@ pub(super) fn without_effect(entries: &Entries) -> Vec<String> {
             return !SELECTORS.contains(&value.trim());
         }
         let default = key.default.and_then(|text| key.parse(text).ok());
-        // A listener's own value (`listener.name.NAME.KEY`) has no effect, whatever the key's has.
+        // A per-listener override (`listener.name.NAME.KEY`) has no effect, even if `KEY` does.
         !acts_on(name, value) && key.parse(value).ok() != default
     };
     entries
@@ -166,15 +166,15 @@ pub(super) fn without_effect(entries: &Entries) -> Vec<String> {
         .collect()
 }
 
-/// Refuses what this version cannot do: run classes of Java's, or keep logs elsewhere.
-pub(super) fn refuse_unsupported(text: &Given<'_>) -> Result<(), ConfigError> {
+/// Rejects settings that this version cannot honor: access control classes and tiered storage.
+pub(super) fn reject_unsupported(text: &StaticValues<'_>) -> Result<(), ConfigError> {
     let not_supported = |key: &str| {
         Err(ConfigError::NotSupported {
             key: key.to_owned(),
             value: text.entries.get(key).cloned().unwrap_or_default(),
         })
     };
-    for key in REFUSED_CLASSES {
+    for key in ACCESS_CONTROL_KEYS {
         if text.text(key).is_some() {
             return not_supported(key);
         }
@@ -186,25 +186,26 @@ pub(super) fn refuse_unsupported(text: &Given<'_>) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Whether a node begins a cluster by itself: it is both, and names no other controller.
+/// Whether a node bootstraps its own cluster: it has both roles, and its configuration names no
+/// other controller.
 pub(super) fn begins_alone(
-    text: &Given<'_>,
+    text: &StaticValues<'_>,
     node_id: i32,
     roles: Roles,
     controllers: &[Listener],
 ) -> bool {
     let this_node = |voter: &String| voter.split_once('@').map(|(id, _)| id.trim().parse());
     let voters = text.list("controller.quorum.voters");
-    let votes_alone =
+    let is_only_voter =
         voters.is_empty() || matches!(&voters[..], [one] if this_node(one) == Some(Ok(node_id)));
-    // A host has many names, but only one controller listens on a port of it.
+    // Compare ports only: a host has many names, but only one controller listens on each port.
     let ours = |server: &String| {
         let port = server.rsplit_once(':').map(|(_, port)| port.parse());
         controllers.iter().any(|own| port == Some(Ok(own.port)))
     };
     let servers = text.list("controller.quorum.bootstrap.servers");
-    let looks_to_itself = servers.is_empty() || matches!(&servers[..], [one] if ours(one));
-    roles.broker && roles.controller && votes_alone && looks_to_itself
+    let bootstraps_from_itself = servers.is_empty() || matches!(&servers[..], [one] if ours(one));
+    roles.broker && roles.controller && is_only_voter && bootstraps_from_itself
 }
 
 #[cfg(test)]
@@ -212,7 +213,7 @@ mod tests {
     use super::{super::BrokerConfig, *};
 
     #[test]
-    fn the_keys_that_are_acted_on_are_kafkas_and_sorted() {
+    fn implemented_keys_are_kafka_keys_and_sorted() {
         assert!(ACTED_ON.windows(2).all(|pair| pair[0] < pair[1]));
         for key in ACTED_ON {
             assert!(broker_key(key).is_some(), "{key}");
@@ -224,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_known_and_changes_nothing_is_named_unless_it_is_at_its_default() {
+    fn key_without_effect_is_reported_unless_it_has_its_default() {
         let config =
             read("num.io.threads=8\nnum.network.threads=7\nlog.preallocate=true\nfoo=1").unwrap();
         assert_eq!(
@@ -245,41 +246,44 @@ mod tests {
     }
 
     #[test]
-    fn what_this_version_cannot_do_is_refused_with_key_and_value() {
+    fn unsupported_setting_is_rejected_with_key_and_value() {
         let controller = "listeners=PLAINTEXT://:9092,CONTROLLER://:9093\n\
                           controller.listener.names=CONTROLLER\nnode.id=1\n";
-        for refused in [
+        for rejected in [
             "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
             "create.topic.policy.class.name=a.B",
             "alter.config.policy.class.name=a.B",
             "remote.log.storage.system.enable=true",
         ] {
-            let error = read(&format!("{controller}{refused}")).unwrap_err();
-            assert_eq!(error.to_string(), format!("{refused} is not supported yet"));
+            let error = read(&format!("{controller}{rejected}")).unwrap_err();
+            assert_eq!(
+                error.to_string(),
+                format!("{rejected} is not supported yet")
+            );
         }
-        for taken in [
+        for accepted in [
             "controller.quorum.voters=1@localhost:9093",
             "controller.quorum.bootstrap.servers=localhost:9093",
             "authorizer.class.name=",
             "process.roles=controller,broker",
         ] {
-            let config = read(&format!("{controller}{taken}")).unwrap();
+            let config = read(&format!("{controller}{accepted}")).unwrap();
             assert!(
                 config.without_effect.is_empty() && config.begins_alone(),
-                "{taken}"
+                "{accepted}"
             );
         }
-        for shared in [
+        for clustered in [
             "process.roles=broker",
             "controller.quorum.voters=2@localhost:9093",
             "controller.quorum.voters=1@a:9093,2@b:9093",
             "controller.quorum.bootstrap.servers=a:9093,b:9093",
             "controller.quorum.bootstrap.servers=a:9193",
         ] {
-            let config = read(&format!("{controller}{shared}")).unwrap();
+            let config = read(&format!("{controller}{clustered}")).unwrap();
             assert!(
                 config.without_effect.is_empty() && !config.begins_alone(),
-                "{shared}"
+                "{clustered}"
             );
         }
     }

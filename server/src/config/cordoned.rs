@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use ottla_core::config::Reason;
 
-use super::{BrokerConfig, ConfigError, Given};
+use super::{BrokerConfig, ConfigError, StaticValues};
 
 const KEY: &str = "cordoned.log.dirs";
 
-/// Stands for all of them.
+/// Cordons every log directory.
 const ALL: &str = "*";
 
 impl BrokerConfig {
@@ -23,12 +23,13 @@ impl BrokerConfig {
     }
 }
 
-/// Refuses directories that are not this node's: they may be misspelt, and would fill up.
-pub(super) fn check(text: &Given<'_>, log_dirs: &[PathBuf]) -> Result<(), ConfigError> {
+/// Rejects a directory that is not in `log.dirs`. It may be a typo, and the intended directory
+/// would fill up.
+pub(super) fn check(text: &StaticValues<'_>, log_dirs: &[PathBuf]) -> Result<(), ConfigError> {
     let named = text.list(KEY);
-    let is_strange = |name: &&String| !log_dirs.contains(&PathBuf::from(name.as_str()));
-    match named.iter().find(is_strange) {
-        Some(name) if named != [ALL] => Err(text.refuse(KEY, Reason::NotALogDir(name.clone()))),
+    let is_unknown = |name: &&String| !log_dirs.contains(&PathBuf::from(name.as_str()));
+    match named.iter().find(is_unknown) {
+        Some(name) if named != [ALL] => Err(text.invalid(KEY, Reason::NotALogDir(name.clone()))),
         _ => Ok(()),
     }
 }
@@ -38,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cordoned_directories_are_among_the_nodes_own_or_all_of_them() {
+    fn cordoned_log_dirs_must_be_log_dirs_or_the_wildcard() {
         let read = |cordoned: &str| {
             let file = format!("log.dirs=/a,/b\n{KEY}={cordoned}");
             BrokerConfig::from_properties(file.as_bytes(), &[])
@@ -55,8 +56,8 @@ mod tests {
             assert!(config.without_effect.is_empty());
         }
         for wrong in ["/c", "/a,/c", "*,/a"] {
-            let refused = read(wrong).unwrap_err().to_string();
-            assert!(refused.contains(KEY), "{refused}");
+            let message = read(wrong).unwrap_err().to_string();
+            assert!(message.contains(KEY), "{message}");
         }
     }
 }

@@ -1,37 +1,37 @@
-//! Why a configuration is refused.
+//! Configuration errors.
 
 use ottla_core::config::{InvalidValue, properties::PropertiesError};
 
-/// A configuration that is refused.
+/// Why a configuration is rejected.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// The file is no properties file.
+    /// The file is not a valid properties file.
     #[error(transparent)]
     Properties(#[from] PropertiesError),
-    /// A value is wrong.
+    /// A value is invalid for its key.
     #[error(transparent)]
     Invalid(#[from] InvalidValue),
     /// An `--override` is not `key=value`.
     #[error("expected key=value, got {got}")]
     WrongOverride {
-        /// What was there.
+        /// The argument as given.
         got: String,
     },
-    /// A key of Ottla's own is neither true nor false.
+    /// A boolean `ottla.*` key is neither true nor false.
     #[error("{key} is {got}, expected true or false")]
     NotABoolean {
-        /// The key.
+        /// The name of the `ottla.*` key.
         key: &'static str,
-        /// Its value.
+        /// The rejected value.
         got: String,
     },
-    /// A key of Ottla's own is not a number of bytes.
+    /// An `ottla.*` size key is not a number of bytes.
     #[error("{key} is {got}, expected a number of bytes")]
     NotBytes {
-        /// The key.
+        /// The name of the `ottla.*` key.
         key: &'static str,
-        /// Its value.
+        /// The rejected value.
         got: String,
     },
     /// `controller.listener.names` names a listener that `listeners` does not have.
@@ -40,15 +40,15 @@ pub enum ConfigError {
         /// The listener's name.
         name: String,
     },
-    /// Other nodes are to reach this one's controller, and nothing says where.
+    /// A controller in a multi-node cluster has no controller listener.
     #[error(
-        "controller.listener.names names no listener: the others of the quorum cannot reach this controller"
+        "controller.listener.names names no listener, so other nodes cannot reach this controller"
     )]
     UnreachableController,
-    /// No listener is left for clients.
+    /// A broker has only controller listeners.
     #[error("listeners has no listener for clients: all are in controller.listener.names")]
     NoListener,
-    /// What is advertised cannot be connected to.
+    /// An advertised listener has a wildcard address, which clients cannot connect to.
     #[error(
         "advertised.listeners cannot use the wildcard address of {name}: name a host that clients can reach"
     )]
@@ -70,7 +70,7 @@ pub enum ConfigError {
         /// The listener's name.
         name: String,
     },
-    /// `advertised.listeners` has nothing for clients.
+    /// `advertised.listeners` has only controller listeners.
     #[error("advertised.listeners has no listener for clients")]
     NoAdvertised,
     /// `node.id` and `broker.id` differ.
@@ -84,9 +84,9 @@ pub enum ConfigError {
     /// A feature that this build does not have yet.
     #[error("{key}={value} is not supported yet")]
     NotSupported {
-        /// The key.
+        /// The key, or a description of the setting.
         key: String,
-        /// Its value.
+        /// The unsupported value.
         value: String,
     },
     /// An entry in a list of controller addresses does not parse.

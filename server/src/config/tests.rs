@@ -1,4 +1,4 @@
-//! What a configuration file says, and what is refused.
+//! Tests of configuration parsing and validation.
 
 use super::*;
 
@@ -22,7 +22,7 @@ fn without_a_file_one_node_listens_on_loopback() {
 }
 
 #[test]
-fn a_file_written_for_kafka_is_taken_as_it_is() {
+fn file_written_for_kafka_is_accepted_unchanged() {
     let config = read(
         "process.roles=broker,controller\nnode.id=7\n\
          controller.quorum.bootstrap.servers=localhost:9093\n\
@@ -44,7 +44,7 @@ fn a_file_written_for_kafka_is_taken_as_it_is() {
 }
 
 #[test]
-fn overrides_are_stronger_than_the_file() {
+fn overrides_take_precedence_over_the_file() {
     let overrides = ["node.id=3".to_owned(), " num.partitions = 4 ".to_owned()];
     let config = BrokerConfig::from_properties(b"node.id=2", &overrides).unwrap();
     assert_eq!((config.node_id, config.get_i64("num.partitions")), (3, 4));
@@ -53,7 +53,7 @@ fn overrides_are_stronger_than_the_file() {
 }
 
 #[test]
-fn a_wrong_value_is_refused_with_key_value_and_reason() {
+fn invalid_value_is_rejected_with_key_value_and_reason() {
     let error = read("num.partitions=0").unwrap_err().to_string();
     assert_eq!(
         error,
@@ -62,7 +62,7 @@ fn a_wrong_value_is_refused_with_key_value_and_reason() {
 }
 
 #[test]
-fn keys_that_nobody_knows_are_named_not_refused() {
+fn unknown_keys_are_reported_but_accepted() {
     assert_eq!(
         read("process.roles=broker,controller\nzookeeper.connect=x\nfoo=1")
             .unwrap()
@@ -72,7 +72,7 @@ fn keys_that_nobody_knows_are_named_not_refused() {
 }
 
 #[test]
-fn a_listener_that_is_encrypted_is_refused_as_not_supported_yet() {
+fn ssl_listener_is_rejected_as_unsupported() {
     assert!(matches!(
         read("listeners=SSL://:9092"),
         Err(ConfigError::NotSupported { .. })
@@ -96,14 +96,14 @@ fn a_wildcard_may_be_bound_but_not_advertised() {
 fn two_listeners_may_be_advertised_with_one_address_but_not_bound_to_one() {
     let map = "listener.security.protocol.map=A:PLAINTEXT,B:PLAINTEXT";
     let bound = "listeners=A://:9092,B://:9094\ninter.broker.listener.name=A";
-    let told = "advertised.listeners=A://balancer:9000,B://balancer:9000";
-    let config = read(&format!("{map}\n{bound}\n{told}")).unwrap();
+    let advertised = "advertised.listeners=A://balancer:9000,B://balancer:9000";
+    let config = read(&format!("{map}\n{bound}\n{advertised}")).unwrap();
     assert_eq!(config.advertised_listeners.len(), 2);
     assert!(read(&format!("{map}\nlisteners=A://:9092,B://:9092")).is_err());
 }
 
 #[test]
-fn a_listener_without_a_host_is_advertised_as_the_machine_and_one_with_a_host_is_not() {
+fn only_wildcard_listeners_advertise_the_host_name() {
     let mut config = read(
         "listeners=PLAINTEXT://:9092,IN://127.0.0.1:9094\n\
          listener.security.protocol.map=PLAINTEXT:PLAINTEXT,IN:PLAINTEXT",
@@ -120,27 +120,26 @@ fn a_listener_without_a_host_is_advertised_as_the_machine_and_one_with_a_host_is
 }
 
 #[test]
-fn other_nodes_are_told_what_is_advertised_of_the_controller_or_the_machine_and_never_every_address()
- {
-    let controller = |told: &str| {
+fn controller_address_comes_from_advertised_listeners_voters_or_host_name() {
+    let controller = |advertised: &str| {
         let mut config = read(&format!(
             "listeners=PLAINTEXT://:9092,CONTROLLER://:9093\n\
-             controller.listener.names=CONTROLLER\n{told}"
+             controller.listener.names=CONTROLLER\n{advertised}"
         ))
         .unwrap();
         config.advertise_wildcards_as("here");
         let controller = config.advertised_controller.unwrap();
         (controller.host, controller.port)
     };
-    let told = "advertised.listeners=PLAINTEXT://h1:9092,CONTROLLER://h2:9095";
-    assert_eq!(controller(told), ("h2".to_owned(), 9095));
+    let advertised = "advertised.listeners=PLAINTEXT://h1:9092,CONTROLLER://h2:9095";
+    assert_eq!(controller(advertised), ("h2".to_owned(), 9095));
     assert_eq!(controller(""), ("here".to_owned(), 9093));
-    let told = "node.id=2\ncontroller.quorum.voters=1@h1:9093,2@h2:9097";
-    assert_eq!(controller(told), ("h2".to_owned(), 9097));
+    let advertised = "node.id=2\ncontroller.quorum.voters=1@h1:9093,2@h2:9097";
+    assert_eq!(controller(advertised), ("h2".to_owned(), 9097));
 }
 
 #[test]
-fn an_advertised_listener_that_does_not_exist_is_refused() {
+fn unknown_advertised_listener_is_rejected() {
     let error = read(
         "advertised.listeners=OTHER://h:9092\nlistener.security.protocol.map=OTHER:PLAINTEXT,PLAINTEXT:PLAINTEXT",
     );
@@ -153,7 +152,7 @@ fn an_advertised_listener_that_does_not_exist_is_refused() {
 }
 
 #[test]
-fn a_listener_for_brokers_that_does_not_exist_is_refused() {
+fn unknown_inter_broker_listener_is_rejected() {
     let error = read("inter.broker.listener.name=OTHER");
     assert!(matches!(
         error,
@@ -162,14 +161,14 @@ fn a_listener_for_brokers_that_does_not_exist_is_refused() {
 }
 
 #[test]
-fn an_override_of_log_dir_is_stronger_than_the_built_in_directory() {
+fn log_dir_override_replaces_the_built_in_directory() {
     let one = |text: &str| BrokerConfig::single_node(&[text.to_owned()]).unwrap();
     assert_eq!(one("log.dir=/data").log_dirs, [PathBuf::from("/data")]);
     assert_eq!(one("log.dirs=/a,/b").log_dirs.len(), 2);
 }
 
 #[test]
-fn a_log_directory_without_a_name_and_one_named_twice_are_refused() {
+fn empty_or_duplicate_log_directory_is_rejected() {
     for (text, reason) in [
         ("log.dirs=", Reason::EmptyName),
         ("log.dirs=/a,", Reason::EmptyName),
@@ -184,7 +183,7 @@ fn a_log_directory_without_a_name_and_one_named_twice_are_refused() {
 }
 
 #[test]
-fn bounds_that_are_not_taken_as_given_are_told() {
+fn malformed_limit_is_rejected_and_capped_limit_is_reported() {
     let error = read("max.connections.per.ip.overrides=10.0.0.1").unwrap_err();
     assert!(error.to_string().contains("ADDRESS:COUNT"), "{error}");
     let warnings = read(
@@ -207,7 +206,7 @@ fn node_id_and_broker_id_must_agree() {
 }
 
 #[test]
-fn a_controller_that_others_cannot_reach_is_refused() {
+fn controller_without_a_listener_is_rejected_in_a_multi_node_quorum() {
     let voters = "node.id=1\ncontroller.quorum.voters=1@h1:9093,2@h2:9093";
     assert_eq!(
         read(voters).unwrap_err(),

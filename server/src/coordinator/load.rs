@@ -1,4 +1,4 @@
-//! Reading a partition of `__consumer_offsets` into its machine.
+//! Loads a `__consumer_offsets` partition into the group state machine.
 
 use std::time::Duration;
 
@@ -20,11 +20,11 @@ use crate::storage::{Isolation, PartitionHandle, QueryError, ReadError};
 pub(super) enum LoadError {
     #[error("reading at offset {offset}: {source}")]
     Read { offset: i64, source: ReadError },
-    #[error("nothing is read at offset {offset}, though the log ends at {end}")]
+    #[error("no records at offset {offset}, although the log ends at {end}")]
     Missing { offset: i64, end: i64 },
     #[error("waiting for the log to be durable: {0}")]
     Wait(QueryError),
-    #[error("a batch behind offset {offset}: {source}")]
+    #[error("a batch at or after offset {offset}: {source}")]
     Batch { offset: i64, source: BatchError },
     #[error("the batch at offset {offset}: {source}")]
     Compression {
@@ -38,8 +38,8 @@ pub(super) enum LoadError {
 }
 
 impl LoadError {
-    /// Whether this node leads the partition no longer, of which the coordinator is yet to hear.
-    pub(super) fn is_moved(&self) -> bool {
+    /// Whether this node has lost leadership of the partition. The coordinator is notified later.
+    pub(super) fn is_not_leader(&self) -> bool {
         let (Self::Read {
             source: ReadError::Query(error),
             ..
@@ -52,16 +52,16 @@ impl LoadError {
     }
 }
 
-/// Between two looks whether what was appended before has been written.
-const WRITE_PAUSE: Duration = Duration::from_millis(5);
+/// The interval at which loading polls for an earlier append to reach the file.
+const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Reads the whole log, `read_bytes` at a time (or a batch that is larger), and gives `take` the inputs
-/// of each part. Gives the offset behind it; see [`settled`].
+/// Reads the whole log in chunks of `read_bytes` (at least one batch), and passes each batch's
+/// inputs to `apply`. Returns the end offset; see [`wait_until_committed`].
 pub(super) async fn load<I: Io>(
     io: &I,
     handle: &PartitionHandle<I>,
     read_bytes: usize,
-    mut take: impl FnMut(Vec<Input>),
+    mut apply: impl FnMut(Vec<Input>),
 ) -> Result<i64, LoadError> {
     let mut offset = handle.log_start();
     let mut missing_since = None;
@@ -72,40 +72,49 @@ pub(super) async fn load<I: Io>(
             .read_from(offset, read_bytes, Isolation::LogEnd)
             .await
             .map_err(|source| LoadError::Read { offset, source })?;
-        let next = read_part(offset, bytes, &mut take)?;
+        let next = read_part(offset, bytes, &mut apply)?;
         if next > offset {
             (offset, missing_since) = (next, None);
             continue;
         }
         if offset >= end || is_written {
-            // Apache Kafka may have compacted away what was there.
+            // Apache Kafka may have removed these offsets by compaction.
             return Ok(offset.max(end));
         }
-        // An append from before, or a follower's last one, is still on its way: the state would lack it.
+        // An earlier append, possibly the last one as a follower, is still being written. The state
+        // would be incomplete without it.
         let now = io.now().monotonic;
         if now.since(*missing_since.get_or_insert(now)) > GROUP_RELOAD_DELAY {
             return Err(LoadError::Missing { offset, end });
         }
-        io.sleep(WRITE_PAUSE).await;
+        io.sleep(WRITE_POLL_INTERVAL).await;
     }
 }
 
-/// Waits until what lies below `end` is settled. What is not yet might be gone after a crash, so nobody may see it before.
-pub(super) async fn settled<I: Io>(handle: &PartitionHandle<I>, end: i64) -> Result<(), LoadError> {
+/// Waits until the high watermark reaches `end`. Uncommitted records could be lost in a crash, so
+/// clients must not see them.
+pub(super) async fn wait_until_committed<I: Io>(
+    handle: &PartitionHandle<I>,
+    end: i64,
+) -> Result<(), LoadError> {
     if end > handle.high_watermark() {
-        let settled = handle.wait_beyond(end - 1, Isolation::ReadUncommitted);
-        settled.await.map_err(LoadError::Wait)?;
+        let wait = handle.wait_beyond(end - 1, Isolation::ReadUncommitted);
+        wait.await.map_err(LoadError::Wait)?;
     }
     Ok(())
 }
 
-/// Reads some batches; gives the offset behind the last.
-fn read_part(from: i64, bytes: Bytes, take: &mut impl FnMut(Vec<Input>)) -> Result<i64, LoadError> {
+/// Decodes the batches of one read. Returns the offset after the last complete batch.
+fn read_part(
+    from: i64,
+    bytes: Bytes,
+    apply: &mut impl FnMut(Vec<Input>),
+) -> Result<i64, LoadError> {
     let mut next = from;
     for batch in batches(bytes) {
         let batch = match batch {
             Ok(batch) => batch,
-            // The read ended within it: it comes first in the next one.
+            // The read ended inside this batch, so the next read starts with it.
             Err(BatchError::TooShort { .. }) if next > from => break,
             Err(source) => {
                 return Err(LoadError::Batch {
@@ -114,7 +123,7 @@ fn read_part(from: i64, bytes: Bytes, take: &mut impl FnMut(Vec<Input>)) -> Resu
                 });
             }
         };
-        take(inputs(&batch)?);
+        apply(inputs(&batch)?);
         next = next.max(batch.next_offset());
     }
     Ok(next)
@@ -153,7 +162,7 @@ fn inputs(batch: &BatchView) -> Result<Vec<Input>, LoadError> {
                 committed,
             });
         } else if let Some(key) = key {
-            // Kafka skips a record without a key too: it says nothing.
+            // Records without a key carry no state. Kafka skips them too.
             let record = Record { key, value };
             inputs.push(Input::Loaded {
                 record,

@@ -1,13 +1,12 @@
-//! The group coordinator of this node: drives `ottla_core::group` over `__consumer_offsets`.
+//! The group coordinator: drives `ottla_core::group` over `__consumer_offsets`.
 //!
-//! [`Groups`] holds one `shard` for each partition of `__consumer_offsets` that this node leads.
-//! A shard is a machine behind a mutex and one task: the task loads the partition, appends what the
-//! machine wants appended (everything that gathered while the append before was under way goes into
-//! the next one, so the disk's pace sets the size of a batch and nothing ever lingers), and wakes
-//! the machine when its next timer is due.
+//! [`Groups`] holds one `shard` for each `__consumer_offsets` partition that this node leads. A
+//! shard is a state machine behind a mutex, plus one task. The task loads the partition, appends
+//! the machine's records and fires its timers. Records queued during one append go into the next,
+//! so disk latency sets the batch size and there is no linger time.
 //!
-//! What this node leads follows from the metadata: [`Groups::publish`] is called with each new
-//! image, and starts and stops shards.
+//! [`Groups::publish`] is called with each new metadata image, and starts and stops shards as
+//! leadership changes.
 
 mod load;
 mod settings;
@@ -36,7 +35,7 @@ use shard::Shard;
 
 use crate::storage::{AppendError, Storage, TopicPartition};
 
-/// The groups that this node coordinates. Clones are the same groups.
+/// A handle to this node's group coordinator. Clones share the state.
 pub struct Groups<I: Io> {
     shared: Arc<Shared<I>>,
 }
@@ -63,7 +62,7 @@ struct State<I: Io> {
 }
 
 impl<I: Io> Groups<I> {
-    /// No groups yet: [`Groups::publish`] brings them.
+    /// Creates a coordinator without shards. [`Groups::publish`] starts them.
     pub fn new(io: I, storage: Storage<I>, settings: GroupSettings) -> Self {
         let state = Mutex::new(State {
             partitions: None,
@@ -79,13 +78,13 @@ impl<I: Io> Groups<I> {
         }
     }
 
-    /// What it was told.
+    /// The settings that were passed to [`Groups::new`].
     #[must_use]
     pub fn settings(&self) -> &GroupSettings {
         &self.shared.settings
     }
 
-    /// The partition of `__consumer_offsets` that a group belongs to, once there is such a topic.
+    /// The `__consumer_offsets` partition of a group; `None` until that topic exists.
     #[must_use]
     pub fn partition_of(&self, group_id: &str) -> Option<i32> {
         self.state()
@@ -93,11 +92,11 @@ impl<I: Io> Groups<I> {
             .map(|count| partition_for(group_id, count))
     }
 
-    /// Takes over a new image: loads the partitions that this node has come to lead, leaves those
-    /// that it does not lead any more, and forgets the offsets of deleted topics. The storage must
-    /// have taken the image over before.
+    /// Applies a metadata change: loads the partitions that this node now leads, unloads those it
+    /// has lost, and deletes the offsets of deleted topics. Storage must have applied the change
+    /// first.
     pub fn publish(&self, image: &MetadataImage, delta: &MetadataDelta) {
-        self.follow_leaders(image);
+        self.update_shards(image);
         let deleted: Vec<(Str, Uuid)> = delta
             .deleted_topics()
             .map(|(id, change)| (change.name.clone(), id))
@@ -110,7 +109,7 @@ impl<I: Io> Groups<I> {
         }
     }
 
-    fn follow_leaders(&self, image: &MetadataImage) {
+    fn update_shards(&self, image: &MetadataImage) {
         let node = self.shared.settings.node_id;
         let topic = image.topic(OFFSETS_TOPIC);
         let mut state = self.state();
@@ -122,7 +121,7 @@ impl<I: Io> Groups<I> {
             .map(|(index, p)| (*index, p.leader_epoch))
             .collect();
         state.shards.retain(|index, shard| {
-            let is_same = topic.is_some_and(|topic| shard.is_of(topic.id));
+            let is_same = topic.is_some_and(|topic| shard.has_topic_id(topic.id));
             let stays = is_same && led.get(index) == Some(&shard.leader_epoch());
             if !stays {
                 shard.stop();
@@ -144,30 +143,34 @@ impl<I: Io> Groups<I> {
                     let shard = Shard::start(io, handle, epoch, settings, Arc::clone(topics));
                     state.shards.insert(index, shard);
                 }
-                // The storage could not open it: its groups have no coordinator until it can.
+                // Storage could not open the partition. Its groups have no coordinator until it
+                // can.
                 None => {
-                    tracing::warn!(partition = %name, "led by this node but not in its storage")
+                    tracing::warn!(partition = %name, "this node leads an offsets partition that is not open; its groups have no coordinator")
                 }
             }
         }
     }
 
-    /// Asks the group that the request is about; `group_id` says which.
-    pub async fn ask(&self, group_id: &str, client: Client, request: Request) -> Response {
+    /// Handles a request on the shard that owns `group_id`.
+    pub async fn handle(&self, group_id: &str, client: Client, request: Request) -> Response {
         match self.shard_of(group_id) {
             Some(shard) => {
-                // What is read from memory may be another's to say by now.
+                // The response comes from memory, and is stale if leadership has moved meanwhile.
                 let reads = matches!(request, Request::OffsetFetch(_));
-                let refused = reads.then(|| request.error_response(GroupError::NotCoordinator));
-                let answer = shard.ask(client, request).await;
-                refused.filter(|_| !shard.leads()).unwrap_or(answer)
+                let not_coordinator =
+                    reads.then(|| request.error_response(GroupError::NotCoordinator));
+                let response = shard.handle_request(client, request).await;
+                not_coordinator
+                    .filter(|_| !shard.is_leader())
+                    .unwrap_or(response)
             }
             None => request.error_response(GroupError::NotCoordinator),
         }
     }
 
-    /// Whether this node was still the group's coordinator when this was asked. That is easily said while the controller lets
-    /// nobody take its place (`is_leased`).
+    /// Whether this node was still the group's coordinator at the time of the call. The check is
+    /// cheap while the broker's lease is valid (`is_leased`).
     pub async fn is_confirmed(&self, group_id: &str, is_leased: bool) -> bool {
         match self.shard_of(group_id) {
             Some(shard) => shard.is_confirmed(is_leased).await,
@@ -175,11 +178,11 @@ impl<I: Io> Groups<I> {
         }
     }
 
-    /// Writes the marker that ends a producer's transaction, committed or not, to a partition of `__consumer_offsets`. What the
-    /// producer has committed there counts from then on, or never.
+    /// Appends a transaction marker to a `__consumer_offsets` partition. The producer's pending
+    /// offset commits then become visible, or are discarded.
     ///
     /// # Errors
-    /// If it cannot be written, or this node does not coordinate the groups of that partition.
+    /// If the append fails, or this node is not the coordinator for that partition.
     pub(crate) async fn end_transaction(
         &self,
         partition: i32,
@@ -199,7 +202,8 @@ impl<I: Io> Groups<I> {
         state.shards.get(&partition).cloned()
     }
 
-    /// All groups of this node that the filter lets through, but for those of partitions that cannot be loaded.
+    /// Lists this node's groups that match the filter. Partitions whose load is stalled are
+    /// skipped.
     ///
     /// # Errors
     /// While a partition is being loaded.
@@ -208,21 +212,24 @@ impl<I: Io> Groups<I> {
         let mut groups = Vec::new();
         for shard in shards {
             match shard
-                .ask(Client::default(), Request::List(filter.clone()))
+                .handle_request(Client::default(), Request::List(filter.clone()))
                 .await
             {
                 Response::List(Ok(part)) => groups.extend(part),
-                Response::List(Err(GroupError::CoordinatorLoadInProgress)) if !shard.is_held() => {
+                Response::List(Err(GroupError::CoordinatorLoadInProgress))
+                    if !shard.is_load_stalled() =>
+                {
                     return Err(GroupError::CoordinatorLoadInProgress);
                 }
-                // It has just ceased to be this node's: another one lists its groups.
+                // The shard was just unloaded, or its load is stalled. A new coordinator lists its
+                // own groups.
                 _ => {}
             }
         }
         Ok(groups)
     }
 
-    /// Leaves all groups: whoever waits is told to look for another coordinator.
+    /// Stops all shards. Pending requests get NOT_COORDINATOR.
     pub fn shutdown(&self) {
         let shards = std::mem::take(&mut self.state().shards);
         for shard in shards.values() {

@@ -1,4 +1,4 @@
-//! What the configuration says about groups.
+//! Typed settings for the group coordinator.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ pub struct GroupSettings {
     pub node_id: i32,
     /// `offsets.commit.timeout.ms`
     pub commit_timeout: Duration,
-    /// `offsets.load.buffer.size`: how many bytes of a partition are read at once when it is loaded,
-    /// [`GROUP_LOAD_READ_BYTES`] at most.
+    /// `offsets.load.buffer.size`: the size of one read while loading a partition, capped at
+    /// [`GROUP_LOAD_READ_BYTES`].
     pub load_read_bytes: usize,
-    /// What the machine needs.
+    /// The configuration of the group state machine.
     pub groups: GroupConfig,
 }
 
@@ -34,37 +34,37 @@ impl GroupSettings {
         }
     }
 
-    /// What is in force.
+    /// Reads the effective values from the configuration layers.
     #[must_use]
     pub fn from_layers(node_id: i32, layers: &Layers<'_>) -> Self {
-        let plain = Self::new(node_id);
+        let defaults = Self::new(node_id);
         let number = |name, default: i64| match layers.broker_value(name) {
             Some(Value::Integer(value)) => value,
             _ => default,
         };
-        let span = |name, unit: u64, default: Duration| {
+        let duration = |name, unit: u64, default: Duration| {
             let default_count = i64::try_from(default.as_millis()).unwrap_or(i64::MAX);
             let count = number(name, default_count / i64::try_from(unit).unwrap_or(1));
             Duration::from_millis(u64::try_from(count).unwrap_or(0).saturating_mul(unit))
         };
-        let groups = &plain.groups;
+        let groups = &defaults.groups;
         Self {
-            commit_timeout: span("offsets.commit.timeout.ms", 1, plain.commit_timeout),
+            commit_timeout: duration("offsets.commit.timeout.ms", 1, defaults.commit_timeout),
             load_read_bytes: usize::try_from(number("offsets.load.buffer.size", i64::MAX))
                 .unwrap_or(usize::MAX)
-                .min(plain.load_read_bytes),
+                .min(defaults.load_read_bytes),
             groups: GroupConfig {
-                initial_rebalance_delay: span(
+                initial_rebalance_delay: duration(
                     "group.initial.rebalance.delay.ms",
                     1,
                     groups.initial_rebalance_delay,
                 ),
-                min_session_timeout: span(
+                min_session_timeout: duration(
                     "group.min.session.timeout.ms",
                     1,
                     groups.min_session_timeout,
                 ),
-                max_session_timeout: span(
+                max_session_timeout: duration(
                     "group.max.session.timeout.ms",
                     1,
                     groups.max_session_timeout,
@@ -76,12 +76,12 @@ impl GroupSettings {
                     4096,
                 ))
                 .unwrap_or(usize::MAX),
-                offsets_retention: span(
+                offsets_retention: duration(
                     "offsets.retention.minutes",
                     60_000,
                     groups.offsets_retention,
                 ),
-                offsets_retention_check_interval: span(
+                offsets_retention_check_interval: duration(
                     "offsets.retention.check.interval.ms",
                     1,
                     groups.offsets_retention_check_interval,

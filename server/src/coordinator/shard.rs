@@ -1,4 +1,4 @@
-//! One partition of `__consumer_offsets` and the task that serves its machine.
+//! One `__consumer_offsets` partition, and the task that drives its group state machine.
 
 use std::{
     any::Any,
@@ -30,11 +30,11 @@ use tokio::sync::{
 
 use super::{
     GroupSettings,
-    load::{load, settled},
+    load::{load, wait_until_committed},
 };
 use crate::storage::{Acks, AppendError, AppendOptions, Appended, Origin, PartitionHandle};
 
-/// A partition that this node leads. Clones are the same.
+/// A handle to the shard of a partition that this node leads. Clones share the state.
 pub(super) struct Shard<I: Io> {
     shared: Arc<Shared<I>>,
 }
@@ -53,7 +53,7 @@ struct Shared<I: Io> {
     leader_epoch: i32,
     settings: GroupSettings,
     state: Mutex<State>,
-    /// There is something to append, or the next timer is another one, or it is time to stop.
+    /// Wakes the task when records are queued, the next timer is earlier, or the shard stops.
     changed: Notify,
 }
 
@@ -61,39 +61,38 @@ struct State {
     machine: GroupShard,
     waiting: BTreeMap<Ticket, oneshot::Sender<Response>>,
     next_ticket: u64,
-    /// Appends that the machine asked for and that are not under way.
+    /// Appends that the machine requested and that have not started.
     queue: VecDeque<(u64, Vec<Record>)>,
-    /// What the task sleeps until.
-    alarm: Option<Instant>,
-    /// What the machine was last told that a batch may hold.
+    /// The time at which the task wakes up next.
+    wake_at: Option<Instant>,
+    /// The batch size limit that was last passed to the machine.
     batch_bytes_max: usize,
     stopped: bool,
-    /// Since when the groups could not be loaded, or wait for other replicas to have the log.
-    held_since: Option<Instant>,
-    /// Something panicked: nothing that is in memory counts, and the task makes a new machine.
-    broken: bool,
-    /// Kept between steps for its memory.
+    /// Since when loading has been failing or waiting for the high watermark.
+    stalled_since: Option<Instant>,
+    /// A panic has invalidated the in-memory state, and the task must create a new machine.
+    panicked: bool,
+    /// A buffer that is reused between steps.
     outputs: Vec<Output>,
 }
 
-/// An append under way.
 struct InFlight {
-    /// Which of the machine's appends it holds, and how many records each has.
+    /// The sequence number and record count of each machine append in the batch.
     parts: Vec<(u64, usize)>,
     done: Pin<Box<dyn Future<Output = Result<Appended, AppendError>> + Send>>,
 }
 
-/// Why the task stopped serving the machine that it had loaded.
+/// Why the task stopped driving a loaded machine.
 enum Ended {
-    /// The partition is led by another node now, or the broker stops.
+    /// Leadership has moved, or the broker is shutting down.
     Stopped,
-    /// What the machine holds may not be what the log says: it must be read again.
-    LogLost,
+    /// The machine's state may differ from the log, so it must be reloaded.
+    Reload,
 }
 
 impl<I: Io> Shard<I> {
-    /// Starts to load the partition, and serves its groups from then on. `topics` are all that there
-    /// are, as of this node's leading the partition.
+    /// Starts the task that loads the partition and serves its groups. `topics` are the ids of all
+    /// topics at the time this node became leader.
     pub(super) fn start(
         io: I,
         handle: PartitionHandle<I>,
@@ -106,11 +105,11 @@ impl<I: Io> Shard<I> {
             waiting: BTreeMap::new(),
             next_ticket: 0,
             queue: VecDeque::new(),
-            alarm: None,
+            wake_at: None,
             batch_bytes_max: GROUP_APPEND_BYTES_MAX,
             stopped: false,
-            held_since: None,
-            broken: false,
+            stalled_since: None,
+            panicked: false,
             outputs: Vec::new(),
         });
         let shared = Arc::new(Shared {
@@ -121,7 +120,7 @@ impl<I: Io> Shard<I> {
             state,
             changed: Notify::new(),
         });
-        // Not when it is loaded again: then there may be commits for topics made since.
+        // Only on the first load: a reload may find commits for topics created since.
         shared.step(Input::KnownTopics(topics));
         let task = Arc::clone(&shared);
         shared
@@ -134,31 +133,32 @@ impl<I: Io> Shard<I> {
         self.shared.leader_epoch
     }
 
-    /// Whether it still speaks for its groups. It is stopped a while after the partition is led elsewhere.
-    pub(super) fn leads(&self) -> bool {
+    /// Whether this node still leads the partition in the shard's epoch. The shard is stopped only
+    /// some time after leadership moves.
+    pub(super) fn is_leader(&self) -> bool {
         self.shared.handle.is_leader_in_epoch(self.leader_epoch())
     }
 
-    /// Whether it is over the partition of this topic.
-    pub(super) fn is_of(&self, topic_id: Uuid) -> bool {
+    pub(super) fn has_topic_id(&self, topic_id: Uuid) -> bool {
         self.shared.handle.topic_id() == topic_id
     }
 
-    /// Whether its groups cannot be had, and not for a moment only: nobody knows for how long.
-    pub(super) fn is_held(&self) -> bool {
+    /// Whether loading has been blocked for longer than the commit timeout, so that its end cannot
+    /// be predicted.
+    pub(super) fn is_load_stalled(&self) -> bool {
         let Shared { io, settings, .. } = &*self.shared;
-        let since = self.shared.lock().held_since;
+        let since = self.shared.lock().stalled_since;
         since.is_some_and(|since| io.now().monotonic.since(since) > settings.commit_timeout)
     }
 
-    /// Whether no other node has taken the partition over so far.
+    /// Confirms that no other node has become leader of the partition.
     pub(super) async fn is_confirmed(&self, is_leased: bool) -> bool {
         let confirmed = self.shared.handle.confirm_leadership(is_leased);
-        // It may have heard of another one since it answered.
-        confirmed.await.is_ok() && self.leads()
+        // Leadership may have moved since the confirmation.
+        confirmed.await.is_ok() && self.is_leader()
     }
 
-    /// Ends the task; whoever waits is answered.
+    /// Stops the task and fails pending requests.
     pub(super) fn stop(&self) {
         self.shared.lock().stopped = true;
         self.shared.step(Input::Unload);
@@ -182,7 +182,8 @@ impl<I: Io> Shard<I> {
         };
         let written = self.shared.handle.append_with(marker, options);
         let shared = Arc::clone(&self.shared);
-        // Whoever asks may give up before it is durable, and the groups have to hear of it all the same.
+        // Use a separate task: the caller may give up before the marker is durable, and the machine
+        // must still learn of it.
         let ending = async move {
             written.await?;
             shared.step(Input::TransactionEnded {
@@ -195,24 +196,28 @@ impl<I: Io> Shard<I> {
         ended.await.unwrap_or(Err(AppendError::Storage))
     }
 
-    /// As if the machine had panicked.
+    /// Simulates a panic of the machine.
     #[cfg(test)]
-    pub(super) fn break_down(&self) {
+    pub(super) fn inject_panic(&self) {
         self.shared
-            .give_up(&mut self.shared.lock(), Box::new("for a test"));
+            .on_panic(&mut self.shared.lock(), Box::new("for a test"));
     }
 
-    /// Asks the machine. What has to be written and is not after `offsets.commit.timeout.ms` is
-    /// answered with COORDINATOR_NOT_AVAILABLE, though it may be written later. Who reads offsets that are being written
-    /// gets COORDINATOR_LOAD_IN_PROGRESS: consumers know no other error there that has them ask again (KAFKA-17267).
-    pub(super) async fn ask(&self, client: Client, request: Request) -> Response {
-        let (sender, mut answer) = oneshot::channel();
-        let lost = request.error_response(GroupError::NotCoordinator);
-        let too_late = match request {
+    /// Passes a request to the machine and waits for the response.
+    ///
+    /// A write that is not committed within `offsets.commit.timeout.ms` gets
+    /// COORDINATOR_NOT_AVAILABLE, although it may be committed later. An OffsetFetch that waits for
+    /// such a write gets COORDINATOR_LOAD_IN_PROGRESS, the only error on which consumers retry it
+    /// (KAFKA-17267).
+    pub(super) async fn handle_request(&self, client: Client, request: Request) -> Response {
+        let (sender, mut receiver) = oneshot::channel();
+        let not_coordinator = request.error_response(GroupError::NotCoordinator);
+        let timeout_error = match request {
             Request::OffsetFetch(_) => GroupError::CoordinatorLoadInProgress,
             _ => GroupError::CoordinatorNotAvailable,
         };
-        let late = waits_for_the_log(&request).then(|| request.error_response(too_late));
+        let timeout_response =
+            waits_for_the_log(&request).then(|| request.error_response(timeout_error));
         let assignment = match &request {
             Request::Sync(sync) => Some((sync.group_id.detach(), sync.generation_id)),
             _ => None,
@@ -232,32 +237,32 @@ impl<I: Io> Shard<I> {
             );
             ticket
         };
-        // Most answers are there at once, and need no timer.
-        match answer.try_recv() {
+        // Most responses are immediate and need no timer.
+        match receiver.try_recv() {
             Ok(response) => return response,
-            Err(TryRecvError::Closed) => return lost,
+            Err(TryRecvError::Closed) => return not_coordinator,
             Err(TryRecvError::Empty) => {}
         }
-        let Some(late) = late else {
-            return answer.await.unwrap_or(lost);
+        let Some(timeout_response) = timeout_response else {
+            return receiver.await.unwrap_or(not_coordinator);
         };
         let timeout = self.shared.settings.commit_timeout;
-        match self.shared.io.timeout(timeout, answer).await {
-            Some(answer) => answer.unwrap_or(lost),
+        match self.shared.io.timeout(timeout, receiver).await {
+            Some(response) => response.unwrap_or(not_coordinator),
             None => {
                 self.shared.lock().waiting.remove(&ticket);
                 if let Some((group, generation)) = assignment {
                     self.shared
                         .step(Input::AssignmentLate { group, generation });
                 }
-                late
+                timeout_response
             }
         }
     }
 }
 
-/// Whether a request, if it waits, waits for the log alone. A JoinGroup waits for the other members,
-/// and so does the SyncGroup of one who has no assignment to hand in.
+/// Whether a request can only be waiting for the log. A JoinGroup waits for other members, and so
+/// does a SyncGroup without assignments.
 fn waits_for_the_log(request: &Request) -> bool {
     match request {
         Request::Join(_) => false,
@@ -275,9 +280,9 @@ impl<I: Io> Shared<I> {
         self.step_locked(&mut self.lock(), input);
     }
 
-    /// Takes one step and performs what it asks for: answers at once, appends by the task.
+    /// Steps the machine. Responses are sent immediately, and appends are queued for the task.
     fn step_locked(&self, state: &mut State, input: Input) {
-        if state.broken {
+        if state.panicked {
             state.waiting.clear();
             return;
         }
@@ -285,14 +290,14 @@ impl<I: Io> Shared<I> {
         let (now, machine) = (self.io.now(), &mut state.machine);
         let step = AssertUnwindSafe(|| machine.step(now, input, &mut outputs));
         if let Err(panic) = catch_unwind(step) {
-            return self.give_up(state, panic);
+            return self.on_panic(state, panic);
         }
         for output in outputs.drain(..) {
             match output {
                 Output::Append { sequence, records } => state.queue.push_back((sequence, records)),
                 Output::Reply { ticket, response } => {
                     if let Some(sender) = state.waiting.remove(&ticket) {
-                        // Nobody waiting is fine: the connection is gone.
+                        // The client may have disconnected.
                         let _ = sender.send(response);
                     }
                 }
@@ -301,9 +306,9 @@ impl<I: Io> Shared<I> {
         }
         state.outputs = outputs;
         let timer = state.machine.next_timer().map(|(at, _)| at);
-        // A later timer needs no wake-up: the task then finds nothing due and sleeps on.
-        let sooner = match (timer, state.alarm) {
-            (Some(timer), Some(alarm)) => timer < alarm,
+        // A later timer needs no wake-up: the task wakes, finds nothing due, and sleeps again.
+        let sooner = match (timer, state.wake_at) {
+            (Some(timer), Some(wake_at)) => timer < wake_at,
             (Some(_), None) => true,
             (None, _) => false,
         };
@@ -312,22 +317,22 @@ impl<I: Io> Shared<I> {
         }
     }
 
-    /// A panic is a defect; it must not take the groups of a partition out of service for ever. Who
-    /// waits is told to look for the coordinator again, and the task loads the log anew.
-    fn give_up(&self, state: &mut State, panic: Box<dyn Any + Send>) {
+    /// Recovers from a panic, which must not disable the partition's groups permanently. Pending
+    /// requests get NOT_COORDINATOR, and the task reloads the log.
+    fn on_panic(&self, state: &mut State, panic: Box<dyn Any + Send>) {
         let partition = self.handle.name();
-        tracing::error!(%partition, "the group coordinator panicked; its groups are loaded again");
-        state.broken = true;
+        tracing::error!(%partition, "the group coordinator panicked; reloading its groups");
+        state.panicked = true;
         state.waiting.clear();
         state.queue.clear();
         self.changed.notify_one();
-        // Raised again where it ends nothing here, but fails a run of the simulator.
+        // Rethrow in a separate task. That is harmless in production, but fails a simulator run.
         let raise = async move { resume_unwind(panic) };
         self.io.spawn_detached("group-shard-panic", Box::pin(raise));
     }
 
-    /// What lies before `offset` is not needed any more. If this fails the log is only longer, and
-    /// the next rewrite tries again.
+    /// Deletes the records before `offset`. A failure only leaves the log longer, and the next
+    /// rewrite retries.
     fn advance_log_start(&self, offset: i64) {
         let handle = self.handle.clone();
         let advance = async move {
@@ -338,16 +343,16 @@ impl<I: Io> Shared<I> {
         self.io.spawn_detached("group-log-start", Box::pin(advance));
     }
 
-    /// Loads and serves the partition until it is stopped; again from the start whenever the log
-    /// was lost on the way, or something panicked.
+    /// Loads and serves the partition until the shard stops. Reloads it after a panic or an append
+    /// with an unknown outcome.
     async fn serve(&self) {
         loop {
             match AssertUnwindSafe(self.serve_once()).catch_unwind().await {
                 Ok(Ended::Stopped) => return,
-                Ok(Ended::LogLost) => {}
-                Err(panic) => self.give_up(&mut self.lock(), panic),
+                Ok(Ended::Reload) => {}
+                Err(panic) => self.on_panic(&mut self.lock(), panic),
             }
-            if !self.begin_again() {
+            if !self.reset() {
                 return;
             }
             self.io.sleep(GROUP_RELOAD_DELAY).await;
@@ -359,18 +364,18 @@ impl<I: Io> Shared<I> {
             Ok(()) => self.serve_loaded().await,
             Err(error) => {
                 let partition = self.handle.name();
-                match error.is_moved() {
-                    true => tracing::debug!(%partition, "another node is to load the groups"),
+                match error.is_not_leader() {
+                    true => tracing::debug!(%partition, "lost leadership while loading the groups"),
                     false => tracing::error!(%partition, %error, "cannot load the groups"),
                 }
-                self.note_held();
-                Ended::LogLost
+                self.mark_stalled();
+                Ended::Reload
             }
         }
     }
 
-    /// Lets go of a machine whose log was lost, and makes a new one; false if the task is to end.
-    fn begin_again(&self) -> bool {
+    /// Replaces the machine with an empty one. Returns false if the shard is stopped.
+    fn reset(&self) -> bool {
         let mut state = self.lock();
         if state.stopped {
             return false;
@@ -379,17 +384,17 @@ impl<I: Io> Shared<I> {
         state.queue.clear();
         state.machine = GroupShard::new(self.settings.groups.clone());
         state.batch_bytes_max = GROUP_APPEND_BYTES_MAX;
-        state.broken = false;
+        state.panicked = false;
         true
     }
 
-    fn note_held(&self) {
+    fn mark_stalled(&self) {
         let now = self.io.now().monotonic;
-        self.lock().held_since.get_or_insert(now);
+        self.lock().stalled_since.get_or_insert(now);
     }
 
     async fn load(&self) -> Result<(), super::load::LoadError> {
-        self.tell_batch_bytes_max(&mut self.lock());
+        self.update_batch_bytes_max(&mut self.lock());
         let read_bytes = self.settings.load_read_bytes;
         let end = load(&self.io, &self.handle, read_bytes, |inputs| {
             let mut state = self.lock();
@@ -398,9 +403,9 @@ impl<I: Io> Shared<I> {
             }
         })
         .await?;
-        self.note_held();
-        settled(&self.handle, end).await?;
-        self.lock().held_since = None;
+        self.mark_stalled();
+        wait_until_committed(&self.handle, end).await?;
+        self.lock().stalled_since = None;
         self.step(Input::LoadDone);
         Ok(())
     }
@@ -408,42 +413,42 @@ impl<I: Io> Shared<I> {
     async fn serve_loaded(&self) -> Ended {
         let mut in_flight: Option<InFlight> = None;
         loop {
-            let alarm = {
+            let wake_at = {
                 let mut state = self.lock();
                 if state.stopped {
                     return Ended::Stopped;
                 }
-                if state.broken {
-                    return Ended::LogLost;
+                if state.panicked {
+                    return Ended::Reload;
                 }
                 if in_flight.is_none() {
                     in_flight = self.begin_append(&mut state);
                 }
-                state.alarm = state.machine.next_timer().map(|(at, _)| at);
-                state.alarm
+                state.wake_at = state.machine.next_timer().map(|(at, _)| at);
+                state.wake_at
             };
             tokio::select! {
                 biased;
-                done = landed(&mut in_flight) => {
+                done = append_finished(&mut in_flight) => {
                     if let Some(ended) = self.report(in_flight.take(), done) {
                         return ended;
                     }
                 }
                 () = self.changed.notified() => {}
-                () = self.until(alarm) => self.step(Input::Timer),
+                () = self.until(wake_at) => self.step(Input::Timer),
             }
         }
     }
 
-    async fn until(&self, alarm: Option<Instant>) {
-        match alarm {
+    async fn until(&self, wake_at: Option<Instant>) {
+        match wake_at {
             Some(at) => self.io.sleep_until(at).await,
             None => std::future::pending().await,
         }
     }
 
-    /// Tells the machine what a batch may hold, if that is not what it was told before.
-    fn tell_batch_bytes_max(&self, state: &mut State) {
+    /// Passes the batch size limit to the machine if it has changed.
+    fn update_batch_bytes_max(&self, state: &mut State) {
         let log = self.handle.config().log;
         let whole = log.max_message_bytes.min(log.segment_bytes) as usize;
         let bytes = GROUP_APPEND_BYTES_MAX.min(whole.saturating_sub(BATCH_HEADER_BYTES));
@@ -453,11 +458,11 @@ impl<I: Io> Shared<I> {
         }
     }
 
-    /// Takes as many of the waiting appends as fit one batch, and begins to append it. One that is
-    /// too large goes alone, so that nobody else is refused with it.
+    /// Starts appending as many queued appends as fit in one batch. An oversized append goes alone,
+    /// so that its rejection affects no other.
     fn begin_append(&self, state: &mut State) -> Option<InFlight> {
         if !state.queue.is_empty() {
-            self.tell_batch_bytes_max(state);
+            self.update_batch_bytes_max(state);
         }
         let now = self.io.now().wall.0;
         let mut batch = BatchBuilder::new();
@@ -475,7 +480,8 @@ impl<I: Io> Shared<I> {
                 .iter()
                 .try_for_each(|r| batch.push(now, Some(&r.key), r.value.as_deref()));
             if let Err(error) = pushed {
-                // Two gigabytes: it is the first of its batch, so nothing is told out of order.
+                // This needs 2 GiB of records. They are first in their batch, so the failure is
+                // reported in order.
                 tracing::warn!(%error, "a group's records do not fit a batch");
                 let failure = AppendFailure::TooLarge;
                 self.step_locked(state, Input::AppendFailed { sequence, failure });
@@ -493,12 +499,12 @@ impl<I: Io> Shared<I> {
             origin: Origin::Coordinator,
             expected_leader_epoch: Some(self.leader_epoch),
         };
-        // The step is taken here, under the lock: the order of the queue is that of the log.
+        // Start the append under the lock, so that the log has the order of the queue.
         let done = Box::pin(self.handle.append_with(batch.build(), options));
         Some(InFlight { parts, done })
     }
 
-    /// Tells the machine what became of an append.
+    /// Reports the result of an append to the machine.
     fn report(
         &self,
         in_flight: Option<InFlight>,
@@ -517,20 +523,21 @@ impl<I: Io> Shared<I> {
             }
             Err(error) => {
                 let partition = self.handle.name();
-                tracing::warn!(%partition, %error, "cannot append to the groups' log");
-                let (failure, is_lost) = judge(&error);
+                tracing::warn!(%partition, %error, "cannot append to the offsets partition");
+                let (failure, needs_reload) = classify_append_error(&error);
                 for (sequence, _) in parts {
                     self.step_locked(&mut state, Input::AppendFailed { sequence, failure });
                 }
-                is_lost.then_some(Ended::LogLost)
+                needs_reload.then_some(Ended::Reload)
             }
         }
     }
 }
 
-/// What a failed append means to those who wait for it, and whether the log's end is not known any
-/// more. It is where the append was refused for what it is, or undone: then the groups go on.
-pub(super) fn judge(error: &AppendError) -> (AppendFailure, bool) {
+/// Maps an append error to the failure that the machine sees, and to whether the shard must reload.
+/// No reload is needed if the append was rejected or rolled back, because the log end is then
+/// known.
+pub(super) fn classify_append_error(error: &AppendError) -> (AppendFailure, bool) {
     match error {
         AppendError::NotEnoughReplicas { .. } => (AppendFailure::NotAvailable, false),
         AppendError::Full => (AppendFailure::Full, false),
@@ -540,8 +547,8 @@ pub(super) fn judge(error: &AppendError) -> (AppendFailure, bool) {
     }
 }
 
-/// Completes when the append under way does; never if there is none.
-async fn landed(in_flight: &mut Option<InFlight>) -> Result<Appended, AppendError> {
+/// Completes when the append in flight does; never if there is none.
+async fn append_finished(in_flight: &mut Option<InFlight>) -> Result<Appended, AppendError> {
     match in_flight {
         Some(it) => it.done.as_mut().await,
         None => std::future::pending().await,

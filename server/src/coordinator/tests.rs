@@ -1,4 +1,4 @@
-//! A shard and its task over a partition of the real storage.
+//! Tests of a shard and its task on real storage.
 
 use std::{future::Future, path::PathBuf, sync::Arc};
 
@@ -25,7 +25,7 @@ use ottla_wire::{
 use super::{
     GroupSettings,
     load::load,
-    shard::{Shard, judge},
+    shard::{Shard, classify_append_error},
 };
 use crate::storage::{
     Acks, AppendError, Isolation, Origin, PartitionConfig, PartitionHandle, Storage,
@@ -35,23 +35,20 @@ use crate::storage::{
 const EPOCH: i32 = 3;
 
 fn run<F: Future>(test: impl FnOnce(RealIo, PathBuf) -> F) -> F::Output {
-    let folder = tempfile::tempdir().unwrap();
-    ottla_io::real::run(|io| test(io, folder.path().to_owned())).unwrap()
+    let dir = tempfile::tempdir().unwrap();
+    ottla_io::real::run(|io| test(io, dir.path().to_owned())).unwrap()
 }
 
-async fn opened(
-    io: &RealIo,
-    folder: &std::path::Path,
-) -> (Storage<RealIo>, PartitionHandle<RealIo>) {
-    opened_with(io, folder, PartitionConfig::default()).await
+async fn opened(io: &RealIo, dir: &std::path::Path) -> (Storage<RealIo>, PartitionHandle<RealIo>) {
+    opened_with(io, dir, PartitionConfig::default()).await
 }
 
 async fn opened_with(
     io: &RealIo,
-    folder: &std::path::Path,
+    dir: &std::path::Path,
     config: PartitionConfig,
 ) -> (Storage<RealIo>, PartitionHandle<RealIo>) {
-    let settings = StorageSettings::new(1, vec![folder.join("data")]);
+    let settings = StorageSettings::new(1, vec![dir.join("data")]);
     let storage = Storage::open(io.clone(), settings).await.unwrap();
     let name = TopicPartition::new(OFFSETS_TOPIC, 0);
     let id = Uuid::from_parts(7, 7);
@@ -72,12 +69,14 @@ fn with(
     Shard::start(io.clone(), handle.clone(), epoch, settings, Arc::default())
 }
 
-/// Asks until the shard has been loaded.
-async fn ask(shard: &Shard<RealIo>, request: Request) -> Response {
+/// Sends a request, and retries while the shard is loading.
+async fn send(shard: &Shard<RealIo>, request: Request) -> Response {
     loop {
-        let answer = shard.ask(Client::default(), request.clone()).await;
-        if answer != request.error_response(GroupError::CoordinatorLoadInProgress) {
-            return answer;
+        let response = shard
+            .handle_request(Client::default(), request.clone())
+            .await;
+        if response != request.error_response(GroupError::CoordinatorLoadInProgress) {
+            return response;
         }
         tokio::task::yield_now().await;
     }
@@ -116,27 +115,27 @@ async fn committed(shard: &Shard<RealIo>, group: &str) -> i64 {
         )]),
         require_stable: false,
     };
-    match ask(shard, Request::OffsetFetch(request)).await {
+    match send(shard, Request::OffsetFetch(request)).await {
         Response::OffsetFetch(Ok(topics)) => topics[0].partitions[0].offset,
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn what_is_committed_is_there_after_the_partition_is_loaded_again() {
-    run(|io, folder| async move {
-        let (_storage, handle) = opened(&io, &folder).await;
+fn committed_offsets_survive_a_reload() {
+    run(|io, dir| async move {
+        let (_storage, handle) = opened(&io, &dir).await;
         let shard = started(&io, &handle, EPOCH);
         for offset in 0..20 {
-            let answer = ask(&shard, commit(&format!("g{}", offset % 4), offset)).await;
+            let response = send(&shard, commit(&format!("g{}", offset % 4), offset)).await;
             assert!(
-                matches!(answer, Response::OffsetCommit(Ok(_))),
-                "{answer:?}"
+                matches!(response, Response::OffsetCommit(Ok(_))),
+                "{response:?}"
             );
         }
         assert_eq!(handle.high_watermark(), 20);
         shard.stop();
-        // However little is read at a time: with one byte it is a batch.
+        // Any read size works: a size of one byte reads one batch at a time.
         for load_read_bytes in [GroupSettings::new(1).load_read_bytes, 1] {
             let settings = GroupSettings {
                 load_read_bytes,
@@ -153,11 +152,11 @@ fn what_is_committed_is_there_after_the_partition_is_loaded_again() {
 
 #[test]
 fn a_partition_whose_last_append_is_still_being_written_is_loaded_with_it() {
-    run(|io, folder| async move {
-        let (_storage, handle) = opened(&io, &folder).await;
+    run(|io, dir| async move {
+        let (_storage, handle) = opened(&io, &dir).await;
         let mut batch = BatchBuilder::new();
         batch.push(1, Some(b"\0\x63strange"), None).unwrap();
-        // The log has it from here on, its file a moment later.
+        // The append advances the log end now, but reaches the file later.
         let written = handle.append(batch.build(), Acks::All, Origin::Coordinator);
         let mut records = 0;
         let end = load(&io, &handle, 1 << 20, |inputs| records += inputs.len()).await;
@@ -167,17 +166,17 @@ fn a_partition_whose_last_append_is_still_being_written_is_loaded_with_it() {
 }
 
 #[test]
-fn commits_that_come_together_share_batches() {
-    run(|io, folder| async move {
-        let (_storage, handle) = opened(&io, &folder).await;
+fn concurrent_commits_share_batches() {
+    run(|io, dir| async move {
+        let (_storage, handle) = opened(&io, &dir).await;
         let shard = started(&io, &handle, EPOCH);
         assert_eq!(committed(&shard, "g0").await, -1);
         let groups: Vec<String> = (0..200).map(|n| format!("g{n}")).collect();
-        let all = groups.iter().map(|group| ask(&shard, commit(group, 5)));
-        for answer in join_all(all).await {
+        let all = groups.iter().map(|group| send(&shard, commit(group, 5)));
+        for response in join_all(all).await {
             assert!(
-                matches!(answer, Response::OffsetCommit(Ok(_))),
-                "{answer:?}"
+                matches!(response, Response::OffsetCommit(Ok(_))),
+                "{response:?}"
             );
         }
         let bytes = handle
@@ -191,13 +190,13 @@ fn commits_that_come_together_share_batches() {
 }
 
 #[test]
-fn a_shard_of_another_leader_epoch_answers_nothing_that_is_not_in_the_log() {
-    run(|io, folder| async move {
-        let (_storage, handle) = opened(&io, &folder).await;
+fn shard_with_a_stale_leader_epoch_rejects_commits() {
+    run(|io, dir| async move {
+        let (_storage, handle) = opened(&io, &dir).await;
         let shard = started(&io, &handle, EPOCH - 1);
-        let answer = ask(&shard, commit("g", 5)).await;
+        let response = send(&shard, commit("g", 5)).await;
         assert_eq!(
-            answer,
+            response,
             Response::OffsetCommit(Err(GroupError::NotCoordinator))
         );
         assert_eq!(handle.log_end(), 0);
@@ -205,24 +204,24 @@ fn a_shard_of_another_leader_epoch_answers_nothing_that_is_not_in_the_log() {
 }
 
 #[test]
-fn a_commit_larger_than_a_batch_may_be_fails_alone() {
-    run(|io, folder| async move {
+fn oversized_commit_fails_without_affecting_others() {
+    run(|io, dir| async move {
         let mut config = PartitionConfig::default();
         config.log.max_message_bytes = 1_000;
-        let (_storage, handle) = opened_with(&io, &folder, config).await;
+        let (_storage, handle) = opened_with(&io, &dir, config).await;
         let shard = started(&io, &handle, EPOCH);
         assert_eq!(committed(&shard, "g0").await, -1);
         let Request::OffsetCommit(mut large) = commit("large", 5) else {
             unreachable!()
         };
         large.topics[0].partitions[0].metadata = Some("n".repeat(2_000).into());
-        // Each fits a batch; all of them together do not.
+        // Each commit fits in a batch, but not all of them together.
         let names: Vec<String> = (0..40).map(|n| format!("g{n}")).collect();
         let mut requests: Vec<Request> = names.iter().map(|group| commit(group, 5)).collect();
         requests.insert(20, Request::OffsetCommit(large));
-        let answers = join_all(requests.into_iter().map(|r| ask(&shard, r))).await;
-        for (n, answer) in answers.into_iter().enumerate() {
-            match answer {
+        let responses = join_all(requests.into_iter().map(|r| send(&shard, r))).await;
+        for (n, response) in responses.into_iter().enumerate() {
+            match response {
                 Response::OffsetCommit(Err(error)) if n == 20 => {
                     assert_eq!(error, GroupError::UnknownServerError);
                 }
@@ -231,18 +230,18 @@ fn a_commit_larger_than_a_batch_may_be_fails_alone() {
             }
         }
         assert_eq!(handle.log_end(), 40);
-        // The shard is the one it was: nothing is being loaded.
+        // The shard is not reloading.
         let again = commit("g0", 6);
-        let answer = shard.ask(Client::default(), again).await;
+        let response = shard.handle_request(Client::default(), again).await;
         assert!(
-            matches!(answer, Response::OffsetCommit(Ok(_))),
-            "{answer:?}"
+            matches!(response, Response::OffsetCommit(Ok(_))),
+            "{response:?}"
         );
     });
 }
 
 #[test]
-fn only_an_append_whose_fate_is_not_known_costs_the_groups_their_place() {
+fn only_an_append_with_an_unknown_outcome_forces_a_reload() {
     let too_large = BatchError::TooLarge { got: 2, max: 1 };
     let no_segment = log::AppendError::TooLarge { got: 2, max: 1 };
     for (error, expected) in [
@@ -252,24 +251,24 @@ fn only_an_append_whose_fate_is_not_known_costs_the_groups_their_place() {
         (AppendError::Storage, (AppendFailure::NotLeader, true)),
         (AppendError::Closed, (AppendFailure::NotLeader, true)),
     ] {
-        assert_eq!(judge(&error), expected, "{error}");
+        assert_eq!(classify_append_error(&error), expected, "{error}");
     }
 }
 
 #[test]
-fn a_commit_that_is_not_durable_in_time_is_put_off_and_written_all_the_same() {
-    run(|io, folder| async move {
-        let (_storage, handle) = opened(&io, &folder).await;
+fn commit_that_times_out_returns_an_error_and_is_still_written() {
+    run(|io, dir| async move {
+        let (_storage, handle) = opened(&io, &dir).await;
         let settings = GroupSettings {
             commit_timeout: std::time::Duration::ZERO,
             ..GroupSettings::new(1)
         };
         let shard = with(&io, &handle, EPOCH, settings);
         assert_eq!(committed(&shard, "g").await, -1);
-        // A disk that syncs at once may be in time even for a time-out of nothing.
+        // A very fast sync may beat even a zero timeout.
         let late = Response::OffsetCommit(Err(GroupError::CoordinatorNotAvailable));
         let mut commits = 1;
-        while ask(&shard, commit("g", commits)).await != late {
+        while send(&shard, commit("g", commits)).await != late {
             commits += 1;
         }
         handle
@@ -282,15 +281,15 @@ fn a_commit_that_is_not_durable_in_time_is_put_off_and_written_all_the_same() {
 
 #[test]
 fn a_shard_that_panicked_is_loaded_again() {
-    run(|io, folder| async move {
-        let (_storage, handle) = opened(&io, &folder).await;
+    run(|io, dir| async move {
+        let (_storage, handle) = opened(&io, &dir).await;
         let shard = started(&io, &handle, EPOCH);
-        ask(&shard, commit("g", 5)).await;
-        shard.break_down();
-        // Until its task has seen it nobody coordinates these groups; then they are being loaded.
+        send(&shard, commit("g", 5)).await;
+        shard.inject_panic();
+        // Requests get NOT_COORDINATOR until the task notices the panic and starts reloading.
         let list = Request::List(ListGroups::default());
-        let nobody = list.error_response(GroupError::NotCoordinator);
-        while ask(&shard, list.clone()).await == nobody {
+        let not_coordinator = list.error_response(GroupError::NotCoordinator);
+        while send(&shard, list.clone()).await == not_coordinator {
             tokio::task::yield_now().await;
         }
         assert_eq!(committed(&shard, "g").await, 5);
@@ -298,9 +297,9 @@ fn a_shard_that_panicked_is_loaded_again() {
 }
 
 #[test]
-fn a_shard_that_stops_answers_who_waits_and_refuses_who_comes() {
-    run(|io, folder| async move {
-        let (_storage, handle) = opened(&io, &folder).await;
+fn stopped_shard_fails_pending_and_new_requests() {
+    run(|io, dir| async move {
+        let (_storage, handle) = opened(&io, &dir).await;
         let shard = Arc::new(started(&io, &handle, EPOCH));
         assert_eq!(committed(&shard, "g").await, -1);
         let join = JoinGroup {
@@ -315,15 +314,15 @@ fn a_shard_that_stops_answers_who_waits_and_refuses_who_comes() {
             ..JoinGroup::default()
         };
         let stop = async { shard.stop() };
-        let joining = ask(&shard, Request::Join(join));
-        let (answer, ()) = futures_util::future::join(joining, stop).await;
-        let Response::Join(answer) = answer else {
-            panic!("{answer:?}")
+        let joining = send(&shard, Request::Join(join));
+        let (response, ()) = futures_util::future::join(joining, stop).await;
+        let Response::Join(response) = response else {
+            panic!("{response:?}")
         };
-        assert_eq!(answer.error, Some(GroupError::NotCoordinator));
-        let answer = ask(&shard, commit("g", 1)).await;
+        assert_eq!(response.error, Some(GroupError::NotCoordinator));
+        let response = send(&shard, commit("g", 1)).await;
         assert_eq!(
-            answer,
+            response,
             Response::OffsetCommit(Err(GroupError::NotCoordinator))
         );
     });
@@ -331,8 +330,8 @@ fn a_shard_that_stops_answers_who_waits_and_refuses_who_comes() {
 
 #[test]
 fn timers_fire_without_any_request() {
-    run(|io, folder| async move {
-        let (_storage, handle) = opened(&io, &folder).await;
+    run(|io, dir| async move {
+        let (_storage, handle) = opened(&io, &dir).await;
         let config = GroupConfig {
             initial_rebalance_delay: std::time::Duration::from_millis(20),
             ..GroupConfig::default()
@@ -353,18 +352,18 @@ fn timers_fire_without_any_request() {
             }],
             ..JoinGroup::default()
         };
-        let Response::Join(answer) = ask(&shard, Request::Join(join)).await else {
+        let Response::Join(response) = send(&shard, Request::Join(join)).await else {
             panic!()
         };
-        assert_eq!((answer.error, answer.generation_id), (None, 1));
+        assert_eq!((response.error, response.generation_id), (None, 1));
     });
 }
 
 #[test]
-fn records_that_say_nothing_do_not_keep_a_partition_from_being_loaded() {
-    run(|io, folder| async move {
-        let (_storage, handle) = opened(&io, &folder).await;
-        // One without a key, and one of an unknown kind.
+fn keyless_and_unknown_records_do_not_block_loading() {
+    run(|io, dir| async move {
+        let (_storage, handle) = opened(&io, &dir).await;
+        // One record without a key, and one of an unknown type.
         let mut batch = BatchBuilder::new();
         batch.push(1, None, Some(b"nothing")).unwrap();
         batch.push(1, Some(b"\0\x63strange"), None).unwrap();
@@ -378,15 +377,15 @@ fn records_that_say_nothing_do_not_keep_a_partition_from_being_loaded() {
 }
 
 #[test]
-fn what_a_transaction_has_committed_counts_when_its_marker_is_written() {
-    run(|io, folder| async move {
-        let (_storage, handle) = opened(&io, &folder).await;
+fn transactional_offsets_become_visible_with_the_commit_marker() {
+    run(|io, dir| async move {
+        let (_storage, handle) = opened(&io, &dir).await;
         let shard = started(&io, &handle, EPOCH);
         for offset in [5, 6] {
-            ask(&shard, commit("g", offset)).await;
+            send(&shard, commit("g", offset)).await;
         }
         shard.stop();
-        // The first record once more, as a part of a transaction.
+        // Append the first record again, inside a transaction.
         let log = handle.read_from(0, 10_000, Isolation::LogEnd);
         let first = batches(log.await.unwrap()).next().unwrap().unwrap();
         let payload = first.shared_payload();

@@ -1,5 +1,6 @@
-//! What brokers and other controllers ask the active controller: BrokerRegistration (62), BrokerHeartbeat (63),
-//! AlterPartition (56), AllocateProducerIds (67), ControllerRegistration (70) and AssignReplicasToDirs (73).
+//! What brokers and other controllers ask the active controller: BrokerRegistration (62),
+//! BrokerHeartbeat (63), AlterPartition (56), AllocateProducerIds (67), ControllerRegistration (70)
+//! and AssignReplicasToDirs (73).
 
 use std::sync::Arc;
 
@@ -34,7 +35,7 @@ pub async fn register<I: Io>(
         return refused(ErrorCode::InconsistentClusterId as i16);
     }
     let request = Request::TakeIn(Box::new(request));
-    match broker.metadata.decide(request).await {
+    match broker.metadata.submit_local(request).await {
         Ok(Response::Registered { broker_epoch }) => BrokerRegistrationResponse {
             broker_epoch,
             ..Default::default()
@@ -50,7 +51,7 @@ pub async fn register_controller<I: Io>(
     request: ControllerRegistrationRequest,
 ) -> ControllerRegistrationResponse {
     let request = Request::RegisterController(request);
-    match broker.metadata.decide(request).await {
+    match broker.metadata.submit_local(request).await {
         Ok(_) => ControllerRegistrationResponse::default(),
         Err(error) => ControllerRegistrationResponse {
             error_code: error.code as i16,
@@ -67,7 +68,7 @@ pub async fn heartbeat<I: Io>(
     request: BrokerHeartbeatRequest,
 ) -> BrokerHeartbeatResponse {
     let broker_id = request.broker_id;
-    match broker.metadata.decide(Request::Heartbeat(request)).await {
+    match broker.metadata.submit_local(Request::Heartbeat(request)).await {
         Ok(Response::Heartbeat(response)) => {
             // A connection is of one broker.
             let _ = context.connection.broker_id.set(broker_id);
@@ -90,7 +91,7 @@ pub async fn alter_partition<I: Io>(
         request,
         with_epochs: context.api_version >= WITH_EPOCHS,
     };
-    match broker.metadata.decide(request).await {
+    match broker.metadata.submit_local(request).await {
         Ok(Response::AlterPartition(response)) => response,
         outcome => AlterPartitionResponse {
             error_code: code(&outcome),
@@ -128,7 +129,7 @@ pub async fn allocate_producer_ids<I: Io>(
         broker_id: request.broker_id,
         broker_epoch: Some(request.broker_epoch),
     };
-    match broker.metadata.decide(request).await {
+    match broker.metadata.submit_local(request).await {
         Ok(Response::ProducerIds(block)) => AllocateProducerIdsResponse {
             producer_id_start: block.first,
             producer_id_len: i32::try_from(block.length).unwrap_or(i32::MAX),

@@ -37,7 +37,7 @@ pub async fn handle<I: Io>(
         return unknown_partitions(&request);
     }
     if let Some(part) = broker.metadata.quorum().filter(|part| !part.is_leader()) {
-        return ask_leader(part, context, request).await;
+        return call_leader(part, context, request).await;
     }
     let partition = quorum(broker, context.api_version);
     DescribeQuorumResponse {
@@ -56,7 +56,7 @@ pub async fn handle<I: Io>(
 }
 
 /// Only the leader knows how far the others are. Who asks a controller asks another one himself.
-async fn ask_leader<I: Io>(
+async fn call_leader<I: Io>(
     quorum: &Quorum<I>,
     context: &RequestContext,
     request: DescribeQuorumRequest,
@@ -64,7 +64,7 @@ async fn ask_leader<I: Io>(
     let timeout = quorum.settings().request_timeout;
     let asked = match context.connection.is_for_controllers {
         true => None,
-        false => quorum.ask_leader(timeout, |_| request).await.ok(),
+        false => quorum.call_leader(timeout, |_| request).await.ok(),
     };
     let asked = asked.map(|answer| match context.api_version {
         2.. => answer,

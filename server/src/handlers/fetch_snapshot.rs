@@ -1,4 +1,5 @@
-//! FetchSnapshot (59): a part of a snapshot of the metadata, for a node whose log ends before this one's begins (KIP-630).
+//! FetchSnapshot (59): a part of a snapshot of the metadata, for a node whose log ends before this
+//! one's begins (KIP-630).
 
 use std::{io::ErrorKind, sync::Arc};
 
@@ -90,7 +91,7 @@ async fn part<I: Io>(
         return failed(code);
     }
     // Whoever copies a snapshot is there, though it asks for no records meanwhile.
-    quorum.heard(ReplicaKey {
+    quorum.on_replica_contact(ReplicaKey {
         id: request.replica_id,
         directory_id: asked.replica_directory_id,
     });
@@ -139,7 +140,8 @@ fn current_leader<I: Io>(quorum: &Quorum<I>) -> LeaderIdAndEpoch {
 fn failed(code: ErrorCode) -> PartitionSnapshot {
     PartitionSnapshot {
         error_code: code as i16,
-        // By this Kafka's replicas ask for another one. Those that are told any other snapshot than they asked for end.
+        // By this Kafka's replicas ask for another one. Those that are told any other snapshot than
+        // they asked for end.
         snapshot_id: SnapshotId {
             end_offset: -1,
             epoch: -1,

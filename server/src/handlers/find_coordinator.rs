@@ -91,9 +91,9 @@ fn look_up<I: Io>(
     key: &Str,
 ) -> Option<Coordinator> {
     let now = broker.io.now().monotonic;
-    let is_missed = |other: &BrokerRegistration| broker.metadata.is_missed(now, other);
+    let is_suspected = |other: &BrokerRegistration| broker.metadata.is_suspected(now, other);
     let image = broker.metadata.image();
-    coordinator(&image, &context.connection.listener, key, is_missed)
+    coordinator(&image, &context.connection.listener, key, is_suspected)
 }
 
 /// None while the one that the metadata names may be gone already: who is sent to it waits for a connection first.
@@ -101,14 +101,14 @@ fn coordinator(
     image: &MetadataImage,
     listener: &str,
     key: &Str,
-    is_missed: impl Fn(&BrokerRegistration) -> bool,
+    is_suspected: impl Fn(&BrokerRegistration) -> bool,
 ) -> Option<Coordinator> {
     let topic = image.topic(OFFSETS_TOPIC)?;
     let leader = topic
         .partition(partition_for(key, topic.partition_count()))?
         .leader()?;
     let leader = image.broker(leader)?;
-    if leader.fenced || is_missed(leader) {
+    if leader.fenced || is_suspected(leader) {
         return None;
     }
     let endpoint = leader.endpoint(listener)?;
@@ -203,8 +203,8 @@ mod tests {
         let mut named = |record: MetadataRecord| {
             let mut ignored = MetadataDelta::default();
             image.replay(&record, &mut ignored).unwrap();
-            [false, true].map(|is_missed| {
-                let found = coordinator(&image, "CLIENTS", &"g".into(), |_| is_missed);
+            [false, true].map(|is_suspected| {
+                let found = coordinator(&image, "CLIENTS", &"g".into(), |_| is_suspected);
                 found.map(|found| found.node_id)
             })
         };

@@ -29,7 +29,7 @@ pub(super) async fn ask<I: Io>(
     };
     let refused = matches!(request, Request::OffsetFetch(_))
         .then(|| request.error_response(GroupError::NotCoordinator));
-    let answer = broker.groups.ask(group_id, client, request).await;
+    let answer = broker.groups.handle(group_id, client, request).await;
     let Some(refused) = refused else {
         return answer;
     };

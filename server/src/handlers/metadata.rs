@@ -55,8 +55,8 @@ pub async fn handle<I: Io>(
     }
     let now = broker.io.now().monotonic;
     let image = broker.metadata.image();
-    let is_missed = |other: &&BrokerRegistration| broker.metadata.is_missed(now, other);
-    let missed = image.alive_brokers().filter(is_missed);
+    let is_suspected = |other: &&BrokerRegistration| broker.metadata.is_suspected(now, other);
+    let missed = image.alive_brokers().filter(is_suspected);
     let view = View {
         missed: missed.map(|missed| missed.id).collect(),
         unserved: Unserved::by(broker),

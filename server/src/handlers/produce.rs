@@ -9,7 +9,7 @@ use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::future::{BoxFuture, Either, FutureExt, select};
 use ottla_core::{
-    batch::{Batches, RecordViolation, Rules, ValidationError},
+    batch::{RecordViolation, Rules, ValidationError},
     time::{Instant, Timestamp},
 };
 use ottla_io::Io;

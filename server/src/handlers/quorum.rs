@@ -1,4 +1,5 @@
-//! Vote (52), BeginQuorumEpoch (53) and EndQuorumEpoch (54): what the members of the metadata quorum ask one another.
+//! Vote (52), BeginQuorumEpoch (53) and EndQuorumEpoch (54): what the members of the metadata
+//! quorum ask one another.
 
 use std::sync::Arc;
 
@@ -99,7 +100,7 @@ pub async fn begin_epoch<I: Io>(
         && (0..=EPOCH_LEAP_MAX).contains(&epoch.saturating_sub(quorum.leader().borrow().epoch))
     {
         // It may have moved since this node's log ends.
-        quorum.told_of(*leader, &endpoint.host, endpoint.port);
+        quorum.cache_leader_address(*leader, &endpoint.host, endpoint.port);
     }
     let answered = match admitted {
         Ok((quorum, request)) => put(quorum, request).await,
@@ -160,7 +161,7 @@ pub async fn end_epoch<I: Io>(
     request: EndQuorumEpochRequest,
 ) -> EndQuorumEpochResponse {
     if let Some(quorum) = broker.metadata.quorum()
-        && !quorum.has_room().await
+        && !quorum.has_disk_space().await
     {
         // A leader that cannot write either is better than none.
         return EndQuorumEpochResponse::default();
@@ -194,7 +195,8 @@ pub async fn end_epoch<I: Io>(
     }
 }
 
-/// Where a leader is that an answer names: Kafka's controllers follow none of whom they do not know that. Since version 1.
+/// Where a leader is that an answer names: Kafka's controllers follow none of whom they do not know
+/// that. Since version 1.
 pub(super) fn endpoint<I: Io>(
     broker: &Broker<I>,
     context: &RequestContext,
@@ -205,7 +207,8 @@ pub(super) fn endpoint<I: Io>(
     (context.api_version >= 1).then(|| (leader, Str::from(host), port))
 }
 
-/// Puts a request to this node's part in the quorum, if it is for that; with the epoch that it was about.
+/// Puts a request to this node's part in the quorum, if it is for that; with the epoch that it was
+/// about.
 async fn ask<I: Io>(
     broker: &Arc<Broker<I>>,
     cluster_id: Option<&Str>,
@@ -218,12 +221,12 @@ async fn ask<I: Io>(
 
 async fn put<I: Io>(quorum: &Quorum<I>, request: Request) -> Result<(i32, ElectionResponse), ErrorCode> {
     let epoch = request.epoch();
-    let answer = quorum.ask(request).await;
+    let answer = quorum.handle_request(request).await;
     Ok((epoch, answer.ok_or(ErrorCode::BrokerNotAvailable)?))
 }
 
-/// Whether a request is one that this node's part in the quorum may hear of. Another cluster's controllers may take this node for
-/// one of theirs.
+/// Whether a request is one that this node's part in the quorum may hear of. Another cluster's
+/// controllers may take this node for one of theirs.
 fn admit<'a, I: Io>(
     broker: &'a Broker<I>,
     cluster_id: Option<&Str>,
@@ -236,10 +239,10 @@ fn admit<'a, I: Io>(
     }
     let request = request.ok_or(ErrorCode::InvalidRequest)?;
     let quorum = broker.metadata.quorum().ok_or(ErrorCode::InvalidRequest)?;
-    if !quorum.is_meant(ReplicaKey { id, directory_id }) {
+    if !quorum.is_addressee(ReplicaKey { id, directory_id }) {
         return Err(ErrorCode::InvalidVoterKey);
     }
-    if quorum.is_of_strange_leader(&request) {
+    if quorum.names_unknown_leader(&request) {
         return Err(ErrorCode::InconsistentVoterSet);
     }
     Ok((quorum, request))

@@ -1,4 +1,5 @@
-//! AddRaftVoter (80), RemoveRaftVoter (81) and UpdateRaftVoter (82): who votes in the metadata quorum (KIP-853).
+//! AddRaftVoter (80), RemoveRaftVoter (81) and UpdateRaftVoter (82): who votes in the metadata
+//! quorum (KIP-853).
 
 use std::{cmp::Ordering, sync::Arc, time::Duration};
 
@@ -15,15 +16,16 @@ use ottla_wire::{
 use crate::{
     broker::Broker,
     context::RequestContext,
-    metadata::{Answered, ControllerEndpoint},
+    metadata::{VoterChangeAck, ControllerEndpoint},
     quorum::{Quorum, VoterChange},
 };
 
-/// How long a leader that was asked by another node's client may take, where the request does not say.
+/// How long a leader that was asked by another node's client may take, where the request does not
+/// say.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Answers AddRaftVoter, once the new voter has copied the log and the change is settled; or at once, to one that has copied it
-/// before it asks.
+/// Answers AddRaftVoter, once the new voter has copied the log and the change is settled; or at
+/// once, to one that has copied it before it asks.
 pub async fn add<I: Io>(
     broker: &Arc<Broker<I>>,
     context: &RequestContext,
@@ -47,8 +49,8 @@ pub async fn add<I: Io>(
             return Err(NO_LISTENER);
         }
         let answered = match request.ack_when_committed {
-            true => Answered::Settled,
-            false => Answered::Written,
+            true => VoterChangeAck::Committed,
+            false => VoterChangeAck::Appended,
         };
         if let Some(quorum) = broker.metadata.quorum() {
             let is_ready = prepare(broker, quorum, (new, &endpoints), (answered, patience));
@@ -65,7 +67,8 @@ pub async fn add<I: Io>(
     }
 }
 
-/// What a leader waits for. Completes at once when it is none, or is none any more: only a leader hears how far others are.
+/// What a leader waits for. Completes at once when it is none, or is none any more: only a leader
+/// hears how far others are.
 async fn while_leading<I: Io>(
     quorum: &Quorum<I>,
     work: impl Future<Output = Result<(), RequestError>>,
@@ -78,12 +81,13 @@ async fn while_leading<I: Io>(
     }
 }
 
-/// Completes when a new voter keeps nobody waiting. What else is wrong with it is said when the voters are changed.
+/// Completes when a new voter keeps nobody waiting. What else is wrong with it is said when the
+/// voters are changed.
 async fn prepare<I: Io>(
     broker: &Broker<I>,
     quorum: &Quorum<I>,
     (new, endpoints): (ReplicaKey, &[ControllerEndpoint]),
-    (answered, patience): (Answered, Duration),
+    (answered, patience): (VoterChangeAck, Duration),
 ) -> Result<(), RequestError> {
     let voters = quorum.voters();
     if voters.record().is_none() || voters.find(new.id).is_some() {
@@ -91,10 +95,10 @@ async fn prepare<I: Io>(
     }
     let (metadata, io) = (&broker.metadata, &broker.io);
     match answered {
-        Answered::Settled => metadata.caught_up(io, quorum, new, patience).await?,
-        Answered::Written => metadata.was_caught_up(io, quorum, new)?,
+        VoterChangeAck::Committed => metadata.caught_up(io, quorum, new, patience).await?,
+        VoterChangeAck::Appended => metadata.was_caught_up(io, quorum, new)?,
     }
-    let answers = quorum.answers_at(endpoints).await;
+    let answers = quorum.probe_api_versions(endpoints).await;
     answers.map_err(|error| {
         tracing::warn!(voter = new.id, %error, "a controller that is to vote cannot be reached");
         UNREACHABLE
@@ -119,7 +123,7 @@ pub async fn remove<I: Io>(
         Ok(()) => {
             broker
                 .metadata
-                .change_voters(VoterChange::Remove(old), Answered::Settled)
+                .change_voters(VoterChange::Remove(old), VoterChangeAck::Committed)
                 .await
         }
         refused => refused,
@@ -150,7 +154,7 @@ pub async fn update<I: Io>(
     let outcome = match is_meant {
         Ok(()) if request.listeners.is_empty() => Err(NO_LISTENER),
         Ok(()) => {
-            let changed = broker.metadata.change_voters(change, Answered::Written);
+            let changed = broker.metadata.change_voters(change, VoterChangeAck::Appended);
             changed.await
         }
         refused => refused,
@@ -162,7 +166,8 @@ pub async fn update<I: Io>(
     }
 }
 
-/// The answer of the node that leads, if that is another one; the request if it is this one. Who asks a controller means it.
+/// The answer of the node that leads, if that is another one; the request if it is this one. Who
+/// asks a controller means it.
 async fn forward<I: Io, R: ApiRequest + Clone + Send>(
     broker: &Arc<Broker<I>>,
     context: &RequestContext,
@@ -176,7 +181,7 @@ async fn forward<I: Io, R: ApiRequest + Clone + Send>(
     match leads_elsewhere {
         Some(quorum) if !context.connection.is_for_controllers => {
             let sent = request.clone();
-            let answered = quorum.ask_leader(timeout, |_| sent).await;
+            let answered = quorum.call_leader(timeout, |_| sent).await;
             answered.map_err(|_| request)
         }
         _ => Err(request),
@@ -203,7 +208,8 @@ fn check_cluster<I: Io>(broker: &Broker<I>, id: Option<&Str>) -> Result<(), Requ
     }
 }
 
-/// Whether a request to the leader of an epoch is for this node now. What a voter said long ago may be true no more.
+/// Whether a request to the leader of an epoch is for this node now. What a voter said long ago may
+/// be true no more.
 fn check_epoch<I: Io>(broker: &Broker<I>, epoch: i32) -> Result<(), RequestError> {
     let Some(quorum) = broker.metadata.quorum() else {
         return Ok(());

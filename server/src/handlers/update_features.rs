@@ -1,7 +1,8 @@
 //! UpdateFeatures (57): the levels of what a cluster agrees on (KIP-584).
 //!
-//! All but one are records of the controller's. `kraft.version` is the quorum's own: with level 1 its voters stand in the metadata
-//! log (KIP-853), and where they were configured until then, its leader writes them there.
+//! All but one are records of the controller's. `kraft.version` is the quorum's own: with level 1
+//! its voters stand in the metadata log (KIP-853), and where they were configured until then, its
+//! leader writes them there.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use super::topics_admin::refusal;
 use crate::{
     broker::Broker,
     context::RequestContext,
-    metadata::Answered,
+    metadata::VoterChangeAck,
     quorum::{Quorum, VoterChange},
 };
 
@@ -28,7 +29,8 @@ pub async fn update_features<I: Io>(
     context: &RequestContext,
     request: UpdateFeaturesRequest,
 ) -> UpdateFeaturesResponse {
-    // For versions 0 and 1, the others leave it out. A controller on another node is asked in the newest one.
+    // For versions 0 and 1, the others leave it out. A controller on another node is asked in the
+    // newest one.
     let named = request.feature_updates.iter();
     let done = named.map(|update| UpdatableFeatureResult {
         feature: update.feature.clone(),
@@ -44,7 +46,7 @@ pub async fn update_features<I: Io>(
             }
             let written = broker
                 .metadata
-                .change_voters(VoterChange::WriteDown, Answered::Settled);
+                .change_voters(VoterChange::WriteDown, VoterChangeAck::Committed);
             written.await?;
         }
         update(broker, context, &request, request.validate_only).await
@@ -66,7 +68,8 @@ pub async fn update_features<I: Io>(
     }
 }
 
-/// Whether this node leads a quorum whose voters are configured, and is asked to move them into the log.
+/// Whether this node leads a quorum whose voters are configured, and is asked to move them into the
+/// log.
 fn writes_voters_down<I: Io>(
     broker: &Broker<I>,
     context: &RequestContext,

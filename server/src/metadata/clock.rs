@@ -77,7 +77,12 @@ mod tests {
 
     /// Feeds one record per second from a clock that is `ahead_ms` ahead of the local one, and
     /// returns the reports.
-    fn reports(watch: &mut ClockSkewDetector, from: u64, seconds: u64, ahead_ms: i64) -> Vec<ClockSkew> {
+    fn reports(
+        watch: &mut ClockSkewDetector,
+        from: u64,
+        seconds: u64,
+        ahead_ms: i64,
+    ) -> Vec<ClockSkew> {
         let each = (from..from + seconds).filter_map(|second| {
             let wall = i64::try_from(second * 1000).unwrap();
             let now = Now {

@@ -8,7 +8,7 @@ use std::sync::{
 use bytes::Bytes;
 use ottla_core::{
     config::Value,
-    controller::{RequestError, Request, Response, SelfRegistration},
+    controller::{Request, RequestError, Response, SelfRegistration},
     metadata::{BrokerRegistration, MetadataImage},
     quorum::{LogEnd, ReplicaKey},
     time::{Duration, Instant},
@@ -19,8 +19,8 @@ use tokio::sync::{Notify, watch};
 
 use super::{
     Metadata, Shared,
-    suspected_brokers::SuspectedBrokers,
     probe::{Probes, probe_for_exits},
+    suspected_brokers::SuspectedBrokers,
 };
 use crate::{context::RequestContext, quorum::Quorum};
 
@@ -32,14 +32,14 @@ pub(super) struct Cluster<I: Io> {
     /// Whether metadata changes are applied to the local partitions.
     is_live: AtomicBool,
     /// Notified when the broker must register again.
-    rejoin: Notify,
+    reregister: Notify,
     /// Whether the controller has unfenced this broker.
     unfenced: watch::Sender<bool>,
     /// When the lease expires, on the monotonic clock; see [`Metadata::is_leased`].
     lease: AtomicU64,
     suspected: SuspectedBrokers,
     pub(super) probes: Probes,
-    unpersisted: watch::Sender<Unwritten>,
+    unpersisted: watch::Sender<UnpersistedFetch>,
     /// The leader epoch of the last replayed record.
     replayed_epoch: AtomicI32,
 }
@@ -47,7 +47,7 @@ pub(super) struct Cluster<I: Io> {
 /// Records from the leader's metadata log that the local log cannot store, because its disk is full
 /// or unwritable.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Unwritten {
+pub(crate) struct UnpersistedFetch {
     /// The fetch offset.
     pub(crate) from: i64,
     /// Complete batches from that offset on.
@@ -57,12 +57,12 @@ pub(crate) struct Unwritten {
 }
 
 impl<I: Io> Cluster<I> {
-    pub(super) fn new(quorum: Quorum<I>, unpersisted: watch::Sender<Unwritten>) -> Self {
+    pub(super) fn new(quorum: Quorum<I>, unpersisted: watch::Sender<UnpersistedFetch>) -> Self {
         Self {
             quorum,
             incarnation: Mutex::new(Uuid::ZERO),
             is_live: AtomicBool::new(false),
-            rejoin: Notify::new(),
+            reregister: Notify::new(),
             unfenced: watch::channel(false).0,
             lease: AtomicU64::new(0),
             suspected: SuspectedBrokers::default(),
@@ -134,7 +134,7 @@ impl<I: Io> Metadata<I> {
         request: Request,
     ) -> Result<Response, RequestError> {
         match context.connection.is_for_controllers {
-            true => self.decide(request).await,
+            true => self.submit_local(request).await,
             false => self.submit(request).await,
         }
     }
@@ -165,15 +165,15 @@ impl<I: Io> Metadata<I> {
 
     /// Handles a fetch response from the quorum leader. `committed` is its high watermark, if it
     /// sent one.
-    pub(crate) fn controller_answered(&self, epoch: i32, committed: Option<i64>) {
+    pub(crate) fn on_controller_response(&self, epoch: i32, committed: Option<i64>) {
         if let Some(quorum) = self.quorum() {
-            quorum.leader_answered(epoch, committed);
+            quorum.on_leader_response(epoch, committed);
         }
     }
 
     /// Applies records from the quorum leader that the local log cannot store. Otherwise this node
     /// would keep serving deleted topics, and could not free space by deleting them.
-    pub(crate) fn told_unwritten(&self, unpersisted: Unwritten) {
+    pub(crate) fn apply_unpersisted(&self, unpersisted: UnpersistedFetch) {
         if let Some(cluster) = &self.shared.cluster {
             cluster.unpersisted.send_replace(unpersisted);
         }
@@ -190,9 +190,9 @@ impl<I: Io> Metadata<I> {
     }
 
     /// Reports that the quorum leader of `epoch` is unreachable.
-    pub(crate) fn controller_lost(&self, epoch: i32) {
+    pub(crate) fn on_controller_unreachable(&self, epoch: i32) {
         if let Some(quorum) = self.quorum() {
-            quorum.leader_lost(epoch);
+            quorum.on_leader_unreachable(epoch);
         }
     }
 
@@ -205,9 +205,9 @@ impl<I: Io> Metadata<I> {
     }
 
     /// Handles another node's report of the quorum's epoch and leader.
-    pub(crate) fn heard_of_controller(&self, epoch: i32, leader: Option<i32>) {
+    pub(crate) fn on_controller_hint(&self, epoch: i32, leader: Option<i32>) {
         if let Some(quorum) = self.quorum() {
-            quorum.heard_of(epoch, leader);
+            quorum.on_leader_hint(epoch, leader);
         }
     }
 
@@ -219,16 +219,16 @@ impl<I: Io> Metadata<I> {
 
     /// Makes this broker register again, because it cannot use some replicated partitions. It leads
     /// no partition until then.
-    pub(crate) fn rejoin(&self) {
+    pub(crate) fn request_reregistration(&self) {
         if let Some(cluster) = &self.shared.cluster {
-            cluster.rejoin.notify_one();
+            cluster.reregister.notify_one();
         }
     }
 
-    /// Completes after a call to [`Metadata::rejoin`].
-    pub(crate) async fn is_to_rejoin(&self) {
+    /// Completes after a call to [`Metadata::request_reregistration`].
+    pub(crate) async fn reregistration_requested(&self) {
         match &self.shared.cluster {
-            Some(cluster) => cluster.rejoin.notified().await,
+            Some(cluster) => cluster.reregister.notified().await,
             None => std::future::pending().await,
         }
     }
@@ -258,7 +258,7 @@ impl<I: Io> Metadata<I> {
         is_known.then(|| self.shared.registration.cordoned_log_dirs.clone())
     }
 
-    pub(crate) fn admit(&self, unfenced: bool) {
+    pub(crate) fn set_unfenced(&self, unfenced: bool) {
         if let Some(cluster) = &self.shared.cluster {
             cluster
                 .unfenced
@@ -268,7 +268,7 @@ impl<I: Io> Metadata<I> {
 
     /// Whether the controller has unfenced this broker. Always true on a standalone node.
     #[must_use]
-    pub fn is_admitted(&self) -> bool {
+    pub fn is_unfenced(&self) -> bool {
         let cluster = self.shared.cluster.as_ref();
         cluster.is_none_or(|cluster| *cluster.unfenced.borrow())
     }
@@ -290,7 +290,7 @@ impl<I: Io> Metadata<I> {
     }
 
     /// Renews the lease after a successful heartbeat that was sent at `sent`.
-    pub(crate) fn heartbeat_answered(&self, sent: Instant) {
+    pub(crate) fn renew_lease(&self, sent: Instant) {
         let Some(cluster) = &self.shared.cluster else {
             return;
         };
@@ -319,7 +319,7 @@ impl<I: Io> Metadata<I> {
     }
 
     /// Marks a partition leader as suspected: it closed the fetch connection or did not respond.
-    pub(crate) fn leader_missed(&self, now: Instant, broker_id: i32) {
+    pub(crate) fn suspect_broker(&self, now: Instant, broker_id: i32) {
         let epoch = self.image().broker(broker_id).map(|broker| broker.epoch);
         if let (Some(cluster), Some(epoch)) = (&self.shared.cluster, epoch) {
             cluster.suspected.insert(now, broker_id, epoch);
@@ -328,13 +328,13 @@ impl<I: Io> Metadata<I> {
 
     /// Whether a broker recently failed to respond. If it is dead, its leaderships are about to
     /// move.
-    pub(crate) fn is_missed(&self, now: Instant, broker: &BrokerRegistration) -> bool {
+    pub(crate) fn is_suspected(&self, now: Instant, broker: &BrokerRegistration) -> bool {
         let cluster = self.shared.cluster.as_ref();
         cluster.is_some_and(|cluster| cluster.suspected.contains(now, broker.id, broker.epoch))
     }
 
     /// On the active controller, probes a broker whose connection has closed.
-    pub(crate) fn broker_lost(&self, io: &I, broker_id: i32) {
+    pub(crate) fn on_broker_disconnected(&self, io: &I, broker_id: i32) {
         probe_for_exits(io, &self.shared, Some(broker_id));
     }
 }

@@ -61,7 +61,10 @@ pub(super) async fn run<I: Io>(
                 known.any(|one| (one.controller_id, one.incarnation_id) == (id, incarnation));
             // A node that has just started does not know the cluster's features yet.
             let is_new = image.features().is_empty();
-            (is_new, image.supports_controller_registration() && !is_known)
+            (
+                is_new,
+                image.supports_controller_registration() && !is_known,
+            )
         };
         if is_due {
             let request = Request::RegisterController(registration.clone());

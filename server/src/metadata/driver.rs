@@ -10,7 +10,9 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use ottla_core::{
-    controller::{RequestError, Controller, Input, Output, AppendRejection, Request, Response, Seed},
+    controller::{
+        AppendRejection, Controller, Input, Output, Request, RequestError, Response, Seed,
+    },
     limits::METADATA_BATCH_BYTES_MAX,
     marks,
     metadata::ReplayError,
@@ -48,10 +50,7 @@ pub(super) enum DriveError {
     Replay(#[from] ReplayError),
     /// A record read from the log cannot be replayed.
     #[error("the metadata log: the record at offset {offset}: {error}")]
-    Record {
-        offset: i64,
-        error: ReplayError,
-    },
+    Record { offset: i64, error: ReplayError },
     /// Records cannot be encoded.
     #[error(transparent)]
     Encode(#[from] EncodeBatchError),
@@ -69,10 +68,7 @@ pub(super) enum DriveError {
     Decode(#[from] DecodeBatchError),
     /// The log assigned a different base offset than the controller expected.
     #[error("the metadata log assigned offset {got}, expected {expected}")]
-    Offset {
-        expected: i64,
-        got: i64,
-    },
+    Offset { expected: i64, got: i64 },
 }
 
 /// The result of an append, with its expected base offset and its size.
@@ -177,7 +173,11 @@ impl<I: Io> Driver<I> {
 
     /// Serves requests until all senders are dropped or the log fails. With `member`, the node
     /// alternates between following and leading the quorum.
-    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<ControllerEvent>, member: Option<Member>) {
+    pub(super) async fn run(
+        mut self,
+        mut requests: mpsc::Receiver<ControllerEvent>,
+        member: Option<Member>,
+    ) {
         let mut guard = EndGuard {
             shared: Arc::clone(&self.shared),
             is_ended: false,
@@ -186,7 +186,13 @@ impl<I: Io> Driver<I> {
         guard.is_ended = true;
     }
 
-    async fn run_to_end(&mut self, requests: &mut mpsc::Receiver<ControllerEvent>, member: Option<Member>) {
+    async fn run_to_end(
+        &mut self,
+        requests: &mut mpsc::Receiver<ControllerEvent>,
+        member: Option<Member>,
+    ) {
+        let brokers = self.shared.image().brokers().map(|one| one.id).collect();
+        super::probe::reach_brokers(&self.io, &self.shared, &brokers);
         let ended = match member {
             None => self.serve(requests, None).await,
             Some(mut member) => self.run_member(&mut member, requests).await,
@@ -295,7 +301,7 @@ impl<I: Io> Driver<I> {
         // The requester may be gone.
         let _ = sender.send(Err(RequestError::append_rejected(AppendRejection::Full)));
         if let Some(quorum) = self.shared.quorum() {
-            quorum.yield_lead();
+            quorum.yield_leadership();
         }
     }
 
@@ -346,7 +352,7 @@ impl<I: Io> Driver<I> {
         self.drop_batches();
         self.step(Input::AppendRefused { why })?;
         if let (AppendRejection::Full, Some(quorum)) = (why, self.shared.quorum()) {
-            quorum.yield_lead();
+            quorum.yield_leadership();
         }
         Ok(())
     }
@@ -415,7 +421,7 @@ impl<I: Io> Driver<I> {
         let bytes = all.len() as u64;
         let appending = self.append_as_leader(self.epoch, all.freeze());
         if let Some(quorum) = self.shared.quorum().filter(|_| !voter_records.is_empty()) {
-            quorum.log_goes_on(expected, voter_records);
+            quorum.on_records_appended(expected, voter_records);
         }
         self.appending = Some(Box::pin(async move {
             AppendOutcome {
@@ -452,7 +458,7 @@ impl<I: Io> Driver<I> {
             && let Some(quorum) = self.shared.quorum()
         {
             // The new voter set stays in effect if its record did reach the log.
-            quorum.log_is_cut(offset);
+            quorum.on_log_truncated(offset);
         }
     }
 
@@ -506,7 +512,7 @@ impl<I: Io> Driver<I> {
         match outcome {
             Some(Ok(id)) => {
                 if let Some(quorum) = self.shared.quorum() {
-                    quorum.has_snapshot(id);
+                    quorum.on_snapshot(id);
                 }
                 marks::METADATA_SNAPSHOT_MADE.reach();
                 self.step(Input::SnapshotTaken {
@@ -522,11 +528,7 @@ impl<I: Io> Driver<I> {
 
     /// Deletes old snapshots, and the log prefix that no retained snapshot needs.
     fn clean(&self) -> impl Future<Output = ()> + Send + use<I> {
-        clean(
-            self.io.clone(),
-            self.dir.clone(),
-            Arc::clone(&self.shared),
-        )
+        clean(self.io.clone(), self.dir.clone(), Arc::clone(&self.shared))
     }
 }
 

@@ -94,6 +94,7 @@ impl<I: Io> Driver<I> {
     /// Applies a change of the image to the local partitions and the metadata listeners.
     pub(super) fn apply_change(&mut self, last_offset: i64, delta: MetadataDelta) {
         self.shared.applied.store(last_offset, Ordering::Release);
+        super::probe::reach_brokers(&self.io, &self.shared, &delta.brokers);
         self.on_voters_committed(last_offset);
         if self.is_live && !delta.is_empty() {
             let trigger = Trigger::New(last_offset);
@@ -118,7 +119,9 @@ impl<I: Io> Driver<I> {
         let (io, image) = (&self.io, &self.shared.image);
         let update = match change.trigger {
             Trigger::Start => self.publisher.apply_image(io, image),
-            Trigger::New(_) | Trigger::Retry(_) => self.publisher.apply_delta(io, image, &change.delta),
+            Trigger::New(_) | Trigger::Retry(_) => {
+                self.publisher.apply_delta(io, image, &change.delta)
+            }
         };
         match update {
             Some(update) => self.effects.in_flight = Some((change, update)),
@@ -128,7 +131,10 @@ impl<I: Io> Driver<I> {
 
     /// Finishes the change in flight: notifies the listeners and resumes the queued outputs.
     /// `unopened` are the partitions that failed to open.
-    pub(super) fn on_partitions_updated(&mut self, unopened: Vec<Unopened>) -> Result<(), DriveError> {
+    pub(super) fn on_partitions_updated(
+        &mut self,
+        unopened: Vec<Unopened>,
+    ) -> Result<(), DriveError> {
         if let Some((change, _)) = self.effects.in_flight.take() {
             self.finish_change(change, unopened);
         }
@@ -156,7 +162,8 @@ impl<I: Io> Driver<I> {
                 for (id, index) in &unopened {
                     delta.unmark_partition(*id, *index);
                 }
-                self.publisher.schedule_retry(&self.io, unopened, Some(waited));
+                self.publisher
+                    .schedule_retry(&self.io, unopened, Some(waited));
                 if !delta.is_empty() {
                     self.shared.notify_listeners(&delta);
                 }

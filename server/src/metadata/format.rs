@@ -25,7 +25,7 @@ use crate::quorum::{Voter, voter_entry};
 /// The name of the file that holds a new cluster's first records.
 pub const BOOTSTRAP: &str = "bootstrap.checkpoint";
 /// The name of the metadata log's partition directory.
-pub const METADATA_FOLDER: &str = "__cluster_metadata-0";
+pub const METADATA_PARTITION_DIR: &str = "__cluster_metadata-0";
 
 /// A new cluster's first records: one FeatureLevelRecord for each enabled feature.
 #[must_use]
@@ -44,9 +44,9 @@ pub fn bootstrap_records(levels: &Levels) -> Vec<MetadataRecord> {
 
 /// The initial state that formatting writes for a new cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Beginning {
+pub struct BootstrapSettings {
     /// The initial voter set.
-    pub voters: FirstVoters,
+    pub voters: InitialVoters,
     /// The initial feature levels.
     pub levels: Levels,
     /// The initial SCRAM credentials.
@@ -55,7 +55,7 @@ pub struct Beginning {
 
 /// The initial voter set of a dynamic quorum (KIP-853).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum FirstVoters {
+pub enum InitialVoters {
     /// This node, if it is configured to form a cluster by itself. Otherwise it learns the voters
     /// from the leader.
     #[default]
@@ -66,7 +66,7 @@ pub enum FirstVoters {
     Named(Vec<Voter>),
 }
 
-impl FirstVoters {
+impl InitialVoters {
     /// The VotersRecord for the log's first snapshot; `None` if that snapshot has no voters.
     pub(super) fn record(
         &self,
@@ -80,7 +80,8 @@ impl FirstVoters {
             Self::Configured if !settings.begins_alone => return None,
             Self::Configured | Self::Standalone => vec![voter_entry(me, slice::from_ref(endpoint))],
             Self::Named(voters) => {
-                let voter = |voter: &Voter| voter_entry(voter.key, slice::from_ref(&voter.endpoint));
+                let voter =
+                    |voter: &Voter| voter_entry(voter.key, slice::from_ref(&voter.endpoint));
                 voters.iter().map(voter).collect()
             }
         };
@@ -110,7 +111,7 @@ pub async fn format_if_needed<I: Io>(
     settings: &FormatSettings,
 ) -> Result<bool, SnapshotError> {
     let disk = io.disk();
-    let dir = settings.directory.join(METADATA_FOLDER);
+    let dir = settings.directory.join(METADATA_PARTITION_DIR);
     let bootstrap = settings.directory.join(BOOTSTRAP);
     let fail = |path: &Path| {
         let path = path.to_owned();

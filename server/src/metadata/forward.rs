@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ottla_core::controller::{RequestError, ProducerIdBlock, Request, Response};
+use ottla_core::controller::{ProducerIdBlock, Request, RequestError, Response};
 use ottla_io::Io;
 use ottla_wire::{
     ApiRequest, ErrorCode, Str,
@@ -116,7 +116,7 @@ async fn send<I: Io, R: ApiRequest + Send>(
         true => TIMEOUT,
         false => quorum.settings().request_timeout,
     };
-    let sent = quorum.ask_leader(timeout, |_| request).await;
+    let sent = quorum.call_leader(timeout, |_| request).await;
     sent.map_err(|error| {
         tracing::debug!(%error, "request to the controller failed");
         RequestError::not_controller()
@@ -162,13 +162,20 @@ fn upgrade_delete_topics(mut request: DeleteTopicsRequest) -> DeleteTopicsReques
 }
 
 /// Converts version 0's `allow_downgrade` to the `upgrade_type` of later versions.
-fn upgrade_update_features(mut request: UpdateFeaturesRequest, version: i16) -> UpdateFeaturesRequest {
+fn upgrade_update_features(
+    mut request: UpdateFeaturesRequest,
+    version: i16,
+) -> UpdateFeaturesRequest {
     const UPGRADE: i8 = 1;
     const SAFE_DOWNGRADE: i8 = 2;
     if version == 0 {
         for update in &mut request.feature_updates {
             let allow_downgrade = std::mem::take(&mut update.allow_downgrade);
-            update.upgrade_type = if allow_downgrade { SAFE_DOWNGRADE } else { UPGRADE };
+            update.upgrade_type = if allow_downgrade {
+                SAFE_DOWNGRADE
+            } else {
+                UPGRADE
+            };
         }
     }
     request

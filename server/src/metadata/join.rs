@@ -19,15 +19,16 @@ use tokio::sync::{Mutex, broadcast, mpsc, watch};
 use super::{
     ClusterSettings, Metadata, MetadataSettings, QUORUM_STATE, QuorumState, Shared, StartError,
     clock::ClockSkewDetector,
-    cluster::{Cluster, Unwritten},
+    cluster::{Cluster, UnpersistedFetch},
+    controller_registration,
     driver::Driver,
-    format::{Beginning, METADATA_FOLDER},
+    format::{BootstrapSettings, METADATA_PARTITION_DIR},
     load::{Loaded, load_bootstrap, load_snapshot, log_voters},
     member::Member,
-    controller_registration, voter_auto_join,
     partition_config::metadata_partition_config,
     publish::Publisher,
     start::{directory_id, format, random_uuid, read_quorum_state, registration},
+    voter_auto_join,
 };
 use crate::{
     quorum::{Quorum, QuorumSettings, Voters},
@@ -42,9 +43,9 @@ pub(super) async fn join<I: Io>(
     cluster: &ClusterSettings,
     storage: Storage<I>,
 ) -> Result<Metadata<I>, StartError> {
-    let dir = settings.metadata_log_dir.join(METADATA_FOLDER);
+    let dir = settings.metadata_log_dir.join(METADATA_PARTITION_DIR);
     let directory_id = directory_id(&io, settings.metadata_log_dir.clone()).await?;
-    format(&io, &settings, directory_id, &Beginning::default()).await?;
+    format(&io, &settings, directory_id, &BootstrapSettings::default()).await?;
     let known = read_quorum_state(&io, &dir).await?;
     let state = known.as_ref().map(QuorumState::election);
     let state = state.unwrap_or_default();
@@ -95,9 +96,9 @@ pub(super) async fn join<I: Io>(
         failed.clone(),
     );
     if let Some(id) = loaded.snapshot {
-        quorum.has_snapshot(id);
+        quorum.on_snapshot(id);
     }
-    let (unpersisted, unpersisted_receiver) = watch::channel(Unwritten::default());
+    let (unpersisted, unpersisted_receiver) = watch::channel(UnpersistedFetch::default());
     let member = Member {
         leader: quorum.leader(),
         unpersisted: unpersisted_receiver,
@@ -144,7 +145,11 @@ pub(super) async fn join<I: Io>(
         io.spawn_detached("own-registration", Box::pin(registering));
     }
     if cluster.roles.controller {
-        let vote = voter_auto_join::run(io.clone(), metadata.clone(), cluster.auto_join_settings(&settings));
+        let vote = voter_auto_join::run(
+            io.clone(),
+            metadata.clone(),
+            cluster.auto_join_settings(&settings),
+        );
         io.spawn_detached("own-vote", Box::pin(vote));
     }
     Ok(metadata)
@@ -176,9 +181,11 @@ async fn history<I: Io>(
     let voter_records = log_voters(log, dir, loaded.next_offset).await?;
     let is_stored = loaded.voters.is_some() || !voter_records.is_empty();
     let listener = &settings.controller.name;
-    let first = Voters::before_the_log(loaded.voters.clone(), configured, listener);
+    let first = Voters::initial(loaded.voters.clone(), configured, listener);
     if settings.is_static_quorum && is_stored {
-        tracing::warn!("controller.quorum.voters is ignored: the voter set is stored in the metadata log");
+        tracing::warn!(
+            "controller.quorum.voters is ignored: the voter set is stored in the metadata log"
+        );
     } else if settings.is_static_quorum {
         if first.keys().is_empty() || cluster.roles.controller && first.find(node_id).is_none() {
             return Err(StartError::NoVoter {

@@ -20,7 +20,7 @@ use ottla_wire::{
 
 use super::{
     format::BOOTSTRAP,
-    records::{DecodeBatchError, LogRecord, decode_batches, named_voters},
+    records::{DecodeBatchError, LogRecord, decode_batches, voters_records},
     snapshot::{PART_SUFFIX, SnapshotId, list_snapshots},
 };
 use crate::storage::{Isolation, PartitionHandle, ReadError};
@@ -222,7 +222,9 @@ pub(super) fn check_snapshot(bytes: Bytes) -> Option<Option<VotersRecord>> {
     let decoded = decode_batches(bytes, |_, record| {
         match record {
             LogRecord::Control(ControlRecord::SnapshotFooter(_)) => has_footer = true,
-            LogRecord::Control(ControlRecord::KRaftVoters(voter_records)) => voters = Some(voter_records),
+            LogRecord::Control(ControlRecord::KRaftVoters(voter_records)) => {
+                voters = Some(voter_records)
+            }
             _ => {}
         }
         Ok::<_, DecodeBatchError>(())
@@ -243,7 +245,7 @@ pub(super) async fn log_voters<I: Io>(
     let mut voter_records = Vec::new();
     while next < offsets.log_end {
         let bytes = log.read_from(next, READ_BYTES, Isolation::LogEnd).await?;
-        voter_records.extend(named_voters(&bytes));
+        voter_records.extend(voters_records(&bytes));
         let Some(last) = batches(bytes).map_while(Result::ok).last() else {
             break;
         };
@@ -281,7 +283,8 @@ async fn replay_snapshot<I: Io>(
         path: path.clone(),
         source,
     })?;
-    let footer = replay_batches(controller, loaded, bytes, Some(id), 0).map_err(|s| s.at(path.clone()))?;
+    let footer =
+        replay_batches(controller, loaded, bytes, Some(id), 0).map_err(|s| s.at(path.clone()))?;
     if !footer {
         return Err(LoadError::NoFooter { path });
     }
@@ -324,7 +327,8 @@ pub(super) async fn load_log<I: Io>(
                 log_end,
             });
         }
-        replay_batches(controller, loaded, bytes, None, from).map_err(|failure| failure.at(dir.clone()))?;
+        replay_batches(controller, loaded, bytes, None, from)
+            .map_err(|failure| failure.at(dir.clone()))?;
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, watch};
 use super::{
     ControllerEvent,
     clock::{self, ClockSkewDetector},
-    cluster::Unwritten,
+    cluster::UnpersistedFetch,
     driver::{DriveError, Driver, snapshot_finished},
     load::{LoadError, load_snapshot},
     probe::probe_for_exits,
@@ -42,7 +42,7 @@ const LOG_WAIT: Duration = Duration::from_millis(100);
 pub(super) struct Member {
     pub(super) leader: watch::Receiver<Leader>,
     /// Records from the leader that the local log cannot store.
-    pub(super) unpersisted: watch::Receiver<Unwritten>,
+    pub(super) unpersisted: watch::Receiver<UnpersistedFetch>,
     /// The offset after the last record that was replayed.
     pub(super) next: i64,
     /// The records of `bootstrap.checkpoint`.
@@ -101,7 +101,10 @@ impl<I: Io> Driver<I> {
         requests: &mut mpsc::Receiver<ControllerEvent>,
     ) -> Result<(), DriveError> {
         let reopen = self.sleep_until(self.next_reopen());
-        let committed = self.shared.log.wait_beyond(member.next, Isolation::LocalHighWatermark);
+        let committed = self
+            .shared
+            .log
+            .wait_beyond(member.next, Isolation::LocalHighWatermark);
         let timer = self.sleep_until(self.controller.next_timer().map(|(at, _)| at));
         let snapshot = snapshot_finished(&mut self.snapshot);
         tokio::select! {
@@ -114,7 +117,7 @@ impl<I: Io> Driver<I> {
                 }
             }
             _ = member.unpersisted.changed() => {
-                let Unwritten { from, records, high_watermark } = member.unpersisted.borrow_and_update().clone();
+                let UnpersistedFetch { from, records, high_watermark } = member.unpersisted.borrow_and_update().clone();
                 if from <= member.next && member.next < high_watermark {
                     self.replay_batches(member, records, high_watermark)?;
                 }
@@ -161,7 +164,12 @@ impl<I: Io> Driver<I> {
     }
 
     /// Replays the records in `bytes` that are new and below `end`.
-    fn replay_batches(&mut self, member: &mut Member, bytes: Bytes, end: i64) -> Result<(), DriveError> {
+    fn replay_batches(
+        &mut self,
+        member: &mut Member,
+        bytes: Bytes,
+        end: i64,
+    ) -> Result<(), DriveError> {
         let (from, size) = (member.next, bytes.len() as u64);
         let (mut records, mut elected) = (Vec::new(), None);
         let decoded = decode_batches(bytes, |offset, record| {
@@ -184,7 +192,7 @@ impl<I: Io> Driver<I> {
             && decoded.epoch == member.leader.borrow().epoch
         {
             let voters = elected.voters.iter().map(|voter| voter.voter_id);
-            quorum.note_leaders_voters(&voters.collect::<Vec<i32>>());
+            quorum.check_leader_voters(&voters.collect::<Vec<i32>>());
         }
         for (offset, record) in &records {
             let (offset, record) = (*offset, record.clone());
@@ -209,7 +217,11 @@ impl<I: Io> Driver<I> {
 
     /// Reloads the image from a snapshot. This node was lagging, so it fetched a snapshot, and the
     /// log now starts after the replayed offset.
-    async fn reload_snapshot(&mut self, member: &mut Member, log_start: i64) -> Result<(), DriveError> {
+    async fn reload_snapshot(
+        &mut self,
+        member: &mut Member,
+        log_start: i64,
+    ) -> Result<(), DriveError> {
         let settings = self.controller.settings().clone();
         let new = || Controller::new(settings.clone());
         let loaded = load_snapshot(&self.io, self.dir.clone(), new).await;
@@ -249,7 +261,7 @@ impl<I: Io> Driver<I> {
             // The VotersRecord is the last record of the batch.
             let at = base + i64::try_from(records.len()).unwrap_or(1) - 1;
             let voter_record = unpersisted.map(|voters| (at, VotersRecord::clone(&voters)));
-            quorum.log_goes_on(base, voter_record.into_iter().collect());
+            quorum.on_records_appended(base, voter_record.into_iter().collect());
         }
         let deposed = |leader: &Leader| (leader.epoch, leader.id) != (epoch, Some(node_id));
         let appended = self.append_as_leader(epoch, first);
@@ -266,7 +278,7 @@ impl<I: Io> Driver<I> {
                 | AppendError::WrongLeaderEpoch { .. }),
             ) => {
                 if let (AppendError::Full, Some(quorum)) = (error, self.shared.quorum()) {
-                    quorum.yield_lead();
+                    quorum.yield_leadership();
                 }
                 self.io.sleep(LOG_WAIT).await;
                 return Ok(false);
@@ -310,7 +322,7 @@ impl<I: Io> Driver<I> {
     /// formatting. The leader appends them so that other nodes learn them.
     fn bootstrap_voters(&self) -> Option<Arc<VotersRecord>> {
         let quorum = self.shared.quorum()?;
-        let is_written = quorum.voters_named_at().is_some()
+        let is_written = quorum.voters_record_offset().is_some()
             || quorum.snapshot().is_some_and(|id| id > SnapshotId::EMPTY);
         let voters = quorum.voters();
         voters.record().filter(|_| !is_written).cloned()

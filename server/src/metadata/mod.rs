@@ -17,6 +17,7 @@
 mod clock;
 mod cluster;
 pub(crate) mod config_warnings;
+mod controller_registration;
 mod driver;
 mod effects;
 mod format;
@@ -24,9 +25,6 @@ mod forward;
 mod join;
 mod load;
 mod member;
-mod suspected_brokers;
-mod controller_registration;
-mod voter_auto_join;
 mod partition_config;
 mod probe;
 mod publish;
@@ -36,6 +34,8 @@ mod settings;
 mod snapshot;
 mod snapshot_copy;
 mod start;
+mod suspected_brokers;
+mod voter_auto_join;
 mod voters;
 
 #[cfg(test)]
@@ -48,28 +48,30 @@ use std::sync::{
 
 use ottla_core::{
     config::{Layers, Value},
-    controller::{RequestError, ProducerIdBlock, Request, Response, SelfRegistration},
+    controller::{ProducerIdBlock, Request, RequestError, Response, SelfRegistration},
     metadata::{ConfigResource, Endpoint, MetadataDelta, MetadataImage, features::KRAFT},
 };
 use ottla_io::Io;
 use ottla_wire::{ErrorCode, Str, Uuid, raft::VotersRecord};
 use tokio::sync::{Mutex, broadcast, mpsc, oneshot, watch};
 
-pub(crate) use cluster::Unwritten;
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::metadata::*;
+pub(crate) use cluster::UnpersistedFetch;
 pub use format::{
-    BOOTSTRAP, Beginning, FirstVoters, FormatSettings, METADATA_FOLDER, bootstrap_records,
-    format_if_needed,
+    BOOTSTRAP, BootstrapSettings, FormatSettings, InitialVoters, METADATA_PARTITION_DIR,
+    bootstrap_records, format_if_needed,
 };
 pub use load::LoadError;
 pub use partition_config::partition_config;
 pub use quorum::{ControllerEndpoint, QUORUM_STATE, QuorumState};
-pub(crate) use records::named_voters;
+pub(crate) use records::voters_records;
 pub use records::{DecodeBatchError, EncodeBatchError, LogRecord, decode_batches};
 pub use settings::{ClusterSettings, MetadataSettings};
 pub use snapshot::{SnapshotError, SnapshotId, list_snapshots};
 pub use start::StartError;
 pub(crate) use start::format_directory;
-pub(crate) use voters::Answered;
+pub(crate) use voters::VoterChangeAck;
 
 use self::cluster::Cluster;
 use crate::{quorum::VoterChange, storage::PartitionHandle};
@@ -92,7 +94,7 @@ enum ControllerEvent {
     /// A broker's connection closed. The flag is true if its process is known to have exited.
     BrokerLost(i32, bool),
     /// A request to change the voter set.
-    Voters(VoterChange, Answered, voters::Responder),
+    Voters(VoterChange, VoterChangeAck, voters::Responder),
 }
 
 impl ControllerEvent {
@@ -182,12 +184,12 @@ impl<I: Io> Metadata<I> {
             Some(quorum) if !quorum.is_leader() => {
                 forward::to_controller(quorum, self.broker_epoch(), request).await
             }
-            _ => self.decide(request).await,
+            _ => self.submit_local(request).await,
         }
     }
 
     /// Sends a request to the local controller, without forwarding.
-    pub(crate) async fn decide(&self, request: Request) -> Result<Response, RequestError> {
+    pub(crate) async fn submit_local(&self, request: Request) -> Result<Response, RequestError> {
         let (sender, response) = oneshot::channel();
         let event = ControllerEvent::Request(request, sender);
         let sent = self.shared.requests.send(event).await;

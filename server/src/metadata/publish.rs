@@ -59,7 +59,7 @@ enum Action {
     },
     /// Renames a partition that belongs to no current topic as stray.
     MarkStray {
-name: TopicPartition,
+        name: TopicPartition,
     },
     Configure {
         name: TopicPartition,
@@ -125,7 +125,12 @@ impl<I: Io> Publisher<I> {
 
     /// Schedules a retry of partitions that failed to open. The back-off is twice `waited`, if they
     /// were retried before.
-    pub(super) fn schedule_retry(&mut self, io: &I, unopened: Vec<Unopened>, waited: Option<Duration>) {
+    pub(super) fn schedule_retry(
+        &mut self,
+        io: &I,
+        unopened: Vec<Unopened>,
+        waited: Option<Duration>,
+    ) {
         if unopened.is_empty() {
             return;
         }
@@ -183,7 +188,11 @@ impl<I: Io> Publisher<I> {
     }
 
     /// Like [`Publisher::apply_delta`], for the whole image at startup.
-    pub(super) fn apply_image(&self, io: &I, image: &RwLock<MetadataImage>) -> Option<PartitionUpdate> {
+    pub(super) fn apply_image(
+        &self,
+        io: &I,
+        image: &RwLock<MetadataImage>,
+    ) -> Option<PartitionUpdate> {
         let mut actions = Vec::new();
         {
             let image = image.read().unwrap_or_else(PoisonError::into_inner);
@@ -229,7 +238,8 @@ impl<I: Io> Publisher<I> {
         let task = io.spawn("follow-change", async move {
             let io = own;
             // Delete first: a recreated topic needs the old partition directories gone.
-            let (deletions, others): (_, Vec<_>) = actions.into_iter().partition(Action::frees_name);
+            let (deletions, others): (_, Vec<_>) =
+                actions.into_iter().partition(Action::frees_name);
             let mut unopened = run_actions(&io, &storage, deletions).await;
             // Leader changes of open partitions must not wait for disk I/O.
             let (new, known): (_, Vec<_>) = others.into_iter().partition(|action| match action {

@@ -66,7 +66,11 @@ impl QuorumState {
     pub fn of(state: ElectionState, voters: Option<Vec<i32>>) -> Self {
         let voted = state.voted;
         let directory = voted.map_or(Uuid::ZERO, |voted| voted.directory_id);
-        let applied_offset = if state.is_newcomer { EMPTY_VOTER_MARKER } else { 0 };
+        let applied_offset = if state.is_newcomer {
+            EMPTY_VOTER_MARKER
+        } else {
+            0
+        };
         Self {
             cluster_id: voters.is_some().then(String::new),
             leader_id: state.leader.unwrap_or(-1),

@@ -114,7 +114,7 @@ pub(super) fn encode_control(
 
 /// The VotersRecords in `bytes`, each with its offset. Undecodable data is skipped; replay reports
 /// the error later.
-pub(crate) fn named_voters(bytes: &Bytes) -> Vec<(i64, VotersRecord)> {
+pub(crate) fn voters_records(bytes: &Bytes) -> Vec<(i64, VotersRecord)> {
     let mut found = Vec::new();
     for batch in batches(bytes.clone()).map_while(Result::ok) {
         let header = *batch.header();

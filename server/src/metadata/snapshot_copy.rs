@@ -7,9 +7,9 @@ use bytes::{Bytes, BytesMut};
 use ottla_io::Io;
 
 use super::{
-    METADATA_FOLDER, Metadata, SnapshotError, SnapshotId,
+    METADATA_PARTITION_DIR, Metadata, SnapshotError, SnapshotId,
     load::check_snapshot,
-    snapshot::{SnapshotPart, write_encoded, read_part},
+    snapshot::{SnapshotPart, read_part, write_encoded},
 };
 
 /// Why a fetched snapshot cannot be installed.
@@ -25,7 +25,10 @@ pub(crate) enum CopyError {
 
 impl<I: Io> Metadata<I> {
     fn snapshot_path(&self, id: SnapshotId) -> PathBuf {
-        let dir = self.settings().metadata_log_dir.join(METADATA_FOLDER);
+        let dir = self
+            .settings()
+            .metadata_log_dir
+            .join(METADATA_PARTITION_DIR);
         dir.join(id.file_name())
     }
 
@@ -42,7 +45,7 @@ impl<I: Io> Metadata<I> {
 
     /// Validates and stores a snapshot fetched from the leader. Afterwards the log may restart at
     /// its end offset.
-    pub(crate) async fn keep_snapshot(
+    pub(crate) async fn install_snapshot(
         &self,
         io: &I,
         id: SnapshotId,
@@ -56,8 +59,8 @@ impl<I: Io> Metadata<I> {
         let voters = check_snapshot(whole.clone()).ok_or(CopyError::Damaged)?;
         write_encoded(io.disk(), &self.snapshot_path(id), vec![whole]).await?;
         if let Some(quorum) = self.quorum() {
-            quorum.log_begins(id.end_offset, voters);
-            quorum.has_snapshot(id);
+            quorum.on_log_reset(id.end_offset, voters);
+            quorum.on_snapshot(id);
         }
         Ok(())
     }

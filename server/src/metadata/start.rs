@@ -9,7 +9,7 @@ use std::{
 
 use ottla_core::{
     controller::{
-        RequestError, Controller, ControllerSettings, Input, ProducerIdBlock, Request, Response,
+        Controller, ControllerSettings, Input, ProducerIdBlock, Request, RequestError, Response,
         SelfRegistration, broker_features,
     },
     limits::{CONTROLLER_REQUESTS_WAITING_MAX, METADATA_DELTAS_WAITING_MAX},
@@ -20,12 +20,11 @@ use ottla_wire::{Str, Uuid};
 use tokio::sync::{Mutex, broadcast, mpsc, watch};
 
 use super::{
-    Metadata, MetadataSettings, Shared,
+    Metadata, MetadataSettings, Shared, controller_registration,
     driver::{DriveError, Driver},
-    format::{Beginning, FormatSettings, METADATA_FOLDER, format_if_needed},
+    format::{BootstrapSettings, FormatSettings, METADATA_PARTITION_DIR, format_if_needed},
     join::join,
     load::{LoadError, Loaded, load_bootstrap, load_log, load_snapshot},
-    controller_registration,
     partition_config::metadata_partition_config,
     publish::Publisher,
     quorum::{QUORUM_STATE, QuorumState, leader_change, quorum_records},
@@ -123,9 +122,9 @@ impl<I: Io> Metadata<I> {
         }
         let configured = settings.configured_voters.iter();
         check_only_voter(settings.node_id, configured.map(|v| v.key.id).collect())?;
-        let dir = settings.metadata_log_dir.join(METADATA_FOLDER);
+        let dir = settings.metadata_log_dir.join(METADATA_PARTITION_DIR);
         let directory_id = directory_id(&io, settings.metadata_log_dir.clone()).await?;
-        format(&io, &settings, directory_id, &Beginning::default()).await?;
+        format(&io, &settings, directory_id, &BootstrapSettings::default()).await?;
         let state = read_quorum_state(&io, &dir).await?;
         let known_epoch = state.as_ref().map_or(0, |state| state.leader_epoch);
         let name = TopicPartition::new("__cluster_metadata", 0);
@@ -144,21 +143,13 @@ impl<I: Io> Metadata<I> {
                 max_snapshot_interval: settings.max_snapshot_interval,
             })
         };
-        let (mut controller, mut loaded) =
-            load_snapshot(&io, dir.clone(), new_controller).await?;
+        let (mut controller, mut loaded) = load_snapshot(&io, dir.clone(), new_controller).await?;
         load_log(&log, dir.clone(), &mut controller, &mut loaded).await?;
         let bootstrap = load_bootstrap(&io, &settings.metadata_log_dir).await?;
         check_only_voter(settings.node_id, known_voters(&loaded, state.as_ref()))?;
 
         let epoch = known_epoch.max(loaded.epoch) + 1;
-        persist_leadership(
-            &io,
-            &dir,
-            settings.node_id,
-            epoch,
-            loaded.voters.is_some(),
-        )
-        .await?;
+        persist_leadership(&io, &dir, settings.node_id, epoch, loaded.voters.is_some()).await?;
         storage.set_leader(&name, epoch);
         let log_end = begin_epoch(&io, &log, settings.node_id, epoch, &loaded).await?;
 
@@ -211,23 +202,23 @@ impl<I: Io> Metadata<I> {
 pub(crate) async fn format_directory<I: Io>(
     io: &I,
     settings: &MetadataSettings,
-    beginning: &Beginning,
+    bootstrap: &BootstrapSettings,
 ) -> Result<(), StartError> {
     let directory_id = directory_id(io, settings.metadata_log_dir.clone()).await?;
-    format(io, settings, directory_id, beginning).await
+    format(io, settings, directory_id, bootstrap).await
 }
 
 pub(super) async fn format<I: Io>(
     io: &I,
     settings: &MetadataSettings,
     directory_id: Uuid,
-    beginning: &Beginning,
+    bootstrap: &BootstrapSettings,
 ) -> Result<(), StartError> {
     let settings = FormatSettings {
         directory: settings.metadata_log_dir.clone(),
-        voters: beginning.voters.record(settings, directory_id),
-        levels: beginning.levels,
-        credentials: beginning.credentials.clone(),
+        voters: bootstrap.voters.record(settings, directory_id),
+        levels: bootstrap.levels,
+        credentials: bootstrap.credentials.clone(),
     };
     if format_if_needed(io, &settings).await? {
         tracing::info!(directory = %settings.directory.display(), "formatted for a new cluster");

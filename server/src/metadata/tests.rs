@@ -200,7 +200,7 @@ fn a_start_from_a_snapshot_gives_the_same_image_as_one_from_the_log() {
         for at in 0..20 {
             assert_eq!(node.create(&format!("topic-{at}"), 2, &[]).await, 0);
         }
-        let metadata = dir.join("data").join(METADATA_FOLDER);
+        let metadata = dir.join("data").join(METADATA_PARTITION_DIR);
         let snapshots = list_snapshots(io.disk(), &metadata).await.unwrap();
         assert!(
             snapshots.last().is_some_and(|id| id.end_offset > 0),
@@ -228,7 +228,7 @@ fn corrupt_latest_snapshot_falls_back_to_the_previous_one() {
         let few = "metadata.log.max.record.bytes.between.snapshots=500";
         let config = config(&dir, &[few]);
         let node = start(&io, &config).await;
-        let metadata = dir.join("data").join(METADATA_FOLDER);
+        let metadata = dir.join("data").join(METADATA_PARTITION_DIR);
         let mut topics = 0;
         while list_snapshots(io.disk(), &metadata).await.unwrap().len() < 2 {
             assert_eq!(node.create(&format!("topic-{topics}"), 2, &[]).await, 0);
@@ -360,7 +360,7 @@ fn standalone_start_with_other_configured_voters_fails_before_writing() {
             rejected.unwrap().to_string(),
             "the metadata quorum has the voters [1, 2], and the configuration names node 1 alone: see controller.quorum.voters"
         );
-        let metadata = dir.join("data").join(METADATA_FOLDER);
+        let metadata = dir.join("data").join(METADATA_PARTITION_DIR);
         assert!(io.disk().metadata(&metadata).await.is_err());
     });
 }
@@ -432,17 +432,17 @@ fn standalone_start_with_other_stored_voters_fails() {
         let first = config(&dir, &[]);
         start(&io, &first).await.stop().await;
         let data = dir.join("data");
-        let path = data.join(METADATA_FOLDER).join(QUORUM_STATE);
+        let path = data.join(METADATA_PARTITION_DIR).join(QUORUM_STATE);
         let text = r#"{"clusterId":"","leaderId":2,"leaderEpoch":5,"votedId":-1,"appliedOffset":0,"currentVoters":[{"voterId":1},{"voterId":2}],"data_version":0}"#;
         let state: QuorumState = serde_json::from_str(text).unwrap();
         assert_eq!(state.voters().collect::<Vec<_>>(), [1, 2]);
         // A static quorum stores its voters only in quorum-state.
         io.disk()
-            .remove_dir_all(&data.join(METADATA_FOLDER))
+            .remove_dir_all(&data.join(METADATA_PARTITION_DIR))
             .await
             .unwrap();
         io.disk()
-            .create_dir_all(&data.join(METADATA_FOLDER))
+            .create_dir_all(&data.join(METADATA_PARTITION_DIR))
             .await
             .unwrap();
         state.write(io.disk(), &path).await.unwrap();
@@ -528,7 +528,7 @@ fn directory_written_by_apache_kafka_loads_unchanged() {
     run(|io, dir| async move {
         let data = dir.join("data");
         io.disk()
-            .create_dir_all(&data.join(METADATA_FOLDER))
+            .create_dir_all(&data.join(METADATA_PARTITION_DIR))
             .await
             .unwrap();
         for (name, contents) in KAFKA {

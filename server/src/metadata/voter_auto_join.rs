@@ -19,8 +19,8 @@ use ottla_wire::{
     },
 };
 
-use super::{Answered, ControllerEndpoint, Metadata};
-use crate::quorum::{AskError, Quorum, VoterChange};
+use super::{ControllerEndpoint, Metadata, VoterChangeAck};
+use crate::quorum::{LeaderRequestError, Quorum, VoterChange};
 
 /// How long the leader waits for this node to catch up before adding it.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,7 +55,10 @@ pub(super) async fn run<I: Io>(io: I, metadata: Metadata<I>, settings: AutoJoinS
                 request_change(&metadata, &quorum, change.clone()).await
             };
             match changed.await {
-                Ok(()) => tracing::info!(change = describe_change(&change), "changed this controller's voter entry"),
+                Ok(()) => tracing::info!(
+                    change = describe_change(&change),
+                    "changed this controller's voter entry"
+                ),
                 Err(error) => {
                     let error = error.to_string();
                     // The change is retried indefinitely, so log each cause once.
@@ -71,12 +74,12 @@ pub(super) async fn run<I: Io>(io: I, metadata: Metadata<I>, settings: AutoJoinS
 }
 
 fn describe_change(change: &VoterChange) -> &'static str {
-match change {
-VoterChange::Add(..) => "added",
-VoterChange::Remove(_) => "removed the old directory id",
-VoterChange::Update(..) => "updated the endpoint",
-VoterChange::WriteDown => "upgraded kraft.version",
-}
+    match change {
+        VoterChange::Add(..) => "added",
+        VoterChange::Remove(_) => "removed the old directory id",
+        VoterChange::Update(..) => "updated the endpoint",
+        VoterChange::WriteDown => "upgraded kraft.version",
+    }
 }
 
 fn needed_change<I: Io>(quorum: &Quorum<I>, settings: &AutoJoinSettings) -> Option<VoterChange> {
@@ -123,9 +126,9 @@ impl FirstObservation {
             ..Default::default()
         };
         let timeout = quorum.settings().request_timeout;
-        let described = quorum.ask_leader(timeout, |_| request).await?;
+        let described = quorum.call_leader(timeout, |_| request).await?;
         let mut partitions = described.topics.iter().flat_map(|topic| &topic.partitions);
-        let partition = partitions.next().ok_or(AskError::NoLeader)?;
+        let partition = partitions.next().ok_or(LeaderRequestError::NoLeader)?;
         let voters = partition.current_voters.iter();
         // The leader reports its current time as its own last fetch time.
         let now = voters.clone().map(|voter| voter.last_fetch_timestamp).max();
@@ -151,7 +154,7 @@ enum VoteError {
     #[error("another controller with this node.id fetched recently")]
     DuplicateNodeId,
     #[error(transparent)]
-    Call(#[from] AskError),
+    Call(#[from] LeaderRequestError),
     #[error("{0:?}: {1}")]
     Rejected(ErrorCode, Str),
     #[error(transparent)]
@@ -165,7 +168,9 @@ async fn request_change<I: Io>(
     change: VoterChange,
 ) -> Result<(), VoteError> {
     if quorum.is_leader() {
-        return Ok(metadata.change_voters(change, Answered::Committed).await?);
+        return Ok(metadata
+            .change_voters(change, VoterChangeAck::Committed)
+            .await?);
     }
     let cluster_id = Some(metadata.cluster_id().clone());
     let timeout = CATCH_UP_TIMEOUT + quorum.settings().request_timeout;
@@ -187,7 +192,7 @@ async fn request_change<I: Io>(
                 listeners: endpoints.iter().map(listener).collect(),
                 ..Default::default()
             };
-            let response = quorum.ask_leader(timeout, |_| request).await?;
+            let response = quorum.call_leader(timeout, |_| request).await?;
             (response.error_code, response.error_message)
         }
         VoterChange::Remove(old) => {
@@ -197,7 +202,7 @@ async fn request_change<I: Io>(
                 voter_directory_id: old.directory_id,
                 ..Default::default()
             };
-            let response = quorum.ask_leader(timeout, |_| request).await?;
+            let response = quorum.call_leader(timeout, |_| request).await?;
             (response.error_code, response.error_message)
         }
         VoterChange::Update(me, endpoints) => {
@@ -220,7 +225,7 @@ async fn request_change<I: Io>(
                 },
                 ..Default::default()
             };
-            let response = quorum.ask_leader(timeout, |_| request).await?;
+            let response = quorum.call_leader(timeout, |_| request).await?;
             (response.error_code, None)
         }
     };

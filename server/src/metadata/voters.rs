@@ -17,10 +17,10 @@ use crate::quorum::{Quorum, VoterChange, VoterChangeError};
 
 /// When a voter change is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Answered {
+pub(crate) enum VoterChangeAck {
     /// Once its record is committed.
     Committed,
-/// Once its record is appended on the leader. Kafka's replicas do not fetch while they wait for
+    /// Once its record is appended on the leader. Kafka's replicas do not fetch while they wait for
     /// the response, and may be needed to commit it.
     Appended,
 }
@@ -36,7 +36,7 @@ impl<I: Io> Metadata<I> {
     pub(crate) async fn change_voters(
         &self,
         change: VoterChange,
-        ack: Answered,
+        ack: VoterChangeAck,
     ) -> Result<(), RequestError> {
         let (sender, response) = oneshot::channel();
         let sent = self
@@ -83,7 +83,9 @@ impl<I: Io> Metadata<I> {
                 io.sleep(VOTER_CHECK_PAUSE).await;
             }
         };
-        io.timeout(timeout, reached_end).await.ok_or(CATCH_UP_TIMED_OUT)
+        io.timeout(timeout, reached_end)
+            .await
+            .ok_or(CATCH_UP_TIMED_OUT)
     }
 }
 
@@ -93,12 +95,12 @@ impl<I: Io> Metadata<I> {
 pub(super) struct VoterChanges {
     /// The record offset and the requester of the uncommitted change.
     in_flight: Option<(i64, Option<Responder>)>,
-    next: VecDeque<(VoterChange, Answered, Responder)>,
+    next: VecDeque<(VoterChange, VoterChangeAck, Responder)>,
 }
 
 impl VoterChanges {
-    pub(super) fn enqueue(&mut self, change: VoterChange, ack: Answered, sender: Responder) {
-        if ack == Answered::Appended && self.in_flight.is_some() {
+    pub(super) fn enqueue(&mut self, change: VoterChange, ack: VoterChangeAck, sender: Responder) {
+        if ack == VoterChangeAck::Appended && self.in_flight.is_some() {
             // The requester may be needed to commit the change in flight, so it must not wait.
             let _ = sender.send(Err(BUSY));
             return;
@@ -137,7 +139,7 @@ impl<I: Io> Driver<I> {
     fn change_voters(
         &mut self,
         change: &VoterChange,
-        ack: Answered,
+        ack: VoterChangeAck,
         sender: Responder,
     ) -> Result<(), DriveError> {
         let record = match self.next_voters(change) {
@@ -164,8 +166,8 @@ impl<I: Io> Driver<I> {
             voters: Some((at, record)),
         });
         let waiting = match ack {
-            Answered::Committed => Some(sender),
-            Answered::Appended => {
+            VoterChangeAck::Committed => Some(sender),
+            VoterChangeAck::Appended => {
                 let _ = sender.send(Ok(()));
                 None
             }
@@ -182,7 +184,10 @@ impl<I: Io> Driver<I> {
         let voters = quorum.voters();
         let Some(record) = voters.record() else {
             return match change {
-                VoterChange::WriteDown => quorum.written_down().ok_or(VOTER_OFFLINE).map(Some),
+                VoterChange::WriteDown => quorum
+                    .initial_voters_record()
+                    .ok_or(VOTER_OFFLINE)
+                    .map(Some),
                 _ => Err(STATIC),
             };
         };

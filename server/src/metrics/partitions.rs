@@ -1,5 +1,6 @@
-//! How the partitions of this node and its cluster stand, counted when somebody asks. An alarm wants the
-//! `ottla_partitions_...` that are not 0 in good health; Kafka's name of each is beside it.
+//! Partition and cluster health gauges, computed at scrape time. Alert on the
+//! `ottla_partitions_...` gauges that are 0 in a healthy cluster. A comment gives Kafka's name for
+//! each gauge.
 
 use std::fmt;
 
@@ -16,7 +17,7 @@ use crate::{
     storage::{PartitionHandle, Storage, TopicPartition},
 };
 
-/// Tells how the partitions stand.
+/// The collector for partition, broker and log gauges.
 pub(crate) struct Partitions<I: Io> {
     pub(crate) metadata: Metadata<I>,
     pub(crate) storage: Storage<I>,
@@ -28,10 +29,10 @@ impl<I: Io> fmt::Debug for Partitions<I> {
     }
 }
 
-/// What the metadata says of one node and its cluster.
+/// Counts derived from the metadata image, for one node and its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Counts {
-    held: i64,
+    hosted: i64,
     led: i64,
     under_replicated: i64,
     under_min_isr: i64,
@@ -40,24 +41,25 @@ struct Counts {
     fenced: i64,
 }
 
-/// Whether a partition has fewer replicas in sync than it is to have. Those that a reassignment adds do not count yet.
+/// Whether the ISR is smaller than the replica set. Replicas that a reassignment is adding are not
+/// counted.
 fn is_under_replicated(partition: &PartitionImage) -> bool {
     partition.isr.len() + partition.adding_replicas.len() < partition.replicas.len()
 }
 
 impl Counts {
-    /// `min_isr` knows the `min.insync.replicas` of what this node holds.
+    /// `min_isr` returns the `min.insync.replicas` of a local partition.
     fn of(image: &MetadataImage, node: i32, min_isr: impl Fn(&str, i32) -> usize) -> Self {
         let mut counts = Self::default();
         for topic in image.topics() {
             for (&index, partition) in &topic.partitions {
-                counts.held += i64::from(partition.has_replica(node));
+                counts.hosted += i64::from(partition.has_replica(node));
                 counts.offline += i64::from(partition.leader().is_none());
                 if partition.leader() == Some(node) {
-                    let wanted = min_isr(&topic.name, index).min(partition.replicas.len());
+                    let required = min_isr(&topic.name, index).min(partition.replicas.len());
                     counts.led += 1;
                     counts.under_replicated += i64::from(is_under_replicated(partition));
-                    counts.under_min_isr += i64::from(partition.isr.len() < wanted);
+                    counts.under_min_isr += i64::from(partition.isr.len() < required);
                 }
             }
         }
@@ -76,8 +78,8 @@ impl<I: Io> Partitions<I> {
                 topic: topic.into(),
                 partition,
             };
-            let held = self.storage.get(&name);
-            held.map_or(1, |held| held.config().min_insync_replicas)
+            let hosted = self.storage.get(&name);
+            hosted.map_or(1, |hosted| hosted.config().min_insync_replicas)
         };
         Counts::of(&self.metadata.image(), self.metadata.node_id(), min_isr)
     }
@@ -96,8 +98,8 @@ impl<I: Io> Collector for Partitions<I> {
             // PartitionCount
             (
                 "partitions",
-                "Partitions that this broker holds",
-                counts.held,
+                "Partitions with a replica on this broker",
+                counts.hosted,
             ),
             // LeaderCount
             (
@@ -108,36 +110,32 @@ impl<I: Io> Collector for Partitions<I> {
             // UnderReplicatedPartitions
             (
                 "partitions_under_replicated",
-                "Partitions led here that have fewer replicas in sync than they should",
+                "Partitions led by this broker whose ISR is smaller than the replica set",
                 counts.under_replicated,
             ),
             // UnderMinIsrPartitionCount
             (
                 "partitions_under_min_isr",
-                "Partitions led here that have fewer replicas in sync than min.insync.replicas",
+                "Partitions led by this broker whose ISR is smaller than min.insync.replicas",
                 counts.under_min_isr,
             ),
             // OfflinePartitionsCount
             (
                 "partitions_offline",
-                "Partitions of the cluster that nobody leads",
+                "Partitions in the cluster without a leader",
                 counts.offline,
             ),
             // ActiveBrokerCount, FencedBrokerCount
-            (
-                "brokers",
-                "Brokers of the cluster that serve",
-                counts.brokers,
-            ),
+            ("brokers", "Unfenced brokers in the cluster", counts.brokers),
             (
                 "brokers_fenced",
-                "Brokers of the cluster that are away or not caught up",
+                "Fenced brokers in the cluster: offline or not caught up",
                 counts.fenced,
             ),
             // ActiveControllerCount
             (
                 "active_controller",
-                "1 where the active controller is, else 0",
+                "1 if this node is the active controller, else 0",
                 self.is_controller().into(),
             ),
             // OfflineLogDirectoryCount
@@ -155,15 +153,15 @@ impl<I: Io> Collector for Partitions<I> {
     }
 }
 
-/// What one metric says of a log.
-type OfLog<I> = fn(&PartitionHandle<I>) -> i64;
+/// Reads one metric's value from a log.
+type LogGauge<I> = fn(&PartitionHandle<I>) -> i64;
 
-/// The logs here, each with its topic and partition.
+/// Encodes the gauges of each local log, labelled by topic and partition.
 fn encode_logs<I: Io>(
     logs: &[PartitionHandle<I>],
     encoder: &mut DescriptorEncoder<'_>,
 ) -> fmt::Result {
-    let metrics: [(&str, &str, OfLog<I>); 4] = [
+    let metrics: [(&str, &str, LogGauge<I>); 4] = [
         ("log_start_offset", "First offset of a log", |log| {
             log.log_start()
         }),
@@ -178,7 +176,7 @@ fn encode_logs<I: Io>(
         }),
         (
             "replica_lag",
-            "Settled records that this replica does not have yet",
+            "Committed records that this replica does not have yet",
             |log| log.lag(),
         ),
     ];

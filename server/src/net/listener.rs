@@ -34,7 +34,8 @@ use crate::{
 /// memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The connections of so much time may be opened at once, before `max.connection.creation.rate` holds up others.
+/// The connections of so much time may be opened at once, before `max.connection.creation.rate`
+/// holds up others.
 const OPENED_AT_ONCE: Duration = Duration::from_secs(1);
 
 /// How long the same listener is silent about connections that it cannot accept.
@@ -208,7 +209,7 @@ async fn accept<I: Io>(
         tokio::select! {
             biased;
             _ = phase.wait_for(|phase| *phase != Phase::Serving) => return,
-            () = shared.broker.metadata.admitted() => {}
+            () = shared.broker.metadata.wait_until_unfenced() => {}
         }
     }
     let mut failed_at = None;
@@ -376,7 +377,7 @@ async fn serve<I: Io>(
         shared
             .broker
             .metadata
-            .broker_lost(&shared.broker.io, *broker_id);
+            .on_broker_disconnected(&shared.broker.io, *broker_id);
     }
     match &closed {
         Closed::Idle => marks::CONNECTION_IDLE.reach(),

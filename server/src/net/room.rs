@@ -39,7 +39,7 @@ impl Room {
         let room = Self::new(0, CONNECTIONS_MAX.min(broker.io.net().available_connections()));
         let followed_by = Arc::clone(&room);
         let settings = Arc::new(broker.settings.metadata.clone());
-        broker.metadata.follow(move |image, delta| {
+        broker.metadata.add_listener(move |image, delta| {
             if is_concerned(&settings, delta) {
                 followed_by.resize(max_connections(&settings, image));
             }
@@ -79,7 +79,8 @@ impl Room {
         }
     }
 
-    /// For those who must always get in, or the cluster falls apart: other nodes, if they have a listener of their own.
+    /// For those who must always get in, or the cluster falls apart: other nodes, if they have a
+    /// listener of their own.
     pub(super) fn beside(self: Arc<Self>) -> Entry {
         Entry {
             room: self,

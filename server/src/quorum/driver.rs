@@ -8,7 +8,7 @@ use ottla_io::Io;
 
 use super::{Leader, Quorum, wire};
 use crate::{
-    metadata::{METADATA_FOLDER, QuorumState},
+    metadata::{METADATA_PARTITION_DIR, QuorumState},
     storage::{Leadership, TopicPartition},
 };
 
@@ -19,7 +19,7 @@ const LOG_WAIT: Duration = Duration::from_millis(100);
 const FULL_DISK_WAIT: Duration = Duration::from_millis(100);
 
 pub(super) fn metadata_partition() -> TopicPartition {
-    let (topic, _) = METADATA_FOLDER.rsplit_once('-').unwrap_or_default();
+    let (topic, _) = METADATA_PARTITION_DIR.rsplit_once('-').unwrap_or_default();
     TopicPartition::new(topic, 0)
 }
 
@@ -124,7 +124,11 @@ impl<I: Io> Quorum<I> {
         self.state().fetches.clear();
         let new = Leader { epoch, id };
         if *self.shared.leader.borrow() != new {
-            tracing::info!(epoch, leader = id.unwrap_or(-1), "the metadata quorum's leader or epoch changed");
+            tracing::info!(
+                epoch,
+                leader = id.unwrap_or(-1),
+                "the metadata quorum's leader or epoch changed"
+            );
         }
         self.shared
             .storage

@@ -38,7 +38,7 @@ impl<I: Io> Quorum<I> {
     fn discovery_addresses(&self) -> Vec<(String, u16)> {
         let settings = &self.shared.settings;
         let voters = self.voters();
-        let me = voters.name_of(settings.me);
+        let me = voters.canonical_key(settings.me);
         let others = voters.iter().filter(|voter| voter.key != me);
         let others = others.map(|voter| (voter.endpoint.host.clone(), voter.endpoint.port));
         let mut addresses: Vec<_> = others.collect();
@@ -67,7 +67,7 @@ impl<I: Io> Quorum<I> {
         };
         for node in &response.node_endpoints {
             let port = u16::try_from(node.port).unwrap_or(0);
-            self.told_of(node.node_id, &node.host, port);
+            self.cache_leader_address(node.node_id, &node.host, port);
         }
         let topic = response.responses.first();
         let partition = topic.and_then(|topic| topic.partitions.first());
@@ -75,7 +75,7 @@ impl<I: Io> Quorum<I> {
             && hint.leader_epoch >= 0
         {
             let leader = (hint.leader_id >= 0).then_some(hint.leader_id);
-            self.heard_of(hint.leader_epoch, leader);
+            self.on_leader_hint(hint.leader_epoch, leader);
         }
     }
 }

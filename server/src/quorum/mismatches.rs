@@ -24,8 +24,8 @@ pub(super) struct Mismatches {
 }
 
 fn join_ids(ids: &[i32]) -> String {
-let ids: Vec<_> = ids.iter().map(i32::to_string).collect();
-ids.join(",")
+    let ids: Vec<_> = ids.iter().map(i32::to_string).collect();
+    ids.join(",")
 }
 
 impl<I: Io> Quorum<I> {
@@ -55,7 +55,7 @@ impl<I: Io> Quorum<I> {
 
     /// Compares the leader's voter set with the local one. All nodes of a static quorum must be
     /// configured with the same voters.
-    pub(crate) fn note_leaders_voters(&self, leader_voters: &[i32]) {
+    pub(crate) fn check_leader_voters(&self, leader_voters: &[i32]) {
         let voters = self.voters();
         let mut own: Vec<i32> = voters.keys().iter().map(|key| key.id).collect();
         let mut leader_voters = leader_voters.to_vec();
@@ -71,21 +71,24 @@ impl<I: Io> Quorum<I> {
             } else {
                 Vec::new()
             };
-            std::mem::replace(&mut self.state().mismatches.mismatched_voters, mismatched_voters)
+            std::mem::replace(
+                &mut self.state().mismatches.mismatched_voters,
+                mismatched_voters,
+            )
         };
         if differs && before != leader_voters {
             tracing::error!(
-                local_voters = %join_ids(&own),
-leader_voters = %join_ids(&leader_voters),
-"controller.quorum.voters differs between this node and the quorum leader"
-            );
+                            local_voters = %join_ids(&own),
+            leader_voters = %join_ids(&leader_voters),
+            "controller.quorum.voters differs between this node and the quorum leader"
+                        );
         }
     }
 
     /// Whether a request names a leader that is not in the local `controller.quorum.voters`. Two
     /// different voter sets could each elect a leader if their nodes followed leaders from the
     /// other set.
-    pub(crate) fn is_of_strange_leader(&self, request: &Request) -> bool {
+    pub(crate) fn names_unknown_leader(&self, request: &Request) -> bool {
         let (Request::BeginEpoch { leader, .. } | Request::EndEpoch { leader, .. }) = *request
         else {
             return false;
@@ -111,7 +114,9 @@ leader_voters = %join_ids(&leader_voters),
         }
         let mut state = self.state();
         let unknown_candidates = &mut state.mismatches.unknown_candidates;
-        if unknown_candidates.len() < UNKNOWN_CANDIDATES_MAX && unknown_candidates.insert(candidate.id) {
+        if unknown_candidates.len() < UNKNOWN_CANDIDATES_MAX
+            && unknown_candidates.insert(candidate.id)
+        {
             tracing::error!(
                 node = candidate.id,
                 "rejected a vote request from an unknown voter: controller.quorum.voters differs between the two nodes"

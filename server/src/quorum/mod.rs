@@ -9,9 +9,9 @@
 //! Observers run the same machine. A node that knows no leader polls the voters in turn.
 
 mod driver;
+mod leader_discovery;
 mod mismatches;
 mod replicas;
-mod leader_discovery;
 mod voters;
 mod wire;
 
@@ -28,8 +28,8 @@ use ottla_core::{
     limits::VOTER_ROOM_MIN,
     partition::Ticket,
     quorum::{
-        ElectionResponse, Election, ElectionState, Input, LogEnd, Output, ReplicaKey, Request, Timing,
-        VoterHistory,
+        Election, ElectionResponse, ElectionState, Input, LogEnd, Output, ReplicaKey, Request,
+        Timing, VoterHistory,
     },
     time::Instant,
 };
@@ -42,9 +42,11 @@ use ottla_wire::{
 use tokio::sync::{Notify, oneshot, watch};
 
 use self::mismatches::Mismatches;
-pub use self::replicas::Fetched;
-pub use self::voters::{Voter, VoterChange, VoterChangeError, Voters, parse_voter, written};
+pub use self::replicas::ReplicaProgress;
+pub use self::voters::{Voter, VoterChange, VoterChangeError, Voters, parse_voter, voter_entry};
 pub(crate) use self::wire::{read_begin, read_end, read_vote};
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::quorum::*;
 use crate::{
     metadata::{ControllerEndpoint, SnapshotId},
     storage::{PartitionHandle, Storage},
@@ -92,10 +94,13 @@ impl State {
         out: &mut Vec<Output>,
     ) {
         let voters = Arc::clone(self.history.at(log_end));
-        let removal = self.history.last_record_offset(log_end).filter(|at| *at >= committed);
+        let removal = self
+            .history
+            .last_record_offset(log_end)
+            .filter(|at| *at >= committed);
         let had_me = removal.is_some_and(|at| self.history.at(at).has(me));
         let is_leaving = had_me && !voters.has(me);
-        let me = voters.name_of(me);
+        let me = voters.canonical_key(me);
         let was_leaving = std::mem::replace(&mut self.is_leaving, is_leaving);
         if Arc::ptr_eq(&voters, &self.voters) {
             if is_leaving != was_leaving {
@@ -119,7 +124,7 @@ impl State {
         self.voters = voters;
         (self.changes, self.voters_changed) = (self.changes + 1, true);
         let fetches = std::mem::take(&mut self.fetches).into_values();
-        let rekeyed = fetches.map(|fetched| (self.voters.name_of(fetched.key), fetched));
+        let rekeyed = fetches.map(|fetched| (self.voters.canonical_key(fetched.key), fetched));
         self.fetches = rekeyed.collect();
         let voters = self.voters.keys();
         let input = Input::Voters {
@@ -133,7 +138,7 @@ impl State {
 
 /// Why a request to the quorum leader got no response.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum AskError {
+pub enum LeaderRequestError {
     /// No leader became known before the timeout, or its address is unknown.
     #[error("the metadata quorum has no leader")]
     NoLeader,
@@ -195,7 +200,7 @@ struct State {
     next_ticket: u64,
     is_stopped: bool,
     /// The progress of each replica that fetches from this node. Two replicas may share a node id.
-    fetches: BTreeMap<ReplicaKey, Fetched>,
+    fetches: BTreeMap<ReplicaKey, ReplicaProgress>,
     /// The latest local snapshot.
     snapshot: Option<SnapshotId>,
     mismatches: Mismatches,
@@ -215,7 +220,7 @@ impl<I: Io> Quorum<I> {
     ) -> Self {
         let seed = Seed([io.random_u64(), io.random_u64()]);
         let voters = Arc::clone(history.at(i64::MAX));
-        let (me, keys) = (voters.name_of(settings.me), voters.keys());
+        let (me, keys) = (voters.canonical_key(settings.me), voters.keys());
         let now = io.now().monotonic;
         let election = Election::new(now, me, keys, state, settings.timing, seed);
         let leader = Leader {
@@ -253,7 +258,10 @@ impl<I: Io> Quorum<I> {
         // This node may have been removed as a voter and still be needed to commit the removal.
         quorum.step(Input::Timer);
         io.spawn_detached("quorum", Box::pin(driver::run(quorum.clone())));
-        io.spawn_detached("find-controller", Box::pin(leader_discovery::run(quorum.clone())));
+        io.spawn_detached(
+            "find-controller",
+            Box::pin(leader_discovery::run(quorum.clone())),
+        );
         quorum
     }
 
@@ -298,24 +306,26 @@ impl<I: Io> Quorum<I> {
     }
 
     /// The offset of the latest VotersRecord; `None` if the log has none.
-    pub(crate) fn voters_named_at(&self) -> Option<i64> {
-        self.state().history.last_record_offset(self.shared.log.log_end())
+    pub(crate) fn voters_record_offset(&self) -> Option<i64> {
+        self.state()
+            .history
+            .last_record_offset(self.shared.log.log_end())
     }
 
     /// Updates the voter history for an append at `offset`, finished or about to start.
     /// `voter_records` are the VotersRecords in that append.
-    pub(crate) fn log_goes_on(&self, offset: i64, voter_records: Vec<(i64, VotersRecord)>) {
+    pub(crate) fn on_records_appended(&self, offset: i64, voter_records: Vec<(i64, VotersRecord)>) {
         let listener = &self.shared.settings.endpoint.name;
         let mut state = self.state();
         state.history.truncate(offset);
         let is_change = !voter_records.is_empty();
-for (at, record) in voter_records {
+        for (at, record) in voter_records {
             tracing::info!(
                 offset = at,
                 voters = record.voters.len(),
                 "the quorum voter set changed"
             );
-            let voters = Arc::new(Voters::written(record, listener));
+            let voters = Arc::new(Voters::from_record(record, listener));
             state.history.add(at, voters);
         }
         drop(state);
@@ -327,7 +337,7 @@ for (at, record) in voter_records {
     }
 
     /// Drops the voter sets from `offset` on, unless the log still has those records.
-    pub(crate) fn log_is_cut(&self, offset: i64) {
+    pub(crate) fn on_log_truncated(&self, offset: i64) {
         if self.shared.log.log_end() <= offset {
             self.state().history.truncate(offset);
         }
@@ -335,9 +345,9 @@ for (at, record) in voter_records {
 
     /// Resets the voter history: the log is about to restart at the end of a snapshot with these
     /// voters.
-    pub(crate) fn log_begins(&self, offset: i64, voters: Option<VotersRecord>) {
+    pub(crate) fn on_log_reset(&self, offset: i64, voters: Option<VotersRecord>) {
         let listener = &self.shared.settings.endpoint.name;
-        let voters = voters.map(|record| Arc::new(Voters::written(record, listener)));
+        let voters = voters.map(|record| Arc::new(Voters::from_record(record, listener)));
         self.state().history.apply_snapshot(offset, voters);
     }
 
@@ -351,7 +361,7 @@ for (at, record) in voter_records {
     }
 
     /// Caches a leader's address from another node's request or response.
-    pub(crate) fn told_of(&self, id: i32, host: &str, port: u16) {
+    pub(crate) fn cache_leader_address(&self, id: i32, host: &str, port: u16) {
         let leader_addresses = &mut self.state().leader_addresses;
         if leader_addresses.len() >= LEADER_ADDRESSES_MAX {
             // Later hints refill the cache.
@@ -385,7 +395,9 @@ for (at, record) in voter_records {
     /// Handles an election request from another node. Returns `None` if this node cannot respond
     /// now.
     pub(crate) async fn handle_request(&self, request: Request) -> Option<ElectionResponse> {
-        let request = self.neutralize_unknown_candidate(&request).unwrap_or(request);
+        let request = self
+            .neutralize_unknown_candidate(&request)
+            .unwrap_or(request);
         let (sender, response) = oneshot::channel();
         let from = {
             let mut state = self.state();
@@ -401,7 +413,7 @@ for (at, record) in voter_records {
     }
 
     /// Counts a request from a replica, other than a fetch of records, as a sign of life.
-    pub(crate) fn heard(&self, by: ReplicaKey) {
+    pub(crate) fn on_replica_contact(&self, by: ReplicaKey) {
         if let Some(by) = self.voters().member(by) {
             self.step(Input::Fetched { by });
         }
@@ -409,7 +421,7 @@ for (at, record) in voter_records {
 
     /// Whether a request addressed to `voter` is for this node. After a disk replacement the node
     /// is a different voter, which does not have the old one's persisted vote.
-    pub(crate) fn is_meant(&self, voter: ReplicaKey) -> bool {
+    pub(crate) fn is_addressee(&self, voter: ReplicaKey) -> bool {
         let me = self.shared.settings.me;
         let knows_directory = !voter.directory_id.is_zero() && !me.directory_id.is_zero();
         (voter.id < 0 || voter.id == me.id)
@@ -417,7 +429,7 @@ for (at, record) in voter_records {
     }
 
     /// Records that a metadata snapshot exists locally.
-    pub(crate) fn has_snapshot(&self, id: SnapshotId) {
+    pub(crate) fn on_snapshot(&self, id: SnapshotId) {
         let mut state = self.state();
         state.snapshot = state.snapshot.max(Some(id));
     }
@@ -434,25 +446,29 @@ for (at, record) in voter_records {
     fn durable_end(&self) -> Option<LogEnd> {
         let end = self.shared.log.durable_end()?;
         let snapshot = self.snapshot();
-        let empty_log_snapshot = snapshot.filter(|id| end.epoch == 0 && end.offset == id.end_offset);
+        let empty_log_snapshot =
+            snapshot.filter(|id| end.epoch == 0 && end.offset == id.end_offset);
         let epoch = empty_log_snapshot.map_or(end.epoch, |id| id.epoch);
         Some(LogEnd { epoch, ..end })
     }
 
     /// Handles a fetch response from the leader of `epoch`. `committed` is its high watermark, if
     /// it sent one.
-    pub(crate) fn leader_answered(&self, epoch: i32, committed: Option<i64>) {
-        self.step(Input::LeaderAnswered { epoch, settled: committed });
+    pub(crate) fn on_leader_response(&self, epoch: i32, committed: Option<i64>) {
+        self.step(Input::LeaderAnswered {
+            epoch,
+            settled: committed,
+        });
     }
 
     /// Reports that the leader of `epoch` is unreachable or denies being leader.
-    pub(crate) fn leader_lost(&self, epoch: i32) {
+    pub(crate) fn on_leader_unreachable(&self, epoch: i32) {
         self.step(Input::LeaderLost { epoch });
         self.shared.leader_unknown.notify_one();
     }
 
     /// Handles another node's report of the current epoch and leader.
-    pub(crate) fn heard_of(&self, epoch: i32, leader: Option<i32>) {
+    pub(crate) fn on_leader_hint(&self, epoch: i32, leader: Option<i32>) {
         self.step(Input::HeardOf { epoch, leader });
     }
 
@@ -460,16 +476,16 @@ for (at, record) in voter_records {
     ///
     /// # Errors
     /// If no response arrives within `timeout`. The request may still have taken effect.
-    pub async fn ask_leader<R: ApiRequest>(
+    pub async fn call_leader<R: ApiRequest>(
         &self,
         timeout: Duration,
         build: impl FnOnce(i16) -> R + Send,
-    ) -> Result<R::Response, AskError> {
+    ) -> Result<R::Response, LeaderRequestError> {
         let mut leader = self.leader();
         let known = async { leader.wait_for(|leader| leader.id.is_some()).await.ok()?.id };
         let id = self.shared.io.timeout(timeout, known).await.flatten();
         let address = id.and_then(|id| self.address_of(id));
-        let address = address.ok_or(AskError::NoLeader)?;
+        let address = address.ok_or(LeaderRequestError::NoLeader)?;
         let [fast, slow, admin] = self.peer_at(address.clone());
         let connection = match R::KEY {
             ApiKey::DescribeQuorum => fast,
@@ -486,7 +502,7 @@ for (at, record) in voter_records {
 
     /// Sends ApiVersions to a prospective voter, on the listener that this node would use to reach
     /// it.
-    pub(crate) async fn answers_at(
+    pub(crate) async fn probe_api_versions(
         &self,
         endpoints: &[ControllerEndpoint],
     ) -> Result<(), RequestError> {
@@ -539,7 +555,7 @@ for (at, record) in voter_records {
                 .is_ok()
         };
         let timeout = self.shared.settings.request_timeout;
-self.shared.io.timeout(timeout, resigned).await;
+        self.shared.io.timeout(timeout, resigned).await;
         self.state().is_stopped = true;
         self.shared.wakeup.notify_one();
         self.shared.leader_unknown.notify_one();
@@ -552,17 +568,18 @@ self.shared.io.timeout(timeout, resigned).await;
     }
 
     /// Whether there is enough disk space to persist a vote and to act as leader.
-    pub(crate) async fn has_room(&self) -> bool {
+    pub(crate) async fn has_disk_space(&self) -> bool {
         let dir = self.shared.settings.path.parent();
         let dir = dir.unwrap_or(Path::new("."));
         let free = self.shared.io.disk().free_space(dir).await;
         // While the reserve is in use, free space is for operations that reclaim space. A leader in
         // that state would hand over leadership immediately.
-        !self.shared.storage.is_metadata_dir_low_on_space() && free.map_or(true, |free| free >= VOTER_ROOM_MIN)
+        !self.shared.storage.is_metadata_dir_low_on_space()
+            && free.map_or(true, |free| free >= VOTER_ROOM_MIN)
     }
 
     /// Hands leadership to another voter, if there is one, because this node cannot write now.
-    pub(crate) fn yield_lead(&self) {
+    pub(crate) fn yield_leadership(&self) {
         let successors = self.others();
         if !successors.is_empty() {
             self.step(Input::Yield { successors });
@@ -571,7 +588,7 @@ self.shared.io.timeout(timeout, resigned).await;
 
     fn others(&self) -> Vec<ReplicaKey> {
         let voters = self.voters();
-        let me = voters.name_of(self.shared.settings.me);
+        let me = voters.canonical_key(self.shared.settings.me);
         let keys = voters.keys().into_iter();
         keys.filter(|voter| *voter != me).collect()
     }

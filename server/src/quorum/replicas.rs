@@ -13,7 +13,7 @@ const OBSERVER_EXPIRY_MS: i64 = 300_000;
 
 /// The progress of one metadata log replica, as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fetched {
+pub struct ReplicaProgress {
     /// The replica's node id and directory id.
     pub key: ReplicaKey,
     /// The replica's durable log end offset.
@@ -27,8 +27,8 @@ pub struct Fetched {
     pub replaced: i64,
 }
 
-impl Fetched {
-    /// The value of [`Fetched::replaced`] after a fetch by `key`.
+impl ReplicaProgress {
+    /// The value of [`ReplicaProgress::replaced`] after a fetch by `key`.
     fn replaced_by(&self, key: ReplicaKey) -> i64 {
         self.replaced + i64::from(self.key != key)
     }
@@ -36,16 +36,16 @@ impl Fetched {
 
 impl<I: Io> Quorum<I> {
     /// Records a replica's fetch at offset `log_end`.
-    pub(crate) fn fetched(&self, by: ReplicaKey, log_end: i64) -> Fetched {
+    pub(crate) fn fetched(&self, by: ReplicaKey, log_end: i64) -> ReplicaProgress {
         let at = self.shared.io.now().wall.0;
         let is_caught_up = log_end >= self.shared.log.log_end();
         // In a static quorum a voter keeps its identity on a new disk.
-        let replica = self.voters().name_of(by);
+        let replica = self.voters().canonical_key(by);
         let mut state = self.state();
         let known = state.fetches.get(&replica);
         let before = known.map_or(-1, |known| known.caught_up_at);
         let replaced = known.map_or(0, |known| known.replaced_by(by));
-        let fetched = Fetched {
+        let fetched = ReplicaProgress {
             key: by,
             log_end,
             at,
@@ -62,14 +62,14 @@ impl<I: Io> Quorum<I> {
             state.fetches.insert(replica, fetched);
         }
         drop(state);
-        self.heard(by);
+        self.on_replica_contact(by);
         fetched
     }
 
     /// The replicas that fetched recently. Fetches from before this node became leader are not
     /// included.
     #[must_use]
-    pub fn replicas(&self) -> Vec<Fetched> {
+    pub fn replicas(&self) -> Vec<ReplicaProgress> {
         let oldest = self.shared.io.now().wall.0 - OBSERVER_EXPIRY_MS;
         let state = self.state();
         let fetches = state.fetches.values().copied();
@@ -89,7 +89,7 @@ mod tests {
             id: 2,
             directory_id: Uuid::from_parts(0, disk),
         };
-        let fetched = Fetched {
+        let fetched = ReplicaProgress {
             key: key(1),
             log_end: 100,
             at: 0,

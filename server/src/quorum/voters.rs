@@ -61,11 +61,7 @@ impl Voters {
     /// The voter set before the log's first VotersRecord: the snapshot's, or else the configured
     /// one. It applies again if that record is truncated.
     #[must_use]
-    pub fn before_the_log(
-        snapshot: Option<VotersRecord>,
-        configured: &[Voter],
-        listener: &str,
-    ) -> Self {
+    pub fn initial(snapshot: Option<VotersRecord>, configured: &[Voter], listener: &str) -> Self {
         match snapshot {
             None if !configured.is_empty() => Self::configured(configured.to_vec()),
             named => Self::from_record(named.unwrap_or_default(), listener),
@@ -106,7 +102,7 @@ impl Voters {
 
     /// This replica's key in the voter set, or `replica` unchanged for an observer.
     #[must_use]
-    pub fn name_of(&self, replica: ReplicaKey) -> ReplicaKey {
+    pub fn canonical_key(&self, replica: ReplicaKey) -> ReplicaKey {
         self.member(replica).unwrap_or(replica)
     }
 
@@ -212,7 +208,7 @@ pub fn voter_entry(key: ReplicaKey, endpoints: &[ControllerEndpoint]) -> voters_
 impl<I: Io> Quorum<I> {
     /// Builds the first VotersRecord of a static quorum, with the directory id from each voter's
     /// fetches. Returns `None` while any voter is not fetching.
-    pub(crate) fn written_down(&self) -> Option<VotersRecord> {
+    pub(crate) fn initial_voters_record(&self) -> Option<VotersRecord> {
         let (me, replicas) = (self.shared.settings.me, self.replicas());
         let voter = |voter: &Voter| {
             let mut known = replicas.iter().map(|replica| replica.key).chain([me]);
@@ -271,14 +267,14 @@ mod tests {
             .iter()
             .filter_map(|voter| parse_voter(voter, "CONTROLLER"))
             .collect();
-        let first = |snapshot| Voters::before_the_log(snapshot, &configured, "CONTROLLER");
+        let first = |snapshot| Voters::initial(snapshot, &configured, "CONTROLLER");
         assert_eq!(first(None), Voters::configured(configured.clone()));
         let record = VotersRecord {
             voters: vec![voter_entry(replica(3), &at(3))],
             ..Default::default()
         };
         assert_eq!(first(Some(record)).keys(), [replica(3)]);
-        let empty = Voters::before_the_log(None, &[], "CONTROLLER");
+        let empty = Voters::initial(None, &[], "CONTROLLER");
         assert!(empty.keys().is_empty() && empty.record().is_some());
     }
 

@@ -44,7 +44,8 @@ pub(super) async fn send_request<I: Io>(
             let (_, response) = peer.call::<VoteRequest>(timeout, build).await?;
             let mut topics = response.topics.iter().flat_map(|topic| &topic.partitions);
             let partition_result = topics.next().map(|p| {
-                let election_response = election_response(p.leader_epoch, p.leader_id, p.vote_granted);
+                let election_response =
+                    election_response(p.leader_epoch, p.leader_id, p.vote_granted);
                 (p.error_code, election_response)
             });
             (response.error_code, partition_result)
@@ -54,7 +55,8 @@ pub(super) async fn send_request<I: Io>(
             let (_, response) = peer.call::<BeginQuorumEpochRequest>(timeout, build).await?;
             let mut topics = response.topics.iter().flat_map(|topic| &topic.partitions);
             let partition_result = topics.next().map(|p| {
-                let election_response = election_response(p.leader_epoch, p.leader_id, p.error_code == 0);
+                let election_response =
+                    election_response(p.leader_epoch, p.leader_id, p.error_code == 0);
                 (p.error_code, election_response)
             });
             (response.error_code, partition_result)
@@ -64,7 +66,8 @@ pub(super) async fn send_request<I: Io>(
             let (_, response) = peer.call::<EndQuorumEpochRequest>(timeout, build).await?;
             let mut topics = response.topics.iter().flat_map(|topic| &topic.partitions);
             let partition_result = topics.next().map(|p| {
-                let election_response = election_response(p.leader_epoch, p.leader_id, p.error_code == 0);
+                let election_response =
+                    election_response(p.leader_epoch, p.leader_id, p.error_code == 0);
                 (p.error_code, election_response)
             });
             (response.error_code, partition_result)

@@ -90,13 +90,7 @@ pub(super) async fn run<I: Io>(shared: Arc<Shared<I>>) {
         if by_dir.is_empty() {
             continue;
         }
-        for change in &changes {
-            tracing::info!(
-                            partition = %change.name, directory = %change.assignment.directory,
-                            is_offline = change.assignment.directory == Uuid::LOST_DIR,
-                            "reporting a replica's log directory to the controller"
-            );
-        }
+        log_assignments(&by_dir);
         let request = Request::AssignReplicas(request(&shared, by_dir, &changes));
         match shared.metadata.submit(request).await {
             Ok(Response::AssignReplicas(response))
@@ -158,7 +152,7 @@ fn changed_assignments<I: Io>(
     if !image.supports_directory_assignment() {
         // This metadata version cannot mark a single replica as offline.
         if changes.iter().any(|change| change.blocks_others) {
-            shared.metadata.rejoin();
+            shared.metadata.request_reregistration();
         }
         changes.clear();
     }
@@ -284,6 +278,17 @@ fn may_have_changed_disk(
         Uuid::MIGRATING_DIR => is_new && !is_moving,
         // A move to that directory may have failed.
         _ => !stayed_on_disk && !is_moving,
+    }
+}
+
+fn log_assignments(by_dir: &PartitionsByDirectory) {
+    for (directory, topics) in by_dir {
+        let replicas: usize = topics.values().map(Vec::len).sum();
+        if *directory == Uuid::LOST_DIR {
+            tracing::info!(replicas, "reporting offline replicas to the controller");
+        } else {
+            tracing::info!(replicas, %directory, "reporting directory assignments to the controller");
+        }
     }
 }
 

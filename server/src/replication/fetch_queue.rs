@@ -108,7 +108,7 @@ mod tests {
         let mut queue = FetchQueue::default();
         let mut rejected = |names: &[&TopicPartition]| {
             let max = REPLICA_REFUSED_MIN * 5;
-            let backoff = queue.next_backoff(names.iter().partial_snapshot(), max)?;
+            let backoff = queue.next_backoff(names.iter().copied(), max)?;
             Some(backoff.as_millis() / REPLICA_REFUSED_MIN.as_millis())
         };
         let old_alone = [(); 4].map(|()| rejected(&[&old]));

@@ -44,7 +44,7 @@ use ottla_wire::{
 };
 use tokio::sync::Notify;
 
-use crate::{metadata::named_voters, quorum::Quorum};
+use crate::{metadata::voters_records, quorum::Quorum};
 
 use super::{
     Shared, Source,
@@ -264,12 +264,12 @@ impl<I: Io> Fetcher<I> {
         tracing::debug!(leader = ?self.source, %error, "fetch from the leader failed");
         let metadata = &self.shared.metadata;
         match (self.source, fetches.first()) {
-            (Source::Controller(_), Some(entry)) => metadata.controller_lost(entry.fetch.epoch),
+            (Source::Controller(_), Some(entry)) => metadata.on_controller_unreachable(entry.fetch.epoch),
             (Source::Controller(_), None) => {}
             // Only on the first failure: a leader that only this broker cannot reach remains the
             // leader.
             (Source::Broker(id), _) if connection.backoff == REPLICA_RETRY_MIN => {
-                metadata.leader_missed(self.shared.io.now().monotonic, id);
+                metadata.suspect_broker(self.shared.io.now().monotonic, id);
             }
             (Source::Broker(_), _) => {}
         }
@@ -380,8 +380,8 @@ impl<I: Io> Fetcher<I> {
             }
         }
         .ok_or(RequestError::NotSent)?;
-        let known = connection.peer.take();
-        let known = known.filter(|peer| peer.address() == (host.as_str(), port));
+        let cached = connection.peer.take();
+        let cached = cached.filter(|peer| peer.address() == (host.as_str(), port));
         let name = format!("replica-{}", self.shared.metadata.node_id());
         let new = || {
             Peer::new(
@@ -392,7 +392,7 @@ impl<I: Io> Fetcher<I> {
                 REPLICA_ANSWER_MAX,
             )
         };
-        Ok(connection.peer.insert(known.unwrap_or_else(new)).clone())
+        Ok(connection.peer.insert(cached.unwrap_or_else(new)).clone())
     }
 
     /// Delivers the response to its partitions. Returns the fetches to retry.
@@ -407,7 +407,7 @@ impl<I: Io> Fetcher<I> {
         {
             for node in &response.node_endpoints {
                 let port = u16::try_from(node.port).unwrap_or(0);
-                quorum.told_of(node.node_id, &node.host, port);
+                quorum.cache_leader_address(node.node_id, &node.host, port);
             }
         }
         let mut responses = BTreeMap::new();
@@ -434,7 +434,7 @@ impl<I: Io> Fetcher<I> {
             let Some(data) = data else {
                 if let Source::Controller(_) = self.source {
                     // The node is not this cluster's active controller.
-                    self.shared.metadata.controller_lost(entry.fetch.epoch);
+                    self.shared.metadata.on_controller_unreachable(entry.fetch.epoch);
                 }
                 to_retry.push(entry);
                 continue;
@@ -446,8 +446,10 @@ impl<I: Io> Fetcher<I> {
             let result = match classify(data) {
                 FetchOutcome::Log(result) => Some(result),
                 FetchOutcome::Snapshot(id) => self.download_snapshot(connection, &entry, id).await,
-                FetchOutcome::Elsewhere => self.leader_offset_range(connection, &entry).await,
-                FetchOutcome::Later(code) => {
+                FetchOutcome::OffsetOutOfRange => {
+                    self.leader_offset_range(connection, &entry).await
+                }
+                FetchOutcome::Retry(code) => {
                     errors.insert(code);
                     None
                 }
@@ -524,13 +526,13 @@ impl<I: Io> Fetcher<I> {
         if let Some(result) = result {
             let is_log = matches!(result.found, Found::Records(_));
             let high_watermark = is_log.then_some(result.high_watermark);
-            metadata.controller_answered(entry.fetch.epoch, high_watermark);
+            metadata.on_controller_response(entry.fetch.epoch, high_watermark);
             return;
         }
         if epoch >= 0 {
-            metadata.heard_of_controller(epoch, (leader >= 0).then_some(leader));
+            metadata.on_controller_hint(epoch, (leader >= 0).then_some(leader));
         }
-        metadata.controller_lost(entry.fetch.epoch);
+        metadata.on_controller_unreachable(entry.fetch.epoch);
     }
 
     /// A voter set takes effect as soon as its record is in the metadata log.
@@ -539,7 +541,7 @@ impl<I: Io> Fetcher<I> {
             && let Some(quorum) = self.shared.metadata.quorum()
             && !records.is_empty()
         {
-            quorum.log_goes_on(entry.fetch.offset, named_voters(records));
+            quorum.on_records_appended(entry.fetch.offset, voters_records(records));
         }
     }
 

@@ -81,7 +81,7 @@ impl IsrChanges {
             };
             let mut needs_retry = false;
             for (name, change) in changes {
-                let id = ids.get(&name).partial_snapshot().unwrap_or_default();
+                let id = ids.get(&name).copied().unwrap_or_default();
                 let result = results.get(&(id, name.partition));
                 let partition = shared.storage.get(&name);
                 tracing::debug!(partition = %name, ?change, ?result, "AlterPartition completed");

@@ -34,7 +34,7 @@ pub(crate) use self::{
     throttles::{Side, log_dir_move_rate, rate},
 };
 use crate::{
-    metadata::{ClusterSettings, METADATA_FOLDER, Metadata},
+    metadata::{ClusterSettings, METADATA_PARTITION_DIR, Metadata},
     storage::Storage,
 };
 
@@ -141,5 +141,5 @@ async fn run<I: Io>(shared: Arc<Shared<I>>) {
 }
 
 fn is_metadata(name: &TopicPartition) -> bool {
-    METADATA_FOLDER.starts_with(&*name.topic)
+    METADATA_PARTITION_DIR.starts_with(&*name.topic)
 }

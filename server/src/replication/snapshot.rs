@@ -91,14 +91,14 @@ impl<I: Io> Fetcher<I> {
                 tracing::warn!(%code, position, "FetchSnapshot returned no usable data; retrying");
                 return None;
             }
-            metadata.controller_answered(entry.fetch.epoch, None);
+            metadata.on_controller_response(entry.fetch.epoch, None);
             position += i64::try_from(part.unaligned_records.len()).unwrap_or(i64::MAX);
             chunks.push(part.unaligned_records);
             if position >= part.size {
                 break;
             }
         }
-        let saved = metadata.keep_snapshot(&self.shared.io, id, chunks).await;
+        let saved = metadata.install_snapshot(&self.shared.io, id, chunks).await;
         if let Err(error) = saved {
             tracing::error!(%error, "failed to store the downloaded metadata snapshot");
             return None;

@@ -20,7 +20,7 @@ use super::{
     message::{FetchOutcome, Follower, PartitionFetch, classify, fetch_request},
     settings::FetchBytes,
 };
-use crate::metadata::Unwritten;
+use crate::metadata::UnpersistedFetch;
 
 /// The bytes to read before applying them. The rest is read after the log's next fetch response, a
 /// second later.
@@ -63,7 +63,7 @@ impl<I: Io> Fetcher<I> {
             high_watermark = high_watermark.max(more.high_watermark);
         }
         if !records.is_empty() {
-            metadata.told_unwritten(Unwritten {
+            metadata.apply_unpersisted(UnpersistedFetch {
                 from,
                 records: records.freeze(),
                 high_watermark,

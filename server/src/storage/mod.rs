@@ -393,7 +393,7 @@ impl<I: Io> Storage<I> {
     /// the controller, this is the target directory.
     pub fn directory_of(&self, name: &TopicPartition) -> Option<Uuid> {
         let here = self.shared.partitions().get(name)?.directory;
-        let index = self.shared.moves.stepped(name).unwrap_or(here);
+        let index = self.shared.moves.reported_target(name).unwrap_or(here);
         Some(self.shared.directories[index].id)
     }
 

@@ -161,8 +161,8 @@ fn sigterm_under_load_ends_with_success_a_clean_mark_and_all_that_was_acknowledg
     .unwrap();
 }
 
-/// Each partition of the topic `old`, with its error and whether it is shown with a leader; the same whichever way it is
-/// asked for.
+/// Each partition of the topic `old`, with its error and whether it is shown with a leader; the
+/// same whichever way it is asked for.
 fn leaders_of_old(port: u16) -> Vec<(i32, i16, bool)> {
     let mut raw = Raw::connect(port);
     let topic = MetadataRequestTopic {
@@ -193,7 +193,8 @@ fn leaders_of_old(port: u16) -> Vec<(i32, i16, bool)> {
     shown
 }
 
-/// How long a consumer that would wait for long is kept from asking again for that partition of `old`, which is lost.
+/// How long a consumer that would wait for long is kept from asking again for that partition of
+/// `old`, which is lost.
 fn held_up(port: u16, partition: i32) -> Duration {
     let partition = FetchPartition {
         partition,
@@ -265,7 +266,7 @@ fn broker_with_a_log_directory_that_cannot_be_read_at_its_start_serves_what_is_i
         fs::rename(two, away).unwrap();
         fs::write(two, "a broken disk").unwrap();
         let broker = start(port);
-        assert!(broker.errors().contains("a log directory is lost"));
+        assert!(broker.errors().contains("log directory is offline"));
         assert_eq!(ends("old").await, [None, Some(1)]);
         let none = ErrorCode::LeaderNotAvailable as i16;
         let shown = |partition, is_here| match is_here {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use ottla::metadata::METADATA_FOLDER;
+use ottla::metadata::METADATA_PARTITION_DIR;
 use ottla_client::Topic;
 
 use super::harness::Harness;
@@ -82,7 +82,7 @@ fn expected_dirs(topics: &[Topic], id: i32) -> BTreeSet<String> {
         let hosted = partitions.filter(move |one| one.replicas.contains(&id));
         hosted.map(move |one| format!("{}-{}", topic.name, one.index))
     });
-    partitions.chain([METADATA_FOLDER.to_owned()]).collect()
+    partitions.chain([METADATA_PARTITION_DIR.to_owned()]).collect()
 }
 
 /// The first directory that is neither expected nor an acceptable stray.
@@ -122,7 +122,7 @@ mod tests {
         };
         let expected = expected_dirs(&[topic], 1);
         let found = |dir: &str, may_have_strays| {
-            let dirs = ["t-0", METADATA_FOLDER, dir].map(str::to_owned);
+            let dirs = ["t-0", METADATA_PARTITION_DIR, dir].map(str::to_owned);
             find_orphan(&dirs, &expected, may_have_strays).is_some()
         };
         assert!(!found("t-0", false));

@@ -14,7 +14,7 @@ use std::{
 
 use ottla::{
     broker::Broker,
-    metadata::{METADATA_FOLDER, SnapshotId},
+    metadata::{METADATA_PARTITION_DIR, SnapshotId},
     storage::TopicPartition as StoragePartition,
 };
 use ottla_core::metadata::{MetadataDelta, MetadataImage, PartitionImage};
@@ -61,7 +61,7 @@ impl ClusterObserver {
     pub(super) fn watch(&self, node: &Node, broker: &Arc<Broker<SimIo>>) -> ObservedNode {
         // Start after the latest snapshot. The node did not apply earlier records from its own log,
         // which may differ there.
-        let files = node.disk().dir_contents(METADATA_FOLDER);
+        let files = node.disk().dir_contents(METADATA_PARTITION_DIR);
         let snapshots = files.keys().filter_map(|name| SnapshotId::parse(name));
         let snapshot_end = snapshots.map(|id| id.end_offset).max().unwrap_or(0);
         let observed = ObservedNode {
@@ -75,7 +75,7 @@ impl ClusterObserver {
         let listener = observed.clone();
         broker
             .metadata
-            .follow(move |image, delta| listener.on_metadata_change(image, delta));
+            .add_listener(move |image, delta| listener.on_metadata_change(image, delta));
         observed
     }
 
@@ -191,7 +191,7 @@ impl ObservedNode {
         }
         let mut found = Vec::new();
         let disk = self.node.disk();
-        disk.visit_segments(METADATA_FOLDER, next, |segment| {
+        disk.visit_segments(METADATA_PARTITION_DIR, next, |segment| {
             for (header, batch) in batches(segment) {
                 if header.base_offset >= next && header.last_offset() <= applied {
                     found.push((header.base_offset, digest(&[batch])));

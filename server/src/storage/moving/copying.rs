@@ -162,7 +162,7 @@ impl<I: Io> Mover<I> {
         future_dir: FutureDir,
     ) -> Result<(), AttemptError> {
         let name = &self.hosted.name;
-        let _partition_lock = shared.partition_locks.range(name).await;
+        let _partition_lock = shared.partition_locks.lock_partition(name).await;
         if shared.closed.load(Ordering::Acquire) || self.is_stopped() {
             return Err(AttemptError::Cancelled);
         }

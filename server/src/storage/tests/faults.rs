@@ -407,8 +407,8 @@ fn creation_skips_a_failed_disk_and_ignores_its_partial_directory() {
         let created = dir.join("two/orders-0").join(&id_file);
         let contents = io.disk().read(&created).await.unwrap();
         io.disk().create_dir_all(&partial).await.unwrap();
-        let left_behind = partial.join(&id_file);
-        io.disk().replace(&left_behind, contents).await.unwrap();
+        let leftover = partial.join(&id_file);
+        io.disk().replace(&leftover, contents).await.unwrap();
         let storage = open().await;
         let config = PartitionConfig::default();
         let partition = storage.create(name(), TOPIC, config, 1).await.unwrap();

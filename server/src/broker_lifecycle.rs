@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ottla_core::{
-    controller::{RequestError, Request, Response, SelfRegistration, clock_field},
+    controller::{Request, RequestError, Response, SelfRegistration, clock_field},
     limits::{BROKER_FENCED_HEARTBEAT, BROKER_LEAVE_MAX, BROKER_REGISTRATION_RETRY},
     metadata::{Endpoint, SupportedVersions},
     time::Instant,
@@ -29,7 +29,7 @@ use tracing::field::display;
 use crate::metadata::{ClusterSettings, Metadata, Published};
 
 /// A handle to the task that registers this broker and sends its heartbeats.
-pub(crate) struct Membership {
+pub(crate) struct BrokerLifecycle {
     /// Set to start controlled shutdown.
     shutting_down: watch::Sender<bool>,
     /// Becomes true when the task has ended.
@@ -63,7 +63,9 @@ impl OutageLogger {
 
     /// Warns once if no controller has responded for `timeout`.
     fn on_failure(&mut self, now: Instant, timeout: Duration, error: &RequestError) {
-        if now.since(self.last_response) >= timeout && !std::mem::replace(&mut self.is_outage_logged, true) {
+        if now.since(self.last_response) >= timeout
+            && !std::mem::replace(&mut self.is_outage_logged, true)
+        {
             // NOT_CONTROLLER only means that there is no leader, so it is not worth logging.
             let error = (error.code != ErrorCode::NotController).then(|| display(error));
             tracing::warn!(
@@ -84,7 +86,7 @@ enum RegistrationEnd {
     DataLoss,
 }
 
-impl Membership {
+impl BrokerLifecycle {
     /// Starts the task, which registers the broker with `endpoints`. `previous_epoch` is the last
     /// broker epoch if no records were lost since, or -1.
     pub(crate) fn start<I: Io>(
@@ -125,7 +127,7 @@ impl Membership {
 
     /// Performs controlled shutdown. The wait is bounded, because it cannot complete without an
     /// active controller.
-    pub(crate) async fn leave<I: Io>(&self, io: &I) {
+    pub(crate) async fn shut_down<I: Io>(&self, io: &I) {
         self.shutting_down.send_replace(true);
         let mut stopped = self.stopped.clone();
         let done = async { stopped.wait_for(|stopped| *stopped).await.is_ok() };
@@ -194,10 +196,12 @@ impl<I: Io> LifecycleTask<I> {
                     let now = self.io.now().monotonic;
                     // Only rejections count towards the timeout: an unavailable controller may
                     // still accept the broker.
-                    rejected_since = is_rejection(error.code).then(|| rejected_since.unwrap_or(now));
+                    rejected_since =
+                        is_rejection(error.code).then(|| rejected_since.unwrap_or(now));
                     let timeout = self.settings.registration_timeout;
                     if rejected_since.is_some_and(|since| now.since(since) >= timeout) {
-                        let why = format!("the controller rejected this broker's registration: {error}");
+                        let why =
+                            format!("the controller rejected this broker's registration: {error}");
                         self.metadata.fail(why);
                         return None;
                     }
@@ -251,17 +255,20 @@ impl<I: Io> LifecycleTask<I> {
             if let Some(state) = &state {
                 outages.on_response(self.io.now().monotonic);
                 if !state.is_fenced && !shutting_down {
-                    self.metadata.heartbeat_answered(sent);
+                    self.metadata.renew_lease(sent);
                 }
                 if shutting_down && state.should_shut_down {
                     return RegistrationEnd::ShutDown;
                 }
-                self.metadata.admit(!state.is_fenced && !shutting_down);
+                self.metadata
+                    .set_unfenced(!state.is_fenced && !shutting_down);
             }
-            let delay = self.io.sleep(self.heartbeat_delay(state.as_ref(), shutting_down));
+            let delay = self
+                .io
+                .sleep(self.heartbeat_delay(state.as_ref(), shutting_down));
             tokio::select! {
                 biased;
-                () = self.metadata.is_to_rejoin() => return RegistrationEnd::DataLoss,
+                () = self.metadata.reregistration_requested() => return RegistrationEnd::DataLoss,
                 _ = self.shutting_down.changed() => {}
                 // The controller soon fences a broker whose connection it has lost.
                 () = self.metadata.controller_moved() => self.metadata.end_lease(),
@@ -274,7 +281,11 @@ impl<I: Io> LifecycleTask<I> {
 
     /// The delay before the next heartbeat. It is short while the broker is fenced or shutting
     /// down. With a short session timeout it is reduced so that the lease never lapses.
-    fn heartbeat_delay(&self, state: Option<&BrokerHeartbeatResponse>, shutting_down: bool) -> Duration {
+    fn heartbeat_delay(
+        &self,
+        state: Option<&BrokerHeartbeatResponse>,
+        shutting_down: bool,
+    ) -> Duration {
         match state {
             Some(state) if !state.is_fenced && !shutting_down => {
                 let delay_max = self.metadata.session_timeout() / 3;

@@ -1,0 +1,42 @@
+//! Deprecated names in [`crate::metadata`].
+
+use ottla_core::metadata::{MetadataDelta, MetadataImage};
+use ottla_io::Io;
+
+use crate::metadata::{BootstrapSettings, InitialVoters, METADATA_PARTITION_DIR, Metadata};
+
+#[deprecated(note = "use `BootstrapSettings`")]
+#[doc(hidden)]
+pub type Beginning = BootstrapSettings;
+
+#[deprecated(note = "use `InitialVoters`")]
+#[doc(hidden)]
+pub type FirstVoters = InitialVoters;
+
+#[deprecated(note = "use `METADATA_PARTITION_DIR`")]
+#[doc(hidden)]
+pub const METADATA_FOLDER: &str = METADATA_PARTITION_DIR;
+
+impl<I: Io> Metadata<I> {
+    #[deprecated(note = "use `is_unfenced`")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_admitted(&self) -> bool {
+        self.is_unfenced()
+    }
+
+    #[deprecated(note = "use `wait_until_unfenced`")]
+    #[doc(hidden)]
+    pub async fn admitted(&self) {
+        self.wait_until_unfenced().await;
+    }
+
+    #[deprecated(note = "use `add_listener`")]
+    #[doc(hidden)]
+    pub fn follow(
+        &self,
+        follower: impl Fn(&MetadataImage, &MetadataDelta) + Send + Sync + 'static,
+    ) {
+        self.add_listener(follower);
+    }
+}
