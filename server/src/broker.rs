@@ -176,7 +176,6 @@ impl<I: Io> Broker<I> {
         let cluster = self.settings.metadata.cluster.clone()?;
         let (io, metadata) = (&self.io, self.metadata.clone());
         replication::start(io, self.storage.clone(), metadata.clone(), &cluster);
-        metadata.probe_brokers(io);
         let epoch = self.storage.clean_epoch();
         let is_broker = cluster.roles.broker;
         is_broker.then(|| Membership::start(io, metadata, cluster, endpoints, epoch))

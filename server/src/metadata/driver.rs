@@ -191,6 +191,8 @@ impl<I: Io> Driver<I> {
     }
 
     async fn run_to_end(&mut self, requests: &mut mpsc::Receiver<Asked>, member: Option<Member>) {
+        let brokers = self.shared.image().brokers().map(|one| one.id).collect();
+        super::probe::reach_brokers(&self.io, &self.shared, &brokers);
         let ended = match member {
             None => self.serve(requests, None).await,
             Some(mut member) => self.take_part(&mut member, requests).await,

@@ -93,6 +93,7 @@ impl<I: Io> Driver<I> {
     /// Has this node's partitions, and whoever follows the metadata, act on what has changed in the image.
     pub(super) fn act_on(&mut self, last_offset: i64, delta: MetadataDelta) {
         self.shared.applied.store(last_offset, Ordering::Release);
+        super::probe::reach_brokers(&self.io, &self.shared, &delta.brokers);
         self.voters_settled(last_offset);
         if self.is_live && !delta.is_empty() {
             let why = Why::New(last_offset);

@@ -4,6 +4,7 @@
 //! accepted connections and now refuses them cannot. [`Reachability`] holds that rule.
 
 use std::{
+    collections::BTreeSet,
     io::ErrorKind,
     net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
@@ -18,7 +19,7 @@ use ottla_core::{
 use ottla_io::{Io, Net};
 use tokio::io::AsyncReadExt;
 
-use super::{Asked, Metadata, Shared};
+use super::{Asked, Shared};
 
 /// The longest back-off between attempts to reach a broker for the first time. Kafka's brokers open
 /// their listeners only after they are unfenced, and some addresses never accept the controller.
@@ -32,36 +33,30 @@ fn lock(reachability: &Mutex<Reachability>) -> MutexGuard<'_, Reachability> {
     reachability.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl<I: Io> Metadata<I> {
-    /// On a controller node, connects once to each broker that becomes unfenced.
-    pub(crate) fn probe_brokers(&self, io: &I) {
-        let (Some(settings), Some(cluster)) = (&self.shared.settings.cluster, &self.shared.cluster)
-        else {
-            return;
+/// On a controller node, starts to connect to each of these brokers that is newly unfenced.
+pub(super) fn reach_brokers<I: Io>(io: &I, shared: &Shared<I>, ids: &BTreeSet<i32>) {
+    let (Some(settings), Some(cluster)) = (&shared.settings.cluster, &shared.cluster) else {
+        return;
+    };
+    if !settings.roles.controller || ids.is_empty() {
+        return;
+    }
+    let (image, listener) = (shared.image(), &settings.inter_broker_listener);
+    let reachability = &cluster.probes.0;
+    for &id in ids.iter().filter(|id| **id != shared.settings.node_id) {
+        let Some(broker) = image.broker(id).filter(|broker| !broker.fenced) else {
+            lock(reachability).forget(id);
+            continue;
         };
-        if !settings.roles.controller {
-            return;
+        // A node without the broker role does not know the inter-broker listener's name.
+        let endpoint = broker.endpoint(listener).or(broker.endpoints.first());
+        if let Some(endpoint) = endpoint
+            && lock(reachability).track(id, broker.epoch)
+        {
+            let (state, epoch) = (Arc::downgrade(reachability), broker.epoch);
+            let task = reach(io.clone(), state, (id, epoch), endpoint.clone());
+            io.spawn_detached("reach", Box::pin(task));
         }
-        let (io, node_id) = (io.clone(), self.shared.settings.node_id);
-        let listener = settings.inter_broker_listener.clone();
-        let reachability = Arc::clone(&cluster.probes.0);
-        self.follow(move |image, delta| {
-            for &id in delta.brokers.iter().filter(|id| **id != node_id) {
-                let Some(broker) = image.broker(id).filter(|broker| !broker.fenced) else {
-                    lock(&reachability).forget(id);
-                    continue;
-                };
-                // A node without the broker role does not know the inter-broker listener's name.
-                let endpoint = broker.endpoint(&listener).or(broker.endpoints.first());
-                if let Some(endpoint) = endpoint
-                    && lock(&reachability).track(id, broker.epoch)
-                {
-                    let (state, epoch) = (Arc::downgrade(&reachability), broker.epoch);
-                    let task = reach(io.clone(), state, (id, epoch), endpoint.clone());
-                    io.spawn_detached("reach", Box::pin(task));
-                }
-            }
-        });
     }
 }
 

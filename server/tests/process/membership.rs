@@ -76,8 +76,14 @@ fn offsets_topic_waits_for_its_configured_replication_factor() {
 fn refused_connection_fences_only_a_broker_that_was_reachable() {
     let (folder, voter) = (tempfile::tempdir().unwrap(), Ports::free());
     // No session expires during the test, so only a probe can fence a broker.
-    let more = ["broker.session.timeout.ms=3600000"];
+    let listeners = format!("listeners=CONTROLLER://127.0.0.1:{}", voter.controllers);
+    let more = [
+        "broker.session.timeout.ms=3600000",
+        "process.roles=controller",
+        &listeners,
+    ];
     let controller = start(&folder.path().join("node1"), voter, voter.clients, &more);
+    let observer = start_broker(folder.path(), voter, 4, None);
     let unreachable = start_broker(folder.path(), voter, 2, Some(free_port()));
     // The test listens at the address of broker 3, to see the controller's probe arrive and close.
     let listener = TcpListener::bind(("127.0.0.1", free_port())).unwrap();
@@ -86,7 +92,7 @@ fn refused_connection_fences_only_a_broker_that_was_reachable() {
     assert_eq!(listener.accept().unwrap().0.read(&mut [0]).unwrap(), 0);
     drop(listener);
     let alive = |expected: &'static [i32]| {
-        let port = controller.port;
+        let port = observer.port;
         real::run(|io| async move {
             let listed = async {
                 loop {
@@ -103,10 +109,10 @@ fn refused_connection_fences_only_a_broker_that_was_reachable() {
             io.timeout(PATIENCE, listed).await.is_some()
         })
     };
-    assert!(alive(&[1, 2, 3]).unwrap());
+    assert!(alive(&[2, 3, 4]).unwrap());
     // To the controller, this looks like a live broker whose heartbeat connection has closed.
     unreachable.kill();
     reachable.kill();
-    assert!(alive(&[1, 2]).unwrap(), "{}", controller.errors());
+    assert!(alive(&[2, 4]).unwrap(), "{}", controller.errors());
     assert_eq!(controller.errors().matches("fenced").count(), 1);
 }
