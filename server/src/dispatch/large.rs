@@ -71,7 +71,7 @@ pub(super) async fn run<I: Io>(
             .acquire_owned()
             .await;
         let waker = Waker::from(Arc::clone(&woken));
-        let step = broker.io.spawn_at_disk("large-request", async move {
+        let step = broker.io.spawn_disk_task("large-request", async move {
             let polled = answering.as_mut().poll(&mut Context::from_waker(&waker));
             drop(permit);
             (answering, polled)
