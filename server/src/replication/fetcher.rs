@@ -264,7 +264,9 @@ impl<I: Io> Fetcher<I> {
         tracing::debug!(leader = ?self.source, %error, "fetch from the leader failed");
         let metadata = &self.shared.metadata;
         match (self.source, fetches.first()) {
-            (Source::Controller(_), Some(entry)) => metadata.on_controller_unreachable(entry.fetch.epoch),
+            (Source::Controller(_), Some(entry)) => {
+                metadata.on_controller_unreachable(entry.fetch.epoch)
+            }
             (Source::Controller(_), None) => {}
             // Only on the first failure: a leader that only this broker cannot reach remains the
             // leader.
@@ -434,7 +436,9 @@ impl<I: Io> Fetcher<I> {
             let Some(data) = data else {
                 if let Source::Controller(_) = self.source {
                     // The node is not this cluster's active controller.
-                    self.shared.metadata.on_controller_unreachable(entry.fetch.epoch);
+                    self.shared
+                        .metadata
+                        .on_controller_unreachable(entry.fetch.epoch);
                 }
                 to_retry.push(entry);
                 continue;

@@ -255,8 +255,8 @@ impl<I: Io> HostedPartition<I> {
         self.request_locked(&mut self.state(), input)
     }
 
-    /// Like [`HostedPartition::request`], for a client's append. A follower that is being reopened for a
-    /// truncation replies `NotLeader`, so that the client looks for the leader.
+    /// Like [`HostedPartition::request`], for a client's append. A follower that is being reopened
+    /// for a truncation replies `NotLeader`, so that the client looks for the leader.
     pub(super) fn request_client_append(
         &self,
         input: impl FnOnce(Ticket) -> Input,
