@@ -74,14 +74,14 @@ impl SimFile {
         let fails = self.disk().device.lock().draw_failure("write");
         self.disk()
             .perform("write_at", Cost::Memory, |state| {
-                self.open.cache.forget(at);
+                self.open.cache.invalidate(at);
                 let (written, result) = match fails {
                     true => state.fail_write(inode, at, bytes),
                     false => state.write(inode, at, bytes),
                 };
                 let recorded = recorded.slice(..written);
                 if result.is_ok() && written >= DIRECT_IO_MIN_BYTES {
-                    self.open.cache.keep(at, recorded.clone());
+                    self.open.cache.insert(at, recorded.clone());
                 }
                 self.disk().aside(|| Aside::Written {
                     inode,
@@ -142,7 +142,7 @@ impl File for SimFile {
             let is_healthy = faults.read_errors == 0 && is_responsive;
             is_healthy.then(|| state.read(inode, at, len))
         };
-        if self.open.cache.expect(at, len, read) {
+        if self.open.cache.schedule_read_ahead(at, len, read) {
             self.disk().memory.read_ahead();
         }
     }
@@ -163,7 +163,7 @@ impl File for SimFile {
         let inode = self.open.inode;
         self.disk()
             .perform("truncate", Cost::Memory, |state| {
-                self.open.cache.forget(len);
+                self.open.cache.invalidate(len);
                 state.truncate(inode, len);
                 self.disk().record(What::DiskTruncate { inode, len });
                 Ok(())

@@ -82,7 +82,9 @@ fn expected_dirs(topics: &[Topic], id: i32) -> BTreeSet<String> {
         let hosted = partitions.filter(move |one| one.replicas.contains(&id));
         hosted.map(move |one| format!("{}-{}", topic.name, one.index))
     });
-    partitions.chain([METADATA_PARTITION_DIR.to_owned()]).collect()
+    partitions
+        .chain([METADATA_PARTITION_DIR.to_owned()])
+        .collect()
 }
 
 /// The first directory that is neither expected nor an acceptable stray.

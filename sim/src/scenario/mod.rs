@@ -6,7 +6,7 @@
 
 mod cluster;
 mod fault;
-mod generated;
+mod generate;
 mod parameters;
 mod serialize;
 mod span;

@@ -161,7 +161,7 @@ impl ObservedNode {
         };
         let log = leader.and_then(|leader| leader.storage.get(name));
         let log = log.filter(|log| log.topic_id() == topic);
-        let Some((epoch, known, counted)) = log.and_then(|log| log.counted()) else {
+        let Some((epoch, known, counted)) = log.and_then(|log| log.maximal_isr()) else {
             return;
         };
         // The leader may already have a newer partition epoch.
@@ -216,6 +216,6 @@ fn log_end(
     name: &StoragePartition,
     partition: &PartitionImage,
 ) -> Option<i64> {
-    let offsets = broker.storage.get(name)?.opened()?;
+    let offsets = broker.storage.get(name)?.offsets_if_open()?;
     (offsets.leader_epoch == partition.leader_epoch).then_some(offsets.log_end)
 }

@@ -161,7 +161,7 @@ impl Harness {
     /// Waits until the fetch session consumers have read all records.
     async fn wait_for_session_consumers(&self, within: Duration) {
         for client in self.inner.clients.values() {
-            if client.role == Role::ReadsInSession
+            if client.role == Role::FetchSessionConsumer
                 && !self.wait_while_progressing(&client.progress, within).await
             {
                 self.report_stuck(format!(
