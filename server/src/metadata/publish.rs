@@ -199,11 +199,11 @@ impl<I: Io> Publisher<I> {
             let rate = log_dir_move_rate(&image, self.settings.node_id);
             self.storage.limit_moves(rate);
             // Find partitions left over from deletions that a crash interrupted.
-            let held = self.storage.iter().into_iter();
-            let held = held.map(|held| (held.name().clone(), Some(held.topic_id())));
+            let hosted = self.storage.iter().into_iter();
+            let hosted = hosted.map(|hosted| (hosted.name().clone(), Some(hosted.topic_id())));
             // Partitions that exist in two log directories are not open.
-            let lost = self.storage.offline_replicas().into_iter();
-            let found = held.chain(lost.map(|name| (name, None)));
+            let offline = self.storage.offline_replicas().into_iter();
+            let found = hosted.chain(offline.map(|name| (name, None)));
             let strays = found.filter(|(name, id)| {
                 let topic = image.topic(&name.topic);
                 // The topic may have been recreated with the same name on other brokers.
@@ -359,11 +359,11 @@ impl<I: Io> Publisher<I> {
         };
         for topic in topics {
             let config = self.config_of(image, &topic.name);
-            let held = topic
+            let hosted = topic
                 .partitions
                 .iter()
                 .filter(|(_, p)| p.has_replica(self.settings.node_id));
-            actions.extend(held.map(|(&index, _)| Action::Configure {
+            actions.extend(hosted.map(|(&index, _)| Action::Configure {
                 name: TopicPartition::new(topic.name.as_str(), index),
                 config: config.clone(),
             }));
@@ -403,13 +403,13 @@ async fn run_action<I: Io>(storage: Storage<I>, action: Action) -> Option<Unopen
             config,
             directory,
         } => {
-            let held = storage
+            let hosted = storage
                 .open_replica(name.clone(), topic_id, config, leadership)
                 .await;
             if let Some(directory) = directory {
                 storage.on_directory_assignment(&name, directory);
             }
-            match held {
+            match hosted {
                 // These errors are permanent until the broker restarts.
                 Ok(_) | Err(CreateError::Lost { .. } | CreateError::Closed) => {}
                 Err(error) => {

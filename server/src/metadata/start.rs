@@ -307,8 +307,12 @@ pub(super) async fn registration<I: Io>(
     storage: &Storage<I>,
 ) -> Result<SelfRegistration, StartError> {
     let mut log_dirs = Vec::new();
-    let lost = storage.offline_directories();
-    for directory in settings.log_dirs.iter().filter(|path| !lost.contains(path)) {
+    let offline = storage.offline_directories();
+    for directory in settings
+        .log_dirs
+        .iter()
+        .filter(|path| !offline.contains(path))
+    {
         log_dirs.push(directory_id(io, directory.clone()).await?);
     }
     log_dirs.sort_unstable();

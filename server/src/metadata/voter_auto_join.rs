@@ -155,7 +155,7 @@ enum VoteError {
     DuplicateNodeId,
     #[error(transparent)]
     Call(#[from] LeaderRequestError),
-    #[error("{0:?}: {1}")]
+    #[error("{0}: {1}")]
     Rejected(ErrorCode, Str),
     #[error(transparent)]
     Local(#[from] RequestError),

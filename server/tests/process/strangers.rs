@@ -1,4 +1,5 @@
-//! Nodes that are not set up for the cluster that they find: each is refused, says why, and the cluster goes on.
+//! Nodes that are not set up for the cluster that they find: each is refused, says why, and the
+//! cluster goes on.
 
 use std::{path::Path, time::Duration};
 
@@ -115,7 +116,7 @@ fn a_node_of_another_cluster_with_other_voters_or_with_a_used_id_is_refused_and_
         says(&io, &foreign, why_foreign).await;
 
         let contrary = start(folder, "contrary", &with_another(), 2, &[]);
-        let why_contrary = "controller.quorum.voters names other voters here";
+        let why_contrary = "differs between this node and the quorum leader";
         says(&io, &contrary, why_contrary).await;
 
         for (node, ports) in nodes.iter().zip(own) {
@@ -127,7 +128,7 @@ fn a_node_of_another_cluster_with_other_voters_or_with_a_used_id_is_refused_and_
                 !answer.vote_granted && answer.leader_epoch < 1000,
                 "{answer:?}"
             );
-            says(&io, node, "a node wants to lead that is no voter here").await;
+            says(&io, node, "rejected a vote request from an unknown voter").await;
         }
 
         let broker = |name| {
@@ -148,7 +149,12 @@ fn a_node_of_another_cluster_with_other_voters_or_with_a_used_id_is_refused_and_
         };
         assert!(io.timeout(PATIENCE, registered).await.is_some());
         let twin = broker("twin");
-        says(&io, &twin, "Another broker that is alive has this node.id").await;
+        says(
+            &io,
+            &twin,
+            "Another live broker is registered with this node.id",
+        )
+        .await;
         says(&io, &twin, "this node cannot go on, and ends").await;
         assert!(!twin.ended().success());
         assert!(is_there().await, "{}", first.errors());
@@ -175,7 +181,7 @@ fn a_broker_with_the_id_of_a_controller_does_not_start() {
     let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
     let (status, errors) = refused(&folder.path().join("data"), &settings);
     assert!(!status.success());
-    assert!(errors.contains("give it a node.id of its own"), "{errors}");
+    assert!(errors.contains("give it a different node.id"), "{errors}");
 }
 
 /// Makes a topic as soon as there are so many brokers.

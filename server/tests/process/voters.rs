@@ -54,7 +54,7 @@ fn a_controller_with_the_id_of_one_that_is_there_does_not_take_its_vote() {
             "listeners=PLAINTEXT://127.0.0.1:{clients},CONTROLLER://127.0.0.1:{controllers}"
         );
         let twin = start_another(folder.path(), &all, taken.unwrap(), &[elsewhere]);
-        says(&io, &twin, "another controller has this node.id").await;
+        says(&io, &twin, "another controller with this node.id").await;
         assert_eq!(quorum(&peer).await.unwrap().1, voters);
     })
     .unwrap();
