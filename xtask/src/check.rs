@@ -1,11 +1,12 @@
-//! `cargo xtask check`: formatting, clippy and docs, warnings denied, over the whole workspace.
+//! `cargo xtask check`: formatting, clippy, rustdoc and API compatibility. Warnings are errors.
 
 use crate::{
+    compat,
     process::{self, Failure, cargo},
     sim,
 };
 
-/// Runs all three; the first that fails ends it.
+/// Runs the checks, and stops at the first failure.
 pub(crate) fn run() -> Result<(), Failure> {
     process::run(cargo().args(["fmt", "--all", "--check"]))?;
     process::run(cargo().args([
@@ -17,10 +18,11 @@ pub(crate) fn run() -> Result<(), Failure> {
         "warnings",
     ]))?;
     sim::run(&["clippy".to_owned()])?;
-    docs(&[])
+    docs(&[])?;
+    compat::check()
 }
 
-/// `cargo xtask docs`: the documentation of all crates; `--open` shows it.
+/// `cargo xtask docs`: builds the documentation of all crates. `--open` opens it in a browser.
 pub(crate) fn docs(arguments: &[String]) -> Result<(), Failure> {
     if arguments.iter().any(|argument| argument != "--open") {
         return Err(Failure::Usage("usage: cargo xtask docs [--open]"));

@@ -33,13 +33,19 @@ use crate::{
 };
 use clocks::Clocks;
 
-const USAGE: &str = "usage: cargo xtask interop [--against ADDRESS | --install] [SUITE...]
-suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, takeover, kills, picture, hadoop";
+const USAGE: &str = "usage: cargo xtask interop [--against ADDRESS | --install] [--full | SUITE...]
+suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, takeover, kills, picture, loader, hadoop";
 
-const SUITES: [&str; 15] = [
+const SUITES: [&str; 16] = [
     "python", "franz", "sarama", "js", "java", "tools", QUICKSTART, HADOOP, WIRE, KAFKA_DIR,
-    CONFIGS, CLUSTER, TAKEOVER, KILLS, PICTURE,
+    CONFIGS, CLUSTER, TAKEOVER, KILLS, PICTURE, LOADER,
 ];
+
+/// The suites that run only with `--full` or by name. CI has no time for them.
+const SLOW: [&str; 2] = [HADOOP, QUICKSTART];
+
+/// Runs the tests of `ottla-load`, which `cargo xtask test` does not build.
+const LOADER: &str = "loader";
 
 /// Loads topics into a real HDFS.
 const HADOOP: &str = "hadoop";
@@ -74,7 +80,9 @@ pub(crate) fn interop(arguments: &[String]) -> Result<(), Failure> {
     if only_install {
         return paths.install(&suites);
     }
-    let needs_broker = suites.iter().any(|suite| ![WIRE, PICTURE].contains(suite));
+    let needs_broker = suites
+        .iter()
+        .any(|suite| ![WIRE, PICTURE, LOADER].contains(suite));
     let builds_broker = needs_broker && against.is_none();
     let runs_pages = against.is_none() && suites.contains(&QUICKSTART);
     let builds_loader = runs_pages || suites.contains(&HADOOP);
@@ -202,6 +210,7 @@ fn parse(arguments: &[String]) -> Result<Options, Failure> {
             "--against" => {
                 options.against = Some(arguments.next().ok_or(Failure::Usage(USAGE))?.clone());
             }
+            "--full" => options.suites.extend(SUITES),
             "--install" => options.only_install = true,
             name => {
                 let known = SUITES.iter().find(|suite| **suite == name);
@@ -210,7 +219,10 @@ fn parse(arguments: &[String]) -> Result<Options, Failure> {
         }
     }
     if options.suites.is_empty() {
-        options.suites = SUITES.to_vec();
+        options.suites = SUITES
+            .into_iter()
+            .filter(|suite| !SLOW.contains(suite))
+            .collect();
     }
     Ok(options)
 }

@@ -11,6 +11,7 @@ mod bench;
 mod broker;
 mod chaos;
 mod check;
+mod compat;
 mod counts;
 mod dist;
 mod fuzz;
@@ -34,6 +35,7 @@ usage: cargo xtask COMMAND
   counts    instructions, allocations, copies, system calls and disk operations, each within its limit
             [--only hot,calls,disk] [--write REASON]
   check     formatting, clippy and docs, warnings denied
+  compat    compare the public API with the first release (part of check) [--install]
   lint      linters and type checkers for Python, JavaScript and Go
   interop   a release build driven by real clients and Apache Kafka's tools
   chaos     kills, network partitions and power loss on three nodes; checks for data loss
@@ -59,6 +61,8 @@ fn main() -> ExitCode {
         "bench" => bench::run(&rest),
         "counts" => counts::run(&rest),
         "check" => check::run(),
+        "compat" if rest == ["--install"] => compat::install().map(drop),
+        "compat" => compat::check(),
         "lint" => lint::lint(),
         "docs" => check::docs(&rest),
         "fuzz" => fuzz::fuzz(&rest),

@@ -12,6 +12,7 @@
 use std::{
     env,
     ffi::{OsStr, OsString},
+    io::IsTerminal,
     path::{Path, PathBuf},
     process::{self, Child, Command, Output, Stdio},
 };
@@ -87,7 +88,9 @@ pub(crate) fn build() -> Result<PathBuf, Failure> {
 pub(crate) fn build_command(root: &Path, target: &Path) -> Command {
     let mut cargo = cargo_of("build", root, target);
     cargo
-        .args(["--quiet", "--package", "ottla-sim", "--bin", PROGRAM])
+        .args(["--package", "ottla-sim", "--bin", PROGRAM])
+        // A first build takes minutes, so a terminal gets cargo's progress.
+        .args((!std::io::stderr().is_terminal()).then_some("--quiet"))
         .arg("--message-format=json-render-diagnostics")
         .stdout(Stdio::piped());
     cargo

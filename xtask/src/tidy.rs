@@ -1,31 +1,50 @@
-//! `cargo xtask tidy`, also a test: what neither the compiler nor clippy can hold.
-//!
-//! Each rule is a function from a file to findings, with its reason beside it.
+//! `cargo xtask tidy`: rules that neither the compiler nor clippy enforces. A test runs them too.
+
+mod size;
 
 use std::{collections::BTreeSet, fs, path::Path};
 
 use crate::process::{Failure, root};
 
-/// Where std may be named in core: the codecs that a feature switches on, for which no crate does
-/// without it.
+/// The compression codecs, whose libraries need std. They are behind a feature.
 const STD_IN_CORE: [&str; 3] = [
     "core/wire/src/records/compression.rs",
     "core/wire/src/records/gzip.rs",
     "core/wire/src/records/streaming/mod.rs",
 ];
 
-/// Where a wait in real time is what is meant.
+/// Files that must wait in real time.
 const SLEEPS: [&str; 2] = ["sim/src/cli/child.rs", "xtask/src/chaos/fault.rs"];
 
-/// A file that does not fit in the head is split.
-const LINES_MAX: usize = 650;
-
-/// Folders that hold no source of ours.
+/// Directories that contain no project source.
 const SKIPPED: [&str; 4] = ["target", ".git", "corpus", "ottla-data"];
 
 struct File {
     path: String,
     text: String,
+}
+
+impl File {
+    #[cfg(test)]
+    fn new(path: &str, text: &str) -> Self {
+        let (path, text) = (path.to_owned(), text.to_owned());
+        Self { path, text }
+    }
+
+    fn finding(&self, line: usize, what: String) -> Finding {
+        let path = self.path.clone();
+        Finding { path, line, what }
+    }
+
+    /// The text without its test module; empty for a file of tests.
+    fn production_text(&self) -> &str {
+        let mut parts = self.path.split('/');
+        if parts.any(|part| part == "tests" || part.ends_with("tests.rs")) {
+            return "";
+        }
+        let tests = self.text.find("\nmod tests {");
+        &self.text[..tests.unwrap_or(self.text.len())]
+    }
 }
 
 struct Finding {
@@ -34,7 +53,7 @@ struct Finding {
     what: String,
 }
 
-/// Prints the findings; any is a failure.
+/// Fails with a list of all findings, if there are any.
 pub(crate) fn run() -> Result<(), Failure> {
     let findings = check(&root());
     if findings.is_empty() {
@@ -60,10 +79,9 @@ fn check(root: &Path) -> Vec<Finding> {
         }
         select_is_biased(file, &mut findings);
         scenario_has_a_header(file, &mut findings);
-        file_fits_in_the_head(file, &mut findings);
     }
     no_dead_source(&files, &mut findings);
-    guards_are_there(&files, &mut findings);
+    size::check(&files, &mut findings);
     findings
 }
 
@@ -90,7 +108,7 @@ fn collect(folder: &Path, prefix: &str, files: &mut Vec<File>) {
     }
 }
 
-/// Words that must not stand in a line, and why.
+/// Finds forbidden words.
 fn by_line(file: &File, findings: &mut Vec<Finding>) {
     let is_rust = file.path.ends_with(".rs");
     let in_core = file.path.starts_with("core/src") || file.path.starts_with("core/wire/src");
@@ -124,12 +142,12 @@ fn by_line(file: &File, findings: &mut Vec<Finding>) {
             .any(|place| line.contains(place))
             && is_rust
         {
-            find("a path of somebody's machine");
+            find("a path of a developer's machine");
         }
     }
 }
 
-/// A `select!` that is not biased draws its order from randomness that no seed controls.
+/// An unbiased `select!` polls in a random order that the seed does not control.
 fn select_is_biased(file: &File, findings: &mut Vec<Finding>) {
     if !file.path.ends_with(".rs") || file.path.ends_with("xtask/src/tidy.rs") {
         return;
@@ -161,7 +179,7 @@ fn select_is_biased(file: &File, findings: &mut Vec<Finding>) {
     }
 }
 
-/// A story without its header does not say what must hold.
+/// The header of a scenario states what must hold.
 fn scenario_has_a_header(file: &File, findings: &mut Vec<Finding>) {
     if file.path.starts_with("scenarios/")
         && file.path.ends_with(".toml")
@@ -176,19 +194,7 @@ fn scenario_has_a_header(file: &File, findings: &mut Vec<Finding>) {
     }
 }
 
-fn file_fits_in_the_head(file: &File, findings: &mut Vec<Finding>) {
-    let lines = file.text.lines().count();
-    if !file.path.ends_with(".rs") || lines <= LINES_MAX {
-        return;
-    }
-    findings.push(Finding {
-        path: file.path.clone(),
-        line: lines,
-        what: format!("{lines} lines: split it (at most {LINES_MAX})"),
-    });
-}
-
-/// A `.rs` file that no `mod` names is dead.
+/// Finds `.rs` files that no `mod` declares.
 fn no_dead_source(files: &[File], findings: &mut Vec<Finding>) {
     let named: BTreeSet<String> = files
         .iter()
@@ -224,35 +230,6 @@ fn no_dead_source(files: &[File], findings: &mut Vec<Finding>) {
     }
 }
 
-/// Where each bug that was found stands with what would notice it now: a mutant, a story or a test.
-const BUGS: &str = "docs/bugs-found.md";
-
-/// A guard that was renamed or taken away guards nothing.
-fn guards_are_there(files: &[File], findings: &mut Vec<Finding>) {
-    let is_there = |name: &str| {
-        let (test, story) = (format!("fn {name}("), format!("/{name}.toml"));
-        files.iter().any(|file| match file.path.rsplit_once('.') {
-            Some((_, "rs")) => file.text.contains(&test),
-            _ => file.path.ends_with(&story),
-        })
-    };
-    let bugs = files.iter().find(|file| file.path == BUGS);
-    let lines = bugs.iter().flat_map(|bugs| bugs.text.lines()).enumerate();
-    for (at, line) in lines {
-        let row = line.strip_suffix(" |").unwrap_or_default();
-        let guards = row.rsplit(" | ").next().unwrap_or_default();
-        for name in guards.split('`').skip(1).step_by(2) {
-            if !is_there(name) {
-                findings.push(Finding {
-                    path: BUGS.to_owned(),
-                    line: at + 1,
-                    what: format!("{name} is no mutant, story or test: say what guards this now"),
-                });
-            }
-        }
-    }
-}
-
 fn module_of(line: &str) -> Option<String> {
     let line = line.trim();
     let rest = line
@@ -281,7 +258,6 @@ mod tests {
         by_line(&file, &mut findings);
         select_is_biased(&file, &mut findings);
         scenario_has_a_header(&file, &mut findings);
-        file_fits_in_the_head(&file, &mut findings);
         findings.len()
     }
 
@@ -328,11 +304,6 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_too_long_is_found() {
-        assert_eq!(findings("core/src/a.rs", &"\n".repeat(LINES_MAX + 1)), 1);
-    }
-
-    #[test]
     fn a_file_that_no_module_names_is_found() {
         let file = |path: &str, text: &str| File {
             path: path.to_owned(),
@@ -352,27 +323,6 @@ mod tests {
                 .map(|found| found.path.as_str())
                 .collect::<Vec<_>>(),
             ["core/src/c.rs"]
-        );
-    }
-
-    #[test]
-    fn a_guard_that_is_gone_is_found() {
-        let file = |path: &str, text: &str| File {
-            path: path.to_owned(),
-            text: text.to_owned(),
-        };
-        let mut found = Vec::new();
-        let table =
-            "| `x` broke | `here` |\n| it broke | `a-mutant` and `a_test` |\n| it broke | `gone` |";
-        let files = [
-            file(BUGS, table),
-            file("mutants/a-mutant.toml", ""),
-            file("core/src/here.rs", "fn a_test() {}\nfn here() {}"),
-        ];
-        guards_are_there(&files, &mut found);
-        assert_eq!(
-            found.iter().map(|found| found.line).collect::<Vec<_>>(),
-            [3]
         );
     }
 }

@@ -3,16 +3,9 @@
 use alloc::vec::Vec;
 
 use crate::{
-    partition::{Isolation, Offsets, Partition, QueryError},
+    partition::{Offsets, Partition, QueryError},
     time::Instant,
 };
-
-impl Isolation {
-    #[deprecated(note = "use `LocalHighWatermark`")]
-    #[doc(hidden)]
-    #[expect(non_upper_case_globals, reason = "stands in for a renamed variant")]
-    pub const Settled: Self = Self::LocalHighWatermark;
-}
 
 impl Offsets {
     #[deprecated(note = "use `follower_needs_high_watermark`")]

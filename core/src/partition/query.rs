@@ -70,7 +70,7 @@ impl Partition {
     fn end_at(&self, offsets: &Offsets, isolation: Isolation) -> i64 {
         match isolation {
             Isolation::LogEnd => self.log.written_end(),
-            Isolation::LocalHighWatermark | Isolation::ReadUncommitted => offsets.high_watermark,
+            Isolation::Settled | Isolation::ReadUncommitted => offsets.high_watermark,
             Isolation::ReadCommitted => offsets.last_stable,
         }
     }
@@ -334,7 +334,7 @@ impl Partition {
         }
         let ends = [
             Isolation::LogEnd,
-            Isolation::LocalHighWatermark,
+            Isolation::Settled,
             Isolation::ReadUncommitted,
             Isolation::ReadCommitted,
         ]

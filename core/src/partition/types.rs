@@ -56,7 +56,7 @@ pub enum Isolation {
     /// The log end offset. Used by followers and for loading this node's own state.
     LogEnd,
     /// The local high watermark, in any role.
-    LocalHighWatermark,
+    Settled,
     /// The leader's high watermark.
     ReadUncommitted,
     /// The last stable offset, which hides everything from the first open transaction on.

@@ -149,7 +149,7 @@ def a_topic_is_loaded_once_and_read_by_others():
     expect("left", load(name, "--dry-run"))
     expect("50,000 records", load(name))
     is_loaded_once(name)
-    expect("each is there once", verified(name))
+    expect("each is stored exactly once", verified(name))
     write(name, 3_000)
     expect("3,000 records", load(name))
     # Somebody was killed over it long ago.
@@ -173,7 +173,7 @@ def check_migration(to, upload, listing):
     expect("50 records", load(name, "--values", "json", to=to))
     state = listing(f"{name}/_ottla")
     assert "value-columns/00000.columns" in state and ".parquet" not in state, state
-    expect("150 records of the log .* each is there once", verified(name, to=to))
+    expect("150 records of the log .* each is stored exactly once", verified(name, to=to))
 
 
 def hdfs_directories_of_format_1_are_migrated():
@@ -188,7 +188,7 @@ def folders_are_named_for_the_records_days():
     days = {file.parent.name for file in files(name)}
     wanted = {f"date={time.strftime('%Y-%m-%d', time.gmtime(NOON + after))}" for after in (0, 86_400)}
     assert days == wanted, days
-    expect("each is there once", verified(name))
+    expect("each is stored exactly once", verified(name))
 
 
 def load_and_kill(name, times, *more, to=None):
@@ -211,7 +211,7 @@ def loaders_killed_at_any_moment_lose_and_repeat_nothing():
     load_and_kill(name, KILLS // 3)
     load(name)
     is_loaded_once(name)
-    expect("each is there once", verified(name))
+    expect("each is stored exactly once", verified(name))
     told = run([sys.executable, pathlib.Path(__file__).parent / "spark.py", "check", f"{HDFS.address}/topics/{name}"])
     expect(f"(?m)^{len(log(name))} records, each once$", told)
     left = HDFS.fs("-ls", "-R", f"{HDFS.address}/topics/{name}/_ottla/loading")
@@ -231,7 +231,7 @@ def loaders_killed_before_and_after_each_request_to_the_name_node_lose_and_repea
             break
     assert turn * stride > whole.requests, f"{turn} kills in steps of {stride}, where a load has {whole.requests} requests"
     is_loaded_once(name)
-    expect("each is there once", verified(name))
+    expect("each is stored exactly once", verified(name))
 
 
 def loaders_of_a_group_share_the_work_and_take_over_from_the_dead():
@@ -359,7 +359,7 @@ def a_load_whose_active_name_node_is_killed_ends_with_the_one_that_takes_over():
         pair.activate("nn1")
         told, _ = loader.communicate(timeout=180)
         assert loader.returncode == 0, told[-1500:]
-        expect("20000 records of the log .* each is there once", verified(name, to=to))
+        expect("20000 records of the log .* each is stored exactly once", verified(name, to=to))
 
 
 def with_kerberos_a_ticket_lets_a_load_in_and_without_one_it_ends_with_a_line():
@@ -370,11 +370,11 @@ def with_kerberos_a_ticket_lets_a_load_in_and_without_one_it_ends_with_a_line():
         os.environ["HADOOP_CONF_DIR"] = str(secured.conf)
         to = f"{secured.address}/topics"
         # That nothing was loaded, and why not, is all that it says.
-        wanted = r"\A.* 0 records .*\nottla-load: .*\(is there a ticket of Kerberos\? kinit gets one\)\n\Z"
+        wanted = r"\A.* 0 records .*\nottla-load: .*\(a Kerberos ticket may be missing; run kinit\)\n\Z"
         expect(wanted, load(name, to=to, status=1))
         kdc.log_in("loader")
         expect("5,000 records", load(name, to=to))
-        expect("each is there once", verified(name, to=to))
+        expect("each is stored exactly once", verified(name, to=to))
 
 
 def missing_and_repeated_records_are_told():
@@ -385,8 +385,8 @@ def missing_and_repeated_records_are_told():
     HDFS.fs("-mv", first, f"{root}/_away")
     HDFS.fs("-cp", second, f"{root}/again.parquet")
     told = verified(name, status=1)
-    expect("are missing", told)
-    expect("are there twice", told)
+    expect("offsets .* are missing", told)
+    expect("are duplicated", told)
 
 
 def avro_files_and_record_batches_are_read_by_others():
@@ -394,7 +394,7 @@ def avro_files_and_record_batches_are_read_by_others():
 
     def loaded(form):
         load(name, "--format", form, "--file-size", "20kB", to=folder / form)
-        expect("each is there once", verified(name, to=folder / form))
+        expect("each is stored exactly once", verified(name, to=folder / form))
         return local(folder / form, name)
 
     def avro():
@@ -465,7 +465,7 @@ def avro_of_a_schema_registry_becomes_columns_that_grow():
         to = FOLDER / uuid.uuid4().hex[:6]
         words = ["--values", "avro", "--schema-registry", address]
         expect("4,000 records", load(name, *words, to=to))
-        expect("each is there once", verified(name, to=to))
+        expect("each is stored exactly once", verified(name, to=to))
         for row in rows_of(local(to, name)):
             view = {key: value for key, value in row["value"].items() if value is not None}
             if "at" in view:
@@ -475,7 +475,7 @@ def avro_of_a_schema_registry_becomes_columns_that_grow():
         assert not wanted, f"{len(wanted)} are missing"
         write(name, 10)
         expect("no schema's number stands before it", load(name, *words, to=to, status=1))
-        load(name, *words, "--on-unfit", "set-aside", to=to)
+        load(name, *words, "--on-invalid", "dead-letter", to=to)
         # One of the ten has no value, which is valid.
         expect("4001 loaded once, 9 not loaded but in _dead", verified(name, to=to))
 
@@ -510,7 +510,7 @@ def a_field_names_folders_that_readers_of_tables_know():
     for form in ("parquet", "json-lines"):
         to = FOLDER / uuid.uuid4().hex[:6]
         expect("600 records", load(name, *words, "--format", form, to=to))
-        expect("each is there once", verified(name, to=to))
+        expect("each is stored exactly once", verified(name, to=to))
         if form == "parquet":
             rows = pyarrow.parquet.read_table(to / name, partitioning="hive").to_pylist()
             found = [(row["city"], row["value"]["city"], row["value"]["at"]) for row in rows]
@@ -521,7 +521,7 @@ def a_field_names_folders_that_readers_of_tables_know():
             found = [(folder, line["value"]["city"], line["value"]["at"]) for folder, line in lines]
         wanted = [(cities[at % 3], cities[at % 3], at) for at in range(600)]
         assert sorted(found, key=lambda row: row[2]) == wanted, found[:5]
-    expect("no folders can be named for offset", load(name, "--values", "json", "--folder-field", "offset", to=to, status=1))
+    expect("cannot partition by offset", load(name, "--values", "json", "--folder-field", "offset", to=to, status=1))
 
 
 def table_of(metadata, version, **settings):
@@ -533,7 +533,7 @@ def an_iceberg_table_has_each_record_once_whoever_was_killed():
     name, to = topic(20_000), FOLDER / uuid.uuid4().hex[:6]
     load_and_kill(name, KILLS // 4, "--table", "iceberg", to=to)
     load(name, "--table", "iceberg", to=to)
-    expect(" 0 records more in its table", load(name, "--table", "iceberg", to=to))
+    expect(" 0 records added to the table", load(name, "--table", "iceberg", to=to))
     metadata = to / name / "_iceberg/metadata"
     table = table_of(f"file://{metadata}", (metadata / "version-hint.text").read_text())
     is_loaded_once(name, table.scan().to_arrow().to_pylist())
@@ -541,7 +541,7 @@ def an_iceberg_table_has_each_record_once_whoever_was_killed():
     assert few.to_arrow().num_rows == 10 and len(list(few.plan_files())) == 1
     later = table.scan(row_filter=f"timestamp >= '{time.strftime('%Y-%m-%dT%H:%M:%S+00:00', time.gmtime(NOON + 19_990))}'")
     assert later.to_arrow().num_rows == 10 and len(list(later.plan_files())) <= PARTITIONS
-    expect("each is there once", verified(name, to=to))
+    expect("each is stored exactly once", verified(name, to=to))
 
 
 def yarn_runs_loaders_that_spark_launches_and_spark_reads_brokers_files_and_table():
@@ -605,9 +605,9 @@ def what_is_wrong_is_told_in_one_line():
     expect("(?i)refused", load(name, to="hdfs://127.0.0.1:1/topics", status=1))
     HDFS.fs("-mkdir", "/small")
     HDFS.admin("-setSpaceQuota", "1m", "/small")
-    expect("(?m)^ottla-load: .*there is no room: .*quota", load(name, to=f"{HDFS.address}/small", status=1))
+    expect("(?m)^ottla-load: .*quota exceeded: .*quota", load(name, to=f"{HDFS.address}/small", status=1))
     load(name)
-    expect("was loaded here with .*flat.* now it is .*day", load(name, "--folders", "day", status=1))
+    expect("was loaded here with .*flat.* this load uses .*day", load(name, "--folders", "day", status=1))
     write(name, 100)
     ends = [TopicPartition(name, at, OFFSET_END) for at in range(PARTITIONS)]
     for deleted in ADMIN.delete_records(ends).values():
@@ -615,8 +615,8 @@ def what_is_wrong_is_told_in_one_line():
     expect("were deleted before they were loaded", load(name, status=1))
     load(name, "--on-gap", "skip")
     told = verified(name)
-    expect("offsets .* are left out: deleted", told)
-    expect("each is there once, but for what was left out", told)
+    expect("offsets .* were skipped: deleted", told)
+    expect("each is stored exactly once, except for skipped offsets", told)
 
 
 def of_transactions_in_logs_of_apache_kafkas_what_was_committed_is_loaded_once():
@@ -663,7 +663,7 @@ def of_transactions_in_logs_of_apache_kafkas_what_was_committed_is_loaded_once()
                 expect(f"{len(values)} records", load(name, to=folder / "loaded"))
                 found = [row["value"].decode() for row in rows_of(local(folder / "loaded", name))]
                 assert found == values, f"{len(found)} records of {name}, as {found[:3]}"
-                expect("each is there once", verified(name, to=folder / "loaded"))
+                expect("each is stored exactly once", verified(name, to=folder / "loaded"))
     finally:
         served.kill()
         served.wait()

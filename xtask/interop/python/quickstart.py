@@ -103,7 +103,7 @@ def load(file):
     file.write_text(re.sub(r"ottla-load(?= .* --follow)", "timeout --preserve-status 5 ottla-load", text))
     path = f"{ROOT}/target/debug:{os.environ['PATH']}"
     told = run(["bash", "-e", file], cwd=ROOT, env={**os.environ, "PATH": path})
-    assert told[-1].endswith("each is there once"), told
+    assert told[-1].endswith("each is stored exactly once"), told
 
 
 def spark():

@@ -82,7 +82,7 @@ impl<'a> Build<'a> {
             .args([
                 "build",
                 "--quiet",
-                "--release",
+                "--profile=dist",
                 "--locked",
                 "--manifest-path",
             ])

@@ -10,8 +10,8 @@ use std::{
 };
 
 use super::{
-    CLUSTER, CONFIGS, HADOOP, InteropPaths, KAFKA_DIR, KILLS, PICTURE, TAKEOVER, Tally, WIRE,
-    kills, loader,
+    CLUSTER, CONFIGS, HADOOP, InteropPaths, KAFKA_DIR, KILLS, LOADER, PICTURE, TAKEOVER, Tally,
+    WIRE, kills, loader,
 };
 use crate::{
     broker::Broker,
@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Suites that do not share a broker with others, in start order: the longest first.
-const ISOLATED: [&str; 6] = [HADOOP, KAFKA_DIR, TAKEOVER, CLUSTER, KILLS, CONFIGS];
+const ISOLATED: [&str; 7] = [HADOOP, LOADER, KAFKA_DIR, TAKEOVER, CLUSTER, KILLS, CONFIGS];
 
 /// Groups the suites that need a broker into jobs. The suites of one job run sequentially.
 pub(super) fn of(suites: &[&'static str], is_external: bool) -> Vec<Vec<&'static str>> {
@@ -87,7 +87,7 @@ impl InteropPaths {
                 kills(&binary, tally);
                 return Ok(());
             }
-            (HADOOP, _) => loader(tally)?,
+            (LOADER, _) => return loader(tally),
             _ => {}
         }
         if let Some(address) = against {

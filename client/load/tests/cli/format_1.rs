@@ -119,7 +119,7 @@ fn state_in_glob(directory: &Path, extension: &str) -> Vec<String> {
 fn read_migrate_and_continue(format: &str, extension: &str) {
     let copy = copy_fixture(format);
     let (to, fixture) = (copy.path(), snapshot(copy.path()));
-    let load = format!("--format {format} --keys text --values json --on-unfit set-aside");
+    let load = format!("--format {format} --keys text --values json --on-invalid dead-letter");
     let load: Vec<&str> = load.split(' ').collect();
     let dry_run = [&load[..], &["--dry-run"]].concat();
     assert_contents(to, extension, &records(2));

@@ -8,7 +8,7 @@ use crate::{
 };
 
 const JSON: [&str; 2] = ["--values", "json"];
-const DEAD_LETTERS: [&str; 4] = ["--values", "json", "--on-unfit", "set-aside"];
+const DEAD_LETTERS: [&str; 4] = ["--values", "json", "--on-invalid", "dead-letter"];
 
 /// Serves the values in partition 0.
 fn serve(values: &[&str]) -> String {
@@ -29,11 +29,11 @@ fn the_records_before_an_invalid_one_are_loaded() {
         assert!(output.starts_with(loaded), "{output}");
         let error = output.lines().last().unwrap();
         assert!(error.contains("offset 2 of orders-0"), "{output}");
-        assert!(error.contains("--on-unfit set-aside"), "{output}");
+        assert!(error.contains("--on-invalid dead-letter"), "{output}");
     }
     assert_eq!(
         run(&broker, to.path(), &["verify"], 0),
-        "orders: 2 records of the log compared with 1 files: each is there once\n"
+        "orders: 2 records of the log compared with 1 files: each is stored exactly once\n"
     );
 }
 
@@ -46,7 +46,7 @@ fn dead_letters_do_not_count_as_loaded() {
         output.starts_with("orders: 0 records in 0 files"),
         "{output}"
     );
-    assert!(output.contains("3 more did not fit"), "{output}");
+    assert!(output.contains("3 invalid records written"), "{output}");
     let files = snapshot(to.path());
     assert!(!files.keys().any(|name| name.contains(".parquet")));
     assert_eq!(

@@ -57,7 +57,7 @@ fn a_fraction_in_a_later_run_gets_a_second_column_and_a_schema_cannot_change_the
     let broker = serve(&["10", "0.5"]);
     let output = run(&broker, to.path(), &JSON, 0);
     assert!(output.contains("column value.price__double"), "{output}");
-    assert!(output.contains("1 records more in its table"), "{output}");
+    assert!(output.contains("1 records added to the table"), "{output}");
     let expected = ["{price: 10}", "{price: null, price__double: 0.5}"];
     assert_eq!(values(to.path()), expected);
 

@@ -10,6 +10,8 @@ mod broker;
 mod format_1;
 mod invalid_records;
 mod json;
+#[path = "../../../../server/tests/cli/released_flags.rs"]
+mod released_flags;
 
 use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
@@ -48,4 +50,10 @@ fn snapshot(directory: &Path) -> BTreeMap<String, Vec<u8>> {
         }
     }
     files
+}
+
+#[test]
+fn released_flags_are_accepted() {
+    let released = include_str!("../fixtures/released-flags.txt");
+    released_flags::assert_flags_exist(env!("CARGO_BIN_EXE_ottla-load"), released);
 }
