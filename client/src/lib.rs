@@ -8,6 +8,7 @@ pub mod admin;
 mod backoff;
 mod client;
 mod commit;
+mod compat;
 mod connection;
 pub mod consumer;
 mod coordinator;

@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line arguments.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -11,10 +11,10 @@ use url::Url;
 
 use crate::{decode::Kind, encoding::Codec};
 
-/// Loads topics into HDFS, a bucket or a folder, in parallel and each record exactly once.
+/// Loads topics into HDFS, an object store or a local directory, in parallel and exactly once.
 ///
-/// Killed at any moment, it goes on where it was. Several may load one topic at once. What is loaded shows in Hive, Spark and
-/// Trino as a table of files.
+/// After a crash, the next run resumes from the last commit. Several loaders may load one topic
+/// concurrently. Hive, Spark and Trino read the files as a table.
 #[derive(Debug, Parser)]
 #[command(name = "ottla-load", version, args_conflicts_with_subcommands = true)]
 #[command(subcommand_negates_reqs = true)]
@@ -33,120 +33,127 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Compare the files with the log, offset by offset: tell what is missing and what is there twice.
+    /// Compare the files with the log, offset by offset, and report missing and duplicate records.
     Verify(TargetArgs),
-    /// Writes manual pages and completion scripts: what `cargo xtask dist` packs.
+    /// Writes manual pages and completion scripts for `cargo xtask dist`.
     #[command(hide = true)]
     HelpFiles {
-        /// Where to.
+        /// The output directory.
         folder: PathBuf,
     },
 }
 
-/// What is loaded, and where it stands.
+/// The topics to load and their destination.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct TargetArgs {
-    /// Brokers to ask first.
+    /// The brokers for the initial connection.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     #[arg(default_value = "localhost:9092")]
     pub(crate) bootstrap_server: Vec<String>,
-    /// The topics.
+    /// The topics, separated by commas.
     #[arg(long, value_name = "NAME", value_delimiter = ',', required = true)]
     pub(crate) topic: Vec<String>,
-    /// The folder above the topics' own: hdfs://HOST:PORT/PATH, s3://BUCKET/PATH, gs:// or az:// likewise, or one of this
-    /// machine.
+    /// The parent of the topics' directories: hdfs://HOST:PORT/PATH, s3://BUCKET/PATH, gs:// or
+    /// az:// likewise, or a local path.
     #[arg(long, value_name = "URL", value_parser = target)]
     pub(crate) to: String,
 }
 
-/// How it is loaded.
+/// The options of a load.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct LoadArgs {
-    /// Print what would be loaded, and change nothing.
+    /// Print what would be loaded, without writing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Go on for ever. Otherwise the load ends where the topic ends now.
+    /// Keep loading new records until stopped. By default the load stops at the current end
+    /// offsets.
     #[arg(long)]
     pub(crate) follow: bool,
-    /// Share the partitions with all loaders of this consumer group, and commit there what is loaded.
+    /// Share the partitions with the other loaders in this consumer group, and commit the loaded
+    /// offsets to it.
     #[arg(long, value_name = "NAME")]
     pub(crate) group: Option<String>,
-    /// Where to begin in partitions that were never loaded: earliest, latest, or milliseconds since 1970.
+    /// Where to start in partitions that were never loaded: earliest, latest, or a timestamp in
+    /// milliseconds since 1970.
     #[arg(long, value_name = "WHERE", default_value = "earliest", value_parser = origin)]
     pub(crate) from: OffsetSpec,
-    /// Load these partitions only. A group loads them all.
+    /// Load only these partitions. Cannot be combined with a group.
     #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
     #[arg(conflicts_with = "group")]
     pub(crate) partition: Vec<i32>,
-    /// What the files are.
+    /// The format of the data files.
     #[arg(long, value_enum, default_value_t)]
     pub(crate) format: FormatName,
-    /// Keep a table over the files as well, for engines that know its kind. It is in TOPIC/_iceberg.
+    /// Also maintain a table over the files, in TOPIC/_iceberg.
     #[arg(long, value_enum, value_name = "KIND")]
     pub(crate) table: Option<TableKind>,
-    /// How files are compressed; lines of JSON are not.
+    /// The compression codec. JSON Lines files are not compressed.
     #[arg(long, value_enum, default_value_t)]
     pub(crate) compression: Codec,
-    /// What the records' keys are; JSON and Avro become columns in Parquet, and JSON in json-lines. Avro stays Avro in Avro.
+    /// The encoding of the record keys. JSON and Avro become columns in Parquet, and JSON in
+    /// json-lines. Avro keeps its fields in Avro files.
     #[arg(long, value_enum, value_name = "KIND", default_value_t)]
     pub(crate) keys: Kind,
-    /// What their values are.
+    /// The encoding of the record values.
     #[arg(long, value_enum, value_name = "KIND", default_value_t)]
     pub(crate) values: Kind,
-    /// Where the schemas of Avro are, and of JSON if it has any: http://HOST:8081.
+    /// The schema registry, required for Avro and optional for JSON: http://HOST:8081.
     #[arg(long, value_name = "URL")]
     pub(crate) schema_registry: Option<Url>,
-    /// A JSON Schema of keys that are JSON: the types of their columns. A conflict with loaded files is an error.
+    /// A JSON Schema that fixes the column types of JSON keys. A conflict with loaded files is an
+    /// error.
     #[arg(long, value_name = "FILE")]
     pub(crate) key_schema: Option<PathBuf>,
-    /// The same of values.
+    /// A JSON Schema that fixes the column types of JSON values.
     #[arg(long, value_name = "FILE")]
     pub(crate) value_schema: Option<PathBuf>,
-    /// One folder for each day or hour of the records' time.
+    /// Partition the files into one directory per day or hour of the record timestamp.
     #[arg(long, value_enum, default_value_t)]
     pub(crate) folders: Folders,
-    /// One folder for each value that this field of the records' values has, in those of their time: "country" or
-    /// "user.country". For fields with few values: all files end when there are 744, or 100 with more than a megabyte.
+    /// Partition the files by this field of the record values, within the time directories:
+    /// "country" or "user.country". Use a field with few values: a partition's files all close when
+    /// there are 744, or 100 larger than a megabyte.
     #[arg(long, value_name = "NAME")]
     pub(crate) folder_field: Option<String>,
-    /// What the clock of those days and hours is ahead of UTC.
+    /// The time zone of the day and hour directories.
     #[arg(long, value_name = "+HH:MM", default_value = "+00:00", value_parser = utc_offset)]
     #[arg(allow_hyphen_values = true)]
     pub(crate) utc_offset: i16,
-    /// End a file of this size.
+    /// Close a file when it reaches this size.
     #[arg(long, value_name = "SIZE", default_value = "128MiB", value_parser = size)]
     pub(crate) file_size: u64,
-    /// With --follow, end a file so long after its first record.
+    /// With --follow, close a file this long after its first record.
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration)]
     pub(crate) file_age: Duration,
-    /// Partitions of each topic that are loaded at once; twice as many as there are processors if nothing is said. With
-    /// --follow they take turns if there are more.
+    /// The number of partitions per topic to load concurrently [default: twice the number of
+    /// processors]. With --follow, further partitions share these slots in turn.
     #[arg(long, value_name = "N")]
     pub(crate) parallel: Option<usize>,
-    /// What to do where the log has deleted records before they were loaded, has lost some that were, or has a damaged batch.
+    /// What to do if records were deleted before they were loaded, were truncated after they were
+    /// loaded, or are in a corrupt batch.
     #[arg(long, value_enum, default_value_t)]
     pub(crate) on_gap: OnGap,
-    /// What to do with records that do not fit the format: set-aside writes them to files below _dead.
-    #[arg(long, value_enum, default_value_t)]
+    /// What to do with records that the format cannot encode.
+    #[arg(long, alias = "on-unfit", value_enum, default_value_t)]
     pub(crate) on_invalid: OnInvalidArg,
-    /// Say how far the load is at http://HOST:PORT/metrics, for Prometheus.
+    /// Serve Prometheus metrics at http://HOST:PORT/metrics.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) metrics: Option<String>,
-    /// How long to go on trying when something fails; if nothing is said 2m, with --follow for ever.
-    #[arg(long, value_name = "TIME", value_parser = duration)]
-    pub(crate) patience: Option<Duration>,
+    /// How long to retry after a failure [default: 2m; unlimited with --follow].
+    #[arg(long, alias = "patience", value_name = "TIME", value_parser = duration)]
+    pub(crate) retry_timeout: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum FormatName {
-    /// Columns, for Spark, Hive and Trino.
+    /// Columnar files, for Spark, Hive and Trino.
     #[default]
     Parquet,
-    /// Rows, with their schema in the file.
+    /// Row-based files that embed their schema.
     Avro,
-    /// A line of JSON for each record.
+    /// One JSON line per record.
     JsonLines,
-    /// Record batches as they stand in a broker's log: for archives.
+    /// Record batches as in a broker's log segments, for archives.
     Log,
 }
 
@@ -158,7 +165,7 @@ pub(crate) enum TableKind {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Folders {
-    /// None.
+    /// No time directories.
     #[default]
     None,
     /// date=2026-12-19
@@ -179,27 +186,28 @@ impl Folders {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OnGap {
-    /// Stop and say so.
+    /// Stop the partition with an error.
     #[default]
     Stop,
-    /// Say so, write down what is missing, and go on behind it.
+    /// Log a warning, record the gap, and continue after it.
     Skip,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OnInvalidArg {
-    /// Stop and say so.
+    /// Stop the partition with an error.
     #[default]
     Stop,
-    /// Write them to another file, with the reason, and go on.
-    SetAside,
+    /// Write the record and the reason to a file in _dead, and continue.
+    #[value(alias = "set-aside")]
+    DeadLetter,
 }
 
 impl From<OnInvalidArg> for OnInvalid {
     fn from(arg: OnInvalidArg) -> Self {
         match arg {
             OnInvalidArg::Stop => Self::Stop,
-            OnInvalidArg::SetAside => Self::SetAside,
+            OnInvalidArg::DeadLetter => Self::SetAside,
         }
     }
 }
@@ -215,10 +223,11 @@ fn origin(text: &str) -> Result<OffsetSpec, String> {
     }
 }
 
-/// A URL or a folder. Hadoop also writes its URLs with a single slash (`hdfs:/topics`), which would be a folder named for them.
+/// Parses a URL or a local path. Accepts Hadoop's single-slash form (`hdfs:/topics`), which would
+/// otherwise be taken for a directory name.
 fn target(text: &str) -> Result<String, String> {
     if text.trim().is_empty() {
-        return Err("expected a URL or a folder".into());
+        return Err("expected a URL or a directory".into());
     }
     let is_scheme = |word: &str| {
         let mut letters = word.chars();
@@ -228,15 +237,15 @@ fn target(text: &str) -> Result<String, String> {
         Some((scheme, rest)) if is_scheme(scheme) && !rest.starts_with('/') => match scheme {
             "hdfs" | "file" => Ok(format!("{scheme}:///{rest}")),
             _ => Err(format!(
-                "expected two slashes, as {scheme}://{rest}, or a folder"
+                "expected two slashes, as in {scheme}://{rest}, or a directory"
             )),
         },
         _ => Ok(text.to_owned()),
     }
 }
 
-/// A number and its unit.
-fn measure(text: &str, units: &[(&str, u64)], expected: &str) -> Result<u64, String> {
+/// Parses a positive number followed by a unit.
+fn parse_with_unit(text: &str, units: &[(&str, u64)], expected: &str) -> Result<u64, String> {
     let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
     let unit = text[digits.len()..].trim().to_ascii_lowercase();
     let unit = units.iter().find(|(name, _)| *name == unit);
@@ -256,15 +265,16 @@ fn size(text: &str) -> Result<u64, String> {
         ("mb", 1_000_000),
         ("gb", 1_000_000_000),
     ];
-    measure(text, &units, "expected a size, as 128MiB or 1GB")
+    parse_with_unit(text, &units, "expected a size, such as 128MiB or 1GB")
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
     let units = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
-    measure(text, &units, "expected a time, as 30s, 10m or 1h").map(Duration::from_millis)
+    parse_with_unit(text, &units, "expected a duration, such as 30s, 10m or 1h")
+        .map(Duration::from_millis)
 }
 
-/// Minutes ahead of UTC.
+/// Parses `+HH:MM` into minutes east of UTC.
 fn utc_offset(text: &str) -> Result<i16, String> {
     let parse = || {
         let (sign, rest) = match text.strip_prefix('-') {
@@ -276,7 +286,7 @@ fn utc_offset(text: &str) -> Result<i16, String> {
         let all = i16::from(hours) * 60 + i16::from(minutes);
         (minutes <= 59 && all <= 14 * 60).then_some(sign * all)
     };
-    parse().ok_or_else(|| "expected hours and minutes, as +01:00 or -05:30".into())
+    parse().ok_or_else(|| "expected hours and minutes, such as +01:00 or -05:30".into())
 }
 
 #[cfg(test)]
@@ -286,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_holds_together() {
+    fn command_line_is_consistent_and_rejects_conflicts() {
         Cli::command().debug_assert();
         let load = |line: &str| Cli::try_parse_from(line.split(' '));
         let cli = load("ottla-load --topic a,b --to /data").unwrap();
@@ -304,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_with_one_slash_is_the_one_that_is_meant_or_is_refused_and_never_a_folder() {
+    fn single_slash_url_is_normalized_or_rejected_but_never_a_directory() {
         let to = |to: &str| {
             let load = Cli::try_parse_from(["ottla-load", "--topic", "a", "--to", to])?;
             Ok::<_, clap::Error>(load.target.map(|target| target.to).unwrap_or_default())
@@ -319,12 +329,25 @@ mod tests {
         ] {
             assert_eq!(to(given).unwrap(), meant);
         }
-        let told = to("s3:/lake/topics").unwrap_err().to_string();
-        assert!(told.contains("as s3://lake/topics"), "{told}");
+        let error = to("s3:/lake/topics").unwrap_err().to_string();
+        assert!(error.contains("as in s3://lake/topics"), "{error}");
         assert!(to("").is_err() && to(" ").is_err());
         let verify = "ottla-load verify --topic a --to hdfs:/topics";
         let verify = Cli::try_parse_from(verify.split(' ')).unwrap().command;
         assert!(matches!(verify, Some(Command::Verify(target)) if target.to == "hdfs:///topics"));
+    }
+
+    #[test]
+    fn released_flags_and_values_are_accepted_as_aliases() {
+        for flags in [
+            "--retry-timeout 5s --on-invalid dead-letter",
+            "--patience 5s --on-unfit set-aside", // The alias of each.
+        ] {
+            let line = format!("ottla-load --topic a --to /data {flags}");
+            let load = Cli::try_parse_from(line.split(' ')).unwrap().load;
+            assert_eq!(load.retry_timeout, Some(Duration::from_secs(5)), "{flags}");
+            assert_eq!(load.on_invalid, OnInvalidArg::DeadLetter, "{flags}");
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Avro container files, with the columns that the Parquet files have.
+//! Avro container files, with the same columns as the Parquet files.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use ottla_client::{
     Header,
     consumer::ConsumerRecord,
-    load::{Format, Rows, StoreError, EncodeError},
+    load::{EncodeError, Format, Rows, StoreError},
 };
 use serde::{Serialize, Serializer};
 
@@ -16,20 +16,20 @@ use crate::{
     encoding::{Codec, timestamp_type},
 };
 
-/// Bytes of a block, which is compressed as a whole.
+/// The uncompressed size of a block.
 const BLOCK_BYTES: usize = 256 << 10;
 
-/// Avro files.
+/// The Avro output format.
 #[derive(Clone, Debug)]
 pub(crate) struct Avro {
     keys: Decoder,
     values: Decoder,
     codec: Codec,
-    /// Of the last file that was begun.
+    /// The schema of the most recently started file.
     schema: Arc<Mutex<Columns>>,
 }
 
-/// The columns of keys and values, and the schema of files that have them.
+/// The key and value columns, and the Avro schema derived from them.
 #[derive(Clone, Debug)]
 struct Columns {
     keys: Arc<Node>,
@@ -37,14 +37,14 @@ struct Columns {
     schema: &'static Schema,
 }
 
-/// The rows of one file.
+/// The encoder of one file.
 pub(crate) struct AvroRows {
     format: Avro,
     columns: Result<Columns, String>,
     writer: Option<Writer<'static, Vec<u8>>>,
-    /// Bytes that were taken.
+    /// Bytes already returned by `take`.
     taken: u64,
-    /// About what is held in a block that is not complete.
+    /// The approximate size of the open block.
     pending: u64,
 }
 
@@ -82,7 +82,7 @@ impl<'a> Pair<'a> {
 }
 
 impl<'a> Cell<'a> {
-    /// A key or a value, if it fits.
+    /// Validates and wraps a key or value.
     fn new(decoder: &Decoder, bytes: Option<&'a Bytes>) -> Result<Option<Self>, EncodeError> {
         decoder.check(bytes)?;
         Ok(bytes.map(|bytes| match decoder.kind() {
@@ -132,7 +132,7 @@ fn schema(keys: &Node, values: &Node) -> Result<Schema, Error> {
 
 impl Columns {
     fn new(keys: Arc<Node>, values: Arc<Node>) -> Result<Self, Error> {
-        // Writers borrow it. There are as many as the columns change while the program runs.
+        // Writers borrow the schema. One is leaked for each change of the columns.
         let schema = Box::leak(Box::new(schema(&keys, &values)?));
         Ok(Self {
             keys,
@@ -141,13 +141,13 @@ impl Columns {
         })
     }
 
-    fn are(&self, keys: &Arc<Node>, values: &Arc<Node>) -> bool {
+    fn matches(&self, keys: &Arc<Node>, values: &Arc<Node>) -> bool {
         Arc::ptr_eq(&self.keys, keys) && Arc::ptr_eq(&self.values, values)
     }
 }
 
 impl Avro {
-    /// Of keys and values that are as they are, or of Avro themselves.
+    /// Supports keys and values that are bytes, text or Avro.
     pub(crate) fn new(keys: Decoder, values: Decoder, codec: Codec) -> Result<Self, Error> {
         let columns = Columns::new(keys.columns(), values.columns())?;
         Ok(Self {
@@ -158,17 +158,17 @@ impl Avro {
         })
     }
 
-    /// What a file has that is begun now.
+    /// The columns for a file that starts now.
     fn columns(&self) -> Result<Columns, Error> {
         let (keys, values) = (self.keys.columns(), self.values.columns());
         let mut last = self.schema.lock().unwrap_or_else(PoisonError::into_inner);
-        if !last.are(&keys, &values) {
+        if !last.matches(&keys, &values) {
             *last = Columns::new(keys, values)?;
         }
         Ok(last.clone())
     }
 
-    /// Whether keys or values have fields.
+    /// Whether keys or values are decoded into fields.
     fn has_fields(&self) -> bool {
         [self.keys.kind(), self.values.kind()].contains(&Kind::Avro)
     }
@@ -217,7 +217,7 @@ fn encode_error(error: impl ToString) -> EncodeError {
 }
 
 impl AvroRows {
-    /// The writer, which begins with the first record.
+    /// Takes the writer, creating it on first use.
     fn take_writer(&mut self) -> Result<Writer<'static, Vec<u8>>, EncodeError> {
         if let Some(writer) = self.writer.take() {
             return Ok(writer);
@@ -241,7 +241,7 @@ impl AvroRows {
         Ok(self.writer.insert(writer))
     }
 
-    /// A row whose key and value are as they are.
+    /// Appends a record whose key and value are not decoded.
     fn add_plain(&mut self, record: &ConsumerRecord) -> Result<usize, EncodeError> {
         let Avro { keys, values, .. } = &self.format;
         let row = Row {
@@ -257,7 +257,7 @@ impl AvroRows {
         self.writer()?.append_ser(row).map_err(encode_error)
     }
 
-    /// The same with what is in them.
+    /// Appends a record with the decoded fields of its key and value.
     fn add_fields(&mut self, record: &ConsumerRecord) -> Result<usize, EncodeError> {
         let (Avro { keys, values, .. }, columns) = (&self.format, &self.columns);
         let columns = columns.as_ref().map_err(encode_error)?;
@@ -303,7 +303,7 @@ impl Rows for AvroRows {
         };
         self.pending = match added? {
             0 => self.pending + size(record),
-            // A block is complete, or the file has begun.
+            // The writer has emitted a block or the file header.
             _ => 0,
         };
         Ok(())
@@ -312,7 +312,7 @@ impl Rows for AvroRows {
     fn can_append(&self) -> bool {
         let Avro { keys, values, .. } = &self.format;
         let columns = self.columns.as_ref();
-        columns.is_ok_and(|columns| columns.are(&keys.columns(), &values.columns()))
+        columns.is_ok_and(|columns| columns.matches(&keys.columns(), &values.columns()))
     }
 
     fn len(&self) -> u64 {
@@ -353,12 +353,12 @@ fn size(record: &ConsumerRecord) -> u64 {
     (len(&record.key) + len(&record.value)) as u64
 }
 
-/// Gives the partition and offset of each record of a file.
+/// Calls `add` with the partition and offset of each record in a file.
 pub(crate) fn offsets(file: &[u8], mut add: impl FnMut(i32, i64)) -> Result<(), String> {
     for row in Reader::new(file).map_err(|error| error.to_string())? {
         let row = row.map_err(|error| error.to_string())?;
         let Value::Record(fields) = row else {
-            return Err("has something that is no record".into());
+            return Err("contains a value that is not a record".into());
         };
         let field = |name: &str| {
             let found = fields.iter().find(|(field, _)| field == name);
@@ -366,7 +366,7 @@ pub(crate) fn offsets(file: &[u8], mut add: impl FnMut(i32, i64)) -> Result<(), 
         };
         match (field("partition"), field("offset")) {
             (Some(Value::Int(partition)), Some(Value::Long(offset))) => add(*partition, *offset),
-            _ => return Err("has a record without its offset".into()),
+            _ => return Err("contains a record without an offset".into()),
         }
     }
     Ok(())
@@ -378,7 +378,7 @@ mod tests {
     use crate::testing::{decoder, records};
 
     #[test]
-    fn files_of_several_blocks_give_back_values_nulls_and_headers() {
+    fn multi_block_file_round_trips_values_nulls_and_headers() {
         for codec in [Codec::Zstd, Codec::Snappy, Codec::None] {
             let mut rows = Avro::new(decoder(Kind::Text), decoder(Kind::Text), codec)
                 .unwrap()

@@ -1,11 +1,12 @@
-//! Record batches one after the other, as they stand in a broker's log: nothing that a record has is lost, and whatever
-//! reads a log reads them. A partition's files, put together in their order, are a segment that a broker can serve.
+//! Record batches in the format of a broker's log. Every record field is preserved, and log tools
+//! can read the files. A partition's files, concatenated in order, form a segment that a broker can
+//! serve.
 
 use bytes::Bytes;
 use ottla_client::{
     Header,
     consumer::ConsumerRecord,
-    load::{Format, Rows, EncodeError},
+    load::{EncodeError, Format, Rows},
 };
 use ottla_wire::records::{
     BatchBuilder, Compression, RecordHeader, RecordIter, TimestampType, batches,
@@ -13,33 +14,33 @@ use ottla_wire::records::{
 
 use crate::encoding::Codec;
 
-/// Bytes of a batch, unless one record has more.
+/// The maximum batch size, unless a single record is larger.
 const BATCH_BYTES: usize = 1 << 20;
-/// What a batch may hold when it is unpacked: more than any broker takes.
-const UNPACKED_MAX: usize = 1 << 30;
+/// The decompression limit when reading a batch. It exceeds what any broker accepts.
+const DECOMPRESSED_MAX: usize = 1 << 30;
 
-/// Files of batches.
+/// The `log` output format.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Batches(pub(crate) Codec);
 
-/// The batches of one file.
+/// The encoder of one file.
 pub(crate) struct BatchRows {
     codec: Compression,
     batch: BatchBuilder,
-    kind: Kind,
+    attributes: BatchAttributes,
     ready: Vec<Bytes>,
-    /// Bytes of batches that are complete.
+    /// The total size of the sealed batches.
     complete: u64,
 }
 
-/// What all records of a batch have in common.
+/// The attributes that all records of a batch share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Kind {
+struct BatchAttributes {
     leader_epoch: i32,
     append_time: Option<i64>,
 }
 
-impl Kind {
+impl BatchAttributes {
     fn of(record: &ConsumerRecord) -> Self {
         let appended = record.timestamp_type == TimestampType::LogAppendTime;
         Self {
@@ -68,7 +69,7 @@ impl Format for Batches {
                 Codec::None => Compression::None,
             },
             batch: BatchBuilder::new(),
-            kind: Kind {
+            attributes: BatchAttributes {
                 leader_epoch: -1,
                 append_time: None,
             },
@@ -79,7 +80,7 @@ impl Format for Batches {
 }
 
 impl BatchRows {
-    /// Bytes of the batch that is not complete.
+    /// The size of the open batch.
     fn open(&self) -> u64 {
         match self.batch.is_empty() {
             true => 0,
@@ -87,7 +88,7 @@ impl BatchRows {
         }
     }
 
-    /// Ends the batch.
+    /// Compresses the open batch and queues it for output.
     fn seal(&mut self) -> Result<(), EncodeError> {
         let batch = std::mem::take(&mut self.batch);
         if !batch.is_empty() {
@@ -99,13 +100,13 @@ impl BatchRows {
         Ok(())
     }
 
-    /// Ends the batch, and begins one for this record.
+    /// Seals the open batch and starts one for this record.
     fn begin_with(&mut self, record: &ConsumerRecord) -> Result<(), EncodeError> {
         self.seal()?;
-        self.kind = Kind::of(record);
+        self.attributes = BatchAttributes::of(record);
         let batch = BatchBuilder::new().base_offset(record.offset);
-        let batch = batch.leader_epoch(self.kind.leader_epoch);
-        self.batch = match self.kind.append_time {
+        let batch = batch.leader_epoch(self.attributes.leader_epoch);
+        self.batch = match self.attributes.append_time {
             Some(time) => batch.log_append_time(time),
             None => batch,
         };
@@ -118,7 +119,7 @@ impl Rows for BatchRows {
         let headers: Vec<_> = record.headers.iter().map(header).collect();
         let (key, value) = (record.key.as_deref(), record.value.as_deref());
         let full = self.batch.size_with(key, value, &headers) > BATCH_BYTES;
-        if self.batch.is_empty() || full || self.kind != Kind::of(record) {
+        if self.batch.is_empty() || full || self.attributes != BatchAttributes::of(record) {
             self.begin_with(record)?;
         }
         let (offset, time) = (record.offset, record.timestamp);
@@ -127,7 +128,7 @@ impl Rows for BatchRows {
             .push_at(offset, time, key, value, &headers)
             .is_err()
         {
-            // Too far from the batch's first, in offsets or time.
+            // The offset or timestamp delta is too large for this batch.
             self.begin_with(record)?;
             let added = self.batch.push_at(offset, time, key, value, &headers);
             added.map_err(|error| EncodeError(error.to_string()))?;
@@ -165,12 +166,12 @@ fn header(header: &Header) -> RecordHeader<'_> {
     }
 }
 
-/// Gives the offset of each record of a file.
+/// Calls `add` with the offset of each record in a file.
 pub(crate) fn offsets(file: Bytes, mut add: impl FnMut(i64)) -> Result<(), String> {
     for batch in batches(file) {
         let batch = batch.map_err(|error| error.to_string())?;
         batch.check_crc().map_err(|error| error.to_string())?;
-        let records = batch.records(UNPACKED_MAX);
+        let records = batch.records(DECOMPRESSED_MAX);
         let records = records.map_err(|error| error.to_string())?;
         for record in RecordIter::new(batch.header(), &records) {
             add(record.map_err(|error| error.to_string())?.offset);
@@ -185,7 +186,7 @@ mod tests {
     use crate::testing::records;
 
     #[test]
-    fn files_give_back_values_nulls_headers_times_and_epochs() {
+    fn file_round_trips_values_nulls_headers_timestamps_and_epochs() {
         for codec in [Codec::Zstd, Codec::Snappy, Codec::None] {
             let mut rows = Batches(codec).begin();
             assert!(rows.is_empty());
@@ -222,14 +223,14 @@ mod tests {
                 ]
             );
             assert_eq!(epochs, [0, 4]);
-            let mut there = Vec::new();
-            offsets(file, |offset| there.push(offset)).unwrap();
-            assert_eq!(there, [7, 9, 10]);
+            let mut read_offsets = Vec::new();
+            offsets(file, |offset| read_offsets.push(offset)).unwrap();
+            assert_eq!(read_offsets, [7, 9, 10]);
         }
     }
 
     #[test]
-    fn records_too_far_apart_for_one_batch_are_in_two() {
+    fn offset_delta_overflow_starts_new_batch() {
         let mut rows = Batches(Codec::None).begin();
         let [first, ..] = records();
         let far = ConsumerRecord {

@@ -1,31 +1,31 @@
-//! A folder for each value of a field, as Hive has them: `country=CH/`.
+//! Hive-style partitioning by a field of the record value: `country=CH/`.
 
 use std::sync::Arc;
 
 use ottla_client::{
     consumer::ConsumerRecord,
-    load::{Format, StoreError, EncodeError, field_folder},
+    load::{EncodeError, Format, StoreError, field_folder},
 };
 
 use crate::decode::Decoder;
 
-/// A format whose files lie in such folders, if a field is named.
+/// Wraps a format, and partitions its files by a field if one is configured.
 #[derive(Clone)]
 pub(crate) struct FieldPartitioned<F> {
     format: F,
     by: Option<Field>,
 }
 
-/// A field of the records' values.
+/// The partitioning field.
 #[derive(Clone)]
 struct Field {
     values: Decoder,
-    /// Its names, from the outermost.
+    /// The field's path, outermost name first.
     path: Arc<[String]>,
 }
 
 impl<F> FieldPartitioned<F> {
-    /// By a field, whose path has dots in it.
+    /// `field` is a dotted path.
     pub(crate) fn new(format: F, values: Decoder, field: Option<&str>) -> Self {
         let by = field.map(|path| Field {
             values,
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_lies_where_its_field_says() {
+    fn directory_is_named_after_field_value() {
         let of = |field, value| folder(field, Some(value)).unwrap();
         assert_eq!(of("country", r#"{"country": "CH"}"#), "country=CH/");
         assert_eq!(of("a.b", r#"{"a": {"b": 7}}"#), "b=7/");
@@ -113,7 +113,7 @@ mod tests {
         );
         assert_eq!(of("n", "\u{feff}{\"n\": 1.50}"), "n=1.5/");
         assert_eq!(of("ok", r#"{"ok": true}"#), "ok=true/");
-        // Columns do not mind capitals, and a name that is the same goes first.
+        // Field lookup ignores case like columns do, but an exact match has priority.
         let alike = r#"{"country": null, "Country": "DE", "A": {"B": 7}, "b": 1, "B": 2}"#;
         for (field, folder) in [("country", "country=DE/"), ("a.b", "b=7/"), ("B", "B=2/")] {
             assert_eq!(of(field, alike), folder);
@@ -127,15 +127,15 @@ mod tests {
     }
 
     #[test]
-    fn what_no_folder_can_be_called_does_not_fit() {
+    fn value_that_cannot_name_a_directory_is_invalid() {
         let long = Box::leak(format!(r#"{{"a": "{}"}}"#, "x".repeat(300)).into_boxed_str());
-        for encode_error in [r#"{"a": [1]}"#, r#"{"a": {"b": 1}}"#, "{", long] {
-            assert!(folder("a", Some(encode_error)).is_err(), "{encode_error}");
+        for invalid in [r#"{"a": [1]}"#, r#"{"a": {"b": 1}}"#, "{", long] {
+            assert!(folder("a", Some(invalid)).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn loads_by_other_fields_are_others() {
+    fn format_name_includes_partitioning_field() {
         let name = |field| FieldPartitioned::new(Lines, decoder(Kind::Json), field).name();
         assert_eq!(name(None), "json-lines");
         assert_eq!(name(Some("a.b")), "json-lines by a.b");

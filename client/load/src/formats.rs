@@ -1,9 +1,9 @@
-//! The formats that a user can choose, and what they have in common.
+//! Dispatch over the output formats.
 
 use bytes::Bytes;
 use ottla_client::{
     consumer::ConsumerRecord,
-    load::{Format, Rows, StoreError, EncodeError},
+    load::{EncodeError, Format, Rows, StoreError},
 };
 
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
     parquet::{self, Parquet, ParquetRows},
 };
 
-/// One of the formats.
+/// The format that `--format` selects.
 #[derive(Clone)]
 pub(crate) enum AnyFormat {
     Parquet(Parquet),
@@ -22,7 +22,7 @@ pub(crate) enum AnyFormat {
     Batches(Batches),
 }
 
-/// The rows of a file of one of them.
+/// The encoder of an [`AnyFormat`].
 pub(crate) enum AnyRows {
     Parquet(Box<ParquetRows>),
     Avro(Box<AvroRows>),
@@ -133,10 +133,10 @@ impl Rows for AnyRows {
 
     fn settle(&mut self) -> Result<(), EncodeError> {
         match self {
-            Self::Parquet(rows) => rows.settle(),
-            Self::Avro(rows) => rows.settle(),
-            Self::Lines(rows) => rows.settle(),
-            Self::Batches(rows) => rows.settle(),
+            Self::Parquet(rows) => rows.flush(),
+            Self::Avro(rows) => rows.flush(),
+            Self::Lines(rows) => rows.flush(),
+            Self::Batches(rows) => rows.flush(),
         }
     }
 
@@ -150,35 +150,36 @@ impl Rows for AnyRows {
     }
 }
 
-/// Gives the partition and offset of each record of a file that a load has written.
+/// Calls `add` with the partition and offset of each record in a loaded file.
 ///
 /// # Errors
-/// What is wrong with it, to be read behind its name.
+/// The reason why the file is unreadable, as a phrase that follows its name.
 pub(crate) fn offsets(
     name: &str,
     contents: Bytes,
     mut add: impl FnMut(i32, i64),
 ) -> Result<(), String> {
     match name.rsplit('.').next() {
-        Some("jsonl" | "dead") => {
-            offsets_of_lines(&contents, add).ok_or_else(|| "has a line that is of no load".into())
-        }
+        Some("jsonl" | "dead") => offsets_of_lines(&contents, add)
+            .ok_or_else(|| "contains a line that the loader did not write".into()),
         Some("avro") => avro::offsets(&contents, add),
         Some("log") => {
-            let partition = partition_of(name).ok_or("has a name that is of no load")?;
+            let partition =
+                partition_of(name).ok_or("has a name that the loader did not assign")?;
             batches::offsets(contents, |offset| add(partition, offset))
         }
         _ => parquet::offsets(contents, add).map_err(|error| error.to_string()),
     }
 }
 
-/// The partition that stands at the beginning of a file's name.
+/// The partition index at the start of a file name.
 fn partition_of(name: &str) -> Option<i32> {
     let file = name.rsplit('/').next()?;
     file.split('-').next()?.parse().ok()
 }
 
-/// The partitions and offsets of lines of JSON that a load has written: they stand before anything that a record has.
+/// Extracts partitions and offsets from JSON lines. These fields precede all record data, so the
+/// first match is the right one.
 fn offsets_of_lines(contents: &Bytes, mut add: impl FnMut(i32, i64)) -> Option<()> {
     let number = |line: &[u8], name: &str| {
         let at = line
@@ -209,7 +210,7 @@ mod tests {
     };
 
     #[test]
-    fn what_every_format_writes_is_found_by_its_files_name() {
+    fn offsets_are_read_back_from_every_format_by_file_extension() {
         let bytes = decoder(Kind::Bytes);
         let formats = [
             AnyFormat::Parquet(Parquet::new(bytes.clone(), bytes.clone(), Codec::Zstd)),
@@ -222,7 +223,7 @@ mod tests {
             let mut file = Vec::new();
             for record in &records() {
                 rows.push(record).unwrap();
-                rows.settle().unwrap();
+                rows.flush().unwrap();
                 file.extend(rows.take());
                 assert_eq!(rows.held(), 0);
             }

@@ -1,4 +1,4 @@
-//! HDFS as a store, by way of the pure Rust client `hdfs-native`.
+//! The HDFS store, built on the pure Rust client `hdfs-native`.
 
 use std::{
     collections::BTreeSet,
@@ -14,32 +14,32 @@ use hdfs_native::{
 use ottla_client::load::{Store, StoreError, StoreFile};
 use ottla_core::time::{Duration, Timestamp};
 
-/// Folders are made with these rights, less the name node's umask.
-const FOLDER_RIGHTS: u32 = 0o755;
+/// The permissions of new directories, before the NameNode's umask.
+const DIRECTORY_MODE: u32 = 0o755;
 
-/// How a name node begins to say that no data node takes a file.
-const NOWHERE: &str = "could only be written to 0 of";
+/// Part of the NameNode's error when no DataNode accepts a block.
+const NO_DATA_NODES: &str = "could only be written to 0 of";
 
-/// What to do about an HDFS that wants to know who it is.
-const TICKET: &str = "is there a ticket of Kerberos? kinit gets one";
+/// The hint for authentication errors.
+const TICKET: &str = "a Kerberos ticket may be missing; run kinit";
 
-/// The same where tickets cannot be used.
-const NO_KERBEROS: &str = "HDFS wants a ticket of Kerberos, which takes libgssapi_krb5 \
-    (Debian: libgssapi-krb5-2) and a loader that was built here, not that of a release archive";
+/// The error when Kerberos support is unavailable.
+const NO_KERBEROS: &str = "HDFS requires Kerberos, which needs libgssapi_krb5 \
+    (Debian: libgssapi-krb5-2) and a loader built from source, not the release binary";
 
-/// Who a loader is to a name node where the system has no name for its account: the one of a release archive only looks into
-/// `/etc/passwd`, which lacks accounts of a directory.
-const NOBODY: &str = "user=unknown,";
+/// The user in the NameNode's error if the local account has no name. The release binary only reads
+/// `/etc/passwd`, which lacks directory service accounts.
+const UNKNOWN_USER: &str = "user=unknown,";
 
-/// What to do about it.
-const USER_NAME: &str = "this account has no name here: set HADOOP_USER_NAME";
+/// The hint for that error.
+const USER_NAME: &str = "the local account has no user name; set HADOOP_USER_NAME";
 
-/// What GSSAPI begins with, whatever is wrong.
+/// The end of the generic prefix of GSSAPI errors.
 const UNSPECIFIED: &str = "Minor code may provide more information: ";
 
-/// Folders of a topic with small files of which killed loaders may have left parts. Those of its partitions have their loads look after
-/// them.
-const UNTENDED: [&str; 5] = [
+/// Directories in which crashed loaders may leave partial small files. Per-partition directories
+/// are swept by the partition loads instead.
+const CLEANUP_DIRECTORIES: [&str; 5] = [
     SETTINGS,
     "_ottla/key-columns",
     "_ottla/value-columns",
@@ -47,22 +47,22 @@ const UNTENDED: [&str; 5] = [
     "_iceberg/metadata",
 ];
 
-/// The one among them that has folders with very many files.
+/// Listed without recursion, because its subdirectories hold very many files.
 const SETTINGS: &str = "_ottla";
 
-/// How old a part is that nobody is writing any more.
+/// The age at which a partial file counts as abandoned.
 const ABANDONED: Duration = Duration::from_secs(3600);
 
-/// A folder of an HDFS.
+/// A store rooted at an HDFS directory.
 #[derive(Clone)]
 pub(crate) struct Hdfs {
     client: Client,
     root: Arc<str>,
-    /// Folders that are there.
-    made: Arc<Mutex<BTreeSet<String>>>,
+    /// Directories that are known to exist.
+    created_dirs: Arc<Mutex<BTreeSet<String>>>,
 }
 
-/// A file in it.
+/// A file that is being written to HDFS.
 pub(crate) struct HdfsFile {
     writer: FileWriter,
     path: String,
@@ -70,8 +70,8 @@ pub(crate) struct HdfsFile {
 }
 
 impl Hdfs {
-    /// Of a URL such as `hdfs://namenode:8020/data/topics`. Without a host, and for name services with several name
-    /// nodes, Hadoop's own settings say where they are (`HADOOP_CONF_DIR`).
+    /// Opens a URL such as `hdfs://namenode:8020/data/topics`. Without a host, or for an HA
+    /// nameservice, the NameNodes come from `HADOOP_CONF_DIR`.
     pub(crate) fn new(url: &str) -> Result<Self, StoreError> {
         let rest = url.strip_prefix("hdfs://").unwrap_or_default();
         let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -79,23 +79,25 @@ impl Hdfs {
         if !host.is_empty() {
             builder = builder.with_url(format!("hdfs://{host}"));
         }
-        // A pipeline that has lost a node goes on with those that are left: the name node copies the block later.
+        // A pipeline that loses a DataNode continues with the rest. The NameNode re-replicates the
+        // block later.
         let lenient = "dfs.client.block.write.replace-datanode-on-failure.best-effort";
-        // A load tries again by itself, and tells of it: here each of two name nodes is asked, and the first once more.
+        // The loader does its own retries and logs them. Try both NameNodes, then the first again.
         let attempts = ("dfs.client.failover.max.attempts", "2");
         let client = builder.with_config([(lenient, "true"), attempts]).build();
         Ok(Self {
             client: client.map_err(|error| StoreError::permanent(format!("use {url}"), error))?,
             root: format!("/{}", path.trim_matches('/')).into(),
-            made: Arc::default(),
+            created_dirs: Arc::default(),
         })
     }
 
-    /// Removes what killed loaders have left of a topic's small files. What cannot be removed now is for the next load.
+    /// Removes a topic's partial small files that crashed loaders left. Failures are left to the
+    /// next load.
     pub(crate) async fn remove_abandoned_files(&self, topic: &str, now: Timestamp) {
-        for folder in UNTENDED {
-            let path = self.path(&format!("{topic}/{folder}"));
-            let files = self.client.list_status(&path, folder != SETTINGS).await;
+        for directory in CLEANUP_DIRECTORIES {
+            let path = self.path(&format!("{topic}/{directory}"));
+            let files = self.client.list_status(&path, directory != SETTINGS).await;
             let files = files.unwrap_or_default();
             for file in files.iter().filter(|file| is_abandoned(file, now)) {
                 let _ = self.client.delete(&file.path, false).await;
@@ -115,15 +117,19 @@ impl Hdfs {
         }
     }
 
-    /// Renaming, unlike creating, makes no folders.
-    async fn make_parent(&self, path: &str) -> Result<(), HdfsError> {
+    /// A rename, unlike a create, does not create parent directories.
+    async fn create_parent(&self, path: &str) -> Result<(), HdfsError> {
         let Some((parent, _)) = path.rsplit_once('/') else {
             return Ok(());
         };
-        let made = || self.made.lock().unwrap_or_else(PoisonError::into_inner);
-        if !made().contains(parent) {
-            self.client.mkdirs(parent, FOLDER_RIGHTS, true).await?;
-            made().insert(parent.to_owned());
+        let created_dirs = || {
+            self.created_dirs
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
+        if !created_dirs().contains(parent) {
+            self.client.mkdirs(parent, DIRECTORY_MODE, true).await?;
+            created_dirs().insert(parent.to_owned());
         }
         Ok(())
     }
@@ -135,7 +141,8 @@ impl Hdfs {
     }
 
     async fn put(&self, path: &str, contents: Bytes, overwrite: bool) -> Result<bool, HdfsError> {
-        // A file is seen while it is written: it gets its name when it is whole. Whoever renames first has it.
+        // A file is visible while it is written, so write it under a temporary name. The first
+        // rename wins.
         let part = format!("{path}.{:016x}.tmp", RandomState::new().hash_one(path));
         self.write_whole(&part, contents).await?;
         match self.client.rename(&part, path, overwrite).await {
@@ -149,23 +156,26 @@ impl Hdfs {
     }
 
     async fn move_to(&self, from: &str, to: &str) -> Result<bool, HdfsError> {
-        self.make_parent(to).await?;
+        self.create_parent(to).await?;
         match self.client.rename(from, to, false).await {
             Ok(()) => Ok(true),
             Err(error) if is_missing(&error) => match self.status(from).await? {
-                // Somebody took the folder away: it is made again when this is.
+                // The target directory was deleted, so a retry must create it again.
                 Some(_) => {
-                    let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
-                    made.clear();
+                    let mut created_dirs = self
+                        .created_dirs
+                        .lock()
+                        .unwrap_or_else(PoisonError::into_inner);
+                    created_dirs.clear();
                     Err(error)
                 }
                 None => Ok(self.status(to).await?.is_some()),
             },
             Err(error) if is_taken(&error) => match self.status(from).await? {
-                // Somebody was faster.
+                // Another loader has renamed the file.
                 None => Ok(true),
                 Some(_) => Err(HdfsError::AlreadyExists(format!(
-                    "{to} is there, and is of no load that is known here"
+                    "{to} exists, and no known load has written it"
                 ))),
             },
             Err(error) => Err(error),
@@ -173,7 +183,7 @@ impl Hdfs {
     }
 }
 
-/// Has the data nodes write to their disks what they hold, and ends the file.
+/// Syncs the file to the DataNodes' disks and closes it.
 async fn end(writer: &mut FileWriter) -> Result<(), HdfsError> {
     match writer.hsync().await {
         // Erasure-coded files cannot be synced.
@@ -183,7 +193,7 @@ async fn end(writer: &mut FileWriter) -> Result<(), HdfsError> {
     writer.close().await
 }
 
-/// Whether it is a part that [`Hdfs::put`] has begun, and nobody ends.
+/// Whether this is an expired temporary file of [`Hdfs::put`].
 fn is_abandoned(file: &FileStatus, now: Timestamp) -> bool {
     let part = file.path.strip_suffix(".tmp");
     let number = part.and_then(|part| part.rsplit_once('.'));
@@ -212,7 +222,7 @@ fn is_taken(error: &HdfsError) -> bool {
 fn failed(verb: &str, path: &str) -> impl Fn(HdfsError) -> StoreError {
     let what = format!("{verb} {path}");
     move |error| {
-        let (why, is_final) = told(&error);
+        let (why, is_final) = classify(&error);
         StoreError {
             what: what.clone(),
             why,
@@ -222,9 +232,9 @@ fn failed(verb: &str, path: &str) -> impl Fn(HdfsError) -> StoreError {
     }
 }
 
-/// What an error says in one line, since the name node sends a stack with it, and whether it stays until somebody does something
-/// about it.
-fn told(error: &HdfsError) -> (String, bool) {
+/// Returns a one-line message without the NameNode's stack trace, and whether the error is
+/// permanent.
+fn classify(error: &HdfsError) -> (String, bool) {
     let (class, message) = match error {
         HdfsError::RPCError(class, message) | HdfsError::FatalRPCError(class, message) => {
             let class = class.rsplit(['.', '$']).next().unwrap_or(class);
@@ -251,7 +261,7 @@ fn told(error: &HdfsError) -> (String, bool) {
             (format!("{message} ({TICKET})"), true)
         }
         "InvalidToken" => (format!("{message} ({TICKET})"), true),
-        "AccessControlException" if message.contains(NOBODY) => {
+        "AccessControlException" if message.contains(UNKNOWN_USER) => {
             (format!("{message} ({USER_NAME})"), true)
         }
         "AccessControlException"
@@ -259,18 +269,18 @@ fn told(error: &HdfsError) -> (String, bool) {
         | "InvalidPathException"
         | "ParentNotDirectoryException" => (message.to_owned(), true),
         class if class.contains("QuotaExceeded") || class.contains("QuotaByStorageType") => {
-            (format!("there is no room: {message}"), true)
+            (format!("quota exceeded: {message}"), true)
         }
-        // Data nodes that are full are left out as those are that are gone: who of them comes back nobody knows.
-        _ if message.contains(NOWHERE) => (
-            format!("no data node has room for it, or none is there: {message}"),
+        // Full and dead DataNodes give the same error, and dead ones may return.
+        _ if message.contains(NO_DATA_NODES) => (
+            format!("all data nodes are full or unavailable: {message}"),
             false,
         ),
         class => (format!("{message} ({class})"), false),
     }
 }
 
-/// The part of what GSSAPI says that is about this error.
+/// Strips the generic prefix of a GSSAPI error.
 fn specific(message: &str) -> &str {
     let parts = message.split_once(UNSPECIFIED);
     parts.map_or(message, |(_, specific)| specific)
@@ -305,8 +315,8 @@ impl Store for Hdfs {
 
     async fn read_part(&self, name: &str, part: Range<u64>) -> Result<Option<Bytes>, StoreError> {
         let path = self.path(name);
-        let place = |offset| usize::try_from(offset).unwrap_or(usize::MAX);
-        let (start, end) = (place(part.start), place(part.end));
+        let index = |offset| usize::try_from(offset).unwrap_or(usize::MAX);
+        let (start, end) = (index(part.start), index(part.end));
         let read = async {
             let reader = self.client.read(&path).await?;
             let end = end.min(reader.file_length());
@@ -338,8 +348,8 @@ impl Store for Hdfs {
         moved.map_err(failed("rename to", &to))
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
-        let path = self.path(folder);
+    async fn list(&self, directory: &str) -> Result<Vec<String>, StoreError> {
+        let path = self.path(directory);
         let files = match self.client.list_status(&path, true).await {
             Ok(files) => files,
             Err(error) if is_missing(&error) => return Ok(Vec::new()),
@@ -380,7 +390,7 @@ impl StoreFile for HdfsFile {
 mod tests {
     use super::*;
 
-    /// What is said of an exception of the name node, whose stack comes with it.
+    /// Classifies a NameNode exception that includes a stack trace.
     fn of(class: &str, message: &str) -> (String, bool) {
         let message =
             format!("{message}\n\tat org.apache.hadoop.hdfs.server.namenode.FSNamesystem");
@@ -391,38 +401,35 @@ mod tests {
     }
 
     #[test]
-    fn what_hdfs_refuses_is_told_in_one_line_and_tried_again_where_that_may_help() {
+    fn name_node_errors_are_one_line_and_classified_for_retry() {
         let denied = "Permission denied: user=a, access=WRITE, inode=\"/\":hdfs:hdfs:drwxr-xr-x";
-        let told = of("security.AccessControlException", denied);
-        assert_eq!(told, (format!("write /topics/t: {denied}"), true));
-        let nobody = denied.replace("user=a", "user=unknown");
-        let (told, is_final) = of("security.AccessControlException", &nobody);
-        assert!(told.contains("HADOOP_USER_NAME") && is_final, "{told}");
+        let text = of("security.AccessControlException", denied);
+        assert_eq!(text, (format!("write /topics/t: {denied}"), true));
+        let unnamed = denied.replace("user=a", "user=unknown");
+        let (text, is_final) = of("security.AccessControlException", &unnamed);
+        assert!(text.contains("HADOOP_USER_NAME") && is_final, "{text}");
         let simple = "SIMPLE authentication is not enabled.  Available:[TOKEN, KERBEROS]";
-        let (told, is_final) = of("security.AccessControlException", simple);
-        assert!(told.contains("kinit") && is_final, "{told}");
+        let (text, is_final) = of("security.AccessControlException", simple);
+        assert!(text.contains("kinit") && is_final, "{text}");
         let quota = "The DiskSpace quota of /topics is exceeded: quota = 1 MB";
         for class in [
             "hdfs.protocol.DSQuotaExceededException",
             "hdfs.protocol.NSQuotaExceededException",
             "hdfs.protocol.QuotaByStorageTypeExceededException",
         ] {
-            let (told, is_final) = of(class, quota);
-            assert!(told.contains("no room") && is_final, "{told}");
+            let (text, is_final) = of(class, quota);
+            assert!(text.contains("quota exceeded") && is_final, "{text}");
         }
         let full = "File /topics/t could only be written to 0 of the 1 minReplication nodes. \
             There are 2 datanode(s) running and 2 node(s) are excluded in this operation.";
-        let (told, is_final) = of("ipc.RemoteException", full);
-        assert!(
-            told.contains("no data node has room") && !is_final,
-            "{told}"
-        );
-        let (told, is_final) = of("hdfs.server.namenode.SafeModeException", "Cannot create");
-        assert!(told.ends_with("the name node is in safe mode") && !is_final);
+        let (text, is_final) = of("ipc.RemoteException", full);
+        assert!(text.contains("full or unavailable") && !is_final, "{text}");
+        let (text, is_final) = of("hdfs.server.namenode.SafeModeException", "Cannot create");
+        assert!(text.ends_with("the name node is in safe mode") && !is_final);
     }
 
     #[test]
-    fn parts_of_small_files_are_removed_when_whoever_wrote_them_has_long_given_up() {
+    fn temporary_files_are_abandoned_after_one_hour() {
         let abandoned = |path: &str, modification_time| {
             let file = FileStatus {
                 path: path.to_owned(),
@@ -451,19 +458,19 @@ mod tests {
     }
 
     #[test]
-    fn without_a_ticket_or_the_library_for_it_it_is_told_at_once_what_is_missing() {
+    fn missing_kerberos_ticket_or_library_is_named_in_error() {
         let missing = "No Kerberos credentials available (default cache: FILE:/tmp/krb5cc_0)";
         let whole = format!("Unspecified GSS failure.  {UNSPECIFIED}{missing}");
         assert_eq!(specific(&whole), missing);
         assert_eq!(specific(missing), missing);
         let library = HdfsError::OperationFailed("Failed to load libgssapi_krb".into());
-        assert_eq!(told(&library), (NO_KERBEROS.to_owned(), true));
+        assert_eq!(classify(&library), (NO_KERBEROS.to_owned(), true));
         let other = HdfsError::OperationFailed("Failed to complete file in time".into());
-        assert!(!told(&other).1);
+        assert!(!classify(&other).1);
     }
 
     #[test]
-    fn a_name_node_in_standby_has_answered_and_one_that_refuses_connections_has_not() {
+    fn standby_name_node_is_reachable_and_refused_connection_is_not() {
         let standby = "org.apache.hadoop.ipc.StandbyException".to_owned();
         let standby = HdfsError::RPCError(standby, "READ is not supported in state standby".into());
         assert!(!failed("read", "/t")(standby).is_silence);

@@ -1,28 +1,28 @@
-//! Lines of JSON in which keys and values are what they are: text, JSON, or what Avro has.
+//! JSON Lines with decoded keys and values: text, JSON, or Avro converted to JSON.
 
 use bytes::Bytes;
 use ottla_client::{
     consumer::ConsumerRecord,
-    load::{Format, Lines, LinesRows, Rows, StoreError, EncodeError},
+    load::{EncodeError, Format, Lines, LinesRows, Rows, StoreError},
 };
 
 use crate::decode::{Decoder, Kind, kind_names};
 
-/// Files of lines.
+/// The `json-lines` output format.
 #[derive(Clone, Debug)]
 pub(crate) struct JsonLines {
     keys: Decoder,
     values: Decoder,
 }
 
-/// The lines of one file.
+/// The encoder of one file.
 pub(crate) struct JsonRows {
     format: JsonLines,
     lines: LinesRows,
 }
 
 impl JsonLines {
-    /// Of such keys and values. What is not said to be anything is a string where it is UTF-8, else `{"base64": ...}`.
+    /// Raw bytes are written as a string if they are UTF-8, and as `{"base64": ...}` otherwise.
     pub(crate) fn new(keys: Decoder, values: Decoder) -> Self {
         Self { keys, values }
     }
@@ -33,7 +33,7 @@ impl Format for JsonLines {
 
     fn name(&self) -> String {
         match (self.keys.kind(), self.values.kind()) {
-            // Text is written alike: what is not UTF-8 fits one of them only.
+            // Bytes and text are written identically. They differ only in accepting invalid UTF-8.
             (Kind::Bytes | Kind::Text, Kind::Bytes | Kind::Text) => Lines.name(),
             _ => format!(
                 "{} of {}",
@@ -84,7 +84,7 @@ impl Rows for JsonRows {
     }
 
     fn settle(&mut self) -> Result<(), EncodeError> {
-        self.lines.settle()
+        self.lines.flush()
     }
 
     fn finish(self) -> Result<Vec<Bytes>, EncodeError> {
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn json_stays_as_it_is_in_one_line_with_all_digits() {
+    fn json_is_copied_to_one_line_with_all_digits() {
         let written = b"\0\0\0\0\x07{\"b\": 1.10,\r\n \"a\": [12345678901234567890123, \"x\\n\"]}";
         let found = "{\"b\": 1.10,   \"a\": [12345678901234567890123, \"x\\n\"]}";
         assert_eq!(line(Kind::Json, written).as_deref(), Ok(found));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_text_where_they_can_be_and_text_always_is() {
+    fn invalid_utf8_is_base64_as_bytes_and_rejected_as_text() {
         assert_eq!(line(Kind::Bytes, b"a").as_deref(), Ok("\"a\""));
         assert_eq!(
             line(Kind::Bytes, b"\xff").as_deref(),
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_loaded_as_bytes_or_text_keeps_its_name() {
+    fn bytes_and_text_share_one_format_name() {
         let name = |kind| JsonLines::new(decoder(Kind::Bytes), decoder(kind)).name();
         assert_eq!(name(Kind::Bytes), "json-lines");
         assert_eq!(name(Kind::Text), "json-lines");

@@ -1,11 +1,11 @@
-//! `ottla-load`: moves topics into Hadoop, or into folders, in parallel and exactly once.
+//! `ottla-load`: loads topics into Hadoop or local directories, in parallel and exactly once.
 //!
-//! How a load works, and what it survives: `ottla_core::load` and `ottla_client::load`. Here are the parts that others need
-//! not build: Parquet, Avro, HDFS, object stores, and what people see.
+//! `ottla_core::load` and `ottla_client::load` describe the protocol and its failure handling. This
+//! crate has the parts that other crates should not have to build: Parquet, Avro, HDFS, object
+//! stores and the user interface.
 
 mod args;
 mod avro;
-mod progress_bars;
 mod batches;
 mod decode;
 mod encoding;
@@ -17,6 +17,7 @@ mod lines;
 mod metrics;
 mod objects;
 mod parquet;
+mod progress_bars;
 mod sparse_file;
 mod stores;
 mod terminal;
@@ -59,20 +60,20 @@ use crate::{
     stores::AnyStore,
 };
 
-/// How long the store may take for one step: a data node that hangs is not told from a slow one before.
+/// The timeout of one store operation. A shorter one could mistake a slow DataNode for a hung one.
 const STORE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a load that ends goes on trying what fails.
+/// The default retry timeout of a bounded load.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a load may take to remove what others have left: it is of no use to it.
-const TIDY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time limit for removing abandoned files, which the load does not depend on.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the first comparison of a schema file with the stored columns may take.
 const SCHEMA_TIMEOUT: Duration = Duration::from_secs(10);
-/// With `--follow`, how often new files get into a table at the latest.
+/// With `--follow`, the maximum interval between table commits.
 const TABLE_INTERVAL: Duration = Duration::from_secs(60);
-/// Files that a range may have: a month of hours, so that records that come late do not end them all. Most are small, and not open in
-/// the store before they are whole.
+/// The maximum number of files in a range: a month of hours, so that late records do not close the
+/// range early. Most are small and are not opened in the store until the range closes.
 const FILES_MAX: usize = 744;
-/// What the files have as columns: a folder's name would hide it.
+/// The standard columns, which a partition directory of the same name would shadow.
 const COLUMNS: [&str; 8] = [
     "key",
     "value",
@@ -86,9 +87,9 @@ const COLUMNS: [&str; 8] = [
 
 /// Follows the error about an invalid record.
 const INVALID_RECORD_HINT: &str = ". The partition is loaded up to this record; \
-    --on-unfit set-aside writes such records to _dead and continues";
+    --on-invalid dead-letter writes such records to _dead and continues";
 
-/// As in the broker.
+/// The same allocator as in the broker.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -107,7 +108,7 @@ fn main() -> ExitCode {
             (None, Some(target)) => {
                 load(&io, AnyStore::open(&io, &target.to)?, &target, &cli.load).await
             }
-            // The command line asks for one of them.
+            // Unreachable: clap requires a subcommand or a target.
             (None, None) => Ok(()),
         }
     });
@@ -140,7 +141,7 @@ fn options(target: &TargetArgs, args: &LoadArgs) -> LoadOptions {
             group_id: args.group.as_deref().map(Into::into),
             // A poll's records are encoded together.
             max_poll_records: 10_000,
-            // What a transaction took back is no record.
+            // Aborted records must not be loaded.
             isolation_level: IsolationLevel::ReadCommitted,
             ..ConsumerConfig::default()
         },
@@ -152,7 +153,7 @@ fn options(target: &TargetArgs, args: &LoadArgs) -> LoadOptions {
             file_bytes: args.file_size,
             file_age: match args.follow {
                 true => args.file_age,
-                // Files of a load that ends are as large as they may be.
+                // A bounded load closes files by size.
                 false => Duration::from_secs(24 * 3600),
             },
             files: FILES_MAX,
@@ -161,21 +162,23 @@ fn options(target: &TargetArgs, args: &LoadArgs) -> LoadOptions {
         layout: args.folders.layout(args.utc_offset),
         parallel: args.parallel.unwrap_or(2 * processors),
         store_timeout: STORE_TIMEOUT,
-        patience: args.patience.or((!args.follow).then_some(RETRY_TIMEOUT)),
-        encode_error: args.on_invalid.into(),
+        patience: args
+            .retry_timeout
+            .or((!args.follow).then_some(RETRY_TIMEOUT)),
+        unfit: args.on_invalid.into(),
     }
 }
 
-/// Whether folders can be named for a field, by the last of its names.
-fn can_name_folders(field: &str, folders: Folders) -> bool {
+/// Whether the last name in a field's path is usable as a partition column.
+fn is_valid_partition_field(field: &str, folders: Folders) -> bool {
     let name = field.rsplit('.').next().unwrap_or_default().to_lowercase();
     let is_taken =
         COLUMNS.contains(&&*name) || folders != Folders::None && matches!(&*name, "date" | "hour");
-    // Whoever reads tables leaves out folders that begin so.
+    // Table readers skip directories that start with `_` or `.`.
     !is_taken && !name.starts_with(['_', '.']) && !field.split('.').any(str::is_empty)
 }
 
-/// A topic's files.
+/// Validates the format options and builds a topic's output format.
 async fn format(
     io: &RealIo,
     store: &AnyStore,
@@ -186,7 +189,7 @@ async fn format(
         let registry = args.schema_registry.as_ref().map(|address| (io, address));
         let decoder = Decoder::new(kind, what, topic, registry)?;
         let decoder = match args.format {
-            // What has no columns has none to agree on.
+            // Only formats with columns need the shared catalog.
             FormatName::Parquet | FormatName::Avro => {
                 decoder.with_catalog(Catalog::new(store.clone(), topic, what))
             }
@@ -195,45 +198,48 @@ async fn format(
         let Some(file) = schema else {
             return Ok(decoder);
         };
-        let told = |why: &dyn ToString| format!("{}: {}", file.display(), why.to_string());
-        let text = io.disk().read(file).await.map_err(|error| told(&error))?;
-        let decoder = decoder.with_schema(&text).map_err(|why| told(&why))?;
+        let in_file = |why: &dyn ToString| format!("{}: {}", file.display(), why.to_string());
+        let text = io
+            .disk()
+            .read(file)
+            .await
+            .map_err(|error| in_file(&error))?;
+        let decoder = decoder.with_schema(&text).map_err(|why| in_file(&why))?;
         // Reports a conflict even if there is nothing to load. The load itself checks again.
         match io.timeout(SCHEMA_TIMEOUT, decoder.schema_conflict()).await {
-            Some(Ok(Some(conflict))) => Err(told(&conflict)),
+            Some(Ok(Some(conflict))) => Err(in_file(&conflict)),
             _ => Ok(decoder),
         }
     };
     let keys = decoder(args.keys, "key", &args.key_schema).await?;
     let values = decoder(args.values, "value", &args.value_schema).await?;
     let plain = |kind: Kind| matches!(kind, Kind::Bytes | Kind::Text);
-    let shows = |kind| match args.format {
+    let can_decode = |kind| match args.format {
         FormatName::Parquet | FormatName::JsonLines => true,
-        // Names of JSON may be none that Avro takes.
+        // JSON field names may be illegal in Avro.
         FormatName::Avro => kind != Kind::Json,
         FormatName::Log => plain(kind),
     };
-    if !(shows(args.keys) && shows(args.values)) {
-        let why = "parquet and json-lines show what is in keys and values, avro what is of Avro (--format)";
+    if !(can_decode(args.keys) && can_decode(args.values)) {
+        let why = "this --format cannot decode these keys or values: parquet and json-lines \
+                   decode JSON and Avro, and avro decodes only Avro";
         return Err(why.into());
     }
     if let Some(field) = &args.folder_field {
         if plain(args.values) {
-            return Err("--folder-field needs values that have fields (--values)".into());
+            return Err("--folder-field requires --values json or --values avro".into());
         }
-        if !can_name_folders(field, args.folders) {
-            return Err(format!("no folders can be named for {field} (--folder-field)").into());
+        if !is_valid_partition_field(field, args.folders) {
+            return Err(format!("cannot partition by {field} (--folder-field)").into());
         }
     }
     if args.format != FormatName::Parquet
         && (args.key_schema.is_some() || args.value_schema.is_some())
     {
-        return Err(
-            "a schema says what columns there are, which only parquet has (--format)".into(),
-        );
+        return Err("--key-schema and --value-schema require --format parquet".into());
     }
     if args.format != FormatName::Parquet && args.table.is_some() {
-        return Err("a table needs files of Parquet (--format)".into());
+        return Err("--table requires --format parquet".into());
     }
     let fields = values.clone();
     let format = match args.format {
@@ -267,14 +273,18 @@ async fn load(io: &RealIo, store: AnyStore, target: &TargetArgs, args: &LoadArgs
         let (store, options, progress, stop) = (&store, &options, &progress, &stop);
         async move {
             let loaded = load_topic(io, topic, store, format, options, progress, stop);
-            let tidied = io.timeout(TIDY_TIMEOUT, store.remove_abandoned_files(topic, io.now().wall));
-            let (loaded, _) = join(loaded, tidied).await;
+            let cleanup = io.timeout(
+                CLEANUP_TIMEOUT,
+                store.remove_abandoned_files(topic, io.now().wall),
+            );
+            let (loaded, _) = join(loaded, cleanup).await;
             if let Err(error) = &loaded
                 && !is_alone
                 && !error.is_of_one_partition()
             {
-                // The others go on, perhaps for ever. What is wrong with a partition was told before.
-                tracing::error!(%topic, %error, "a topic is loaded no further");
+                // The other topics may run indefinitely, so log now. Partition errors are already
+                // logged.
+                tracing::error!(%topic, %error, "stopped loading the topic");
             }
             loaded
         }
@@ -291,45 +301,48 @@ async fn load(io: &RealIo, store: AnyStore, target: &TargetArgs, args: &LoadArgs
             loaded = &mut loads => break loaded,
             () = termination.requested(), if !stopped => {
                 stopped = true;
-                bars.say("stopping: what was read is written first; a second signal ends it at once");
+                bars.print_line("committing open files; a second signal stops immediately");
                 stop.stop();
             }
             () = &mut following, if args.follow => {}
-            () = bars.turn(io) => {}
+            () = bars.refresh(io) => {}
         }
     };
     bars.finish(stopped);
     let mut ended = Outcome::Ok(());
     for (at, loaded) in loaded.into_iter().enumerate() {
-        // A table gets what is loaded, though a partition was left out.
-        let is_there = match &loaded {
+        // Update the table even if a partition has failed.
+        let has_progress = match &loaded {
             Ok(()) => true,
             Err(error) => error.is_of_one_partition(),
         };
         ended = ended.and(loaded.map_err(Into::into));
-        if let Some(table) = tables.get(at).filter(|_| is_there) {
-            let settled = settle(table, args.patience.unwrap_or(RETRY_TIMEOUT)).await;
-            if let (Err(_), Err(error)) = (&ended, &settled) {
-                tracing::error!(topic = table.topic(), %error, "new files are not in the table");
+        if let Some(table) = tables.get(at).filter(|_| has_progress) {
+            let updated = update_table(table, args.retry_timeout.unwrap_or(RETRY_TIMEOUT)).await;
+            if let (Err(_), Err(error)) = (&ended, &updated) {
+                tracing::error!(topic = table.topic(), %error, "adding new files to the table failed");
             }
-            ended = ended.and(settled);
+            ended = ended.and(updated);
         }
     }
     ended
 }
 
-/// Has what is loaded in a topic's table, and says how much that is.
-async fn settle(table: &Table<RealIo, AnyStore, AvroManifests>, patience: Duration) -> Outcome {
-    let added = table.settle(patience).await?;
+/// Adds the loaded files to a topic's table and prints the record count.
+async fn update_table(
+    table: &Table<RealIo, AnyStore, AvroManifests>,
+    timeout: Duration,
+) -> Outcome {
+    let added = table.catch_up_with_retries(timeout).await?;
     let added = indicatif::HumanCount(added);
     terminal::print(&format!(
-        "{}: {added} records more in its table",
+        "{}: {added} records added to the table",
         table.topic()
     ));
     Ok(())
 }
 
-/// The tables that are kept over the topics' files.
+/// One table per topic, or none without `--table`.
 fn tables(
     io: &RealIo,
     store: &AnyStore,
@@ -348,7 +361,7 @@ fn tables(
     Ok(target.topic.iter().map(table).collect())
 }
 
-/// Tells what a load would do.
+/// Prints the plan for `--dry-run`.
 async fn plan(
     io: &RealIo,
     store: &AnyStore,
@@ -382,7 +395,7 @@ async fn plan(
             }
         }
     }
-    lines.push(format!("They would go to {}.", target.to));
+    lines.push(format!("Target: {}", target.to));
     for line in &lines {
         terminal::print(line);
     }
@@ -394,13 +407,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folders_are_named_for_fields_that_hide_no_column() {
-        for good in ["country", "user.country", "date"] {
-            assert!(can_name_folders(good, Folders::None), "{good}");
+    fn partition_field_must_not_shadow_a_column() {
+        for valid in ["country", "user.country", "date"] {
+            assert!(is_valid_partition_field(valid, Folders::None), "{valid}");
         }
         for wrong in ["topic", "user.Partition", "_type", "a..b", "", ".a"] {
-            assert!(!can_name_folders(wrong, Folders::None), "{wrong}");
+            assert!(!is_valid_partition_field(wrong, Folders::None), "{wrong}");
         }
-        assert!(!can_name_folders("date", Folders::Day));
+        assert!(!is_valid_partition_field("date", Folders::Day));
     }
 }

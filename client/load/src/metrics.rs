@@ -1,4 +1,4 @@
-//! `--metrics HOST:PORT`: how far a load is, for Prometheus, at `/metrics`.
+//! `--metrics HOST:PORT`: serves the load's progress to Prometheus at `/metrics`.
 
 use std::{fmt::Write as _, io, sync::atomic::Ordering::Relaxed};
 
@@ -6,10 +6,10 @@ use axum::{Router, http::header, routing::get};
 use ottla_client::load::{PartitionProgress, Progress};
 use ottla_io::{Spawn as _, real::RealIo};
 
-/// Prometheus' own text form.
+/// The Prometheus text exposition format.
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// A number of each partition.
+/// A per-partition metric.
 struct Metric {
     name: &'static str,
     kind: &'static str,
@@ -27,25 +27,25 @@ const METRICS: [Metric; 6] = [
     Metric {
         name: "ottla_load_bytes_total",
         kind: "counter",
-        help: "Bytes of these files.",
+        help: "Bytes in committed data files.",
         of: |partition| partition.bytes.load(Relaxed).into(),
     },
     Metric {
         name: "ottla_load_files_total",
         kind: "counter",
-        help: "How many files those are.",
+        help: "Committed data files.",
         of: |partition| partition.files.load(Relaxed).into(),
     },
     Metric {
         name: "ottla_load_set_aside_total",
         kind: "counter",
-        help: "Records that did not fit the format, and are below _dead.",
+        help: "Invalid records written to _dead.",
         of: |partition| partition.set_aside.load(Relaxed).into(),
     },
     Metric {
         name: "ottla_load_offset",
         kind: "gauge",
-        help: "Everything below this offset is loaded; -1 while that is not known.",
+        help: "The loaded offset (exclusive); -1 until known.",
         of: |partition| partition.loaded.load(Relaxed).into(),
     },
     Metric {
@@ -60,23 +60,23 @@ const METRICS: [Metric; 6] = [
 #[expect(clippy::disallowed_methods, reason = "axum serves tokio's listener")]
 pub(crate) async fn serve(io: &RealIo, address: &str, progress: Progress) -> io::Result<()> {
     let listener = tokio::net::TcpListener::bind(address).await?;
-    let answer = move || {
+    let respond = move || {
         let text = text(&progress);
         async move { ([(header::CONTENT_TYPE, CONTENT_TYPE)], text) }
     };
-    let router = Router::new().route("/metrics", get(answer));
+    let router = Router::new().route("/metrics", get(respond));
     io.spawn_detached(
         "metrics",
         Box::pin(async move {
             if let Err(error) = axum::serve(listener, router).await {
-                tracing::error!(%error, "metrics are served no more");
+                tracing::error!(%error, "the metrics server failed");
             }
         }),
     );
     Ok(())
 }
 
-/// Topics' names have nothing that would have to be escaped.
+/// Renders the metrics. Topic names never need escaping.
 fn text(progress: &Progress) -> String {
     let partitions = progress.partitions();
     let mut text = String::new();

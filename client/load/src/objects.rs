@@ -1,7 +1,9 @@
-//! Object stores: S3 and what speaks its protocol, Google's, Azure's, by way of the crate `object_store`.
+//! Object stores, through the `object_store` crate: S3 and compatible stores, Google Cloud Storage
+//! and Azure.
 //!
-//! They know no renaming: a file gets its final name by a copy that the store makes, and the first is removed. A decision is
-//! put in place on condition that there is none (`If-None-Match` and its like), which all three keep since 2024.
+//! They have no rename, so a file is published by a server-side copy and a delete. A decision is
+//! committed with a conditional put (`If-None-Match` or its equivalent), which all three have
+//! supported since 2024.
 
 use std::{
     ops::Range,
@@ -25,27 +27,29 @@ use ottla_client::load::{Store, StoreError, StoreFile};
 use tokio::io::AsyncWriteExt as _;
 use url::Url;
 
-/// What is sent together. Stores take 10,000 parts a file, and of S3's all but the last have 5 MiB or more.
+/// The multipart upload part size. Stores allow 10,000 parts per object, and S3 requires at least 5
+/// MiB for all but the last.
 const PART_BYTES: usize = 8 << 20;
-/// Parts of a file that may be on their way at once.
+/// The maximum number of parts in flight per file.
 const PARTS: usize = 2;
-/// How long a request may take, as the crate reads it: S3 copies 5 GB in minutes, and the crate's own limit is half of one. All steps but
-/// copies are given up sooner by whoever loads.
+/// The HTTP request timeout, in the crate's syntax. S3 takes minutes to copy 5 GB, and the crate's
+/// default is 30 seconds. The loader applies a shorter timeout to everything except copies.
 const REQUEST_TIMEOUT: &str = "10m";
-/// How much of what a store says in an error is told: some answer with pages.
+/// The maximum length of a store's error message. Some stores return whole pages.
 const WHY_CHARS: usize = 300;
 
-/// What is in the addresses that a machine of a cloud asks for credentials. Where none are found we are taken to be one.
-const INSIDE_A_CLOUD: &str = "169.254.";
-/// What to do about it.
+/// The prefix of instance metadata addresses. The crate falls back to them if it finds no
+/// credentials.
+const INSTANCE_METADATA_PREFIX: &str = "169.254.";
+/// The message for that case.
 const NO_CREDENTIALS: &str = "no credentials were found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, \
     AZURE_STORAGE_ACCOUNT_KEY or GOOGLE_SERVICE_ACCOUNT";
 
-/// How the crate begins to tell of an answer.
+/// The prefix of the crate's message for an error response.
 const STATUS: &str = "Server returned non-2xx status code: ";
 
-/// What stores of S3's kind refuse for good. The answer's status may not say so, or be lost on the way.
-const LASTING: [&str; 8] = [
+/// Permanent S3 error codes. The HTTP status may be ambiguous or lost.
+const PERMANENT_CODES: [&str; 8] = [
     "(AccessDenied)",
     "(AuthorizationHeaderMalformed)",
     "(ExpiredToken)",
@@ -56,17 +60,17 @@ const LASTING: [&str; 8] = [
     "(SignatureDoesNotMatch)",
 ];
 
-/// Says what encrypts, for stores that ask for it.
+/// Installs the TLS crypto provider that HTTPS clients need.
 #[expect(
     deprecated,
-    reason = "the other provider takes a minute of C to build, and here both do"
+    reason = "the other provider adds a minute of C compilation, and either is sufficient"
 )]
 pub(crate) fn prepare_tls() {
-    // It fails where one is set.
+    // Fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
 }
 
-/// A folder of a bucket.
+/// A store rooted at a prefix in a bucket.
 #[derive(Clone)]
 pub(crate) struct Objects {
     store: Arc<dyn ObjectStore>,
@@ -75,22 +79,25 @@ pub(crate) struct Objects {
 
 /// An object that is being written.
 pub(crate) struct ObjectFile {
-    /// Never waited for: what is asked of a file is asked by its owner. It may be looked at by several threads all the same.
+    /// Never contended, because only the owner writes. The mutex makes the type `Sync`.
     writer: Mutex<BufWriter>,
     path: Path,
     len: u64,
 }
 
 impl Objects {
-    /// Of a URL such as `s3://bucket/topics`. Who may do what there, and where it is if not at its maker's, the
-    /// environment says, in the names that the stores' own tools know (`AWS_ACCESS_KEY_ID`, `AWS_ENDPOINT_URL`, ...).
+    /// Opens a URL such as `s3://bucket/topics`. Credentials and custom endpoints come from the
+    /// vendor's usual environment variables (`AWS_ACCESS_KEY_ID`, `AWS_ENDPOINT_URL`, ...).
     pub(crate) fn new(url: &str) -> Result<Self, StoreError> {
         let permanent =
             |why: &dyn ToString| StoreError::permanent(format!("use {url}"), why.to_string());
         let parsed = Url::parse(url).map_err(|error| permanent(&error))?;
-        let (scheme, root) = ObjectStoreScheme::parse(&parsed).map_err(|error| permanent(&error))?;
+        let (scheme, root) =
+            ObjectStoreScheme::parse(&parsed).map_err(|error| permanent(&error))?;
         let store = open(&scheme, url).map_err(|error| permanent(&reason(&error)))?;
-        let store = store.ok_or_else(|| permanent(&"hdfs, s3, gs, az, abfs and file are known"))?;
+        let store = store.ok_or_else(|| {
+            permanent(&"the supported schemes are hdfs, s3, gs, az, abfs and file")
+        })?;
         Ok(Self { store, root })
     }
 
@@ -99,7 +106,7 @@ impl Objects {
         Path::parse(&path).map_err(|error| StoreError::permanent(format!("use {path}"), error))
     }
 
-    /// How many bytes an object has, if it is there.
+    /// The object's size, or `None` if it does not exist.
     async fn size(&self, path: &Path) -> Result<Option<u64>, Error> {
         let object = found(self.store.head(path).await)?;
         Ok(object.map(|object| object.size))
@@ -107,21 +114,21 @@ impl Objects {
 }
 
 fn open(scheme: &ObjectStoreScheme, url: &str) -> Result<Option<Arc<dyn ObjectStore>>, Error> {
-    // A load tries again by itself, and tells of it.
+    // The loader does its own retries and logs them.
     let retry = RetryConfig {
         max_retries: 2,
         retry_timeout: Duration::from_secs(20),
         ..RetryConfig::default()
     };
     let timeout = ClientConfigKey::Timeout;
-    // What the environment says counts.
+    // The environment overrides the default.
     let limit = |name: &str| std::env::var(name).unwrap_or_else(|_| REQUEST_TIMEOUT.to_owned());
     Ok(Some(match scheme {
         ObjectStoreScheme::AmazonS3 => {
             let builder = AmazonS3Builder::from_env().with_url(url).with_retry(retry);
             let timeout = AmazonS3ConfigKey::Client(timeout);
             let builder = builder.with_config(timeout, limit("AWS_TIMEOUT"));
-            // Whoever names an endpoint says how to speak to it.
+            // A custom endpoint's URL chooses between HTTP and HTTPS.
             Arc::new(builder.with_allow_http(true).build()?)
         }
         ObjectStoreScheme::GoogleCloudStorage => {
@@ -140,9 +147,9 @@ fn open(scheme: &ObjectStoreScheme, url: &str) -> Result<Option<Arc<dyn ObjectSt
     }))
 }
 
-/// The first cause of an error, in one line: what is around it says again what was asked for.
+/// The root cause of an error, in one line. The outer errors only repeat the request.
 fn reason(error: &Error) -> String {
-    if error.to_string().contains(INSIDE_A_CLOUD) {
+    if error.to_string().contains(INSTANCE_METADATA_PREFIX) {
         return NO_CREDENTIALS.to_owned();
     }
     let mut cause: &dyn std::error::Error = error;
@@ -150,15 +157,15 @@ fn reason(error: &Error) -> String {
         cause = source;
     }
     let text = cause.to_string();
-    let line = said(&text).unwrap_or_else(|| {
+    let line = parse_error_body(&text).unwrap_or_else(|| {
         let text = text.strip_prefix(STATUS).unwrap_or(&text);
         text.trim_end_matches([':', ' ']).replace(['\n', '\r'], " ")
     });
     line.chars().take(WHY_CHARS).collect()
 }
 
-/// What a store says in the document that comes with an error: Google's may be JSON, the others' are XML.
-fn said(text: &str) -> Option<String> {
+/// Extracts the message and code from an error body: XML, or possibly JSON from Google.
+fn parse_error_body(text: &str) -> Option<String> {
     let between = |open, close| Some(text.split_once(open)?.1.split_once(close)?.0);
     let code = between("<Code>", "</Code>");
     let message = between("<Message>", "</Message>").or(between("\"message\": \"", "\""));
@@ -178,25 +185,27 @@ fn failed(verb: &str, path: &Path) -> impl Fn(Error) -> StoreError {
             Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => {
                 StoreError::permanent(&what, format!("access is denied: {why}"))
             }
-            // Nothing is asked for that need be there, but the bucket.
+            // Callers handle missing objects, so `NotFound` here means a missing bucket.
             Error::NotFound { .. } | Error::NotImplemented { .. } | Error::NotSupported { .. } => {
                 StoreError::permanent(&what, why)
             }
-            _ if LASTING.iter().any(|code| why.ends_with(code)) => StoreError::permanent(&what, why),
-            _ if is_silence(&error) => StoreError::unreachable(&what, why),
+            _ if PERMANENT_CODES.iter().any(|code| why.ends_with(code)) => {
+                StoreError::permanent(&what, why)
+            }
+            _ if is_unreachable(&error) => StoreError::unreachable(&what, why),
             _ => StoreError::transient(&what, why),
         }
     }
 }
 
-/// Whether there was no answer, not even one that refuses.
-fn is_silence(error: &Error) -> bool {
+/// Whether the request got no HTTP response at all.
+fn is_unreachable(error: &Error) -> bool {
     let error: &dyn std::error::Error = error;
     let mut causes = std::iter::successors(error.source(), |cause| cause.source());
     causes.any(|cause| cause.is::<HttpError>())
 }
 
-/// `None` for what is not there.
+/// Maps `NotFound` to `None`.
 fn found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     match result {
         Ok(it) => Ok(Some(it)),
@@ -253,7 +262,7 @@ impl Store for Objects {
         put.map(drop).map_err(failed("replace", &path))
     }
 
-    /// Some that speak S3's protocol pass over the condition.
+    /// Some S3-compatible stores ignore the condition.
     fn needs_conditional_put_check(&self) -> bool {
         true
     }
@@ -268,13 +277,13 @@ impl Store for Objects {
             let Some(whole) = self.size(&from).await? else {
                 return Ok(self.size(&to).await?.is_some());
             };
-            // Azure's copies may go on when they are answered: the next try finds them whole.
+            // Azure's copies may complete after the response. A retry then finds the full size.
             if self.size(&to).await? != Some(whole) {
                 found(self.store.copy(&from, &to).await)?;
                 if self.size(&to).await? != Some(whole) {
                     return Err(Error::Generic {
                         store: "",
-                        source: "the copy is not whole yet".into(),
+                        source: "the copy is not complete yet".into(),
                     });
                 }
             }
@@ -284,8 +293,8 @@ impl Store for Objects {
         moved.await.map_err(failed("rename to", &to))
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
-        let path = self.path(folder)?;
+    async fn list(&self, directory: &str) -> Result<Vec<String>, StoreError> {
+        let path = self.path(directory)?;
         let objects = self.store.list(Some(&path)).try_collect::<Vec<_>>().await;
         let name = |object: ObjectMeta| {
             let name = object.location.as_ref().strip_prefix(path.as_ref())?;
@@ -342,39 +351,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_no_credentials_is_told_so() {
-        let asked =
+    fn missing_credentials_error_names_the_variables() {
+        let message =
             "Error performing PUT http://169.254.169.254/latest/api/token in 20s: timed out";
         let error = Error::Generic {
             store: "S3",
-            source: asked.into(),
+            source: message.into(),
         };
         assert!(reason(&error).contains("set AWS_ACCESS_KEY_ID"));
     }
 
     #[test]
-    fn what_a_store_refuses_is_told_in_one_line_and_ends_a_load() {
+    fn store_errors_are_one_line_and_classified_for_retry() {
         let of = |error| {
             let error = failed("write", &Path::from("topics/t"))(error);
             assert!(!error.to_string().contains('\n'), "{error}");
             (error.why, error.is_final)
         };
-        let answer = |status: &str, body: &str| format!("{STATUS}{status}: {body}").into();
+        let response = |status: &str, body: &str| format!("{STATUS}{status}: {body}").into();
         let body = "<?xml version=\"1.0\"?>\n<Error><Code>InvalidAccessKeyId</Code>\
             <Message>The key does not exist in our records.</Message></Error>";
         let denied = |body| Error::PermissionDenied {
             path: "topics/t".to_owned(),
-            source: answer("403 Forbidden", body),
+            source: response("403 Forbidden", body),
         };
-        let told = of(denied(body));
+        let classified = of(denied(body));
         let why = "access is denied: The key does not exist in our records (InvalidAccessKeyId)";
-        assert_eq!(told, (why.into(), true));
-        // An answer to HEAD has no more to say.
-        let told = of(denied(""));
-        assert_eq!(told, ("access is denied: 403 Forbidden".into(), true));
+        assert_eq!(classified, (why.into(), true));
+        // A HEAD response has no body.
+        let classified = of(denied(""));
+        assert_eq!(classified, ("access is denied: 403 Forbidden".into(), true));
         let generic = |status, code: &str| {
             let body = format!("<Code>{code}</Code>\n<Message>No.\nAnd more.</Message>");
-            let source = answer(status, &body);
+            let source = response(status, &body);
             of(Error::Generic {
                 store: "S3",
                 source,
@@ -387,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_that_is_busy_has_answered_and_one_that_cannot_be_reached_has_not() {
+    fn busy_store_is_reachable_and_refused_connection_is_not() {
         let is_silence = |source| {
             let store = "S3";
             let error = failed("read", &Path::from("t"))(Error::Generic { store, source });
@@ -400,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_its_name_once_whatever_was_there_of_it() {
+    fn rename_is_idempotent_and_replaces_partial_copy() {
         let store = Objects {
             store: Arc::new(InMemory::new()),
             root: Path::from("topics"),
@@ -409,7 +418,7 @@ mod tests {
             let put = async |name, text: &'static str| store.put_new(name, text.into()).await;
             assert!(put("whole", "abc").await? && put("part", "a").await?);
             assert!(!put("part", "b").await?);
-            // Again, as after an answer that was lost.
+            // Repeat the rename, as after a lost response.
             assert!(store.rename("whole", "part").await? && store.rename("whole", "part").await?);
             assert!(!store.rename("none", "nowhere").await?);
             assert_eq!(store.list("").await?, ["part"]);

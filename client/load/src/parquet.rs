@@ -1,7 +1,7 @@
-//! Parquet files, with the columns of Spark's own Kafka source.
+//! Parquet files, with the columns of Spark's Kafka source.
 //!
-//! Records are encoded and compressed as they come, column by column into memory, and a row group is handed over once
-//! it has [`GROUP_BYTES`]. So the memory that a file takes does not grow with the file.
+//! Records are encoded and compressed incrementally into per-column buffers. A row group is emitted
+//! when it reaches [`GROUP_BYTES`], so memory use does not grow with the file size.
 
 use std::{
     io::Write as _,
@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use ottla_client::{
     consumer::ConsumerRecord,
-    load::{Format, Rows, StoreError, EncodeError},
+    load::{EncodeError, Format, Rows, StoreError},
 };
 use parquet::{
     basic::{Compression, ZstdLevel},
@@ -38,18 +38,20 @@ use crate::{
     encoding::{Codec, micros, timestamp_type},
 };
 
-/// Compressed bytes of a row group. Whoever reads a file shares it by row groups, and holds one in memory.
+/// The compressed size of a row group. Readers split a file by row groups and hold one in memory.
 const GROUP_BYTES: u64 = 16 << 20;
-/// The same before they are compressed: what repeats is held back until the group ends, and nobody counts it.
+/// The uncompressed limit of a row group. Dictionary-encoded columns are buffered until the group
+/// ends, and do not count in the compressed size.
 const GROUP_RAW_BYTES: u64 = 4 * GROUP_BYTES;
-/// What is set aside at once for a column that may have few values, in each row group: the crate's table of 4,096 of them.
+/// The memory that the crate preallocates per dictionary column and row group: a table of 4,096
+/// entries.
 const DICTIONARY_BYTES: u64 = 72 << 10;
-/// Records that are gathered before they are encoded, at most ...
+/// The maximum number of records that are buffered before encoding.
 const BATCH_RECORDS: usize = 1024;
-/// ... and their bytes.
+/// The maximum size of those records.
 const BATCH_BYTES: u64 = 1 << 20;
 
-/// Parquet files.
+/// The Parquet output format.
 #[derive(Clone, Debug)]
 pub(crate) struct Parquet {
     keys: Decoder,
@@ -68,14 +70,15 @@ impl Parquet {
         let mut properties = WriterProperties::builder()
             .set_created_by(format!("ottla-load {}", env!("CARGO_PKG_VERSION")))
             .set_compression(compression)
-            // Hardly any two values are alike, but what is in them may be.
+            // Whole values rarely repeat, but their fields may.
             .set_dictionary_enabled(matches!(values.kind(), Kind::Json | Kind::Avro))
             .set_statistics_enabled(EnabledStatistics::None);
-        for few in ["topic", "partition", "timestampType"] {
-            properties = properties.set_column_dictionary_enabled(ColumnPath::from(few), true);
+        for low_cardinality in ["topic", "partition", "timestampType"] {
+            properties =
+                properties.set_column_dictionary_enabled(ColumnPath::from(low_cardinality), true);
         }
-        for sought in ["partition", "offset", "timestamp"] {
-            let column = ColumnPath::from(sought);
+        for filtered in ["partition", "offset", "timestamp"] {
+            let column = ColumnPath::from(filtered);
             properties = properties.set_column_statistics_enabled(column, EnabledStatistics::Chunk);
         }
         Self {
@@ -91,7 +94,7 @@ impl Format for Parquet {
     type Rows = ParquetRows;
 
     fn name(&self) -> String {
-        // Files that are compressed otherwise can stand in one table.
+        // The codec is omitted, because one table can mix codecs.
         format!("parquet of {}", kind_names(&self.keys, &self.values))
     }
 
@@ -112,7 +115,7 @@ impl Format for Parquet {
             values,
             group: None,
             file: None,
-            handed: 0,
+            flushed_bytes: 0,
             failed: None,
         }))
     }
@@ -134,7 +137,7 @@ impl Format for Parquet {
     }
 }
 
-/// The rows of one file. The lock is never waited for: it makes what is inside fit to be shared.
+/// The encoder of one file. The mutex is never contended; it makes the type `Sync`.
 pub(crate) struct ParquetRows(Mutex<Encoder>);
 
 impl ParquetRows {
@@ -174,7 +177,7 @@ impl Rows for ParquetRows {
     fn len(&self) -> u64 {
         let encoder = self.lock();
         let group = encoder.group.as_ref().map_or(0, Group::len);
-        encoder.handed + group + encoder.pending.bytes
+        encoder.flushed_bytes + group + encoder.pending.bytes
     }
 
     fn held(&self) -> u64 {
@@ -198,12 +201,13 @@ impl Rows for ParquetRows {
 
     fn finish(self) -> std::result::Result<Vec<Bytes>, EncodeError> {
         let encoder = self.0.into_inner().unwrap_or_else(PoisonError::into_inner);
-        encoder.finish().map_err(|error| EncodeError(error.to_string()))
+        encoder
+            .finish()
+            .map_err(|error| EncodeError(error.to_string()))
     }
 }
 
-/// The columns of records that are not encoded yet, as Dremel has them: values, and for what may be absent or repeated
-/// the levels that say so.
+/// Buffered records in columnar form: values, with Dremel levels for optional and repeated fields.
 struct Columns {
     key: Vec<Cells>,
     value: Vec<Cells>,
@@ -214,7 +218,7 @@ struct Columns {
     timestamp_type: Vec<i32>,
     header_key: Nullable,
     header_value: Nullable,
-    /// For each entry of the headers' columns whether it goes on with the record before it.
+    /// The repetition levels of the header columns.
     header_repeats: Vec<i16>,
     bytes: u64,
 }
@@ -226,7 +230,7 @@ struct Nullable {
 }
 
 impl Nullable {
-    /// Adds a value that is `defined` so deep if it is there, and one less deep if not.
+    /// Adds a value at definition level `defined`, or a null at one level less.
     fn push(&mut self, value: Option<&Bytes>, defined: i16) {
         self.values
             .extend(value.map(|value| ByteArray::from(value.clone())));
@@ -234,7 +238,8 @@ impl Nullable {
     }
 }
 
-/// How deep a header's key and value are defined: the list is there, an entry is there, the value is there.
+/// The definition levels of a header's key and value: 0 is an empty list, 1 an entry, 2 a non-null
+/// value.
 const HEADER_KEY: i16 = 1;
 const HEADER_VALUE: i16 = 2;
 
@@ -255,7 +260,7 @@ impl Columns {
         }
     }
 
-    /// Adds all but key and value.
+    /// Adds all fields except the key and the value.
     fn push(&mut self, record: &ConsumerRecord) {
         let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
         self.bytes += 40 + (len(&record.key) + len(&record.value)) as u64;
@@ -280,7 +285,7 @@ impl Columns {
     }
 }
 
-/// The columns, in the order of [`Columns`].
+/// The file schema, in the order of [`Columns`].
 fn schema(keys: &Node, values: &Node) -> Result<TypePtr> {
     let others = "message record {
         REQUIRED BYTE_ARRAY topic (UTF8);
@@ -299,7 +304,7 @@ fn schema(keys: &Node, values: &Node) -> Result<TypePtr> {
     }";
     let mut fields = Vec::new();
     for (name, node) in [("key", keys), ("value", values)] {
-        // Nothing is known of what was always null: it has no column.
+        // A key or value that was always null has no type, and so no column.
         if !node.is_empty() {
             fields.extend(node.declare(name)?);
         }
@@ -309,7 +314,7 @@ fn schema(keys: &Node, values: &Node) -> Result<TypePtr> {
     Ok(Arc::new(record.build()?))
 }
 
-/// Where a column's pages go until their row group is complete.
+/// Buffers a column's pages until the row group is complete.
 #[derive(Clone)]
 struct Pages(Arc<Mutex<TrackedWrite<Vec<u8>>>>);
 
@@ -328,9 +333,9 @@ impl PageWriter for Pages {
 /// A row group that is being encoded.
 struct Group {
     columns: Vec<(ColumnWriter<'static>, Pages)>,
-    /// What was written into it, before it was compressed.
+    /// The uncompressed size of its records.
     raw: u64,
-    /// What is set aside for its dictionaries.
+    /// The memory preallocated for its dictionaries.
     reserved: u64,
 }
 
@@ -353,7 +358,7 @@ impl Group {
         }
     }
 
-    /// What it takes of memory, at most.
+    /// An upper bound on its memory use.
     fn held(&self) -> u64 {
         self.raw + self.reserved
     }
@@ -362,7 +367,7 @@ impl Group {
         self.len() >= GROUP_BYTES || self.raw >= GROUP_RAW_BYTES
     }
 
-    /// What is compressed of it.
+    /// The size of the pages compressed so far.
     fn len(&self) -> u64 {
         let written = |(_, pages): &(_, Pages)| {
             let sink = pages.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -402,24 +407,24 @@ fn write<T: DataType>(
 }
 
 fn missing(what: &str) -> ParquetError {
-    ParquetError::General(format!("the {what} is another (a bug)"))
+    ParquetError::General(format!("unexpected {what} (a bug)"))
 }
 
 struct Encoder {
     format: Parquet,
-    /// The columns that this file has for them.
+    /// This file's key and value columns.
     keys: Arc<Node>,
     values: Arc<Node>,
     pending: Columns,
     group: Option<Group>,
     file: Option<SerializedFileWriter<Vec<u8>>>,
-    /// Bytes of row groups that are complete.
-    handed: u64,
+    /// The total size of the completed row groups.
+    flushed_bytes: u64,
     failed: Option<ParquetError>,
 }
 
 impl Encoder {
-    /// An error is told when the file ends: nothing of it counts before.
+    /// An error is deferred to `finish`, because the file cannot be committed before then.
     fn encode_pending(&mut self) {
         let empty = Columns::new(&self.keys, &self.values);
         let rows = std::mem::replace(&mut self.pending, empty);
@@ -466,7 +471,7 @@ impl Encoder {
         }
         row_group.close()?;
         file.flush()?;
-        self.handed = file.bytes_written() as u64;
+        self.flushed_bytes = file.bytes_written() as u64;
         Ok(())
     }
 
@@ -491,7 +496,7 @@ impl Encoder {
     }
 }
 
-/// Gives the partition and offset of each record of a file.
+/// Calls `add` with the partition and offset of each record in a file.
 pub(crate) fn offsets(
     file: impl ChunkReader + 'static,
     mut add: impl FnMut(i32, i64),
@@ -543,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_several_row_groups_give_back_values_nulls_and_headers() {
+    fn multi_row_group_file_round_trips_values_nulls_and_headers() {
         let mut rows = of(Kind::Text, Codec::Zstd).begin();
         let mut file = Vec::new();
         for record in &records() {
@@ -582,7 +587,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_utf8_does_not_fit_columns_of_text() {
+    fn text_column_rejects_invalid_utf8() {
         let [mut strange, ..] = records();
         strange.value = Some(Bytes::from_static(&[0xff]));
         let mut text = of(Kind::Text, Codec::None).begin();

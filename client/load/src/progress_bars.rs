@@ -1,4 +1,4 @@
-//! What people see of a load.
+//! Progress bars and the final summary.
 
 use std::{
     sync::atomic::Ordering,
@@ -12,20 +12,20 @@ use ottla_io::real::RealIo;
 
 use crate::terminal::print;
 
-/// How often they change.
-const TURN: Duration = Duration::from_millis(200);
+/// The redraw interval.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A bar for each topic, on a terminal.
+/// One progress bar per topic, shown only on a terminal.
 pub(crate) struct ProgressBars {
     progress: Progress,
     topics: Vec<(String, ProgressBar)>,
     all: MultiProgress,
-    begun: Instant,
+    started: Instant,
 }
 
-/// A topic's sums.
+/// Totals over a topic's partitions.
 #[derive(Default)]
-struct Sums {
+struct Totals {
     read: u64,
     lag: u64,
     records: u64,
@@ -52,71 +52,74 @@ impl ProgressBars {
             progress,
             topics: topics.iter().map(bar).collect(),
             all: all.clone(),
-            begun: now(),
+            started: now(),
         }
     }
 
-    fn sums(&self, topic: &str) -> Sums {
-        let mut sums = Sums::default();
+    fn totals(&self, topic: &str) -> Totals {
+        let mut totals = Totals::default();
         for (partition, of) in self.progress.partitions() {
             if *partition.topic != *topic {
                 continue;
             }
-            sums.read += of.taken.load(Ordering::Relaxed);
-            sums.lag += of.lag();
-            sums.records += of.records.load(Ordering::Relaxed);
-            sums.bytes += of.bytes.load(Ordering::Relaxed);
-            sums.files += of.files.load(Ordering::Relaxed);
-            sums.set_aside += of.set_aside.load(Ordering::Relaxed);
+            totals.read += of.taken.load(Ordering::Relaxed);
+            totals.lag += of.lag();
+            totals.records += of.records.load(Ordering::Relaxed);
+            totals.bytes += of.bytes.load(Ordering::Relaxed);
+            totals.files += of.files.load(Ordering::Relaxed);
+            totals.set_aside += of.set_aside.load(Ordering::Relaxed);
         }
-        sums
+        totals
     }
 
-    /// Waits a moment, and shows how far it is.
-    pub(crate) async fn turn(&self, io: &RealIo) {
-        io.sleep(TURN).await;
+    /// Waits for one interval and updates the bars.
+    pub(crate) async fn refresh(&self, io: &RealIo) {
+        io.sleep(REFRESH_INTERVAL).await;
         for (topic, bar) in &self.topics {
-            let sums = self.sums(topic);
-            bar.set_length(sums.read + sums.lag);
-            bar.set_position(sums.read);
+            let totals = self.totals(topic);
+            bar.set_length(totals.read + totals.lag);
+            bar.set_position(totals.read);
         }
     }
 
-    /// A line above the bars.
-    pub(crate) fn say(&self, line: &str) {
+    /// Prints a line above the bars, or logs it if they are hidden.
+    pub(crate) fn print_line(&self, line: &str) {
         if self.all.println(line).is_err() || self.all.is_hidden() {
             tracing::warn!("{line}");
         }
     }
 
-    /// Ends them, with a line for each topic.
+    /// Clears the bars and prints a summary line for each topic.
     pub(crate) fn finish(&self, stopped: bool) {
         let _ = self.all.clear();
         for (topic, _) in &self.topics {
-            let sums = self.sums(topic);
+            let totals = self.totals(topic);
             let mut line = format!(
                 "{topic}: {} records in {} file{}, {}, in {:.1} s",
-                HumanCount(sums.records),
-                HumanCount(sums.files),
-                if sums.files == 1 { "" } else { "s" },
-                HumanBytes(sums.bytes),
-                self.begun.elapsed().as_secs_f64(),
+                HumanCount(totals.records),
+                HumanCount(totals.files),
+                if totals.files == 1 { "" } else { "s" },
+                HumanBytes(totals.bytes),
+                self.started.elapsed().as_secs_f64(),
             );
-            if sums.set_aside > 0 {
+            if totals.set_aside > 0 {
                 line += &format!(
-                    "; {} more did not fit and are below _dead",
-                    HumanCount(sums.set_aside)
+                    "; {} invalid records written to _dead",
+                    HumanCount(totals.set_aside)
                 );
             }
             if stopped {
-                line += &format!("; stopped with about {} left", HumanCount(sums.lag));
+                line += &format!("; stopped with about {} left", HumanCount(totals.lag));
             }
             print(&line);
         }
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "for people, not for the load")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only used to display the elapsed time"
+)]
 fn now() -> Instant {
     Instant::now()
 }

@@ -1,4 +1,4 @@
-//! Parquet files in a store, of which no more is read than need be.
+//! Partial reads of Parquet files in a store: the footer and selected columns.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +12,20 @@ use parquet::{
     },
 };
 
-/// What is read of a file's end first. The footers of our own files are shorter, but for those of very many columns.
+/// The size of the first read from the file's end. It covers the loader's footers unless there are
+/// very many columns.
 const FOOTER_BYTES: u64 = 16 << 10;
 
-/// Parts of a file, which readers find at their places there.
+/// The fetched byte ranges of a file, by their offsets.
 pub(crate) struct SparseFile {
     len: u64,
-    /// Where the last part begins, which goes to the file's end.
+    /// The offset of the last range, which extends to the end of the file.
     tail: u64,
     parts: BTreeMap<u64, Bytes>,
 }
 
 impl SparseFile {
-    /// The footer of a file of `len` bytes, and the part that has it; none if there is no such file.
+    /// Reads the footer of a file of `len` bytes. Returns `None` if the file does not exist.
     pub(crate) async fn footer<S: Store>(
         store: &S,
         name: &str,
@@ -49,7 +50,7 @@ impl SparseFile {
         }
     }
 
-    /// Reads these columns as well. Says whether the file is still there.
+    /// Also fetches these columns. Returns whether the file still exists.
     pub(crate) async fn read_columns<S: Store>(
         &mut self,
         store: &S,
@@ -88,19 +89,19 @@ impl ChunkReader for SparseFile {
             let skipped = usize::try_from(start - at).ok()?;
             (skipped <= part.len()).then(|| part.slice(skipped..))
         });
-        let unread = || ParquetError::EOF(format!("nothing was read at {start}"));
+        let unread = || ParquetError::EOF(format!("offset {start} was not fetched"));
         Ok(rest.ok_or_else(unread)?.reader())
     }
 
     fn get_bytes(&self, start: u64, length: usize) -> Result<Bytes> {
         let rest = self.get_read(start)?.into_inner();
         let part = (length <= rest.len()).then(|| rest.slice(..length));
-        let unread = || ParquetError::EOF(format!("{length} bytes are not there at {start}"));
+        let unread = || ParquetError::EOF(format!("{length} bytes at {start} were not fetched"));
         part.ok_or_else(unread)
     }
 }
 
-/// The footer that stands in the last bytes of a file of `len`.
+/// Parses the footer from the last bytes of a file of `len` bytes.
 fn parse(end: &Bytes, len: u64) -> Result<ParquetMetaData> {
     let mut reader = ParquetMetaDataReader::new();
     reader.try_parse_sized(end, len)?;
@@ -111,7 +112,7 @@ fn parse(end: &Bytes, len: u64) -> Result<ParquetMetaData> {
 mod tests {
     use ottla_client::{
         consumer::ConsumerRecord,
-        load::{LocalStore, Format as _, Rows as _},
+        load::{Format as _, LocalStore, Rows as _},
     };
     use ottla_io::real;
 

@@ -1,9 +1,9 @@
-//! The stores that a user can choose. One type for all: a load is compiled once.
+//! Dispatch over the stores. A single type means that the load is compiled only once.
 
 use std::ops::Range;
 
 use bytes::Bytes;
-use ottla_client::load::{LocalStore, LocalFile, Store, StoreError, StoreFile};
+use ottla_client::load::{LocalFile, LocalStore, Store, StoreError, StoreFile};
 use ottla_core::time::Timestamp;
 use ottla_io::real::RealIo;
 
@@ -12,7 +12,7 @@ use crate::{
     objects::{ObjectFile, Objects},
 };
 
-/// One of them.
+/// The store that `--to` selects.
 #[derive(Clone)]
 pub(crate) enum AnyStore {
     Hdfs(Hdfs),
@@ -20,7 +20,7 @@ pub(crate) enum AnyStore {
     LocalStore(LocalStore<RealIo>),
 }
 
-/// A file of one of them.
+/// A file that is being written to an [`AnyStore`].
 pub(crate) enum AnyFile {
     Hdfs(Box<HdfsFile>),
     Objects(Box<ObjectFile>),
@@ -28,7 +28,7 @@ pub(crate) enum AnyFile {
 }
 
 impl AnyStore {
-    /// The one that a URL names; what is no URL is a folder of this machine.
+    /// Opens the store for a URL. Anything without a scheme is a local path.
     pub(crate) fn open(io: &RealIo, url: &str) -> Result<Self, StoreError> {
         match url.split_once("://") {
             Some(("hdfs", _)) => Ok(Self::Hdfs(Hdfs::new(url)?)),
@@ -38,7 +38,7 @@ impl AnyStore {
         }
     }
 
-    /// Removes what killed loaders have left of a topic's small files, where they can be there in part.
+    /// Removes a topic's partial small files that crashed loaders left on HDFS.
     pub(crate) async fn remove_abandoned_files(&self, topic: &str, now: Timestamp) {
         if let Self::Hdfs(store) = self {
             store.remove_abandoned_files(topic, now).await;
@@ -113,11 +113,11 @@ impl Store for AnyStore {
         }
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
+    async fn list(&self, directory: &str) -> Result<Vec<String>, StoreError> {
         match self {
-            Self::Hdfs(store) => store.list(folder).await,
-            Self::Objects(store) => store.list(folder).await,
-            Self::LocalStore(store) => store.list(folder).await,
+            Self::Hdfs(store) => store.list(directory).await,
+            Self::Objects(store) => store.list(directory).await,
+            Self::LocalStore(store) => store.list(directory).await,
         }
     }
 

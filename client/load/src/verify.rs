@@ -1,4 +1,4 @@
-//! Compares files with the log, offset by offset, as far as loads have decided.
+//! The `verify` command: compares the files with the log, offset by offset, up to the last commit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,20 +15,20 @@ use ottla_core::load::{DEAD_LETTER_DIR, migrated_dead_letter_name};
 use ottla_io::real::RealIo;
 
 use crate::{
-    Outcome, args::TargetArgs, formats::offsets, parquet, sparse_file::SparseFile, stores::AnyStore,
-    terminal::print,
+    Outcome, args::TargetArgs, formats::offsets, parquet, sparse_file::SparseFile,
+    stores::AnyStore, terminal::print,
 };
 
-/// How long to wait for records that the log should have.
-const RETRY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
+/// How long to wait for records below the loaded offset.
+const FETCH_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// The offsets that files have of a partition: ranges, which meet or overlap where records are there twice.
+/// A multiset of offsets, as ranges. Ranges overlap where records are duplicated.
 #[derive(Debug, Default)]
-struct Found(Vec<Range<i64>>);
+struct OffsetRanges(Vec<Range<i64>>);
 
-impl Found {
+impl OffsetRanges {
     fn add(&mut self, offset: i64) {
         match self.0.last_mut().filter(|last| last.end == offset) {
             Some(last) => last.end += 1,
@@ -50,18 +50,18 @@ impl Found {
         }
     }
 
-    /// Sorts them, and gives the stretches that are there more than once.
+    /// Sorts the ranges and returns the duplicated offsets.
     fn sort(&mut self) -> Vec<Range<i64>> {
         self.0.sort_by_key(|range| range.start);
-        let mut twice = Vec::new();
+        let mut duplicates = Vec::new();
         let mut end = i64::MIN;
         for range in &self.0 {
             if range.start < end {
-                twice.push(range.start..range.end.min(end));
+                duplicates.push(range.start..range.end.min(end));
             }
             end = end.max(range.end);
         }
-        twice
+        duplicates
     }
 }
 
@@ -69,9 +69,9 @@ impl Found {
 #[derive(Debug, Default)]
 struct Stored {
     /// In data files and dead-letter files.
-    all: Found,
+    all: OffsetRanges,
     /// In dead-letter files.
-    dead: Found,
+    dead: OffsetRanges,
 }
 
 impl Stored {
@@ -102,19 +102,19 @@ impl Tally {
     fn verdict(&self) -> String {
         let (loaded, dead) = (self.records - self.dead, self.dead);
         let verdict = match (self.wrong, self.has_dead_letters) {
-            (0, false) => "each is there once".into(),
+            (0, false) => "each is stored exactly once".into(),
             (0, true) => format!("{loaded} loaded once, {dead} not loaded but in _dead"),
-            (_, false) => return "not each is there once".into(),
-            (_, true) => return format!("not each is there once; {dead} in _dead"),
+            (_, false) => return "some are missing or duplicated".into(),
+            (_, true) => return format!("some are missing or duplicated; {dead} in _dead"),
         };
         match self.has_gaps {
-            true => verdict + ", but for what was left out",
+            true => verdict + ", except for skipped offsets",
             false => verdict,
         }
     }
 }
 
-/// The partition that a load has named a file for.
+/// The partition in a file name that the loader assigned.
 fn partition_of(name: &str) -> Option<i32> {
     let (partition, rest) = name.rsplit('/').next()?.split_once('-')?;
     let start = rest.split('.').next()?;
@@ -122,8 +122,8 @@ fn partition_of(name: &str) -> Option<i32> {
     partition.parse().ok().filter(|_| is_offset)
 }
 
-/// Gives the partition and offset of each record of a file, if it is still there. Of Parquet no more is read than these, where the file has
-/// as many `bytes` as a load has written. Returns whether the file exists.
+/// Calls `add` with the partition and offset of each record in a file, and returns whether the file
+/// exists. If a Parquet file still has its committed size `bytes`, only those two columns are read.
 async fn read(
     store: &AnyStore,
     name: &str,
@@ -184,24 +184,23 @@ async fn list(
     Ok(names)
 }
 
-/// How many bytes files had when they were loaded, by their names below the topic's folder.
+/// The committed file sizes, by path within the topic's directory.
 fn sizes(decisions: &[Decision]) -> BTreeMap<&str, u64> {
     let files = decisions.iter().flat_map(|decision| &decision.files);
     files.map(|file| (&*file.path, file.bytes)).collect()
 }
 
-/// What to say of offsets that are in no file since somebody had the load go on without them: a line for each stretch, without the
-/// partition.
-fn left_out(decisions: &[Decision], lost: &[Decision]) -> Vec<String> {
+/// One report line for each range that `--on-gap skip` skipped, without the partition prefix.
+fn skipped_ranges(decisions: &[Decision], lost: &[Decision]) -> Vec<String> {
     let gaps = decisions.iter().filter(|decision| decision.gap);
-    let gaps = gaps.map(|gap| (gap, "deleted or damaged before they were loaded"));
+    let gaps = gaps.map(|gap| (gap, "deleted or corrupt before they were loaded"));
     let lost = lost.iter().map(|lost| {
-        let why = "what the log has there since it lost what was loaded";
+        let why = "the log was truncated after these offsets were loaded";
         (lost, why)
     });
     let line = |(gap, why): (&Decision, &str)| {
         format!(
-            "offsets {} to {} are left out: {why}",
+            "offsets {} to {} were skipped: {why}",
             gap.start,
             gap.end - 1
         )
@@ -209,14 +208,15 @@ fn left_out(decisions: &[Decision], lost: &[Decision]) -> Vec<String> {
     gaps.chain(lost).map(line).collect()
 }
 
-/// Where to read on behind a damaged batch that does not say where it ends: behind the gap that a load has decided over it.
-fn behind(decisions: &[Decision], offset: i64) -> Option<i64> {
+/// The end of the committed gap that covers `offset`. Reading resumes there after a corrupt batch
+/// of unknown length.
+fn gap_end(decisions: &[Decision], offset: i64) -> Option<i64> {
     let mut gaps = decisions.iter().filter(|decision| decision.gap);
     let gap = gaps.find(|gap| (gap.start..gap.end).contains(&offset));
     gap.map(|gap| gap.end)
 }
 
-/// Tells what is missing and what is there twice, and fails if anything is.
+/// Reports missing and duplicate offsets, and fails if there are any.
 pub(crate) async fn verify(io: &RealIo, store: &AnyStore, target: &TargetArgs) -> Outcome {
     let mut wrong = 0;
     for topic in &target.topic {
@@ -224,7 +224,7 @@ pub(crate) async fn verify(io: &RealIo, store: &AnyStore, target: &TargetArgs) -
     }
     match wrong {
         0 => Ok(()),
-        wrong => Err(format!("{wrong} stretches of offsets are not there once").into()),
+        wrong => Err(format!("{wrong} offset ranges are missing or duplicated").into()),
     }
 }
 
@@ -234,29 +234,31 @@ async fn verify_topic(
     topic: &str,
     target: &TargetArgs,
 ) -> Result<usize, Failure> {
-    // First, so that the files of a load that goes on meanwhile are not missed.
+    // Read the decisions before listing, so that a concurrent load's files are not reported as
+    // missing.
     let loaded = decided(store, topic, &BTreeMap::new()).await?;
     let lost = lost(store, topic).await?;
     if loaded.is_empty() {
-        return Err(format!("nothing of {topic} was loaded into {}", target.to).into());
+        return Err(format!("topic {topic} has not been loaded into {}", target.to).into());
     }
     let mut names = list(store, topic).await?;
     let files: usize = names.values().map(Vec::len).sum();
-    // What somebody has joined may have records of any partition.
-    let mut joined = BTreeMap::<i32, Stored>::new();
+    // A file from an external compaction may contain any partition.
+    let mut compacted = BTreeMap::<i32, Stored>::new();
     for name in names.remove(&None).unwrap_or_default() {
-        let add = |partition, offset| joined.entry(partition).or_default().add(&name, offset);
+        let add = |partition, offset| compacted.entry(partition).or_default().add(&name, offset);
         read_listed(store, (topic, &name), None, add).await?;
     }
     let begun = loaded.iter().filter(|(_, chain)| !chain.is_empty());
     let mut partitions: BTreeSet<i32> = begun.map(|(partition, _)| *partition).collect();
-    partitions.extend(names.keys().flatten().chain(joined.keys()));
+    partitions.extend(names.keys().flatten().chain(compacted.keys()));
     let mut tally = Tally::default();
-    // One after the other: where records of one range are in many files, each may be a stretch of its own.
+    // One partition at a time: if a range is spread over many files, each record may need its own
+    // entry.
     for partition in partitions {
         let decisions = loaded.get(&partition).map_or(&[][..], Vec::as_slice);
         let sizes = sizes(decisions);
-        let mut stored = joined.remove(&partition).unwrap_or_default();
+        let mut stored = compacted.remove(&partition).unwrap_or_default();
         for name in names.remove(&Some(partition)).unwrap_or_default() {
             let mut is_mixed = false;
             let add = |of: i32, offset: i64| {
@@ -271,7 +273,7 @@ async fn verify_topic(
         }
         let lost = lost.get(&partition).map_or(&[][..], Vec::as_slice);
         let partition = TopicPartition::new(topic, partition);
-        for line in left_out(decisions, lost) {
+        for line in skipped_ranges(decisions, lost) {
             tally.has_gaps = true;
             print(&format!("{partition}: {line}"));
         }
@@ -302,21 +304,21 @@ async fn verify_partition(
             ));
         }
     };
-    report(stored.all.sort(), "there twice");
+    report(stored.all.sort(), "duplicated");
     stored.dead.sort();
     let ends = decisions.iter().map(|decision| decision.end);
-    let there = stored
+    let stored_bounds = stored
         .all
         .0
         .iter()
         .flat_map(|range| [range.start, range.end]);
-    let all = ends.chain(there).map(|at| (at, at));
+    let all = ends.chain(stored_bounds).map(|at| (at, at));
     let bounds = all.reduce(|all, at| (all.0.min(at.0), all.1.max(at.1)));
     let Some((first, end)) = bounds else {
         return Ok(());
     };
     let (mut in_any_file, mut in_dead) = (stored.all.scan(), stored.dead.scan());
-    let mut missing = Found::default();
+    let mut missing = OffsetRanges::default();
     let compare = |offset| {
         tally.records += 1;
         tally.dead += u64::from(in_dead(offset));
@@ -363,30 +365,30 @@ async fn read_log(
         .position(partition)?
         .is_some_and(|position| position < end)
     {
-        let polled = consumer.poll(RETRY_TIMEOUT).await;
+        let polled = consumer.poll(FETCH_TIMEOUT).await;
         if let Err(ConsumerError::Corrupt {
             offset,
             next,
             fault,
             ..
         }) = &polled
-            && let Some(next) = next.or_else(|| behind(decisions, *offset))
+            && let Some(next) = next.or_else(|| gap_end(decisions, *offset))
         {
-            // No load can have what is in it.
+            // No load can contain this batch's records.
             print(&format!(
-                "{partition}: the batch at offset {offset} is damaged: {fault}"
+                "{partition}: the batch at offset {offset} is corrupt: {fault}"
             ));
             consumer.seek(partition, next)?;
             continue;
         }
         let records = polled?;
-        // What is left may be nothing but markers, and what transactions took back.
+        // An empty poll is fine if only markers and aborted records remained.
         let position = consumer.position(partition)?;
         if records.is_empty() && position < Some(end) {
-            // Some brokers give nothing of what is damaged, and do not say so.
-            let Some(next) = position.and_then(|position| behind(decisions, position)) else {
-                let seconds = RETRY_TIMEOUT.as_secs();
-                return Err(format!("{partition} gave no records for {seconds} s").into());
+            // Some brokers return neither records nor an error for a corrupt batch.
+            let Some(next) = position.and_then(|position| gap_end(decisions, position)) else {
+                let seconds = FETCH_TIMEOUT.as_secs();
+                return Err(format!("{partition} returned no records for {seconds} s").into());
             };
             consumer.seek(partition, next)?;
             continue;
@@ -405,7 +407,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_that_a_load_gives_say_of_which_partition_a_file_is() {
+    fn partition_is_parsed_only_from_loader_file_names() {
         let own = "date=2026-12-19/00003-00000000000000001200.zstd.parquet";
         assert_eq!(partition_of(own), Some(3));
         for others in ["part-00000-7c.c000.parquet", "00000-0-7c.parquet", "all"] {
@@ -414,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_told_and_leads_past_a_batch_that_does_not_say_where_it_ends() {
+    fn gap_is_reported_and_locates_end_of_corrupt_batch() {
         let decision = |start, end, gap| Decision {
             start,
             end,
@@ -428,18 +430,18 @@ mod tests {
             decision(0, 5, false),
             decision(5, 9, true),
         ];
-        assert_eq!(behind(&decided, 4), None);
-        assert_eq!(behind(&decided, 5), Some(9));
-        assert_eq!(behind(&decided, 9), None);
-        let told = left_out(&decided, &[decision(2, 4, true)]);
-        assert_eq!(told.len(), 2);
-        assert!(told[0].starts_with("offsets 5 to 8 are left out: deleted or damaged"));
-        assert!(told[1].starts_with("offsets 2 to 3 are left out: what the log has there"));
+        assert_eq!(gap_end(&decided, 4), None);
+        assert_eq!(gap_end(&decided, 5), Some(9));
+        assert_eq!(gap_end(&decided, 9), None);
+        let lines = skipped_ranges(&decided, &[decision(2, 4, true)]);
+        assert_eq!(lines.len(), 2);
+        assert!(lines[0].starts_with("offsets 5 to 8 were skipped: deleted or corrupt"));
+        assert!(lines[1].starts_with("offsets 2 to 3 were skipped: the log was truncated"));
     }
 
     #[test]
-    fn what_is_there_twice_is_found_in_whatever_order_files_are_read() {
-        let mut found = Found::default();
+    fn duplicates_are_found_in_any_file_order() {
+        let mut found = OffsetRanges::default();
         for offset in [5, 6, 7, 0, 1, 6, 0, 9] {
             found.add(offset);
         }

@@ -1,4 +1,4 @@
-//! A broker with one topic, for tests: it gives what it has, damage included.
+//! A mock broker with one topic. It serves its log unchanged, including corrupt batches.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,7 +34,7 @@ use crate::{scripted, sync::lock};
 
 pub(crate) const TOPIC: &str = "t";
 
-/// What it speaks: the last versions in which a fetch names topics.
+/// The supported API versions. Fetch v12 is the last that identifies topics by name.
 const VERSIONS: [(ApiKey, i16); 7] = [
     (ApiKey::ApiVersions, 4),
     (ApiKey::Metadata, 12),
@@ -45,59 +45,61 @@ const VERSIONS: [(ApiKey, i16); 7] = [
     (ApiKey::JoinGroup, 5),
 ];
 
-/// What a fetch gets that begins below this offset, and not below the one before.
+/// An end offset, and the result of a fetch between the previous piece's end and that offset.
 pub(crate) type Piece = (i64, Result<Bytes, ErrorCode>);
 
-/// The topic, which has the same log in each of its partitions.
+/// The topic's state. All partitions have the same log.
 pub(crate) struct Topic {
     pub(crate) partitions: i32,
     pub(crate) log: Vec<Piece>,
-    /// Transactions that were aborted: each one's producer, and the offsets from its first record to its marker.
+    /// Aborted transactions: the producer ID, and the offsets from the first record to the marker.
     pub(crate) aborted: Vec<(i64, Range<i64>)>,
-    /// Where a transaction begins that is still open. Whoever reads what is committed gets nothing of what is behind it.
+    /// The first offset of an open transaction, which is the last stable offset.
     pub(crate) open: Option<i64>,
-    /// What is written while somebody looks for the first record of some time, of which there is none.
+    /// A batch that is appended during a ListOffsets by timestamp that finds no record.
     pub(crate) late: Option<Piece>,
-    /// What is said in place of it, as when it is not there.
+    /// The error that Metadata and Fetch return for the topic.
     pub(crate) refused: Option<ErrorCode>,
-    /// Offsets of which the first fetch gets no partitions, as from a broker that slows its clients down.
+    /// Offsets whose first fetch gets a response without partitions, as from a throttling broker.
     pub(crate) throttled: BTreeSet<i64>,
-    /// Partitions of which no fetch gets anything.
+    /// Partitions whose fetches return no records.
     pub(crate) silent: BTreeSet<i32>,
-    /// Answers that are left until one says that there is no such topic, as a broker does that has just started.
+    /// The number of Metadata responses before one reports an unknown topic, as a broker does right
+    /// after start-up.
     pub(crate) unknown_topic_after: Option<usize>,
-    /// Answers that are left which tell of a former topic of the name, with a partition less.
+    /// The number of remaining Metadata responses that describe an earlier topic with the same name
+    /// and one partition fewer.
     pub(crate) stale_metadata_responses: usize,
-    /// Fetches of single batches.
-    pub(crate) looks: usize,
-    /// Answers that told of the topic.
-    pub(crate) told: usize,
-    /// Where a group loads partitions to that it does not load into memory.
-    pub(crate) places: BTreeMap<i32, &'static str>,
-    /// How often it was asked what a group has committed.
+    /// The number of single-batch fetches.
+    pub(crate) probes: usize,
+    /// The number of Metadata requests.
+    pub(crate) metadata_requests: usize,
+    /// The target committed with a partition's offset, if it is not `memory`.
+    pub(crate) committed_targets: BTreeMap<i32, &'static str>,
+    /// The number of OffsetFetch requests.
     pub(crate) offset_fetches: usize,
-    /// Which of those times the group was not ready.
+    /// The indexes of the OffsetFetch requests that get `COORDINATOR_LOAD_IN_PROGRESS`.
     pub(crate) coordinator_loading: Range<usize>,
-    /// What whoever would join the group is told: it takes no members here.
+    /// The error for every JoinGroup. The mock never accepts members.
     pub(crate) join_error: ErrorCode,
 }
 
 impl Topic {
-    /// Up to where it can be read.
+    /// The last stable offset.
     fn end(&self) -> i64 {
         let end = self.log.last().map_or(0, |(end, _)| *end);
         self.open.unwrap_or(end)
     }
 }
 
-/// Clones are the same broker.
+/// Clones share the topic.
 #[derive(Clone)]
 pub(crate) struct Broker {
     pub(crate) port: u16,
     topic: Arc<Mutex<Topic>>,
 }
 
-/// A batch of records from one offset on and below another.
+/// A batch with the offsets `from..end`.
 pub(crate) fn batch(from: i64, end: i64) -> Piece {
     let mut batch = BatchBuilder::new().base_offset(from);
     for offset in from..end {
@@ -107,11 +109,11 @@ pub(crate) fn batch(from: i64, end: i64) -> Piece {
     (end, Ok(batch.build()))
 }
 
-/// A batch that claims to be longer than it is.
+/// A batch whose length field is too large.
 pub(crate) fn stretched(from: i64, end: i64) -> Piece {
     let (end, batch) = batch(from, end);
     let mut bytes = batch.unwrap().to_vec();
-    // The third byte of its length.
+    // The third byte of the length field.
     bytes[10] ^= 0x40;
     (end, Ok(bytes.into()))
 }
@@ -131,9 +133,9 @@ impl Broker {
             silent: BTreeSet::new(),
             unknown_topic_after: None,
             stale_metadata_responses: 0,
-            looks: 0,
-            told: 0,
-            places: BTreeMap::new(),
+            probes: 0,
+            metadata_requests: 0,
+            committed_targets: BTreeMap::new(),
             offset_fetches: 0,
             coordinator_loading: 0..0,
             join_error: ErrorCode::CoordinatorLoadInProgress,
@@ -146,7 +148,7 @@ impl Broker {
         let accept = async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let (served, io) = (served.clone(), spawner.clone());
-                // It ends with the client.
+                // The task ends when the client disconnects.
                 let serve = async move { drop(served.serve(&io, stream).await) };
                 spawner.spawn_detached("connection", Box::pin(serve));
             }
@@ -163,16 +165,16 @@ impl Broker {
         loop {
             let mut frame = vec![0; stream.read_u32().await? as usize];
             stream.read_exact(&mut frame).await?;
-            let (answer, waits) = self.answer(frame.into());
+            let (respond, waits) = self.respond(frame.into());
             if waits {
                 io.sleep(Duration::from_millis(20)).await;
             }
-            stream.write_all(&answer).await?;
+            stream.write_all(&respond).await?;
         }
     }
 
-    /// An answer, and whether it is one that a broker waits with.
-    fn answer(&self, frame: Bytes) -> (Bytes, bool) {
+    /// Returns the response, and whether to delay it like an empty fetch.
+    fn respond(&self, frame: Bytes) -> (Bytes, bool) {
         let short = |at: usize| i16::from_be_bytes([frame[at], frame[at + 1]]);
         let (api, version) = (ApiKey::try_from(short(0)).unwrap(), short(2));
         let mut body = Decoder::new(frame.clone());
@@ -225,7 +227,7 @@ impl Broker {
 
     fn metadata(&self) -> MetadataResponse {
         let mut topic = self.topic();
-        topic.told += 1;
+        topic.metadata_requests += 1;
         let forgotten = topic.unknown_topic_after.take_if(|left| *left == 0);
         topic.unknown_topic_after = topic.unknown_topic_after.map(|left| left - 1);
         let refused = forgotten.map(|_| ErrorCode::UnknownTopicOrPartition);
@@ -235,36 +237,36 @@ impl Broker {
             leader_epoch: 0,
             ..Default::default()
         };
-        let mut told = MetadataResponseTopic {
+        let mut described = MetadataResponseTopic {
             name: Some(TOPIC.into()),
             ..Default::default()
         };
-        let is_former = topic.stale_metadata_responses > 0;
-        topic.stale_metadata_responses -= usize::from(is_former);
+        let is_stale = topic.stale_metadata_responses > 0;
+        topic.stale_metadata_responses -= usize::from(is_stale);
         match refused.or(topic.refused) {
-            None if is_former => {
-                told.topic_id = Uuid::from_parts(1, 2);
-                told.partitions = (0..topic.partitions - 1).map(partition).collect();
+            None if is_stale => {
+                described.topic_id = Uuid::from_parts(1, 2);
+                described.partitions = (0..topic.partitions - 1).map(partition).collect();
             }
             None => {
-                told.topic_id = Uuid::from_parts(1, 1);
-                told.partitions = (0..topic.partitions).map(partition).collect();
+                described.topic_id = Uuid::from_parts(1, 1);
+                described.partitions = (0..topic.partitions).map(partition).collect();
             }
-            Some(code) => told.error_code = code as i16,
+            Some(code) => described.error_code = code as i16,
         }
         MetadataResponse {
             brokers: scripted::alone(1, self.port),
-            topics: vec![told],
+            topics: vec![described],
             ..Default::default()
         }
     }
 
-    /// What any group has committed: that everything is loaded.
+    /// Reports every partition as fully loaded, for any group.
     fn committed(&self) -> OffsetFetchResponse {
         let mut topic = self.topic();
-        let is_away = topic.coordinator_loading.contains(&topic.offset_fetches);
+        let is_loading = topic.coordinator_loading.contains(&topic.offset_fetches);
         topic.offset_fetches += 1;
-        if is_away {
+        if is_loading {
             return OffsetFetchResponse {
                 error_code: ErrorCode::CoordinatorLoadInProgress as i16,
                 ..Default::default()
@@ -273,7 +275,13 @@ impl Broker {
         let loaded = |partition_index| OffsetFetchResponsePartition {
             partition_index,
             committed_offset: topic.end(),
-            metadata: Some((*topic.places.get(&partition_index).unwrap_or(&"memory")).into()),
+            metadata: Some(
+                (*topic
+                    .committed_targets
+                    .get(&partition_index)
+                    .unwrap_or(&"memory"))
+                .into(),
+            ),
             ..Default::default()
         };
         OffsetFetchResponse {
@@ -289,11 +297,11 @@ impl Broker {
     fn list_offsets(&self, request: &ListOffsetsRequest) -> ListOffsetsResponse {
         let mut known = self.topic();
         let end = known.end();
-        let asked = request.topics.iter().flat_map(|topic| &topic.partitions);
-        let partitions = asked.map(|asked| ListOffsetsPartitionResponse {
-            partition_index: asked.partition_index,
-            offset: match asked.timestamp {
-                // The end and the beginning.
+        let requested = request.topics.iter().flat_map(|topic| &topic.partitions);
+        let partitions = requested.map(|requested| ListOffsetsPartitionResponse {
+            partition_index: requested.partition_index,
+            offset: match requested.timestamp {
+                // The latest and earliest offsets.
                 -1 => end,
                 -2 => 0,
                 _ => {
@@ -316,18 +324,18 @@ impl Broker {
 
     fn fetch(&self, request: &FetchRequest) -> FetchResponse {
         let mut topic = self.topic();
-        topic.looks += usize::from(request.max_bytes == 1);
+        topic.probes += usize::from(request.max_bytes == 1);
         let end = topic.end();
-        let asked = request.topics.iter().flat_map(|topic| &topic.partitions);
-        if asked
+        let requested = request.topics.iter().flat_map(|topic| &topic.partitions);
+        if requested
             .clone()
-            .any(|asked| topic.throttled.remove(&asked.fetch_offset))
+            .any(|requested| topic.throttled.remove(&requested.fetch_offset))
         {
             return FetchResponse::default();
         }
-        let partitions = asked.map(|asked| {
-            let from = asked.fetch_offset;
-            let is_given = from < end && !topic.silent.contains(&asked.partition);
+        let partitions = requested.map(|requested| {
+            let from = requested.fetch_offset;
+            let is_given = from < end && !topic.silent.contains(&requested.partition);
             let mut pieces = topic.log.iter().filter(|_| is_given);
             let piece = pieces.find(|(end, _)| *end > from);
             let aborted = topic.aborted.iter().filter(|(_, of)| of.end > from);
@@ -342,7 +350,7 @@ impl Broker {
                 (None, None) => Ok(None),
             };
             PartitionData {
-                partition_index: asked.partition,
+                partition_index: requested.partition,
                 error_code: found.as_ref().err().map_or(0, |code| *code as i16),
                 high_watermark: end,
                 last_stable_offset: end,

@@ -1,4 +1,4 @@
-//! Why a load ends early.
+//! The errors that stop a load.
 
 use ottla_core::load::{ParseError, Stopped};
 use ottla_wire::{ErrorCode, Str};
@@ -9,117 +9,118 @@ use crate::{
     consumer::ConsumerError,
 };
 
-/// Why a load ended early.
+/// The reason why a load stopped before it was complete.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LoadError {
-    /// A record does not fit the format.
+    /// A record cannot be encoded in the output format.
     #[error("the record at offset {offset} of {partition} {why}")]
     Unfit {
-        /// Its partition.
+        /// The record's partition.
         partition: TopicPartition,
-        /// Its offset.
+        /// The record's offset.
         offset: i64,
-        /// What is wrong with it.
+        /// The encoder's reason.
         why: EncodeError,
     },
-    /// The load of a partition cannot go on.
+    /// The partition's state machine cannot continue.
     #[error("{partition}: {why}")]
     Stopped {
-        /// The partition.
+        /// The partition that stopped.
         partition: TopicPartition,
-        /// Why.
+        /// The state machine's reason.
         why: Stopped,
     },
-    /// The store refuses.
+    /// A store operation failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// What was loaded before was loaded otherwise.
+    /// Earlier loads into this directory used different settings.
     #[error(transparent)]
     Settings(#[from] SettingsMismatch),
-    /// What stands in the store is no decision.
+    /// A decision file is malformed.
     #[error("{name}: {why}")]
     Decision {
-        /// Its name.
+        /// The file's path in the store.
         name: String,
-        /// What is wrong.
+        /// The first malformed line.
         why: ParseError,
     },
-    /// The group's members load to another place.
+    /// The consumer group loads this topic into a different target.
     #[error(
-        "the group loads this topic into {target:?}: a group shares one load, take another one"
+        "the group loads this topic into \"{target}\"; use another group for a different target"
     )]
     Group {
-        /// That place.
+        /// The target in the group's committed offsets.
         target: String,
     },
-    /// The store puts a file in place of another, which it was asked not to.
+    /// The store ignores the put-if-absent condition and overwrites files.
     #[error(
-        "this store cannot keep a load exactly once: it replaces a file that is there, though asked not to (If-None-Match)"
+        "this store cannot guarantee exactly-once loading: it ignores If-None-Match and overwrites existing files"
     )]
     Replaces,
-    /// What comes next in the log cannot be read.
+    /// The next batch is corrupt.
     #[error("the batch at offset {offset} of {partition} cannot be read: {why}")]
     Damaged {
-        /// The partition.
+        /// The partition with the corrupt batch.
         partition: TopicPartition,
-        /// Where it was to be read on.
+        /// The fetch offset.
         offset: i64,
-        /// What is wrong.
+        /// The parse error or the broker's error code.
         why: String,
     },
-    /// A batch is good, and larger than [`max_batch_bytes`](crate::consumer::ConsumerConfig::max_batch_bytes) once it is unpacked.
-    #[error("the batch at offset {offset} of {partition} is too large to be unpacked: {why}")]
+    /// A valid batch decompresses to more than
+    /// [`max_batch_bytes`](crate::consumer::ConsumerConfig::max_batch_bytes).
+    #[error("the batch at offset {offset} of {partition} is too large to decompress: {why}")]
     TooLarge {
-        /// The partition.
+        /// The partition with the oversized batch.
         partition: TopicPartition,
-        /// Where it was to be read on.
+        /// The fetch offset.
         offset: i64,
-        /// How large it may be.
+        /// The decompression error, which states the limit.
         why: String,
     },
-    /// Nothing comes of a log that goes on, and nobody knows whether it is damaged.
+    /// Fetches return no records below the log end offset, and corruption is not confirmed.
     #[error("nothing can be read at offset {offset} of {partition}: {why}")]
     Unread {
-        /// The partition.
+        /// The stalled partition.
         partition: TopicPartition,
-        /// Where it was to be read on.
+        /// The fetch offset.
         offset: i64,
-        /// What is known of it.
+        /// The result of the last probe.
         why: String,
     },
-    /// The brokers refuse the topic until somebody does something about it.
-    #[error("the brokers refuse topic {topic}: {error}")]
+    /// The brokers reject the topic with an error that needs operator action.
+    #[error("the brokers rejected topic {topic}: {error}")]
     Refused {
-        /// The topic.
+        /// The topic's name.
         topic: Str,
-        /// What they say.
+        /// The broker's error code and message.
         error: BrokerError,
     },
-    /// There is no such topic.
+    /// The topic does not exist.
     #[error("there is no topic {0}")]
     NoTopic(Str),
-    /// There was one.
-    #[error("{0} was deleted while it was loaded; what was loaded of it stays")]
+    /// The topic was deleted during the load.
+    #[error("{0} was deleted during the load; the loaded files are kept")]
     Deleted(Str),
-    /// Another topic has its name.
-    #[error("{0} was deleted and made anew while it was loaded")]
+    /// The topic was deleted and recreated during the load.
+    #[error("{0} was deleted and recreated during the load")]
     Replaced(Str),
-    /// What was read is not of the topic that is loaded.
-    #[error("what was read under the name {0} is of another topic")]
+    /// The fetched records belong to a different topic ID.
+    #[error("the records fetched from {0} belong to a different topic ID")]
     Mixed(Str),
-    /// There is no such partition.
+    /// A requested partition does not exist.
     #[error("there is no partition {0}")]
     NoPartition(TopicPartition),
-    /// The brokers' addresses cannot be used.
+    /// The bootstrap addresses are unusable.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// The topic cannot be read.
+    /// The consumer failed.
     #[error(transparent)]
     Consumer(#[from] ConsumerError),
-    /// A partition's leader gives no offsets.
+    /// A request to the partition's leader failed.
     #[error(transparent)]
     Offsets(#[from] PartitionError),
-    /// The brokers do not say what the topic is.
+    /// Describing the topic failed.
     #[error("{0}")]
     Admin(#[from] AdminError),
     /// A partition's task ended without a result.
@@ -128,7 +129,7 @@ pub enum LoadError {
 }
 
 impl LoadError {
-    /// Whether trying again is of no use.
+    /// Whether the error is permanent, so that a retry cannot succeed.
     #[must_use]
     pub fn is_final(&self) -> bool {
         match self {
@@ -151,7 +152,7 @@ impl LoadError {
         }
     }
 
-    /// Whether it concerns one partition alone: the others can be loaded on.
+    /// Whether the error affects only one partition, so that the others can continue.
     #[must_use]
     pub fn is_of_one_partition(&self) -> bool {
         match self {
@@ -174,17 +175,17 @@ impl LoadError {
         }
     }
 
-    /// Whether it rests on what one broker says of the topic, which may be out of date.
+    /// Whether the error is based on one broker's metadata, which may be stale.
     pub(super) fn may_be_stale(&self) -> bool {
         match self {
             Self::NoPartition(_) => true,
-            Self::Settings(differs) => differs.is_topic_id_mismatch(),
+            Self::Settings(mismatch) => mismatch.is_topic_id_mismatch(),
             _ => false,
         }
     }
 
-    /// Whether nobody has answered, as where an address is wrong.
-    pub(super) fn is_silence(&self) -> bool {
+    /// Whether the server never responded, as with a wrong address.
+    pub(super) fn is_unreachable(&self) -> bool {
         match self {
             Self::Store(error) => error.is_silence,
             Self::Admin(AdminError::Request(_)) => true,
@@ -197,7 +198,8 @@ fn is_permanent_partition_error(error: &PartitionError) -> bool {
     matches!(error, PartitionError::Broker(error) if is_permanent_error(error))
 }
 
-/// Whether a broker will say the same until somebody does something about it: no rights, or a name that no topic can have.
+/// Whether the error persists until an operator acts: authorization failed, or the topic name is
+/// invalid.
 pub(super) fn is_permanent_error(error: &BrokerError) -> bool {
     matches!(
         error.code,
@@ -213,11 +215,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_broker_refuses_ends_a_load_and_what_it_cannot_do_now_does_not() {
-        let told = |code| LoadError::from(AdminError::from(BrokerError::new(code)));
-        assert!(told(ErrorCode::TopicAuthorizationFailed).is_final());
-        assert!(told(ErrorCode::InvalidTopicException).is_final());
-        assert!(!told(ErrorCode::LeaderNotAvailable).is_final());
+    fn authorization_errors_are_final_and_retriable_errors_are_not() {
+        let admin = |code| LoadError::from(AdminError::from(BrokerError::new(code)));
+        assert!(admin(ErrorCode::TopicAuthorizationFailed).is_final());
+        assert!(admin(ErrorCode::InvalidTopicException).is_final());
+        assert!(!admin(ErrorCode::LeaderNotAvailable).is_final());
         let offsets = |code| LoadError::from(PartitionError::from(BrokerError::new(code)));
         assert!(offsets(ErrorCode::TopicAuthorizationFailed).is_final());
         assert!(!offsets(ErrorCode::KafkaStorageError).is_final());

@@ -1,4 +1,4 @@
-//! The files of one range while they are written.
+//! The temporary files of the open range.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,72 +11,72 @@ use ottla_core::{
 use ottla_io::Io;
 
 use super::{
-    Format, LinesRows, LoadError, OnInvalid, Rows, Store, StoreFile, EncodeError,
-    store::{StoreError, with_timeout, run_concurrently},
+    EncodeError, Format, LinesRows, LoadError, OnInvalid, Rows, Store, StoreFile,
+    store::{StoreError, run_concurrently, with_timeout},
 };
 use crate::{Header, TopicPartition, consumer::ConsumerRecord};
 
-/// Bytes of a file that may wait before they are handed to the store.
-const PIECE_BYTES: u64 = 1 << 20;
+/// A file's buffer is written to the store once it reaches this size.
+const WRITE_BYTES: u64 = 1 << 20;
 
-/// Memory that a range's files may take together, however many they are.
-const HELD_BYTES: u64 = 64 << 20;
+/// The memory budget for all files of a range.
+const MEMORY_BUDGET: u64 = 64 << 20;
 
-/// Files of a range that may be open in the store at once. Each takes a descriptor or a connection, and in a bucket up to 8 MiB. A
-/// range that has so many ends there. Smaller files wait in memory until then, and take neither.
+/// The maximum number of a range's files that are open in the store. Each uses a descriptor or a
+/// connection, and up to 8 MiB for an object store. The range closes at this limit. Smaller files
+/// stay in memory until the range closes and do not count.
 const OPENED_MAX: usize = 100;
 
-/// What a range's files have in common.
+/// The parameters that all files of a range share.
 #[derive(Clone, Debug)]
 pub(super) struct RangeSpec {
     pub(super) partition: TopicPartition,
     pub(super) start: i64,
     pub(super) attempt: u64,
     pub(super) layout: Layout,
-    pub(super) unfit: OnInvalid,
-    /// How many files it may have.
-    pub(super) most: usize,
+    pub(super) on_invalid: OnInvalid,
+    /// The maximum number of files.
+    pub(super) max_files: usize,
 }
 
-/// The files of a range.
 pub(super) struct Files<S: Store, F: Format> {
-    place: RangeSpec,
+    spec: RangeSpec,
     store: S,
     format: F,
     /// The format's generation when the range started.
     generation: u64,
-    /// By what their records' times share, and the folder within.
+    /// The data files, by time slot and field directory.
     open: BTreeMap<(i64, String), File<S, F::Rows>>,
     dead: Option<File<S, LinesRows>>,
     /// An empty encoder that rejected a record, kept so that a run of invalid records needs one.
     spare: Option<F::Rows>,
-    begun: usize,
+    file_count: usize,
     pub(super) records: u64,
-    /// The offset behind the last record, and the epoch of the leader that wrote that.
+    /// The offset after the last record, and that record's leader epoch.
     pub(super) end: Option<(i64, i32)>,
 }
 
 struct File<S: Store, R> {
     number: usize,
     path: String,
-    /// What it is called until it is decided on.
+    /// The temporary name.
     name: String,
     store: S,
-    /// None before there is a piece to write: most of many files are small, and a store may have a connection for each that is
-    /// open.
+    /// `None` until the first write. Most files of a partitioned range are small, and a store may
+    /// need a connection for each open file.
     writer: Option<S::File>,
     rows: R,
     records: u64,
-    /// What of it the store has.
-    handed: u64,
+    /// Bytes written to the store.
+    stored_bytes: u64,
 }
 
-/// How many bytes these are.
+/// The total size in bytes.
 fn size(pieces: &[Bytes]) -> u64 {
     pieces.iter().map(|piece| piece.len() as u64).sum()
 }
 
-/// What a file is written with, which is begun if need be.
+/// Returns the file's writer, creating the file if necessary.
 async fn opened<S: Store>(
     writer: Option<S::File>,
     store: &S,
@@ -84,30 +84,33 @@ async fn opened<S: Store>(
 ) -> Result<S::File, StoreError> {
     match writer {
         Some(writer) => Ok(writer),
-        // It is large, and lies within many others.
+        // Boxed because this future is large and nested in many others.
         None => store.create(name).boxed().await,
     }
 }
 
-fn unfit(path: &str, why: EncodeError) -> StoreError {
+fn encode_failed(path: &str, why: EncodeError) -> StoreError {
     StoreError::permanent(format!("encode {path}"), why)
 }
 
 impl<S: Store, R: Rows> File<S, R> {
-    async fn hand_over(&mut self) -> Result<(), StoreError> {
+    async fn write_buffered(&mut self) -> Result<(), StoreError> {
         let pieces = self.rows.take();
         if pieces.is_empty() {
             return Ok(());
         }
-        self.handed += size(&pieces);
+        self.stored_bytes += size(&pieces);
         let writer = opened(self.writer.take(), &self.store, &self.name).await?;
         self.writer.insert(writer).write(pieces).boxed().await
     }
 
     async fn close(self) -> Result<(usize, Loaded), StoreError> {
         let Self { path, records, .. } = self;
-        let pieces = self.rows.finish().map_err(|why| unfit(&path, why))?;
-        let written = self.handed + size(&pieces);
+        let pieces = self
+            .rows
+            .finish()
+            .map_err(|why| encode_failed(&path, why))?;
+        let written = self.stored_bytes + size(&pieces);
         let mut writer = opened(self.writer, &self.store, &self.name).await?;
         if !pieces.is_empty() {
             writer.write(pieces).await?;
@@ -116,7 +119,7 @@ impl<S: Store, R: Rows> File<S, R> {
         if bytes != written {
             return Err(StoreError::transient(
                 format!("close {path}"),
-                format!("it has {bytes} bytes, {written} were written"),
+                format!("the file has {bytes} bytes, but {written} were written"),
             ));
         }
         let file = Loaded {
@@ -128,7 +131,7 @@ impl<S: Store, R: Rows> File<S, R> {
     }
 }
 
-/// The same record in memory of its own. One that waits in one of many files would hold on to all that came with it.
+/// Copies a record. A buffered record would otherwise keep its whole fetch response in memory.
 fn detached(record: &ConsumerRecord) -> ConsumerRecord {
     let copy = |bytes: &Option<Bytes>| bytes.as_deref().map(Bytes::copy_from_slice);
     let header = |header: &Header| Header {
@@ -145,24 +148,24 @@ fn detached(record: &ConsumerRecord) -> ConsumerRecord {
 }
 
 impl<S: Store, F: Format> Files<S, F> {
-    pub(super) fn new(place: RangeSpec, store: S, format: F) -> Self {
+    pub(super) fn new(spec: RangeSpec, store: S, format: F) -> Self {
         Self {
-            place,
+            spec,
             store,
             generation: format.generation(),
             format,
             open: BTreeMap::new(),
             dead: None,
             spare: None,
-            begun: 0,
+            file_count: 0,
             records: 0,
             end: None,
         }
     }
 
-    /// How many there are.
+    /// The number of files, including the dead-letter file.
     pub(super) fn count(&self) -> usize {
-        self.begun
+        self.file_count
     }
 
     /// Whether a column type changed since the range started, so that it must be read again.
@@ -178,18 +181,18 @@ impl<S: Store, F: Format> Files<S, F> {
         }
     }
 
-    /// How many of them are open in the store.
+    /// The number of data files that are open in the store.
     fn opened(&self) -> usize {
         let files = self.open.values();
         files.filter(|file| file.writer.is_some()).count()
     }
 
-    /// Whether no more of them may be opened in the store.
+    /// Whether [`OPENED_MAX`] is reached.
     pub(super) fn is_full(&self) -> bool {
         self.opened() >= OPENED_MAX
     }
 
-    /// About how many bytes they have.
+    /// The approximate total size of the files.
     pub(super) fn bytes(&self) -> u64 {
         let dead = self.dead.iter().map(|file| file.rows.len());
         self.open
@@ -199,21 +202,16 @@ impl<S: Store, F: Format> Files<S, F> {
             .sum()
     }
 
-    /// Where the range begins.
+    /// The range's first offset.
     pub(super) fn start(&self) -> i64 {
-        self.place.start
+        self.spec.start
     }
 
     fn begin<R>(&mut self, path: String, rows: R) -> File<S, R> {
-        let (number, place) = (self.begun, &self.place);
-        let name = temporary_name(
-            place.partition.partition,
-            place.start,
-            place.attempt,
-            number,
-        );
-        let name = format!("{}/{name}", place.partition.topic);
-        self.begun += 1;
+        let (number, spec) = (self.file_count, &self.spec);
+        let name = temporary_name(spec.partition.partition, spec.start, spec.attempt, number);
+        let name = format!("{}/{name}", spec.partition.topic);
+        self.file_count += 1;
         File {
             number,
             path,
@@ -222,12 +220,12 @@ impl<S: Store, F: Format> Files<S, F> {
             writer: None,
             rows,
             records: 0,
-            handed: 0,
+            stored_bytes: 0,
         }
     }
 
     fn path(&self, folder: &str, extension: &str) -> String {
-        let (partition, start) = (self.place.partition.partition, self.place.start);
+        let (partition, start) = (self.spec.partition.partition, self.spec.start);
         format!("{folder}{partition:05}-{start:020}.{extension}")
     }
 
@@ -239,7 +237,7 @@ impl<S: Store, F: Format> Files<S, F> {
     pub(super) async fn write(&mut self, records: &[ConsumerRecord]) -> Result<usize, LoadError> {
         let mut written = 0;
         for record in records {
-            match (self.push(record), self.place.unfit) {
+            match (self.push(record), self.spec.on_invalid) {
                 (Ok(true), _) => {}
                 (Ok(false), _) => break,
                 (Err(why), OnInvalid::SetAside) => self.dead_letter(record, &why),
@@ -260,31 +258,34 @@ impl<S: Store, F: Format> Files<S, F> {
         }
         let mut opened = self.opened();
         for file in self.open.values_mut() {
-            let is_large = file.rows.len() - file.handed >= PIECE_BYTES;
+            let is_large = file.rows.len() - file.stored_bytes >= WRITE_BYTES;
             if is_large && (file.writer.is_some() || opened < OPENED_MAX) {
                 opened -= usize::from(file.writer.is_some());
-                file.hand_over().await?;
+                file.write_buffered().await?;
                 opened += usize::from(file.writer.is_some());
             }
         }
-        self.make_room().await?;
+        self.enforce_memory_budget().await?;
         Ok(written)
     }
 
-    /// Has the largest files written as far as they are, until the others have room. One alone has the bound of its format.
-    async fn make_room(&mut self) -> Result<(), StoreError> {
+    /// Flushes the largest buffers until the range is within [`MEMORY_BUDGET`]. A single file is
+    /// bounded by its format instead.
+    async fn enforce_memory_budget(&mut self) -> Result<(), StoreError> {
         if self.open.len() < 2 {
             return Ok(());
         }
         let held = |file: &File<S, F::Rows>| file.rows.held();
         let mut all: u64 = self.open.values().map(held).sum();
-        while all > HELD_BYTES && !self.is_full() {
+        while all > MEMORY_BUDGET && !self.is_full() {
             let Some(file) = self.open.values_mut().max_by_key(|file| file.rows.held()) else {
                 break;
             };
             all -= file.rows.held();
-            file.rows.settle().map_err(|why| unfit(&file.path, why))?;
-            file.hand_over().await?;
+            file.rows
+                .flush()
+                .map_err(|why| encode_failed(&file.path, why))?;
+            file.write_buffered().await?;
         }
         Ok(())
     }
@@ -294,7 +295,7 @@ impl<S: Store, F: Format> Files<S, F> {
     /// A file is created with its first valid record, so no data file is empty.
     fn push(&mut self, record: &ConsumerRecord) -> Result<bool, EncodeError> {
         let time = Timestamp(record.timestamp);
-        let slot = (self.place.layout.slot(time), self.format.folder(record)?);
+        let slot = (self.spec.layout.slot(time), self.format.folder(record)?);
         let has_several = self.open.len() > 1;
         if let Some(file) = self.open.get_mut(&slot) {
             if !file.rows.can_append() {
@@ -305,7 +306,7 @@ impl<S: Store, F: Format> Files<S, F> {
             file.records += 1;
             return Ok(true);
         }
-        if self.records > 0 && self.begun >= self.place.most {
+        if self.records > 0 && self.file_count >= self.spec.max_files {
             return Ok(false);
         }
         let spare = self.spare.take().filter(Rows::can_append);
@@ -314,7 +315,7 @@ impl<S: Store, F: Format> Files<S, F> {
             self.spare = Some(rows);
             return Err(why);
         }
-        let folder = self.place.layout.folder(time) + &slot.1;
+        let folder = self.spec.layout.folder(time) + &slot.1;
         let path = self.path(&folder, self.format.extension());
         let mut file = self.begin(path, rows);
         file.records = 1;
@@ -332,7 +333,8 @@ impl<S: Store, F: Format> Files<S, F> {
         self.dead = Some(file);
     }
 
-    /// Makes them whole and durable, each within `timeout`. Gives them in the order of their temporary names.
+    /// Closes the files durably, each within `timeout`. Returns them in the order of their
+    /// temporary names.
     pub(super) async fn close<I: Io>(
         self,
         io: &I,
@@ -362,7 +364,7 @@ mod tests {
 
     const HOUR: i64 = 3_600_000;
 
-    /// Records of so many hours, in the order of their times.
+    /// One record per hour, in timestamp order.
     fn records(hours: i64, bytes: usize) -> Vec<ConsumerRecord> {
         let value = Bytes::from(vec![b'x'; bytes]);
         let record = |offset: i64| ConsumerRecord {
@@ -380,19 +382,19 @@ mod tests {
     }
 
     fn files(store: &MemoryStore) -> Files<MemoryStore, Lines> {
-        let place = RangeSpec {
+        let spec = RangeSpec {
             partition: TopicPartition::new("t", 0),
             start: 0,
             attempt: 1,
             layout: Layout::Hour { offset_minutes: 0 },
-            unfit: OnInvalid::Stop,
-            most: 744,
+            on_invalid: OnInvalid::Stop,
+            max_files: 744,
         };
-        Files::new(place, store.clone(), Lines)
+        Files::new(spec, store.clone(), Lines)
     }
 
     #[test]
-    fn a_month_of_hours_is_in_one_range_and_few_of_its_files_are_open_in_the_store() {
+    fn month_of_hourly_files_fits_one_range_with_few_open_at_once() {
         let store = MemoryStore::default();
         let mut files = files(&store);
         let records = records(744, 10);
@@ -408,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_full_with_a_hundred_files_that_are_open_in_the_store_and_opens_no_more() {
+    fn range_is_full_at_100_open_files() {
         let store = MemoryStore::default();
         let mut files = files(&store);
         let records = records(109, 1 << 20);
@@ -423,16 +425,16 @@ mod tests {
     }
 
     #[test]
-    fn what_many_open_files_hold_together_has_a_bound() {
+    fn buffers_of_many_files_stay_within_memory_budget() {
         let store = MemoryStore::default();
         let mut files = files(&store);
         let records = records(700, 100_000);
         let written = files.write(&records).now_or_never();
         assert_eq!(written.unwrap().unwrap(), 700);
         let held = files.open.values().map(|file| file.rows.held());
-        assert!(held.sum::<u64>() <= HELD_BYTES);
-        assert!(files.bytes() > HELD_BYTES);
-        // No more is written before its time than need be.
+        assert!(held.sum::<u64>() <= MEMORY_BUDGET);
+        assert!(files.bytes() > MEMORY_BUDGET);
+        // Only as many files as necessary are flushed early.
         assert!(store.inner().files.len() < 100);
     }
 }

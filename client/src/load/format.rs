@@ -1,4 +1,4 @@
-//! How records are written into files.
+//! The interface of output formats, and the JSON Lines format.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
@@ -6,30 +6,31 @@ use bytes::Bytes;
 use super::StoreError;
 use crate::consumer::ConsumerRecord;
 
-/// A file format.
+/// An output format, which creates an encoder for each data file.
 pub trait Format: Clone + Send + Sync + 'static {
-    /// A file's rows.
+    /// The encoder for one file.
     type Rows: Rows;
 
-    /// What the format is called, with all that decides what a file has: two loads of one topic must agree on it.
+    /// The format's name, including every option that affects a file's contents. All loads of a
+    /// topic into one directory must use the same name.
     fn name(&self) -> String;
 
-    /// How its files' names end, without a dot.
+    /// The file extension, without the leading dot.
     fn extension(&self) -> &str;
 
-    /// Begins a file.
+    /// Creates the encoder for a new file.
     fn begin(&self) -> Self::Rows;
 
-    /// The folder that a record belongs to, within that of its time: empty, or with a `/` at its end.
+    /// The record's directory within its time directory: empty, or ending in `/`.
     ///
     /// # Errors
-    /// If there is none for it.
+    /// If no directory name can be derived from the record.
     fn folder(&self, record: &ConsumerRecord) -> Result<String, EncodeError> {
         let _ = record;
         Ok(String::new())
     }
 
-    /// Learns what it has to know of records before they are written: schemas that are kept elsewhere.
+    /// Called before `records` are written, to fetch external data such as their schemas.
     fn prepare(
         &self,
         records: &[ConsumerRecord],
@@ -51,57 +52,75 @@ pub trait Format: Clone + Send + Sync + 'static {
     }
 }
 
-/// The rows of one file, as they are encoded.
+/// Encodes the records of one file.
 pub trait Rows: Send + Sync + 'static {
-    /// Adds a record.
+    /// Appends a record.
     ///
     /// # Errors
-    /// If it does not fit the format; nothing was added then.
+    /// If the format cannot represent the record. The file is then unchanged.
     fn push(&mut self, record: &ConsumerRecord) -> Result<(), EncodeError>;
 
-    /// Whether what comes next can be in this file. If not the file ends before it, or is begun anew if it has no record.
+    /// Whether the next record can go into this file. If not, the loader closes the file, or
+    /// replaces the encoder if it has no records.
     fn can_append(&self) -> bool {
+        #[allow(deprecated, reason = "existing formats override the released name")]
+        self.goes_on()
+    }
+
+    #[deprecated(note = "use `can_append`")]
+    #[doc(hidden)]
+    fn goes_on(&self) -> bool {
         true
     }
 
-    /// About how many bytes the file has so far, those that are still held here included.
+    /// The approximate file size so far, including buffered bytes.
     fn len(&self) -> u64;
 
-    /// Whether it has none.
+    /// Whether [`Rows::len`] is zero.
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// About how many bytes of memory it takes, those that are ready to be written included.
+    /// The approximate memory use in bytes, including output that is ready to be taken.
     fn held(&self) -> u64;
 
-    /// Bytes that are ready to be written.
+    /// Removes and returns the output that is ready to be written.
     fn take(&mut self) -> Vec<Bytes>;
 
-    /// Has all that is held ready to be written. The file would be smaller if more came first.
+    /// Implements [`Rows::flush`]: encodes all buffered records, so that [`Rows::take`] returns
+    /// them. Flushing early makes the file larger.
     ///
     /// # Errors
-    /// If it cannot be encoded: nothing of the file is of use then.
+    /// If encoding fails. The file is then unusable.
     fn settle(&mut self) -> Result<(), EncodeError>;
 
-    /// Ends the file: the last of its bytes.
+    /// Encodes all buffered records, so that [`Rows::take`] returns them.
     ///
     /// # Errors
-    /// If the file cannot be encoded: nothing of it is of use then.
+    /// If encoding fails. The file is then unusable.
+    fn flush(&mut self) -> Result<(), EncodeError> {
+        self.settle()
+    }
+
+    /// Finishes the file and returns its remaining bytes.
+    ///
+    /// # Errors
+    /// If encoding fails. The file is then unusable.
     fn finish(self) -> Result<Vec<Bytes>, EncodeError>;
 }
 
-/// Why a record does not fit a format, to be read behind "the record at offset 5 of x-0".
+/// The reason why a format rejects a record. The text completes the phrase "the record at offset 5
+/// of x-0".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct EncodeError(pub String);
 
-/// Lines of JSON: topic, partition, offset, timestamp, key, value and headers. Keys and values are strings where they are
-/// UTF-8, else `{"base64": ...}`.
+/// JSON Lines with topic, partition, offset, timestamp, key, value and headers. A key or value is a
+/// string if it is UTF-8, and `{"base64": ...}` otherwise.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Lines;
 
-/// The lines of one file.
+/// The encoder of [`Lines`], also used for dead letters.
 #[derive(Debug, Default)]
 pub struct LinesRows {
     pending: Vec<u8>,
@@ -125,12 +144,13 @@ impl Format for Lines {
 }
 
 impl LinesRows {
-    /// Adds a record, and why it is here if that is to be told.
+    /// Appends a record. `why` becomes the `error` field of a dead letter.
     pub fn push_line(&mut self, record: &ConsumerRecord, why: Option<&str>) {
         self.push_json(record, [None; 2], why);
     }
 
-    /// The same, with JSON for its key and its value, where that is given. No line may end in it.
+    /// Like [`Self::push_line`], but embeds the given JSON as the key or value. The JSON must not
+    /// contain line breaks.
     pub fn push_json(
         &mut self,
         record: &ConsumerRecord,
@@ -196,7 +216,7 @@ impl Rows for LinesRows {
     }
 }
 
-/// What is given as JSON, or else as it is.
+/// Writes `json` if given, and the raw bytes otherwise.
 fn cell(line: &mut Vec<u8>, json: Option<&[u8]>, raw: Option<&[u8]>) {
     match json {
         Some(json) => line.extend_from_slice(json),
@@ -229,7 +249,7 @@ mod tests {
     use crate::Header;
 
     #[test]
-    fn a_line_has_text_as_strings_and_other_bytes_as_base64() {
+    fn line_encodes_utf8_as_string_and_other_bytes_as_base64() {
         let record = ConsumerRecord {
             topic: "t".into(),
             partition: 3,

@@ -1,4 +1,4 @@
-//! A store on a node's own disk.
+//! A store in a local directory.
 
 use std::{
     collections::BTreeSet,
@@ -15,19 +15,19 @@ use ottla_io::{Disk, File as _, Io, OpenMode, TaskLost};
 use super::store::{Store, StoreError, StoreFile};
 use crate::sync::lock;
 
-/// How long to wait for whoever else puts a file in place.
-const LOCKED: Duration = Duration::from_millis(20);
+/// The retry interval while another writer holds the directory's lock.
+const LOCK_RETRY: Duration = Duration::from_millis(20);
 
-/// A folder, which several processes of one machine may share.
+/// A local directory, which several processes on one machine may share.
 #[derive(Clone, Debug)]
 pub struct LocalStore<I: Io> {
     io: I,
     root: Arc<Path>,
-    /// Folders whose names are durable.
-    made: Arc<Mutex<BTreeSet<PathBuf>>>,
+    /// Directories that have been created and synced.
+    created_dirs: Arc<Mutex<BTreeSet<PathBuf>>>,
 }
 
-/// A file in it.
+/// A file that is being written to a [`LocalStore`].
 pub struct LocalFile<I: Io> {
     disk: I::Disk,
     file: <I::Disk as Disk>::File,
@@ -36,21 +36,21 @@ pub struct LocalFile<I: Io> {
 }
 
 impl<I: Io> LocalStore<I> {
-    /// A store in the folder `root`, which is made when it is first needed.
+    /// Creates a store in `root`. The directory is created on first use.
     pub fn new(io: I, root: impl Into<PathBuf>) -> Self {
         Self {
             io,
             root: root.into().into(),
-            made: Arc::default(),
+            created_dirs: Arc::default(),
         }
     }
 
-    /// Makes the folder of a file durable, and those that it is in, as far as they are new.
-    async fn make_parent(&self, path: &Path) -> std::io::Result<()> {
+    /// Creates the file's parent directories, and syncs them so that they are durable.
+    async fn create_parent(&self, path: &Path) -> std::io::Result<()> {
         let Some(parent) = path.parent() else {
             return Ok(());
         };
-        if lock(&self.made).contains(parent) {
+        if lock(&self.created_dirs).contains(parent) {
             return Ok(());
         }
         let disk = self.io.disk();
@@ -59,10 +59,10 @@ impl<I: Io> LocalStore<I> {
             .ancestors()
             .take_while(|one| one.starts_with(&self.root));
         let above = self.root.parent().filter(|one| !one.as_os_str().is_empty());
-        for folder in below.chain(above) {
-            disk.sync_dir(folder).await?;
+        for directory in below.chain(above) {
+            disk.sync_dir(directory).await?;
         }
-        lock(&self.made).insert(parent.to_owned());
+        lock(&self.created_dirs).insert(parent.to_owned());
         Ok(())
     }
 
@@ -73,7 +73,7 @@ impl<I: Io> LocalStore<I> {
         }
     }
 
-    /// A file's length, if it is there.
+    /// The file's size, or `None` if it does not exist.
     async fn len(&self, path: &Path) -> std::io::Result<Option<u64>> {
         match self.io.disk().metadata(path).await {
             Ok(found) => Ok(Some(found.len)),
@@ -84,26 +84,29 @@ impl<I: Io> LocalStore<I> {
 
     /// Writes a small file atomically. Returns false if it exists and `overwrite` is not set.
     async fn put(&self, path: &Path, contents: Bytes, overwrite: bool) -> std::io::Result<bool> {
-        self.make_parent(path).await?;
-        // Renaming replaces what is there: one at a time, whoever it is.
+        self.create_parent(path).await?;
+        // A rename overwrites its target, so writers of all processes must hold the lock.
         let locked = self.root.join(".ottla-load.lock");
         let held = loop {
             match self.io.disk().lock(&locked).await {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => self.io.sleep(LOCKED).await,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    self.io.sleep(LOCK_RETRY).await
+                }
                 other => break other?,
             }
         };
-        let (folder, path) = (self.clone(), path.to_owned());
-        // Whoever asks may give up before the disk is done: until then nobody else may put anything there.
+        let (directory, path) = (self.clone(), path.to_owned());
+        // The caller may time out during the write. A separate task holds the lock until the write
+        // has completed.
         let put = self.io.spawn("put-file", async move {
             let _held = held;
-            if !overwrite && folder.len(&path).await?.is_some() {
+            if !overwrite && directory.len(&path).await?.is_some() {
                 return Ok(false);
             }
-            folder.io.disk().replace(&path, contents).await?;
+            directory.io.disk().replace(&path, contents).await?;
             Ok(true)
         });
-        let lost = |TaskLost| Err(Error::other("whoever wrote it has ended"));
+        let lost = |TaskLost| Err(Error::other("the writer task was lost"));
         put.await.unwrap_or_else(lost)
     }
 
@@ -111,16 +114,16 @@ impl<I: Io> LocalStore<I> {
         match (self.len(from).await?, self.len(to).await?) {
             (None, None) => return Ok(false),
             (None, Some(_)) => {}
-            // A power cut may have left both names.
+            // A power loss may have left both names.
             (Some(new), Some(old)) if new != old => {
-                let why = "another file is there, which is of no load that is known here";
+                let why = "a different file exists that no known load has written";
                 return Err(Error::new(ErrorKind::AlreadyExists, why));
             }
             (Some(_), _) => {
-                self.make_parent(to).await?;
+                self.create_parent(to).await?;
                 if let Err(error) = self.io.disk().rename(from, to).await {
-                    // Somebody may have taken the folder away.
-                    lock(&self.made).clear();
+                    // The directory may have been deleted, so a retry must create it again.
+                    lock(&self.created_dirs).clear();
                     return Err(error);
                 }
             }
@@ -130,7 +133,7 @@ impl<I: Io> LocalStore<I> {
     }
 }
 
-/// What an error of the disk means to a load.
+/// Classifies an I/O error as permanent or transient.
 fn failed<'a>(verb: &'a str, path: &'a Path) -> impl Fn(Error) -> StoreError + 'a {
     move |error| {
         let what = format!("{verb} {}", path.display());
@@ -151,7 +154,7 @@ impl<I: Io> Store for LocalStore<I> {
     async fn create(&self, name: &str) -> Result<Self::File, StoreError> {
         let path = self.root.join(name);
         let open = async {
-            self.make_parent(&path).await?;
+            self.create_parent(&path).await?;
             self.io.disk().open(&path, OpenMode::CreateNew).await
         };
         let file = open.await.map_err(failed("create", &path))?;
@@ -205,8 +208,8 @@ impl<I: Io> Store for LocalStore<I> {
         moved.map_err(failed("rename to", &to))
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
-        let root = self.root.join(folder);
+    async fn list(&self, directory: &str) -> Result<Vec<String>, StoreError> {
+        let root = self.root.join(directory);
         let mut names = Vec::new();
         let mut below = vec![String::new()];
         while let Some(inner) = below.pop() {
@@ -248,9 +251,9 @@ impl<I: Io> StoreFile for LocalFile<I> {
     async fn close(self) -> Result<u64, StoreError> {
         let synced = async {
             self.file.sync_data().await?;
-            if let Some(folder) = self.path.parent() {
-                // What is decided on must be found by its name after a loss of power.
-                self.disk.sync_dir(folder).await?;
+            if let Some(directory) = self.path.parent() {
+                // A committed file's directory entry must survive a power loss.
+                self.disk.sync_dir(directory).await?;
             }
             self.file.len().await
         };
@@ -259,7 +262,7 @@ impl<I: Io> StoreFile for LocalFile<I> {
             true => Ok(len),
             false => Err(StoreError::transient(
                 format!("close {}", self.path.display()),
-                format!("it has {len} bytes, {} were written", self.len),
+                format!("the file has {len} bytes, but {} were written", self.len),
             )),
         }
     }
@@ -272,13 +275,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_whose_writer_gave_up_is_there_before_anybody_else_puts_another() {
-        let folder = tempfile::tempdir().unwrap();
+    fn cancelled_put_completes_before_another_put_of_the_same_name() {
+        let directory = tempfile::tempdir().unwrap();
         let put = real::run(|io| async move {
-            let store = LocalStore::new(io.clone(), folder.path());
+            let store = LocalStore::new(io.clone(), directory.path());
             let large = Bytes::from(vec![1; 32 << 20]);
             let is_written = async {
-                while !folder.path().join("f.tmp").exists() {
+                while !directory.path().join("f.tmp").exists() {
                     io.sleep(Duration::from_micros(100)).await;
                 }
             };

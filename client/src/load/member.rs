@@ -1,4 +1,4 @@
-//! Several loaders that share a topic's partitions, as members of one group.
+//! Consumer group membership, which divides a topic's partitions among loaders.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,36 +9,36 @@ use ottla_core::time::Instant;
 use ottla_io::Io;
 use ottla_wire::Str;
 
-use super::{LoadError, LoadOptions, Progress, topic::LOOK_INTERVAL};
+use super::{LoadError, LoadOptions, Progress, topic::METADATA_INTERVAL};
 use crate::{
     ClientConfig, OffsetAndMetadata, TopicPartition,
     consumer::{Assignor, AutoOffsetReset, Consumer, ConsumerConfig, ConsumerError},
 };
 
-/// How long one look at the group takes.
-const TURN: Duration = Duration::from_millis(500);
+/// The timeout of one poll.
+const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How often a member asks whether the group loads to its place. Tests wait for it.
-const CLAIMS_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
+/// How often a member checks that the group loads into the same target. Shorter in tests.
+const TARGET_CHECK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 
-/// How long that may take. A group that does not say it is asked again.
-const CLAIMS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of that check. It is repeated at the next interval.
+const TARGET_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A member that reads nothing itself: the group says which partitions are its own, and hears how far they are loaded.
-/// What was committed is advice. Which records are loaded only the store knows.
+/// A group member that consumes no records. It receives an assignment and commits the loaded
+/// offsets. Those offsets are advisory: only the store determines which records are loaded.
 pub(super) struct GroupMember<I: Io> {
     io: I,
     consumer: Consumer<I>,
     topic: Str,
-    /// Where this loader loads to: committed with each offset.
+    /// This loader's target, committed as the metadata of each offset.
     target: String,
-    told: BTreeMap<i32, i64>,
-    /// When the group was last asked where it loads to.
-    asked: Instant,
+    last_committed: BTreeMap<i32, i64>,
+    /// When the group's target was last checked.
+    target_checked_at: Instant,
 }
 
 impl<I: Io> GroupMember<I> {
-    /// Joins the group, if there is one.
+    /// Joins the group. Returns `None` if no group is configured.
     pub(super) fn new(
         io: &I,
         topic: &Str,
@@ -50,15 +50,15 @@ impl<I: Io> GroupMember<I> {
         let client = options.consumer.client.clone();
         let config = ConsumerConfig {
             client: ClientConfig {
-                // Partitions that the topic has got are shared out as soon as a loader that is alone would notice them.
-                metadata_max_age: client.metadata_max_age.min(LOOK_INTERVAL),
+                // Detect new partitions as quickly as a loader without a group does.
+                metadata_max_age: client.metadata_max_age.min(METADATA_INTERVAL),
                 ..client
             },
             auto_commit: false,
             auto_offset_reset: AutoOffsetReset::Latest,
-            // Partitions that stay are not taken away for a moment: their files would end early.
+            // An eager rebalance would revoke retained partitions and close their files early.
             assignors: vec![Assignor::CooperativeSticky],
-            // What comes before a partition is paused.
+            // Limits the data fetched before a partition is paused.
             max_partition_fetch_bytes: 1,
             ..options.consumer.clone()
         };
@@ -66,37 +66,42 @@ impl<I: Io> GroupMember<I> {
         consumer.subscribe([topic.clone()])?;
         Ok(Some(Self {
             io: io.clone(),
-            asked: io.now().monotonic,
+            target_checked_at: io.now().monotonic,
             consumer,
             topic: topic.clone(),
             target: options.target.clone(),
-            told: BTreeMap::new(),
+            last_committed: BTreeMap::new(),
         }))
     }
 
-    /// Takes part in the group for a while. Gives the partitions that are this member's now. `all` are those that the group shares out.
+    /// Polls the group and returns the current assignment. `all` is the set of the topic's
+    /// partitions.
     ///
     /// # Errors
-    /// If the group turns out to load to another place: of members that began at once none had committed anything that says so.
-    /// And if it refuses this member for good: nothing would ever be loaded here.
-    pub(super) async fn turn(
+    /// If the group loads into another target, which members that start concurrently only see after
+    /// the first commit. Also if the group rejects this member permanently, because it would never
+    /// load anything.
+    pub(super) async fn poll(
         &mut self,
         all: &BTreeSet<i32>,
         progress: &Progress,
     ) -> Result<BTreeSet<i32>, LoadError> {
-        match self.consumer.poll(TURN).await {
+        match self.consumer.poll(POLL_TIMEOUT).await {
             Err(error @ ConsumerError::Group { .. }) => return Err(error.into()),
-            Err(error) => tracing::warn!(%error, "the group of loaders has trouble"),
+            Err(error) => tracing::warn!(%error, "polling the consumer group failed"),
             Ok(_) => {}
         }
         let assigned = self.consumer.assignment();
         for partition in &assigned {
             let _ = self.consumer.pause(partition);
         }
-        self.tell(&assigned, progress).await;
-        if self.io.now().monotonic.since(self.asked) >= CLAIMS_INTERVAL {
-            let claimed = self.io.timeout(CLAIMS_TIMEOUT, self.claimed(all)).await;
-            self.asked = self.io.now().monotonic;
+        self.commit_loaded(&assigned, progress).await;
+        if self.io.now().monotonic.since(self.target_checked_at) >= TARGET_CHECK_INTERVAL {
+            let claimed = self
+                .io
+                .timeout(TARGET_CHECK_TIMEOUT, self.claimed(all))
+                .await;
+            self.target_checked_at = self.io.now().monotonic;
             if let Some(Err(error @ LoadError::Group { .. })) = claimed {
                 return Err(error);
             }
@@ -104,13 +109,13 @@ impl<I: Io> GroupMember<I> {
         Ok(assigned.iter().map(|one| one.partition).collect())
     }
 
-    /// Commits how far partitions are loaded. What fails is committed with the next turn.
-    async fn tell(&mut self, assigned: &BTreeSet<TopicPartition>, progress: &Progress) {
+    /// Commits the loaded offsets. The next poll retries a failed commit.
+    async fn commit_loaded(&mut self, assigned: &BTreeSet<TopicPartition>, progress: &Progress) {
         let mut offsets = BTreeMap::new();
         for (partition, loaded) in progress.loaded(&self.topic) {
-            let news = loaded >= 0 && self.told.get(&partition) != Some(&loaded);
+            let has_advanced = loaded >= 0 && self.last_committed.get(&partition) != Some(&loaded);
             let partition = TopicPartition::new(self.topic.clone(), partition);
-            if news && assigned.contains(&partition) {
+            if has_advanced && assigned.contains(&partition) {
                 let metadata = self.target.clone();
                 let offset = OffsetAndMetadata {
                     metadata,
@@ -122,23 +127,27 @@ impl<I: Io> GroupMember<I> {
         if offsets.is_empty() {
             return;
         }
-        let told: Vec<_> = offsets
+        let last_committed: Vec<_> = offsets
             .iter()
             .map(|(of, to)| (of.partition, to.offset))
             .collect();
         match self.consumer.commit_offsets(offsets).await {
-            Ok(()) => self.told.extend(told),
-            Err(error) => tracing::debug!(%error, "what is loaded could not be committed yet"),
+            Ok(()) => self.last_committed.extend(last_committed),
+            Err(error) => {
+                tracing::debug!(%error, "committing the loaded offsets failed; will retry")
+            }
         }
     }
 
-    /// How far members that load to this place say that partitions are loaded. `all` are those that the group shares out.
+    /// The offsets committed by members with this loader's target. `all` is the set of the topic's
+    /// partitions.
     ///
-    /// A group's place is the one that stands with the first of them of which anything was committed. So where members began at once with
-    /// two places, all see the same one, and those of the other end. What they have claimed by then is not loaded here.
+    /// The group's target is the one committed for the lowest partition that has an offset. If
+    /// members start concurrently with two targets, all see the same winner and the others stop.
+    /// Offsets that they committed are ignored.
     ///
     /// # Errors
-    /// If the group loads to another place.
+    /// If the group loads into another target.
     pub(super) async fn claimed(
         &self,
         all: &BTreeSet<i32>,
@@ -157,14 +166,14 @@ impl<I: Io> GroupMember<I> {
         Ok(claimed.map(|(of, to)| (of.partition, to.offset)).collect())
     }
 
-    /// Leaves the group, after a last word on what is loaded if there is any `progress` to tell of.
+    /// Leaves the group. Commits the loaded offsets first if `progress` is given.
     pub(super) async fn leave(mut self, progress: Option<&Progress>) {
         if let Some(progress) = progress {
             let assigned = self.consumer.assignment();
-            self.tell(&assigned, progress).await;
+            self.commit_loaded(&assigned, progress).await;
         }
         if let Err(error) = self.consumer.close().await {
-            tracing::warn!(%error, "the group of loaders was left without a word: the others wait for its session to end");
+            tracing::warn!(%error, "leaving the consumer group failed; the rebalance waits for the session timeout");
         }
     }
 }

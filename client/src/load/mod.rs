@@ -1,40 +1,41 @@
-//! Loading topics into files, in parallel and each record once.
+//! Loads topics into files, in parallel and exactly once.
 //!
-//! [`load_topic`] loads one topic: a task for each partition carries the steps of an
-//! [`ottla_core::load::Load`], which decides, to a [`Store`] (HDFS, an object store, a folder) and a [`Format`]
-//! (Parquet, JSON lines). Several processes may load one topic at once: whoever decides on a range first has loaded it.
-//! A [`Table`] has what they have decided on. `ottla-load` is this with a command line, and the simulator runs it too.
+//! [`load_topic`] runs one task per partition. Each task drives an [`ottla_core::load::Load`] state
+//! machine against a [`Store`] (HDFS, an object store, a local directory) and a [`Format`]
+//! (Parquet, JSON Lines). Several processes may load one topic concurrently: the first to commit a
+//! range wins. A [`Table`] tracks the committed files in Apache Iceberg. `ottla-load` adds a
+//! command line to this module, and the simulator runs it too.
 
 #[cfg(test)]
 pub(crate) mod broker;
 mod columns;
 mod error;
 mod files;
-mod local_store;
 mod format;
+mod local_store;
+mod member;
 mod migration;
 mod partition;
 mod plan;
 mod progress;
+mod scheduler;
 mod settings;
-mod member;
 mod source;
+mod stall_probe;
 mod start;
 mod store;
+mod store_check;
 mod table;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;
 mod topic;
-mod store_check;
-mod scheduler;
-mod stall_probe;
 
 pub use columns::ColumnHistory;
 pub use error::LoadError;
-pub use local_store::{LocalStore, LocalFile};
-pub use format::{Format, Lines, LinesRows, Rows, EncodeError};
+pub use format::{EncodeError, Format, Lines, LinesRows, Rows};
+pub use local_store::{LocalFile, LocalStore};
 pub use ottla_core::load::{
     Decision, Layout, LoadConfig, Loaded, Stopped, decision_name, field_folder,
 };
@@ -45,62 +46,67 @@ pub use store::{Store, StoreError, StoreFile};
 pub use table::{Manifest, Manifests, PlainManifests, Table, TableError, TableFile};
 pub use topic::load_topic;
 
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::load::*;
+
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use crate::{OffsetSpec, consumer::ConsumerConfig, sync::Flag};
 
-/// What is loaded, and how.
+/// The configuration of a load.
 #[derive(Clone, Debug)]
 pub struct LoadOptions {
-    /// Where the brokers are, each `host:port`.
+    /// The bootstrap servers, each as `host:port`.
     pub bootstrap: Vec<String>,
-    /// What the consumers have in common. With a `group_id`, all loaders of that group share the partitions, and commit what
-    /// is loaded, for tools that show the lag.
+    /// The configuration of all consumers. With a `group_id`, the group's loaders share the
+    /// partitions and commit the loaded offsets for lag monitoring.
     pub consumer: ConsumerConfig,
-    /// Where the store is, for people, and to tell loaders apart that have one group and load into two places.
+    /// The store's URL. It appears in messages, and detects members of one group that load into
+    /// different stores.
     pub target: String,
-    /// Whether to go on for ever, and not to end where the topic ends now.
+    /// Whether to run until stopped, instead of stopping at the current end offsets.
     pub follow: bool,
-    /// The partitions; all if there are none. A group has to load all: it shares out every one, and would leave those unloaded that
-    /// fall to a member which does not want them.
+    /// The partitions to load; all if empty. Must be empty with a group: the group assigns every
+    /// partition, so one assigned to a member that excludes it would never be loaded.
     pub partitions: BTreeSet<i32>,
-    /// Where a partition begins that nobody has loaded yet, as it is when the load begins.
+    /// The start offset of partitions that were never loaded. It is resolved when the load starts.
     pub origin: OffsetSpec,
-    /// When files end.
+    /// The limits that close a range, and the policy for gaps.
     pub ranges: LoadConfig,
-    /// Into which folders records go.
+    /// The partitioning of files into directories by record timestamp.
     pub layout: Layout,
-    /// Partitions of a topic that are loaded at once. Where a load that goes on has more, they take turns.
+    /// The number of partitions per topic that are loaded concurrently. With `follow`, a larger
+    /// number of partitions is time-sliced.
     pub parallel: usize,
-    /// How long the store may take for one step.
+    /// The timeout of one store operation.
     pub store_timeout: Duration,
-    /// How long to try again what fails in a row; for ever if there is none.
+    /// The retry timeout for consecutive failures. `None` retries indefinitely.
     pub patience: Option<Duration>,
-    /// What to do with records that do not fit the format.
+    /// The policy for records that the format rejects.
     pub unfit: OnInvalid,
 }
 
-/// What becomes of a record that cannot be written in the format.
+/// The policy for a record that the format cannot encode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnInvalid {
     /// The load commits the records before it, then stops the partition with its offset.
     #[default]
     Stop,
-    /// It goes to a file below `_dead`, as a line of JSON with the reason.
+    /// The load writes the record and the reason to a dead-letter file in `_dead`, as a JSON line.
     SetAside,
 }
 
-/// Stops loads: what they have is decided on first.
+/// A signal for graceful shutdown: loads commit their open ranges and then stop.
 #[derive(Clone, Debug, Default)]
 pub struct Stop(Arc<Flag>);
 
 impl Stop {
-    /// Has them end.
+    /// Signals all loads that use this handle or a clone. Does not wait for them.
     pub fn stop(&self) {
         self.0.set();
     }
 
-    /// Whether they are to end.
+    /// Whether [`Stop::stop`] has been called.
     #[must_use]
     pub fn is_set(&self) -> bool {
         self.0.is_set()

@@ -1,4 +1,4 @@
-//! The load of one partition: carries the machine's steps to the broker and the store.
+//! The driver for one partition: executes the state machine's steps on the broker and the store.
 
 use std::{
     collections::BTreeMap,
@@ -21,10 +21,10 @@ use super::{
     Format, LoadError, LoadOptions, PartitionProgress, Stop, Store, StoreError,
     files::{Files, RangeSpec},
     plan,
-    source::Source,
-    store::{SLOW_OP_TIMEOUT_FACTOR, with_timeout, run_concurrently},
     scheduler::{Contention, RunResult, RunSpec},
-    stall_probe::{ProbeResult, StallProbe, Stall},
+    source::Source,
+    stall_probe::{ProbeResult, Stall, StallProbe},
+    store::{SLOW_OP_TIMEOUT_FACTOR, run_concurrently, with_timeout},
 };
 use crate::{
     OffsetSpec, PartitionError, TopicPartition,
@@ -33,22 +33,24 @@ use crate::{
     },
 };
 
-/// How often a topic that gives nothing is looked for: it may be gone, its brokers may be, and what comes next may be damaged.
-/// Tests wait for it.
-const LOOK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
+/// How often an idle partition is checked for a deleted topic, unreachable brokers or a corrupt
+/// batch. Shorter in tests.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 
-/// Looks in a row that must find damage before it is believed: what is passed over never comes back.
-const LOOKS_AT_DAMAGE: u32 = 2;
+/// Consecutive probes that must find corruption before the loader acts, because a skip is
+/// permanent.
+const CORRUPTION_CONFIRMATIONS: u32 = 2;
 
-/// How long to wait for records before looking whether markers alone have come, or whether to stop.
+/// The poll timeout. After it, the loader checks for a stop signal and for progress over
+/// transaction markers.
 const POLL: Duration = Duration::from_millis(500);
 
-/// Where a partition begins that nobody has loaded yet.
+/// The start offset of a partition that was never loaded.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Origin {
-    /// At this offset: it was settled before.
+    /// Already resolved.
     At(i64),
-    /// Its leader is yet to be asked.
+    /// To be resolved with ListOffsets.
     Of(OffsetSpec),
 }
 
@@ -62,28 +64,27 @@ pub(super) struct PartitionLoad<I: Io, S: Store, F: Format> {
     options: Arc<LoadOptions>,
     progress: Arc<PartitionProgress>,
     stop: Stop,
-    /// Whether others wait for the place that this load has.
+    /// Whether other partitions are waiting for this load's slot.
     contention: Contention,
-    /// When the topic was last known to be there.
-    seen: Instant,
-    /// Where it begins if nobody has loaded it yet.
+    /// When the topic was last confirmed to exist.
+    topic_confirmed_at: Instant,
     origin: Origin,
-    /// The range that is being written.
+    /// The open range.
     files: Option<Files<S, F>>,
-    /// Whether files of others may be lying about.
-    sweeps: bool,
-    /// Whether the last decision is this loader's, and has files.
+    /// Whether abandoned temporary files may exist.
+    needs_sweep: bool,
+    /// Whether this loader committed the last decision, and that decision has files.
     decided: bool,
-    /// Where the last range begins that is known to be decided on.
+    /// The start offset of the last known committed range.
     newest: Option<i64>,
-    /// What was said of the last batch that could not be read.
-    damage: Option<LoadError>,
-    /// Where nothing comes though the log goes on.
+    /// The error of the last unreadable batch.
+    batch_error: Option<LoadError>,
+    /// Set while fetches return nothing below the log end offset.
     stall: Option<Stall>,
 }
 
 impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
-    /// Of a partition that begins at `origin` if nobody has loaded it yet.
+    /// `origin` applies only if the partition was never loaded.
     pub(super) fn new(
         source: Arc<Source<I>>,
         (partition, origin): (i32, Origin),
@@ -103,10 +104,10 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         };
         let mut consumer = Consumer::with_client(source.client.beside(), config);
         consumer.assign([partition.clone()]);
-        // Nothing is read before it is known where to begin.
+        // Do not fetch until the start offset is known.
         let _ = consumer.pause(&partition);
         Self {
-            seen: io.now().monotonic,
+            topic_confirmed_at: io.now().monotonic,
             io,
             source,
             partition,
@@ -119,40 +120,41 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
             contention,
             origin,
             files: None,
-            sweeps: true,
+            needs_sweep: true,
             decided: false,
             newest: None,
-            damage: None,
+            batch_error: None,
             stall: None,
         }
     }
 
-    /// Loads up to where its turn ends, or until it is stopped or gives way to others. Says how far it has come.
-    pub(super) async fn run(mut self, turn: RunSpec) -> Result<RunResult, LoadError> {
-        // Whoever was here before has left nothing behind.
-        self.sweeps = turn.newest.is_none();
-        self.newest = turn.newest;
+    /// Loads until the run's target, a stop signal, or a yield to waiting partitions.
+    pub(super) async fn run(mut self, run_spec: RunSpec) -> Result<RunResult, LoadError> {
+        // If `newest` is known, the previous run left no temporary files.
+        self.needs_sweep = run_spec.newest.is_none();
+        self.newest = run_spec.newest;
         if self.newest.is_none() {
             let newest = plan::newest(&self.store, &self.partition.topic, self.partition.partition);
-            // Without it the chain is followed from its first link.
+            // If the listing fails, the chain is read from its origin.
             self.newest = self.with_timeout(newest).await.unwrap_or(None);
         }
         let seed = self.io.random_u64();
-        let mut load = Load::new(self.options.ranges, turn.target, self.newest, seed);
+        let mut load = Load::new(self.options.ranges, run_spec.target, self.newest, seed);
         let mut step = load.begin();
-        // When the first of the failures in a row was, and what has to be read for the next one not to be of them.
+        // The time of the first consecutive failure, and the offset that a read must pass to reset
+        // it.
         let (mut failing, mut furthest) = (None, -1);
         loop {
             let stores = matches!(step, Step::Close | Step::Decide(_));
             let input = match step {
                 Step::End => break,
-                // It has had its range.
-                Step::Load { .. } if self.decided && self.contention.waits() => break,
+                // Yield the slot after one committed range.
+                Step::Load { .. } if self.decided && self.contention.is_contended() => break,
                 Step::Stop(why) => {
                     let partition = self.partition;
-                    return Err(match (why, self.damage) {
-                        // Which batch it is, and what is wrong with it.
-                        (Stopped::Damaged { .. }, Some(damage)) => damage,
+                    return Err(match (why, self.batch_error) {
+                        // This error identifies the batch and the cause.
+                        (Stopped::Damaged { .. }, Some(batch_error)) => batch_error,
                         _ => LoadError::Stopped { partition, why },
                     });
                 }
@@ -160,7 +162,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
                     Ok(input) => {
                         if let Input::Filled { next, records, .. } = input {
                             let end = self.progress.end.load(Ordering::Relaxed);
-                            // It has read all there is, and nothing waits to be stored.
+                            // The log is fully read, and no records are waiting to be committed.
                             let is_over = records == 0 && next >= end;
                             if is_over || next > furthest {
                                 failing = None;
@@ -171,12 +173,12 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
                     Err(error) => {
                         let since = *failing.get_or_insert(self.io.now().monotonic);
                         furthest = match stores {
-                            // To read it once more is nothing: it has to be loaded.
+                            // Rereading the range is not progress; only a commit is.
                             true => i64::MAX,
                             false => furthest.max(self.progress.read.load(Ordering::Relaxed)),
                         };
                         if !self.should_retry(error, since)? {
-                            // What it leaves of the range is for the next turn to remove.
+                            // The next run must remove this range's temporary files.
                             self.newest = None;
                             break;
                         }
@@ -185,19 +187,19 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
                 },
             };
             step = load.step(self.io.now().monotonic, input);
-            // A turn begins with looking for what was loaded before.
+            // A run starts with `loaded` unknown, so only an increase counts.
             let loaded = &self.progress.loaded;
             if loaded.fetch_max(load.loaded(), Ordering::Relaxed) < load.loaded() {
                 (failing, furthest) = (None, -1);
             }
-            // Nobody reads what is loaded.
+            // Loaded offsets count as read.
             let read = &self.progress.read;
             read.fetch_max(load.loaded(), Ordering::Relaxed);
             if let Some(target) = load.target() {
                 self.progress.end.store(target, Ordering::Relaxed);
             }
         }
-        // Nothing is committed by this consumer: there is nothing that can be lost.
+        // This consumer commits no offsets, so a failed close loses nothing.
         let _ = self.consumer.close().await;
         Ok(RunResult {
             loaded: load.loaded(),
@@ -205,36 +207,38 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         })
     }
 
-    /// Whether to try again what has failed since some time. If not, the next load of the partition begins the range anew. Fails if
-    /// there is to be none.
+    /// Whether to retry a step that has been failing since `since`. If not, the partition's next
+    /// run restarts the range. Returns the error if it is permanent or the retry timeout has
+    /// expired.
     fn should_retry(&mut self, error: LoadError, since: Instant) -> Result<bool, LoadError> {
-        let lasts = self.io.now().monotonic.since(since);
-        let patience = self.options.patience;
-        if error.is_final() || patience.is_some_and(|patience| lasts >= patience) {
+        let elapsed = self.io.now().monotonic.since(since);
+        let timeout = self.options.patience;
+        if error.is_final() || timeout.is_some_and(|timeout| elapsed >= timeout) {
             return Err(error);
         }
         let partition = &self.partition;
-        if self.stop.is_set() || (lasts >= LOOK_INTERVAL && self.gives_way()) {
-            tracing::warn!(%partition, %error, "the load stops in the middle of a range");
+        if self.stop.is_set() || (elapsed >= IDLE_CHECK_INTERVAL && self.should_yield()) {
+            tracing::warn!(%partition, %error, "abandoning the open range after a failure");
             return Ok(false);
         }
-        tracing::warn!(%partition, %error, "a step of the load failed, and is tried again");
-        self.sweeps = true;
+        tracing::warn!(%partition, %error, "load step failed; retrying");
+        self.needs_sweep = true;
         Ok(true)
     }
 
-    /// Whether others are to go on while this partition cannot. Whoever has patience for ever would keep its place for as long.
-    fn gives_way(&self) -> bool {
-        self.options.patience.is_none() && self.contention.waits()
+    /// Whether a stalled partition must yield its slot. Without a retry timeout it would hold the
+    /// slot indefinitely.
+    fn should_yield(&self) -> bool {
+        self.options.patience.is_none() && self.contention.is_contended()
     }
 
     /// Makes the machine read the range again. The next commit removes its temporary files.
     fn discard_range(&mut self) -> Input {
-        self.sweeps = true;
+        self.needs_sweep = true;
         Input::Failed
     }
 
-    /// A name below the topic's folder.
+    /// Prefixes a path with the topic's directory.
     fn name(&self, name: &str) -> String {
         format!("{}/{name}", self.partition.topic)
     }
@@ -256,8 +260,8 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
             Step::Measure => {
                 let measured = self.measure().await;
                 if let Err(LoadError::Offsets(_)) = measured {
-                    // Of a topic that is gone nobody leads a partition.
-                    self.look_for_the_topic(self.io.now().monotonic).await?;
+                    // The leader may be missing because the topic was deleted.
+                    self.confirm_topic(self.io.now().monotonic).await?;
                 }
                 measured
             }
@@ -266,15 +270,15 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
                 attempt,
                 epoch,
             } => {
-                let place = RangeSpec {
+                let range = RangeSpec {
                     partition: self.partition.clone(),
                     start,
                     attempt,
                     layout: self.options.layout,
-                    unfit: self.options.unfit,
-                    most: self.options.ranges.files,
+                    on_invalid: self.options.unfit,
+                    max_files: self.options.ranges.files,
                 };
-                self.files = Some(Files::new(place, self.store.clone(), self.format.clone()));
+                self.files = Some(Files::new(range, self.store.clone(), self.format.clone()));
                 if self.consumer.position(&self.partition)? != Some(start) {
                     self.consumer.seek_behind(&self.partition, start, epoch)?;
                 }
@@ -286,8 +290,8 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
                 let Some(files) = self.files.take() else {
                     return Ok(Input::Failed);
                 };
-                // What was read before the topic is found to be the same is of the same, if it was fetched under its id.
-                self.look_for_the_topic(self.io.now().monotonic).await?;
+                // Records belong to this topic if they were fetched under its ID before this check.
+                self.confirm_topic(self.io.now().monotonic).await?;
                 let read = self.consumer.topic_id(&self.partition)?;
                 self.source.compare(read).await?;
                 self.with_timeout(files.freeze_columns()).await?;
@@ -303,21 +307,21 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
                 let put = self.with_timeout(put).await?;
                 if put {
                     self.progress.count(&decision);
-                    self.tell_of_gap(&decision);
+                    self.log_gap(&decision);
                 }
-                self.sweeps |= !put;
+                self.needs_sweep |= !put;
                 self.decided = put && !decision.files.is_empty();
                 Ok(Input::Decided(put))
             }
             Step::Settle(decision) => {
-                // Others have loaded here since the last turn.
-                self.sweeps |= !self.decided && self.newest != Some(decision.start);
-                self.settle(&decision).await?;
+                // Another loader has committed since the previous run.
+                self.needs_sweep |= !self.decided && self.newest != Some(decision.start);
+                self.publish_range(&decision).await?;
                 self.newest = Some(decision.start);
                 Ok(Input::Done)
             }
             Step::Lose { from, to } => {
-                self.lose(from, to).await?;
+                self.record_truncation(from, to).await?;
                 Ok(Input::Done)
             }
             Step::Wait(wait) => {
@@ -328,34 +332,39 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         }
     }
 
-    /// Records are left out by those alone who asked for it, and they hear of it.
-    fn tell_of_gap(&mut self, decision: &Decision) {
+    /// Logs a committed gap. Gaps occur only with `skip_gaps`.
+    fn log_gap(&mut self, decision: &Decision) {
         let Decision { start, end, .. } = decision;
         if decision.gap {
-            let why = self.damage.take().map(|damage| damage.to_string());
-            let why = why.unwrap_or_else(|| "they were deleted before they were loaded".into());
-            tracing::warn!(partition = %self.partition, start, end, why, "records are left out");
+            let why = self
+                .batch_error
+                .take()
+                .map(|batch_error| batch_error.to_string());
+            let why =
+                why.unwrap_or_else(|| "the records were deleted before they were loaded".into());
+            tracing::warn!(partition = %self.partition, start, end, why, "skipped offsets");
         }
     }
 
-    /// Fails if there is no such topic any more, or another one of its name. What a broker was asked after `since` is news enough.
-    async fn look_for_the_topic(&mut self, since: Instant) -> Result<(), LoadError> {
+    /// Fails if the topic was deleted or recreated. Reuses the result of a request sent after
+    /// `since`.
+    async fn confirm_topic(&mut self, since: Instant) -> Result<(), LoadError> {
         self.source.confirm(since).await?;
-        self.seen = self.io.now().monotonic;
+        self.topic_confirmed_at = self.io.now().monotonic;
         Ok(())
     }
 
-    /// An offset as the partition's leader knows it.
+    /// Resolves an offset with ListOffsets.
     async fn offset(&self, spec: OffsetSpec) -> Result<i64, LoadError> {
         let wanted = BTreeMap::from([(self.partition.clone(), spec)]);
-        let mut answers = self.consumer.list_offsets(&wanted).await;
-        let answer = answers.remove(&self.partition);
-        Ok(answer.ok_or(PartitionError::NoLeader)??.offset)
+        let mut responses = self.consumer.list_offsets(&wanted).await;
+        let response = responses.remove(&self.partition);
+        Ok(response.ok_or(PartitionError::NoLeader)??.offset)
     }
 
     async fn measure(&mut self) -> Result<Input, LoadError> {
         let log_start = self.offset(OffsetSpec::Earliest).await?;
-        // Before a time is looked for: what is written meanwhile is behind it.
+        // Get the end before the timestamp lookup, so that concurrent appends come after it.
         let end = self.offset(OffsetSpec::Latest).await?;
         self.progress.end.store(end, Ordering::Relaxed);
         let origin = match self.origin {
@@ -363,12 +372,12 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
             Origin::Of(OffsetSpec::Earliest) => log_start,
             Origin::Of(OffsetSpec::Latest) => end,
             Origin::Of(time) => match self.offset(time).await? {
-                // No record is as young as was asked for.
+                // No record has such a late timestamp.
                 ..0 => end,
                 origin => origin,
             },
         };
-        // Whoever has to try again begins there as well.
+        // A retry must use the same origin.
         self.origin = Origin::At(origin);
         Ok(Input::Measured {
             log_start,
@@ -377,7 +386,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         })
     }
 
-    /// Reads what is there and writes it to the range's files.
+    /// Polls once and writes the records to the open range.
     async fn fill(
         &mut self,
         until: Option<Instant>,
@@ -395,25 +404,25 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         };
         let mut records = match polled {
             Ok(records) => records,
-            // Whether that lasts, and where there is something again, is found out below.
+            // The probe below checks whether this persists, and finds the next readable batch.
             Err(ConsumerError::Corrupt {
                 fault: BatchFault::Refused | BatchFault::Batch(BatchError::TooShort { .. }),
                 ..
             }) => Vec::new(),
-            Err(error) => return self.unread(error).await,
+            Err(error) => return self.on_poll_error(error).await,
         };
         if !records.is_empty() {
-            self.seen = self.io.now().monotonic;
+            self.topic_confirmed_at = self.io.now().monotonic;
             self.stall = None;
-        } else if self.io.now().monotonic.since(self.seen) >= LOOK_INTERVAL {
+        } else if self.io.now().monotonic.since(self.topic_confirmed_at) >= IDLE_CHECK_INTERVAL {
             let stop = self.stop.clone();
-            let looked = tokio::select! {
+            let diagnosis = tokio::select! {
                 biased;
-                looked = self.look(target) => looked?,
-                // What is damaged may be long.
+                diagnosis = self.diagnose_idle(target) => diagnosis?,
+                // Probing a long corrupt region takes time.
                 () = stop.wait() => return Ok(Input::Finish),
             };
-            if let Some(ended) = looked {
+            if let Some(ended) = diagnosis {
                 return Ok(ended);
             }
         }
@@ -438,7 +447,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
             .fetch_add(written as u64, Ordering::Relaxed);
         let left = records.get(written).map(|record| record.offset);
         let (records, bytes, last) = (files.records, files.bytes(), files.end);
-        // A range that does not take the next record ends before it, as one that has all the files it may.
+        // If the range rejects the next record, report the file limit so that it closes.
         let count = match left.is_some() || files.is_full() {
             true => usize::MAX,
             false => files.count(),
@@ -448,7 +457,8 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
             return Ok(Input::Timer);
         };
         let next = target.map_or(next, |target| next.min(target));
-        // Who wrote what is before its end is known where the last record is, or where the reader stands. More may have been read.
+        // The epoch before `next` is known only at the last written record or at the consumer's
+        // position. The consumer may have read further.
         let mut known = last.into_iter().chain(position);
         let epoch = known.find(|(offset, _)| *offset == next);
         self.progress.read.store(next, Ordering::Relaxed);
@@ -464,18 +474,18 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         })
     }
 
-    /// Finds out why nothing comes. Gives what ends the range, if anything does.
-    async fn look(&mut self, target: Option<i64>) -> Result<Option<Input>, LoadError> {
-        // Partitions that have nothing new look at about the same time.
-        let recently = self.seen.after(LOOK_INTERVAL / 2);
-        self.look_for_the_topic(recently).await?;
+    /// Diagnoses an idle partition. Returns the input that closes the range, if any.
+    async fn diagnose_idle(&mut self, target: Option<i64>) -> Result<Option<Input>, LoadError> {
+        // Idle partitions check at about the same time, so they can share one response.
+        let recently = self.topic_confirmed_at.after(IDLE_CHECK_INTERVAL / 2);
+        self.confirm_topic(recently).await?;
         let offset = self.consumer.position(&self.partition)?.unwrap_or(0);
         let mut end = self.progress.end.load(Ordering::Relaxed);
         if target.is_none() {
-            // Whoever cannot read the newest batch has not heard of it, nor of records that the log has lost.
-            let asked = self.offset(OffsetSpec::Latest);
-            let asked = self.io.timeout(LOOK_INTERVAL / 2, asked).await;
-            end = asked.and_then(Result::ok).unwrap_or(end);
+            // The cached end is stale if the newest batch is unreadable or the log was truncated.
+            let latest = self.offset(OffsetSpec::Latest);
+            let latest = self.io.timeout(IDLE_CHECK_INTERVAL / 2, latest).await;
+            end = latest.and_then(Result::ok).unwrap_or(end);
         }
         if offset >= end {
             self.stall = None;
@@ -484,36 +494,43 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         let now = self.io.now().monotonic;
         let stall = self.stall.filter(|stall| stall.offset == offset);
         let stall = *self.stall.insert(stall.unwrap_or(Stall::new(offset, now)));
-        let error = match self.look_for_damage(offset, end).await {
+        let error = match self.probe_for_corruption(offset, end).await {
             Err(error) if !error.is_final() => error,
             found => return found,
         };
-        let patience = self.options.patience;
-        if patience.is_none_or(|patience| now.since(stall.since) < patience) {
-            tracing::warn!(partition = %self.partition, %error, "the load waits for it");
-            return Ok(self.gives_way().then_some(Input::Finish));
+        let timeout = self.options.patience;
+        if timeout.is_none_or(|timeout| now.since(stall.since) < timeout) {
+            tracing::warn!(partition = %self.partition, %error, "cannot fetch the next batch; retrying");
+            return Ok(self.should_yield().then_some(Input::Finish));
         }
-        // What was read before it is loaded. It may be good again tomorrow, so it is never passed over.
-        self.damage = Some(error);
+        // Commit the preceding records. The error may be transient, so never skip the offset.
+        self.batch_error = Some(error);
         Ok(Some(Input::Damaged { next: None }))
     }
 
-    /// Whether what comes next is damaged. Fails if that cannot be said.
-    async fn look_for_damage(&mut self, offset: i64, end: i64) -> Result<Option<Input>, LoadError> {
-        let look = StallProbe::new(&self.io, &self.partition, &self.options)?;
-        let ProbeResult::Damage(why) = look.at(offset).await? else {
-            return Err(look.unread(offset, "it is there, but a reader does not get it"));
+    /// Probes the next batch for corruption. Fails if the result is inconclusive.
+    async fn probe_for_corruption(
+        &mut self,
+        offset: i64,
+        end: i64,
+    ) -> Result<Option<Input>, LoadError> {
+        let probe = StallProbe::new(&self.io, &self.partition, &self.options)?;
+        let ProbeResult::Corrupt(why) = probe.at(offset).await? else {
+            return Err(probe.stall_error(
+                offset,
+                "the batch exists, but the consumer does not receive it",
+            ));
         };
-        let looks = self.stall.as_mut().map_or(0, Stall::count);
-        if looks < LOOKS_AT_DAMAGE {
+        let confirmations = self.stall.as_mut().map_or(0, Stall::count);
+        if confirmations < CORRUPTION_CONFIRMATIONS {
             return Ok(None);
         }
-        // It costs some searching, which is of use to nobody else.
+        // The search is expensive, and only needed for skipping.
         let next = match self.options.ranges.skip_gaps {
-            true => look.behind(offset, end).await?,
+            true => probe.next_readable(offset, end).await?,
             false => None,
         };
-        self.damage = Some(LoadError::Damaged {
+        self.batch_error = Some(LoadError::Damaged {
             partition: self.partition.clone(),
             offset,
             why,
@@ -521,18 +538,18 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         Ok(Some(Input::Damaged { next }))
     }
 
-    /// What it means for the range that nothing could be read.
-    async fn unread(&mut self, error: ConsumerError) -> Result<Input, LoadError> {
+    /// Maps a poll error to the state machine's input.
+    async fn on_poll_error(&mut self, error: ConsumerError) -> Result<Input, LoadError> {
         match error {
             ConsumerError::OffsetOutOfRange { .. } => Ok(Input::Gone),
-            // Of a damaged one whose checksum is right it is known where the next one begins.
+            // `next` is known for a corrupt batch with a valid CRC, so this one is too large.
             ConsumerError::Corrupt {
                 partition,
                 offset,
                 next: None,
                 fault: why @ BatchFault::Compression { .. },
             } => {
-                self.damage = Some(LoadError::TooLarge {
+                self.batch_error = Some(LoadError::TooLarge {
                     partition,
                     offset,
                     why: why.to_string(),
@@ -540,7 +557,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
                 Ok(Input::Damaged { next: None })
             }
             ConsumerError::Corrupt { next, .. } => {
-                self.damage = Some(error.into());
+                self.batch_error = Some(error.into());
                 Ok(Input::Damaged { next })
             }
             ConsumerError::LogTruncated { diverged_at, .. } => {
@@ -549,19 +566,19 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
                     if !self.options.ranges.skip_gaps {
                         return Err(error.into());
                     }
-                    self.lose(diverged_at, start).await?;
-                    // What is loaded stays so. Without an epoch nobody compares it with the log again.
+                    self.record_truncation(diverged_at, start).await?;
+                    // Loaded records stay. Seeking without an epoch skips truncation detection.
                     self.consumer.seek(&self.partition, start)?;
                 }
-                tracing::warn!(partition = %self.partition, %error, "the range is read anew");
+                tracing::warn!(partition = %self.partition, %error, "the log was truncated; reading the range again");
                 Ok(Input::Failed)
             }
             error => Err(error.into()),
         }
     }
 
-    /// Writes down that the log has lost records that are loaded. What it has at their offsets since then is in no file.
-    async fn lose(&self, from: i64, to: i64) -> Result<(), LoadError> {
+    /// Persists that the log has lost loaded records. New records at those offsets are in no file.
+    async fn record_truncation(&self, from: i64, to: i64) -> Result<(), LoadError> {
         let lost = Decision {
             start: from,
             end: to,
@@ -573,23 +590,23 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         let name = self.name(&lost_name(self.partition.partition, to));
         let put = self.store.put_new(&name, lost.format().into());
         self.with_timeout(put).await?;
-        tracing::warn!(partition = %self.partition, start = from, end = to, "the log has lost what was loaded; what it has there now is left out");
+        tracing::warn!(partition = %self.partition, start = from, end = to, "loaded offsets were truncated from the log; new records at these offsets are skipped");
         Ok(())
     }
 
-    /// Gives the files of a decision their final names, and removes what was left for its range by others.
-    async fn settle(&mut self, decision: &Decision) -> Result<(), LoadError> {
+    /// Publishes a decision's files, and removes abandoned temporary files of its range.
+    async fn publish_range(&mut self, decision: &Decision) -> Result<(), LoadError> {
         let partition = self.partition.partition;
-        let mut naming = Vec::new();
+        let mut renames = Vec::new();
         for (number, file) in decision.files.iter().enumerate() {
             let from = temporary_name(partition, decision.start, decision.attempt, number);
-            naming.push(self.publish(from, &file.path).boxed());
+            renames.push(self.publish(from, &file.path).boxed());
         }
-        run_concurrently(naming).await?;
-        if self.sweeps {
+        run_concurrently(renames).await?;
+        if self.needs_sweep {
             self.sweep(decision.start).await;
-            // Behind the last range of others, one that died may have begun the next.
-            self.sweeps = !self.decided;
+            // After another loader's last range, a crashed loader may have opened the next.
+            self.needs_sweep = !self.decided;
         }
         Ok(())
     }
@@ -606,21 +623,25 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         if !exists {
             // Users may compact or delete files after they are loaded.
             let file = self.name(to);
-            tracing::warn!(file, "it was loaded, and has been removed since");
+            tracing::warn!(file, "a committed file has been removed");
         }
         Ok(())
     }
 
     /// Renames a file below the topic's directory. Returns whether the target exists.
     async fn rename(&self, from: &str, to: &str) -> Result<bool, StoreError> {
-        let times = if self.store.copies() { SLOW_OP_TIMEOUT_FACTOR } else { 1 };
+        let times = if self.store.copies() {
+            SLOW_OP_TIMEOUT_FACTOR
+        } else {
+            1
+        };
         let timeout = self.options.store_timeout * times;
         let (from, to) = (self.name(from), self.name(to));
         with_timeout(&self.io, timeout, self.store.rename(&from, &to)).await
     }
 
-    /// Removes what loaders have left behind that died: files of ranges up to `start` that were not decided on, and parts of
-    /// decisions. If one of those is still being written, its loader tries again.
+    /// Removes the leftovers of crashed loaders: uncommitted files of ranges up to `start`, and
+    /// partially written decisions. If a live loader is still writing one, that loader retries.
     async fn sweep(&self, start: i64) {
         let partition = self.partition.partition;
         for inside in [

@@ -1,4 +1,4 @@
-//! What loads have done, and what one would do.
+//! Reads the committed state of a topic's loads, and plans the next load.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,39 +10,39 @@ use ottla_wire::Str;
 use super::{Format, LoadError, LoadOptions, Store, settings, store::run_concurrently, topic};
 use crate::OffsetSpec;
 
-/// What is loaded of a partition, and what is left.
+/// The loaded and remaining offsets of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionPlan {
-    /// The partition.
+    /// The partition index.
     pub partition: i32,
-    /// Everything below this offset is loaded, from the first decision on; `None` if no load has begun.
+    /// The end of the last decision, or `None` if the partition was never loaded.
     pub loaded: Option<i64>,
-    /// The first offset that can be read.
+    /// The log start offset.
     pub log_start: i64,
-    /// Where a load that has not begun would begin.
+    /// The start offset to use if the partition was never loaded.
     pub origin: i64,
-    /// The offset at which the partition ends now.
+    /// The current end offset.
     pub end: i64,
 }
 
 impl PartitionPlan {
-    /// The offset at which the next load begins.
+    /// The offset at which the next load starts.
     #[must_use]
     pub fn next(&self) -> i64 {
         self.loaded.unwrap_or(self.origin.max(self.log_start))
     }
 
-    /// How many offsets are left to load.
+    /// The number of offsets that remain to be loaded.
     #[must_use]
     pub fn left(&self) -> u64 {
         u64::try_from(self.end - self.next().max(self.log_start)).unwrap_or(0)
     }
 }
 
-/// Says what is loaded of a topic, and what is left. Changes nothing.
+/// Returns the loaded and remaining offsets of each partition. Writes nothing.
 ///
 /// # Errors
-/// If the brokers or the store do not answer, or if a load with these options would be refused.
+/// If the brokers or the store fail, or if a load with these options would be rejected.
 pub async fn plan_topic<I: Io, S: Store, F: Format>(
     io: &I,
     topic: &str,
@@ -59,7 +59,7 @@ pub async fn plan_topic<I: Io, S: Store, F: Format>(
     partitions(io, &topic, &wanted, first, store, options).await
 }
 
-/// The same of these partitions, of which there were `first` when the topic was loaded first.
+/// Plans the given partitions. `first` is the partition count at the topic's first load.
 pub(super) async fn partitions<I: Io, S: Store>(
     io: &I,
     topic: &Str,
@@ -72,12 +72,12 @@ pub(super) async fn partitions<I: Io, S: Store>(
     let starts = ends(OffsetSpec::Earliest).await?;
     let origins = ends(options.origin).await?;
     let ends = ends(OffsetSpec::Latest).await?;
-    let mut asked = Vec::new();
+    let mut reads = Vec::new();
     for &partition in wanted {
         let loaded = loaded(store, topic, partition);
-        asked.push(loaded.map_ok(move |loaded| (partition, loaded)).boxed());
+        reads.push(loaded.map_ok(move |loaded| (partition, loaded)).boxed());
     }
-    let loaded: BTreeMap<_, _> = run_concurrently(asked).await?.into_iter().collect();
+    let loaded: BTreeMap<_, _> = run_concurrently(reads).await?.into_iter().collect();
     let mut plans = Vec::new();
     for &partition in wanted {
         let of = |offsets: &BTreeMap<i32, i64>| offsets.get(&partition).copied();
@@ -90,7 +90,7 @@ pub(super) async fn partitions<I: Io, S: Store>(
             partition,
             loaded: loaded.get(&partition).copied().flatten(),
             log_start: of(&starts).unwrap_or(0),
-            // No record is as young as was asked for.
+            // No record has such a late timestamp.
             origin: begins_at.filter(|origin| *origin >= 0).unwrap_or(end),
             end,
         });
@@ -98,18 +98,18 @@ pub(super) async fn partitions<I: Io, S: Store>(
     Ok(plans)
 }
 
-/// Gives the decisions about each partition of a topic that loads have begun, by their offsets: those from `known` on for
-/// whoever has seen the others, and else all, of which the first says where the load begins.
+/// Returns each started partition's decisions in offset order. A chain starts at the partition's
+/// offset in `known`, or at its origin if there is none.
 ///
 /// # Errors
-/// If the store does not answer, or has a decision that cannot be read.
+/// If the store fails or a decision is malformed.
 pub async fn decided<S: Store>(
     store: &S,
     topic: &str,
     known: &BTreeMap<i32, i64>,
 ) -> Result<BTreeMap<i32, Vec<Decision>>, LoadError> {
     let mut decided = BTreeMap::new();
-    for partition in begun(store, topic).await? {
+    for partition in started_partitions(store, topic).await? {
         let mut chain = Vec::new();
         let mut next = known.get(&partition).copied().unwrap_or(Decision::ORIGIN);
         while let Some(decision) = read(store, topic, partition, next).await? {
@@ -121,24 +121,24 @@ pub async fn decided<S: Store>(
     Ok(decided)
 }
 
-/// Gives what the log of a topic's partitions has lost after it was loaded, as gaps. What it has at their offsets since then is in no
-/// file.
+/// Returns, as gaps, the offsets that were truncated from each partition after they were loaded.
+/// New records at those offsets are in no file.
 ///
 /// # Errors
-/// If the store does not answer, or has something else there.
+/// If the store fails or a file is malformed.
 pub async fn lost<S: Store>(
     store: &S,
     topic: &str,
 ) -> Result<BTreeMap<i32, Vec<Decision>>, LoadError> {
     let name = lost_name(0, 0);
-    let folder = name.split("/00000/").next().unwrap_or_default();
-    let mut names = store.list(&format!("{topic}/{folder}")).await?;
+    let directory = name.split("/00000/").next().unwrap_or_default();
+    let mut names = store.list(&format!("{topic}/{directory}")).await?;
     names.sort_unstable();
     let mut lost = BTreeMap::<i32, Vec<Decision>>::new();
     for name in names {
         let numbers = name.split_once('/');
         let numbers = numbers.and_then(|(of, to)| Some((of.parse().ok()?, to.parse().ok()?)));
-        // What a killed loader has left half written has another name.
+        // Skip partial files of a crashed loader, which have other names.
         let Some((partition, to)) = numbers else {
             continue;
         };
@@ -150,17 +150,20 @@ pub async fn lost<S: Store>(
     Ok(lost)
 }
 
-/// The partitions of a topic that loads have begun. The list that says so names every decision that was ever made.
-pub(super) async fn begun<S: Store>(store: &S, topic: &str) -> Result<BTreeSet<i32>, LoadError> {
+/// The partitions that have an origin. This is expensive: it lists every decision of the topic.
+pub(super) async fn started_partitions<S: Store>(
+    store: &S,
+    topic: &str,
+) -> Result<BTreeSet<i32>, LoadError> {
     let name = decision_name(0, Decision::ORIGIN);
-    let folder = name.split("/00000/").next().unwrap_or_default();
-    let names = store.list(&format!("{topic}/{folder}")).await?;
-    let begun = names.iter().filter_map(|name| name.strip_suffix("/origin"));
-    let partitions = begun.filter_map(|partition| partition.parse().ok());
+    let directory = name.split("/00000/").next().unwrap_or_default();
+    let names = store.list(&format!("{topic}/{directory}")).await?;
+    let started_partitions = names.iter().filter_map(|name| name.strip_suffix("/origin"));
+    let partitions = started_partitions.filter_map(|partition| partition.parse().ok());
     Ok(partitions.collect())
 }
 
-/// Where the chain of decisions ends.
+/// The end offset of the chain of decisions.
 async fn loaded<S: Store>(
     store: &S,
     topic: &Str,
@@ -177,19 +180,19 @@ async fn loaded<S: Store>(
     Ok(loaded)
 }
 
-/// The largest offset under which a list has a decision. A list that lacks some costs time, no more.
+/// The highest start offset in the listing of decisions. A stale listing only costs extra reads.
 pub(super) async fn newest<S: Store>(
     store: &S,
     topic: &Str,
     partition: i32,
 ) -> Result<Option<i64>, LoadError> {
     let name = decision_name(partition, Decision::ORIGIN);
-    let folder = name.rsplit_once('/').map_or("", |(folder, _)| folder);
-    let names = store.list(&format!("{topic}/{folder}")).await?;
+    let directory = name.rsplit_once('/').map_or("", |(directory, _)| directory);
+    let names = store.list(&format!("{topic}/{directory}")).await?;
     Ok(names.iter().filter_map(|name| name.parse().ok()).max())
 }
 
-/// The decision under an offset, if there is one.
+/// Reads the decision of the range that starts at `start`, if it exists.
 pub(super) async fn read<S: Store>(
     store: &S,
     topic: &str,

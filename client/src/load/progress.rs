@@ -1,4 +1,4 @@
-//! How far loads are, for whoever looks.
+//! Progress counters, for progress bars and metrics.
 
 use std::{
     collections::BTreeMap,
@@ -14,26 +14,26 @@ use ottla_wire::Str;
 
 use crate::{TopicPartition, sync::lock};
 
-/// How far each partition is. Clones share it.
+/// The progress of all partitions. Clones share the counters.
 #[derive(Clone, Debug, Default)]
 pub struct Progress(Arc<Mutex<BTreeMap<TopicPartition, Arc<PartitionProgress>>>>);
 
-/// How far one partition is. Offsets are -1 while they are not known.
+/// The progress of one partition. Offsets are -1 until known.
 #[derive(Debug)]
 pub struct PartitionProgress {
-    /// Everything below it is loaded.
+    /// The loaded offset (exclusive).
     pub loaded: AtomicI64,
-    /// The offset behind the last record that was read.
+    /// The offset after the last record that was read.
     pub read: AtomicI64,
-    /// Records that were read.
+    /// The number of records read, whether committed or not.
     pub taken: AtomicU64,
-    /// The log's end, or where the load ends.
+    /// The log end offset, or the load's target offset.
     pub end: AtomicI64,
     /// Records in committed data files. Dead letters are not among them.
     pub records: AtomicU64,
-    /// Bytes of those files.
+    /// The total size of committed data files.
     pub bytes: AtomicU64,
-    /// How many files those are.
+    /// The number of committed data files.
     pub files: AtomicU64,
     /// Records in committed dead-letter files.
     pub set_aside: AtomicU64,
@@ -67,7 +67,7 @@ impl PartitionProgress {
         }
     }
 
-    /// Records that are left to read, as far as it is known.
+    /// The number of offsets left to read, based on the last known end offset.
     #[must_use]
     pub fn lag(&self) -> u64 {
         let (end, read) = (
@@ -84,7 +84,7 @@ impl Progress {
         Arc::clone(lock(&self.0).entry(partition).or_default())
     }
 
-    /// Counts what is left of a partition whose turn has not come. Once it is loaded that is known better.
+    /// Records the backlog of a partition that has not started. Has no effect once it has.
     pub(super) fn wait(&self, topic: &Str, partition: i32, left: Range<i64>) {
         let waiting = self.partition(topic, partition);
         let (order, read) = (Ordering::Relaxed, &waiting.read);
@@ -93,7 +93,7 @@ impl Progress {
         }
     }
 
-    /// Counts what has come to a partition that waits for its next turn.
+    /// Updates the end offset of a partition that is waiting for its next run.
     pub(super) fn grow(&self, topic: &Str, partition: i32, end: i64) {
         let partition = TopicPartition::new(topic.clone(), partition);
         if let Some(known) = lock(&self.0).get(&partition) {
@@ -101,7 +101,7 @@ impl Progress {
         }
     }
 
-    /// Leaves out a partition that waited, and is loaded elsewhere.
+    /// Removes a partition that never started here and is assigned to another loader.
     pub(super) fn forget(&self, topic: &Str, partition: i32) {
         let partition = TopicPartition::new(topic.clone(), partition);
         let mut all = lock(&self.0);
@@ -111,7 +111,7 @@ impl Progress {
         }
     }
 
-    /// Up to where each partition of a topic is loaded that was begun here.
+    /// The loaded offset of each of the topic's tracked partitions.
     pub(super) fn loaded(&self, topic: &Str) -> Vec<(i32, i64)> {
         let all = lock(&self.0);
         let ours = all
@@ -121,7 +121,7 @@ impl Progress {
             .collect()
     }
 
-    /// All partitions that were begun, and those that wait for it.
+    /// All partitions that have started or are waiting to start.
     #[must_use]
     pub fn partitions(&self) -> BTreeMap<TopicPartition, Arc<PartitionProgress>> {
         lock(&self.0).clone()

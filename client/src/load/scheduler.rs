@@ -1,9 +1,9 @@
-//! Whose turn it is, where a topic that is followed has more partitions than may be loaded at once.
+//! Time-slices the partitions of a followed topic that has more partitions than slots.
 //!
-//! In its turn a partition is loaded up to where it ended just before. Then it gives its place back, and waits for the next one when
-//! what has come since is as old as a file may become. So it has as many files as if it were loaded all the time, and one that has
-//! nothing new takes no place at all. Those that have waited longest come first. Who has much to load lets others go first after
-//! each range.
+//! In each run, a partition is loaded up to its last known end offset. It then releases its slot,
+//! and is due again when its new records reach the file age. So it writes as many files as with a
+//! dedicated slot, and an idle partition uses no slot. The partition that has waited longest runs
+//! first. A partition with a large backlog yields after each range.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,56 +16,54 @@ use std::{
 
 use ottla_core::time::Instant;
 
-/// What a partition's load begins with.
+/// The parameters of one run of a partition.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RunSpec {
-    /// Where it ends; nowhere if there is none.
+    /// The offset at which to stop, if any.
     pub(super) target: Option<i64>,
-    /// The first offset of the last range that was decided on, if that is known from an earlier turn.
+    /// The start offset of the last committed range, if known from an earlier run.
     pub(super) newest: Option<i64>,
 }
 
-/// What it ends with.
+/// The result of one run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RunResult {
-    /// Everything below it is loaded; negative if that is not known.
+    /// The loaded offset (exclusive). Negative if unknown.
     pub(super) loaded: i64,
-    /// The first offset of the last range that was decided on, if that is known and nothing was left behind it.
+    /// The start offset of the last committed range, if known and no temporary files remain.
     pub(super) newest: Option<i64>,
 }
 
-/// Whether others wait for a place, for those that have one. Clones are the same.
+/// Signals to running partitions that others are waiting for a slot. Clones share the flag.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Contention(Arc<AtomicBool>);
 
 impl Contention {
-    pub(super) fn set(&self, waits: bool) {
-        self.0.store(waits, Ordering::Relaxed);
+    pub(super) fn set(&self, contended: bool) {
+        self.0.store(contended, Ordering::Relaxed);
     }
 
-    pub(super) fn waits(&self) -> bool {
+    pub(super) fn is_contended(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// The turns of a topic's partitions.
 #[derive(Debug)]
 pub(super) struct Scheduler {
-    /// How long what is new may wait.
+    /// How long new records may wait.
     file_age: Duration,
     partitions: BTreeMap<i32, PartitionSchedule>,
 }
 
-/// A partition that is followed.
 #[derive(Clone, Copy, Debug)]
 struct PartitionSchedule {
     result: RunResult,
-    /// Where it ended at the last look, and when that was.
+    /// The last known end offset, and when it was requested.
     end: (i64, Instant),
-    /// From when on it waits for a turn, if it has something new by then.
+    /// When the partition becomes runnable, if it has new records by then.
     due: Instant,
-    /// The end that its turn goes to, while it has one.
-    turn: Option<(i64, Instant)>,
+    /// The value of `end` when the current run started.
+    run: Option<(i64, Instant)>,
 }
 
 impl PartitionSchedule {
@@ -74,7 +72,7 @@ impl PartitionSchedule {
             result,
             end: (end, now),
             due: now,
-            turn: None,
+            run: None,
         }
     }
 }
@@ -87,9 +85,9 @@ impl Scheduler {
         }
     }
 
-    /// Takes where partitions end. One that was never loaded here waits for its turn at once, though it may be empty: where it begins
-    /// is yet to be decided.
-    pub(super) fn look(&mut self, ends: &BTreeMap<i32, i64>, now: Instant) {
+    /// Records end offsets. A partition that is new to this loader is due immediately, even if it
+    /// is empty, because its origin may not be committed yet.
+    pub(super) fn on_end_offsets(&mut self, ends: &BTreeMap<i32, i64>, now: Instant) {
         for (&partition, &end) in ends {
             let unknown = RunResult {
                 loaded: -1,
@@ -104,7 +102,7 @@ impl Scheduler {
         }
     }
 
-    /// Takes which partitions are loaded here. Of all others somebody else may leave something behind.
+    /// Records the assignment. Other loaders may leave temporary files in all other partitions.
     pub(super) fn keep(&mut self, assigned: &BTreeSet<i32>) {
         let all = self.partitions.iter_mut();
         for (_, known) in all.filter(|(one, _)| !assigned.contains(one)) {
@@ -112,38 +110,38 @@ impl Scheduler {
         }
     }
 
-    /// Those among `assigned` that wait for their turn, and have waited longest first.
+    /// The runnable partitions among `assigned`, longest waiting first.
     pub(super) fn waiting(&self, assigned: &BTreeSet<i32>, now: Instant) -> Vec<i32> {
-        let waits = |known: &PartitionSchedule| {
-            known.turn.is_none() && known.due <= now && known.end.0 > known.result.loaded
+        let is_runnable = |known: &PartitionSchedule| {
+            known.run.is_none() && known.due <= now && known.end.0 > known.result.loaded
         };
         let all = self.partitions.iter();
-        let waiting = all.filter(|(one, known)| assigned.contains(one) && waits(known));
+        let waiting = all.filter(|(one, known)| assigned.contains(one) && is_runnable(known));
         let mut waiting: Vec<_> = waiting.map(|(one, known)| (known.due, *one)).collect();
         waiting.sort_unstable();
         waiting.into_iter().map(|(_, one)| one).collect()
     }
 
-    /// Gives a partition its turn.
+    /// Starts a run of a partition.
     pub(super) fn begin(&mut self, partition: i32) -> RunSpec {
         let Some(known) = self.partitions.get_mut(&partition) else {
             return RunSpec::default();
         };
-        known.turn = Some(known.end);
+        known.run = Some(known.end);
         RunSpec {
             target: Some(known.end.0),
             newest: known.result.newest,
         }
     }
 
-    /// Takes how far a partition's load has come that has ended.
+    /// Records the result of a partition's run.
     pub(super) fn ended(&mut self, partition: i32, result: RunResult, now: Instant) {
         let known = self.partitions.entry(partition);
         let known = known.or_insert(PartitionSchedule::new(result, result.loaded, now));
-        // Who was loaded all the time has come to the end, as far as anybody knows.
-        let (target, seen) = known.turn.take().unwrap_or((result.loaded, now));
+        // A run that was not time-sliced is assumed to have reached the end.
+        let (target, seen) = known.run.take().unwrap_or((result.loaded, now));
         known.due = match result.loaded >= target {
-            // What is new has come since that look.
+            // All unloaded records arrived after that end offset was requested.
             true => seen.after(self.file_age),
             false => now,
         };
@@ -169,15 +167,15 @@ mod tests {
         }
     }
 
-    /// Who waits at this second.
+    /// The runnable partitions at this time.
     fn waiting(scheduler: &Scheduler, seconds: u64) -> Vec<i32> {
         scheduler.waiting(&(0..9).collect(), at(seconds))
     }
 
-    /// Partitions that are loaded up to their ends at offset 5.
+    /// A scheduler whose partitions are loaded up to their end offset 5.
     fn loaded(partitions: i32) -> Scheduler {
         let mut scheduler = Scheduler::new(AGE);
-        scheduler.look(&(0..partitions).map(|one| (one, 5)).collect(), at(0));
+        scheduler.on_end_offsets(&(0..partitions).map(|one| (one, 5)).collect(), at(0));
         for partition in 0..partitions {
             assert_eq!(scheduler.begin(partition).target, Some(5));
             scheduler.ended(partition, result(5), at(1));
@@ -186,55 +184,55 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_with_nothing_new_never_waits_and_an_empty_one_only_for_its_beginning() {
+    fn idle_partition_is_never_due_and_empty_one_only_for_its_origin() {
         let mut scheduler = loaded(2);
-        scheduler.look(&[(0, 5), (2, 0)].into(), at(9_000));
+        scheduler.on_end_offsets(&[(0, 5), (2, 0)].into(), at(9_000));
         assert_eq!(waiting(&scheduler, 9_000), [2]);
-        let turn = scheduler.begin(2);
-        assert_eq!((turn.target, turn.newest), (Some(0), None));
+        let run = scheduler.begin(2);
+        assert_eq!((run.target, run.newest), (Some(0), None));
         assert!(waiting(&scheduler, 9_000).is_empty());
         scheduler.ended(2, result(0), at(9_001));
-        scheduler.look(&[(0, 5), (1, 5), (2, 0)].into(), at(99_000));
+        scheduler.on_end_offsets(&[(0, 5), (1, 5), (2, 0)].into(), at(99_000));
         assert!(waiting(&scheduler, 99_999).is_empty());
     }
 
     #[test]
-    fn what_is_new_waits_until_it_is_as_old_as_a_file_may_become() {
+    fn new_records_become_due_at_file_age() {
         let mut scheduler = loaded(1);
-        // It has come since the last look.
-        scheduler.look(&[(0, 5)].into(), at(1_000));
-        scheduler.look(&[(0, 6)].into(), at(1_010));
-        scheduler.look(&[(0, 9)].into(), at(1_590));
+        // The new records arrive after the check at 1,000 s.
+        scheduler.on_end_offsets(&[(0, 5)].into(), at(1_000));
+        scheduler.on_end_offsets(&[(0, 6)].into(), at(1_010));
+        scheduler.on_end_offsets(&[(0, 9)].into(), at(1_590));
         assert!(waiting(&scheduler, 1_599).is_empty());
         assert_eq!(waiting(&scheduler, 1_600), [0]);
-        let turn = scheduler.begin(0);
-        assert_eq!((turn.target, turn.newest), (Some(9), Some(0)));
-        // What comes during a turn is for the next one, which is due no sooner.
-        scheduler.look(&[(0, 12)].into(), at(1_610));
+        let run = scheduler.begin(0);
+        assert_eq!((run.target, run.newest), (Some(9), Some(0)));
+        // Records that arrive during a run belong to the next run, and do not make it due sooner.
+        scheduler.on_end_offsets(&[(0, 12)].into(), at(1_610));
         scheduler.ended(0, result(9), at(1_620));
         assert!(waiting(&scheduler, 2_189).is_empty());
         assert_eq!(waiting(&scheduler, 2_190), [0]);
     }
 
     #[test]
-    fn a_turn_that_left_something_behind_is_followed_by_one_that_looks_for_it() {
+    fn run_after_abandoned_range_has_no_hint_and_sweeps() {
         let mut scheduler = loaded(1);
-        scheduler.look(&[(0, 9)].into(), at(700));
+        scheduler.on_end_offsets(&[(0, 9)].into(), at(700));
         assert_eq!(scheduler.begin(0).newest, Some(0));
-        let given_up = RunResult {
+        let abandoned = RunResult {
             newest: None,
             ..result(5)
         };
-        scheduler.ended(0, given_up, at(701));
+        scheduler.ended(0, abandoned, at(701));
         assert_eq!(scheduler.begin(0).newest, None);
     }
 
     #[test]
-    fn who_has_waited_longest_is_next_and_who_gave_way_is_behind_all_others() {
+    fn longest_waiting_runs_first_and_yielding_partition_goes_last() {
         let mut scheduler = loaded(3);
-        scheduler.look(&[(2, 9)].into(), at(10));
-        scheduler.look(&[(0, 5), (1, 5)].into(), at(20));
-        scheduler.look(&[(0, 9), (1, 9), (2, 9)].into(), at(700));
+        scheduler.on_end_offsets(&[(2, 9)].into(), at(10));
+        scheduler.on_end_offsets(&[(0, 5), (1, 5)].into(), at(20));
+        scheduler.on_end_offsets(&[(0, 9), (1, 9), (2, 9)].into(), at(700));
         assert_eq!(waiting(&scheduler, 700), [2, 0, 1]);
         scheduler.begin(2);
         scheduler.ended(2, result(7), at(701));

@@ -1,7 +1,7 @@
-//! What all loads of one topic into one folder must agree on.
+//! The settings that all loads of one topic into one directory must share.
 //!
-//! The first one writes it down in `_ottla/load`; who comes later with other settings, or with a topic that was made
-//! anew under the same name, is refused.
+//! The first load persists them in `_ottla/load`. A later load is rejected if its settings differ
+//! or the topic was recreated.
 //!
 //! The first line is the format version of the topic's directory.
 
@@ -11,10 +11,10 @@ use ottla_wire::{Str, Uuid};
 use super::{Format, Layout, LoadError, LoadOptions, Store, StoreError};
 use crate::{OffsetSpec, metadata::Topic};
 
-/// Where the settings stand, below the topic's folder.
+/// The settings file, relative to the topic's directory.
 const NAME: &str = "_ottla/load";
 
-/// Where it stands how many partitions there were at first.
+/// The file with the partition count at the first load.
 const FIRST: &str = "_ottla/partitions";
 
 /// The first line of the settings. A loader rejects a version that it does not know.
@@ -23,28 +23,27 @@ const VERSION: &str = "ottla-load 2\n";
 /// The first line in a directory that needs a [migration](super::migration).
 const VERSION_1: &str = "ottla-load 1\n";
 
-/// A setting is not what it was.
+/// A setting differs from the one that the first load stored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{topic} was loaded here with {before:?}, now it is {now:?}: load it into another folder, or as before"
+    "{topic} was loaded here with \"{before}\", but this load uses \"{now}\"; use another directory or the earlier settings"
 )]
 pub struct SettingsMismatch {
-    /// The topic.
+    /// The topic's name.
     pub topic: Str,
-    /// What it was.
+    /// The stored line of the settings file.
     pub before: String,
-    /// What it is now.
+    /// The corresponding line for this load.
     pub now: String,
 }
 
 impl SettingsMismatch {
-    /// Whether it is the topic's id.
     pub(super) fn is_topic_id_mismatch(&self) -> bool {
         self.before.starts_with("topic ")
     }
 }
 
-/// Agrees with earlier loads, or is the first.
+/// Stores the settings if this is the first load, and checks them against the stored ones.
 pub(super) async fn agree<S: Store, F: Format>(
     store: &S,
     topic: &Topic,
@@ -55,14 +54,18 @@ pub(super) async fn agree<S: Store, F: Format>(
     let mut before = store.read(&name).await?;
     if before.is_none() {
         let now = text(topic.id, format, options);
-        // If somebody else is the first, it is theirs that is read.
+        // Read back, because a concurrent loader may have stored its settings first.
         store.put_new(&name, now.into()).await?;
         before = store.read(&name).await?;
     }
     match before {
-        Some(before) => differs(&before, topic, format, options),
-        // Nothing is loaded before it is known how.
-        None => Err(StoreError::transient(format!("read {name}"), "it was written just now").into()),
+        Some(before) => check_match(&before, topic, format, options),
+        // Do not load until the stored settings are known.
+        None => Err(StoreError::transient(
+            format!("read {name}"),
+            "the file is missing right after it was written",
+        )
+        .into()),
     }
 }
 
@@ -90,7 +93,8 @@ fn upgraded(stored: &[u8]) -> Option<Bytes> {
     Some([VERSION.as_bytes(), rest].concat().into())
 }
 
-/// How many partitions the topic had when it was loaded first. Those that it got later have no records from before.
+/// Returns the partition count at the topic's first load, and stores it if this is that load.
+/// Partitions added later have no records from before that load.
 pub(super) async fn first_partitions<S: Store>(store: &S, topic: &Topic) -> Result<i32, LoadError> {
     let now = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
     if let Some(first) = known_partitions(store, topic).await? {
@@ -98,11 +102,11 @@ pub(super) async fn first_partitions<S: Store>(store: &S, topic: &Topic) -> Resu
     }
     let name = format!("{}/{FIRST}", topic.name);
     store.put_new(&name, now.to_string().into()).await?;
-    // If somebody else was the first, it is theirs.
+    // A concurrent loader may have stored its count first.
     Ok(known_partitions(store, topic).await?.unwrap_or(now))
 }
 
-/// The same, if the topic was ever loaded. Changes nothing.
+/// Like [`first_partitions`], but writes nothing. `None` if the topic was never loaded.
 pub(super) async fn known_partitions<S: Store>(
     store: &S,
     topic: &Topic,
@@ -111,7 +115,8 @@ pub(super) async fn known_partitions<S: Store>(
     Ok(first.and_then(|first| std::str::from_utf8(&first).ok()?.trim().parse().ok()))
 }
 
-/// Where a partition begins that nobody has loaded yet: all of one that came later is new.
+/// The start of a partition that was never loaded. `Latest` does not apply to a partition added
+/// after the first load, because all its records are new.
 pub(super) fn origin(wanted: OffsetSpec, first: i32, partition: i32) -> OffsetSpec {
     match wanted {
         OffsetSpec::Latest if partition >= first => OffsetSpec::Earliest,
@@ -119,7 +124,7 @@ pub(super) fn origin(wanted: OffsetSpec, first: i32, partition: i32) -> OffsetSp
     }
 }
 
-/// Whether earlier loads had these settings. Changes nothing.
+/// Checks the settings against the stored ones, if any. Writes nothing.
 pub(super) async fn compare<S: Store, F: Format>(
     store: &S,
     topic: &Topic,
@@ -127,12 +132,12 @@ pub(super) async fn compare<S: Store, F: Format>(
     options: &LoadOptions,
 ) -> Result<(), LoadError> {
     match store.read(&format!("{}/{NAME}", topic.name)).await? {
-        Some(before) => differs(&before, topic, format, options),
+        Some(before) => check_match(&before, topic, format, options),
         None => Ok(()),
     }
 }
 
-fn differs<F: Format>(
+fn check_match<F: Format>(
     before: &[u8],
     topic: &Topic,
     format: &F,
@@ -172,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_of_a_partition_that_came_later_is_new() {
+    fn latest_starts_at_earliest_for_partition_added_later() {
         let latest = OffsetSpec::Latest;
         assert_eq!(origin(latest, 2, 1), latest);
         assert_eq!(origin(latest, 2, 2), OffsetSpec::Earliest);

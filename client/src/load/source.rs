@@ -1,8 +1,8 @@
-//! The topic as its brokers have it, which the loads of all its partitions ask about.
+//! Topic metadata and offset lookups, shared by the loads of all partitions.
 //!
-//! Whoever asks a broker about a topic is told of each of its partitions. If each of their loads asked alone, a topic with ten
-//! times as many partitions would have a hundred times as much told of it. So they share what is known of the cluster, and who asks
-//! while another does gets the same answer.
+//! A Metadata response lists every partition. If each partition sent its own requests, the traffic
+//! would grow quadratically with the partition count. So the loads share one metadata cache, and
+//! concurrent callers share one response.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,37 +21,37 @@ use crate::{
     metadata::Topic,
 };
 
-/// How long leaders have to say offsets of partitions. What they do not say is asked for again when it is needed.
+/// The ListOffsets timeout. Missing offsets are requested again when they are needed.
 const OFFSETS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A topic that is loaded.
+/// The topic that is being loaded.
 pub(super) struct Source<I: Io> {
     pub(super) io: I,
     pub(super) topic: Str,
     pub(super) options: Arc<LoadOptions>,
-    /// Knows the cluster. Whoever reads has connections of its own beside it.
+    /// Holds the metadata cache. Each consumer shares it but has its own connections.
     pub(super) client: Client<I>,
-    /// The topic's id: another topic may come under its name.
+    /// Detects a topic that was recreated under the same name.
     id: Uuid,
-    /// What was last said of it.
-    answer: Mutex<Option<Answer>>,
+    /// The result of the last check of the topic ID.
+    last_check: Mutex<Option<TopicCheck>>,
 }
 
-/// What a load that goes on hears of its topic now and then.
+/// The result of a periodic refresh in follow mode.
 pub(super) struct TopicUpdate {
-    /// The partitions that are to be loaded.
+    /// The partitions to load.
     pub(super) wanted: BTreeSet<i32>,
-    /// Where they end, as far as their leaders say so. Nothing if all of them have places.
+    /// The end offsets that the leaders returned. Empty if every partition has a slot.
     pub(super) ends: BTreeMap<i32, i64>,
-    /// When that was asked for.
-    pub(super) asked: Instant,
+    /// When the end offsets were requested.
+    pub(super) requested_at: Instant,
 }
 
-/// What somebody was told who asked whether the topic is still the same.
-struct Answer {
-    asked: Instant,
-    came: Instant,
-    told: Result<(), LoadError>,
+/// A cached check that the topic still has the same ID.
+struct TopicCheck {
+    requested_at: Instant,
+    completed_at: Instant,
+    result: Result<(), LoadError>,
 }
 
 impl<I: Io> Source<I> {
@@ -67,14 +67,14 @@ impl<I: Io> Source<I> {
             options: Arc::clone(options),
             client: topic::client(io, options)?,
             id,
-            answer: Mutex::default(),
+            last_check: Mutex::default(),
         })
     }
 
-    /// The topic as a broker has it now. Fails if there is none any more, or another one of its name.
+    /// Fetches the topic's metadata. Fails if the topic was deleted or recreated.
     pub(super) async fn describe(&self) -> Result<Topic, LoadError> {
-        for answers in 0..topic::METADATA_CONFIRMATIONS {
-            if answers > 0 {
+        for attempt in 0..topic::METADATA_CONFIRMATIONS {
+            if attempt > 0 {
                 self.io.sleep(topic::CONFIRMATION_BACKOFF).await;
             }
             let found = match topic::describe(&self.io, &self.topic, &self.options).await {
@@ -88,29 +88,29 @@ impl<I: Io> Source<I> {
         Err(LoadError::Replaced(self.topic.clone()))
     }
 
-    /// What is new of the topic, for a load that has so many places.
-    pub(super) async fn update(&self, places: usize) -> Result<TopicUpdate, LoadError> {
+    /// Refreshes the partitions, and their end offsets if there are more partitions than `slots`.
+    pub(super) async fn update(&self, slots: usize) -> Result<TopicUpdate, LoadError> {
         let wanted = topic::wanted(&self.describe().await?, &self.options)?;
-        let asked = self.io.now().monotonic;
-        let ends = match wanted.len() > places {
+        let requested_at = self.io.now().monotonic;
+        let ends = match wanted.len() > slots {
             true => self.offsets(&wanted, OffsetSpec::Latest).await,
             false => BTreeMap::new(),
         };
         Ok(TopicUpdate {
             wanted,
             ends,
-            asked,
+            requested_at,
         })
     }
 
-    /// Where partitions begin that nobody has loaded yet, as far as their leaders say so in time. It is asked for at the start of a load:
-    /// by the time that a partition gets its place more may be there.
+    /// Resolves the start offsets for partitions that were never loaded, omitting those that time
+    /// out. This runs at start-up, because the log may grow before a partition gets a slot.
     pub(super) async fn origins(&self, partitions: &BTreeSet<i32>) -> BTreeMap<i32, i64> {
         let wanted = self.options.origin;
         if wanted == OffsetSpec::Earliest {
             return BTreeMap::new();
         }
-        // Before a time is looked for: what is written meanwhile is behind them.
+        // Get the ends before the timestamp lookup, so that concurrent appends come after them.
         let ends = self.offsets(partitions, OffsetSpec::Latest).await;
         if wanted == OffsetSpec::Latest {
             return ends;
@@ -118,7 +118,7 @@ impl<I: Io> Source<I> {
         let mut origins = self.offsets(partitions, wanted).await;
         for (partition, origin) in &mut origins {
             if *origin < 0 {
-                // No record is as young as was asked for.
+                // No record has such a late timestamp.
                 *origin = ends.get(partition).copied().unwrap_or(-1);
             }
         }
@@ -126,7 +126,7 @@ impl<I: Io> Source<I> {
         origins
     }
 
-    /// Offsets of partitions, as far as their leaders say so in time: one that does not keeps nobody from what the others say.
+    /// Returns the offsets that arrive within the timeout. A slow leader does not block the others.
     async fn offsets(&self, partitions: &BTreeSet<i32>, spec: OffsetSpec) -> BTreeMap<i32, i64> {
         let named = |partition: &i32| {
             let partition = TopicPartition::new(self.topic.clone(), *partition);
@@ -136,26 +136,27 @@ impl<I: Io> Source<I> {
         let deadline = self.io.now().monotonic.after(OFFSETS_TIMEOUT);
         let isolation = self.options.consumer.isolation_level;
         let mut offsets = BTreeMap::new();
-        let take = |answers: PerPartition<OffsetAndTimestamp>| {
-            for (partition, answer) in answers {
-                if let Ok(found) = answer {
+        let take = |responses: PerPartition<OffsetAndTimestamp>| {
+            for (partition, response) in responses {
+                if let Ok(found) = response {
                     offsets.insert(partition.partition, found.offset);
                 }
             }
         };
-        let asked = self
+        let request = self
             .client
             .list_offsets_once(&wanted, isolation, deadline, take);
-        let _ = self.io.timeout(OFFSETS_TIMEOUT, asked).await;
+        let _ = self.io.timeout(OFFSETS_TIMEOUT, request).await;
         if offsets.len() < partitions.len() {
-            // The next look asks those who lead them by then.
+            // The next request must go to the current leaders.
             self.refresh().await;
         }
         offsets
     }
 
-    /// Fails if records are of another topic than the one that is loaded. Their topic has the id `read`, zero if that is not known. A broker
-    /// that is out of date may confirm a topic that was made anew, or have told readers of a former one: they are to try again.
+    /// Fails with a retriable error if records were fetched from another topic ID. `read` is their
+    /// topic ID, or zero if unknown. A broker with stale metadata may confirm a topic that has been
+    /// recreated, or direct consumers to an earlier topic.
     pub(super) async fn compare(&self, read: Uuid) -> Result<(), LoadError> {
         if read.is_zero() || read == self.id {
             return Ok(());
@@ -164,34 +165,39 @@ impl<I: Io> Source<I> {
         Err(LoadError::Mixed(self.topic.clone()))
     }
 
-    /// Asks anew what there is in the cluster. If nobody says so, who needs it asks again.
+    /// Refreshes the metadata. A failure is ignored, because callers that need it refresh again.
     async fn refresh(&self) {
         let known = self.client.metadata().version;
         let refreshed = self.client.refresh_metadata(known);
         let _ = self.io.timeout(OFFSETS_TIMEOUT, refreshed).await;
     }
 
-    /// Fails as [`Self::describe`] does. What others have asked for since `since` is not asked for again, and who has waited for
-    /// somebody in vain does not begin anew.
+    /// Fails like [`Self::describe`]. Reuses a successful check that started after `since`, and a
+    /// failed check that this caller waited for.
     pub(super) async fn confirm(&self, since: Instant) -> Result<(), LoadError> {
         let called = self.io.now().monotonic;
-        let mut answer = self.answer.lock().await;
-        if let Some(Answer { asked, came, told }) = &*answer {
-            let counts = match told {
-                Ok(()) => *asked >= since,
-                Err(_) => *came > called,
+        let mut last_check = self.last_check.lock().await;
+        if let Some(TopicCheck {
+            requested_at,
+            completed_at,
+            result,
+        }) = &*last_check
+        {
+            let is_reusable = match result {
+                Ok(()) => *requested_at >= since,
+                Err(_) => *completed_at > called,
             };
-            if counts {
-                return told.clone();
+            if is_reusable {
+                return result.clone();
             }
         }
-        let asked = self.io.now().monotonic;
-        let told = self.describe().await.map(drop);
-        *answer = Some(Answer {
-            asked,
-            came: self.io.now().monotonic,
-            told: told.clone(),
+        let requested_at = self.io.now().monotonic;
+        let result = self.describe().await.map(drop);
+        *last_check = Some(TopicCheck {
+            requested_at,
+            completed_at: self.io.now().monotonic,
+            result: result.clone(),
         });
-        told
+        result
     }
 }

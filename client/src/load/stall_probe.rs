@@ -1,8 +1,9 @@
-//! Why nothing comes of a log that goes on.
+//! Diagnoses a partition whose fetches return nothing below the log end offset.
 //!
-//! A broker gives the first batch whole, however large: one that is not has a damaged length. Some brokers find that out by
-//! themselves, and give an error or nothing at all. A reader says so, where it knows it, but not whether that lasts, nor where
-//! there is something again. So whoever has waited for long looks here.
+//! A broker always returns the first batch in full, so an incomplete first batch has a corrupt
+//! length. Some brokers detect this themselves and return an error or no records. The consumer
+//! reports corruption if it can, but not whether it persists or where the next readable batch is.
+//! After a long stall, the loader probes for both.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -24,23 +25,24 @@ use crate::{
     TopicPartition, client::Lane,
 };
 
-/// Behind damage each offset is asked for, so that no good record is passed over; where that has gone on for so many, only one in
-/// each such part of the way.
-const ONE_BY_ONE: i64 = 4096;
+/// After a corrupt batch, every offset is probed so that no valid record is skipped. The step grows
+/// by one for each this many corrupt offsets.
+const LINEAR_SEARCH_OFFSETS: i64 = 4096;
 
-/// How often a broker is asked that gives neither a batch nor a reason: it may be short of memory, or slow its clients down.
+/// The attempts per probe if the broker returns neither a batch nor a reason. It may be low on
+/// memory or throttling.
 const TRIES: u32 = 5;
 
-/// The time between them.
+/// The back-off between those attempts.
 const TRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A place where nothing comes though the log goes on.
+/// An offset at which fetches are stalled.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stall {
     pub(super) offset: i64,
     pub(super) since: Instant,
-    /// Looks that found damage there.
-    looks: u32,
+    /// The number of probes that found corruption at this offset.
+    confirmations: u32,
 }
 
 impl Stall {
@@ -48,29 +50,29 @@ impl Stall {
         Self {
             offset,
             since,
-            looks: 0,
+            confirmations: 0,
         }
     }
 
-    /// Counts a look that found damage. Gives how many there were.
+    /// Counts a probe that found corruption, and returns the total.
     pub(super) fn count(&mut self) -> u32 {
-        self.looks += 1;
-        self.looks
+        self.confirmations += 1;
+        self.confirmations
     }
 }
 
-/// What the log has at an offset.
+/// The state of the log at an offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ProbeResult {
-    /// A whole batch.
+    /// A complete batch.
     Batch,
-    /// What no reader can take, and why.
-    Damage(String),
-    /// A batch that would be whole if so many bytes were asked for.
+    /// A corrupt batch, with the reason.
+    Corrupt(String),
+    /// An incomplete batch that needs a fetch of this many bytes.
     Truncated(usize),
 }
 
-/// Asks the leader of a partition for single batches.
+/// Fetches single batches from a partition's leader.
 pub(super) struct StallProbe<'a, I: Io> {
     client: Client<I>,
     partition: &'a TopicPartition,
@@ -91,42 +93,46 @@ impl<'a, I: Io> StallProbe<'a, I> {
         })
     }
 
-    /// What is there at `offset`: a batch, or damage. Fails if the broker does not say.
+    /// Returns whether the batch at `offset` is complete or corrupt. Fails if that is inconclusive.
     pub(super) async fn at(&self, offset: i64) -> Result<ProbeResult, LoadError> {
         let mut bytes = 1;
         loop {
             let found = match self.fetch(offset, bytes).await {
-                Ok(Some(data)) => self.judge(&data, offset, bytes),
-                Ok(None) => Err(self.unread(offset, "the broker gives nothing for now")),
+                Ok(Some(data)) => self.classify(&data, offset, bytes),
+                Ok(None) => Err(self.stall_error(offset, "the fetch response has no partitions")),
                 Err(error) => Err(error),
             };
             match found {
                 Ok(ProbeResult::Truncated(needed)) => bytes = needed,
                 Err(error @ LoadError::Offsets(_)) if !error.is_final() => {
-                    return Err(self.unread(offset, error));
+                    return Err(self.stall_error(offset, error));
                 }
                 found => return found,
             }
         }
     }
 
-    /// The first offset behind `damaged` from which on there is something again, if there is one below `end`. Fails if the
-    /// broker does not say: what is passed over never comes back.
-    pub(super) async fn behind(&self, damaged: i64, end: i64) -> Result<Option<i64>, LoadError> {
-        let (mut bad, mut good) = (damaged, end);
+    /// The first readable offset after `corrupt` and below `end`, if any. Fails if a probe is
+    /// inconclusive, because a skip is permanent.
+    pub(super) async fn next_readable(
+        &self,
+        corrupt: i64,
+        end: i64,
+    ) -> Result<Option<i64>, LoadError> {
+        let (mut bad, mut good) = (corrupt, end);
         while good - bad > 1 {
-            let step = 1 + (bad - damaged) / ONE_BY_ONE;
+            let step = 1 + (bad - corrupt) / LINEAR_SEARCH_OFFSETS;
             let at = bad + step.min((good - bad) / 2);
-            match self.at_last(at).await? {
-                ProbeResult::Damage(_) => bad = at,
+            match self.at_with_retries(at).await? {
+                ProbeResult::Corrupt(_) => bad = at,
                 _ => good = at,
             }
         }
         Ok((good < end).then_some(good))
     }
 
-    /// What is there, as soon as the broker says it.
-    async fn at_last(&self, offset: i64) -> Result<ProbeResult, LoadError> {
+    /// Like [`Self::at`], but retries inconclusive probes.
+    async fn at_with_retries(&self, offset: i64) -> Result<ProbeResult, LoadError> {
         for _ in 1..TRIES {
             match self.at(offset).await {
                 Err(error) if !error.is_final() => self.client.io.sleep(TRY_INTERVAL).await,
@@ -136,8 +142,8 @@ impl<'a, I: Io> StallProbe<'a, I> {
         self.at(offset).await
     }
 
-    /// An error that may pass.
-    pub(super) fn unread(&self, offset: i64, why: impl ToString) -> LoadError {
+    /// Creates a retriable error.
+    pub(super) fn stall_error(&self, offset: i64, why: impl ToString) -> LoadError {
         LoadError::Unread {
             partition: self.partition.clone(),
             offset,
@@ -168,10 +174,10 @@ impl<'a, I: Io> StallProbe<'a, I> {
             topics,
             ..Default::default()
         };
-        // Later versions know topics by their ids only.
+        // Later Fetch versions identify topics only by ID.
         let cap = if topic_id.is_zero() { 12 } else { i16::MAX };
-        let asked = self.client.call(leader, Lane::Fetch, cap, |_| request);
-        let (_, response) = asked.await.map_err(PartitionError::Request)?;
+        let call = self.client.call(leader, Lane::Fetch, cap, |_| request);
+        let (_, response) = call.await.map_err(PartitionError::Request)?;
         BrokerError::check(response.error_code, None).map_err(PartitionError::Broker)?;
         let mut data = response.responses.into_iter().flat_map(|it| it.partitions);
         Ok(data.next())
@@ -180,12 +186,15 @@ impl<'a, I: Io> StallProbe<'a, I> {
     async fn leader(&self) -> Result<i32, LoadError> {
         let deadline = self.deadline();
         let wanted = BTreeMap::from([(self.partition.clone(), ())]);
-        let mut answers = PerPartition::<()>::new();
-        let leaders = self.client.by_leader(&wanted, deadline, &mut answers).await;
+        let mut responses = PerPartition::<()>::new();
+        let leaders = self
+            .client
+            .by_leader(&wanted, deadline, &mut responses)
+            .await;
         if let Some(leader) = leaders.into_keys().next() {
             return Ok(leader);
         }
-        let error = answers.remove(self.partition).and_then(Result::err);
+        let error = responses.remove(self.partition).and_then(Result::err);
         Err(error.unwrap_or(PartitionError::NoLeader).into())
     }
 
@@ -194,34 +203,41 @@ impl<'a, I: Io> StallProbe<'a, I> {
         now.after(self.client.config().request_timeout)
     }
 
-    /// What an answer says that was to have so many bytes, or one batch.
-    fn judge(&self, data: &PartitionData, offset: i64, bytes: usize) -> Result<ProbeResult, LoadError> {
+    /// Classifies the response to a fetch with a limit of `bytes`.
+    fn classify(
+        &self,
+        data: &PartitionData,
+        offset: i64,
+        bytes: usize,
+    ) -> Result<ProbeResult, LoadError> {
         let end = match self.isolation {
-            // What is behind it belongs to transactions that are open.
+            // Later offsets belong to open transactions.
             IsolationLevel::ReadCommitted => data.last_stable_offset,
             IsolationLevel::ReadUncommitted => data.high_watermark,
         };
         match ErrorCode::from(data.error_code) {
             ErrorCode::None => {}
             code @ ErrorCode::CorruptMessage => {
-                let why = format!("the broker says {}", code.name());
-                return Ok(ProbeResult::Damage(why));
+                let why = format!("the broker returned {}", code.name());
+                return Ok(ProbeResult::Corrupt(why));
             }
             code => return Err(PartitionError::Broker(BrokerError::new(code)).into()),
         }
         let records = data.records.clone().unwrap_or_default();
-        let most = self.client.config().max_response_bytes;
+        let max_bytes = self.client.config().max_response_bytes;
         match batches(records).next() {
             Some(Ok(_)) => Ok(ProbeResult::Batch),
             None if end > offset => {
-                let why = format!("the broker gives nothing, though the log goes on to {end}");
-                Err(self.unread(offset, why))
+                let why = format!("the broker returned no records, but the log ends at {end}");
+                Err(self.stall_error(offset, why))
             }
-            None => Err(self.unread(offset, format!("the log ends at offset {end} now"))),
-            Some(Err(BatchError::TooShort { needed, .. })) if needed > bytes && needed <= most => {
+            None => Err(self.stall_error(offset, format!("the log ends at offset {end} now"))),
+            Some(Err(BatchError::TooShort { needed, .. }))
+                if needed > bytes && needed <= max_bytes =>
+            {
                 Ok(ProbeResult::Truncated(needed))
             }
-            Some(Err(error)) => Ok(ProbeResult::Damage(error.to_string())),
+            Some(Err(error)) => Ok(ProbeResult::Corrupt(error.to_string())),
         }
     }
 }

@@ -1,7 +1,7 @@
-//! The start of a load: what brokers and store have to say before anything is loaded.
+//! The start-up of a load: the requests to the brokers and the store that precede loading.
 //!
-//! Each step may fail for a moment, as when a data node was just killed, and is tried again like those that come later. What is
-//! agreed on in the store is read back, so that a try whose outcome nobody knows does no harm.
+//! Each step is retried after a transient failure, such as a killed DataNode. Values written to the
+//! store are read back, so a retry after an unknown outcome is safe.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,33 +14,34 @@ use ottla_io::Io;
 use ottla_wire::{Str, Uuid};
 
 use super::{
-    Format, LoadError, LoadOptions, Stop, Store, migration, settings,
+    Format, LoadError, LoadOptions, Stop, Store,
     member::GroupMember,
+    migration, settings,
     store::{TimeoutStore, with_timeout},
-    topic, store_check,
+    store_check, topic,
 };
 use crate::OffsetSpec;
 
-/// The first wait before another try; it doubles up to [`RETRY_MAX`].
+/// The initial back-off. It doubles up to [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_millis(100);
-/// The longest wait before another try.
+/// The maximum back-off.
 const RETRY_MAX: Duration = Duration::from_secs(5);
 
-/// How long a load that is to end looks for brokers or a store that have never answered it: their address may be wrong, and
-/// whoever gave it would rather hear that. Tests wait for it.
-const ADDRESS_PATIENCE: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 20 });
+/// The retry timeout of a bounded load for brokers or a store that have never responded. It is
+/// short because the address may be wrong. Shorter in tests.
+const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 20 });
 
-/// What a load has to know before it begins.
+/// The result of the start-up.
 pub(super) struct StartupState {
     pub(super) wanted: BTreeSet<i32>,
-    /// Where each ends, if the load does.
+    /// The target offset of each partition. Empty in follow mode.
     pub(super) targets: BTreeMap<i32, i64>,
-    /// How many partitions there were when the topic was loaded first.
+    /// The partition count at the topic's first load.
     pub(super) first: i32,
     pub(super) topic_id: Uuid,
 }
 
-/// First steps, which are tried again as long as that may be of use.
+/// Runs the start-up steps with retries.
 pub(super) struct Startup<'a, I: Io> {
     io: &'a I,
     topic: &'a Str,
@@ -48,10 +49,10 @@ pub(super) struct Startup<'a, I: Io> {
     stop: &'a Stop,
     since: Instant,
     wait: Duration,
-    /// Answers that may have been out of date.
-    doubts: u32,
-    /// Whether brokers and store have answered.
-    met: bool,
+    /// The number of errors that may have come from stale metadata.
+    stale_errors: u32,
+    /// Whether the brokers and the store have responded.
+    has_connected: bool,
 }
 
 impl<'a, I: Io> Startup<'a, I> {
@@ -63,26 +64,26 @@ impl<'a, I: Io> Startup<'a, I> {
             stop,
             since: io.now().monotonic,
             wait: RETRY_MIN,
-            doubts: 0,
-            met: false,
+            stale_errors: 0,
+            has_connected: false,
         }
     }
 
-    /// Learns what the load has to know.
+    /// Validates the topic, the store and the settings, and resolves the target offsets.
     pub(super) async fn begin<S: Store, F: Format>(
         &mut self,
         store: &S,
         format: &F,
     ) -> Result<StartupState, LoadError> {
         loop {
-            match self.learn(store, format).await {
-                Ok(begun) => return Ok(begun),
-                Err(error) => self.pause(error).await?,
+            match self.try_start(store, format).await {
+                Ok(state) => return Ok(state),
+                Err(error) => self.back_off(error).await?,
             }
         }
     }
 
-    /// Makes sure that a group loads to this place.
+    /// Checks that the group loads into this loader's target.
     pub(super) async fn join(
         &mut self,
         member: &GroupMember<I>,
@@ -91,12 +92,12 @@ impl<'a, I: Io> Startup<'a, I> {
         loop {
             match member.claimed(wanted).await {
                 Ok(_) => return Ok(()),
-                Err(error) => self.pause(error).await?,
+                Err(error) => self.back_off(error).await?,
             }
         }
     }
 
-    async fn learn<S: Store, F: Format>(
+    async fn try_start<S: Store, F: Format>(
         &mut self,
         store: &S,
         format: &F,
@@ -105,9 +106,14 @@ impl<'a, I: Io> Startup<'a, I> {
         let timeout = options.store_timeout;
         let described = topic::describe(io, topic, options).await?;
         let wanted = topic::wanted(&described, options)?;
-        with_timeout(io, timeout, store_check::meet(store, topic)).await?;
-        self.met = true;
-        with_timeout(io, timeout, store_check::hold(store, topic)).await?;
+        with_timeout(io, timeout, store_check::check_reachable(store, topic)).await?;
+        self.has_connected = true;
+        with_timeout(
+            io,
+            timeout,
+            store_check::check_conditional_put(store, topic),
+        )
+        .await?;
         let agreed = settings::agree(store, &described, format, options);
         with_timeout(io, timeout, agreed).await?;
         let timed = TimeoutStore {
@@ -132,28 +138,31 @@ impl<'a, I: Io> Startup<'a, I> {
         })
     }
 
-    /// Waits before the next try. Gives the error back if there is to be none.
-    async fn pause(&mut self, error: LoadError) -> Result<(), LoadError> {
+    /// Backs off before a retry. Returns the error if no retry is allowed.
+    async fn back_off(&mut self, error: LoadError) -> Result<(), LoadError> {
         if error.may_be_stale() && !self.stop.is_set() {
-            self.doubts += 1;
-            if self.doubts < topic::METADATA_CONFIRMATIONS {
+            self.stale_errors += 1;
+            if self.stale_errors < topic::METADATA_CONFIRMATIONS {
                 let wait = topic::CONFIRMATION_BACKOFF;
                 let _ = self.io.timeout(wait, self.stop.wait()).await;
                 return Ok(());
             }
         }
-        // Whoever says why not is at the right address.
-        self.met |= !error.is_silence();
-        let patience = match self.met || self.options.follow {
+        // An error response shows that the address is right.
+        self.has_connected |= !error.is_unreachable();
+        let timeout = match self.has_connected || self.options.follow {
             true => self.options.patience,
-            false => self.options.patience.map(|it| it.min(ADDRESS_PATIENCE)),
+            false => self
+                .options
+                .patience
+                .map(|it| it.min(FIRST_CONTACT_TIMEOUT)),
         };
         let spent = self.io.now().monotonic.since(self.since);
-        let is_spent = patience.is_some_and(|patience| spent >= patience);
+        let is_spent = timeout.is_some_and(|timeout| spent >= timeout);
         if error.is_final() || is_spent || self.stop.is_set() {
             return Err(error);
         }
-        tracing::warn!(topic = %self.topic, %error, "the load cannot begin yet, and is tried again");
+        tracing::warn!(topic = %self.topic, %error, "cannot start the load; retrying");
         let _ = self.io.timeout(self.wait, self.stop.wait()).await;
         self.wait = (self.wait * 2).min(RETRY_MAX);
         Ok(())

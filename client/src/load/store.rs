@@ -1,4 +1,4 @@
-//! What a load needs of the place where its files go.
+//! The interface to the storage system that holds the loaded files.
 
 use std::{fmt, future::Future, ops::Range, time::Duration};
 
@@ -6,21 +6,22 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use ottla_io::Io;
 
-/// Files that something is done with at once, where a range has many: a store may be far away.
+/// The concurrency of operations on a range's files, which hides the latency of a remote store.
 pub(super) const MAX_CONCURRENT_OPS: usize = 16;
 
-/// A place for files, with names of several parts (`a/b/c`). Folders come with the files in them.
+/// A file store with `/`-separated paths. Directories are created implicitly.
 pub trait Store: Clone + Send + Sync + 'static {
-    /// A file that is being written.
+    /// The writer that [`Store::create`] returns.
     type File: StoreFile;
 
-    /// Begins a file with a name that nobody has used.
+    /// Creates a file. The caller never reuses a name.
     fn create(&self, name: &str) -> impl Future<Output = Result<Self::File, StoreError>> + Send;
 
-    /// A whole small file, if it is there. What was put in place before this was asked for is found.
+    /// Reads a whole small file, or returns `None` if it does not exist. A read must see every
+    /// write that completed before it.
     fn read(&self, name: &str) -> impl Future<Output = Result<Option<Bytes>, StoreError>> + Send;
 
-    /// A part of a closed file, if the file is there.
+    /// Reads a byte range of a closed file, or returns `None` if the file does not exist.
     fn read_part(
         &self,
         name: &str,
@@ -32,8 +33,8 @@ pub trait Store: Clone + Send + Sync + 'static {
         }
     }
 
-    /// Puts a small file in place, whole and durably, unless one of that name is there: says which. Of several that try
-    /// at once one succeeds.
+    /// Writes a small file atomically and durably unless it exists, and returns whether it did.
+    /// Exactly one of several concurrent calls succeeds.
     fn put_new(
         &self,
         name: &str,
@@ -56,29 +57,38 @@ pub trait Store: Clone + Send + Sync + 'static {
         }
     }
 
-    /// Whether [`Store::put_new`] rests on a condition that not every place of this kind keeps: a load tries it before it begins.
+    /// Whether some stores of this kind ignore the condition of [`Store::put_new`]. If so, a load
+    /// tests it at start-up.
     fn needs_conditional_put_check(&self) -> bool {
+        #[allow(deprecated, reason = "existing stores override the released name")]
+        self.must_be_tried()
+    }
+
+    #[deprecated(note = "use `needs_conditional_put_check`")]
+    #[doc(hidden)]
+    fn must_be_tried(&self) -> bool {
         false
     }
 
-    /// Whether [`Store::rename`] copies the file: that takes the longer the larger it is.
+    /// Whether [`Store::rename`] copies the file, so that its duration grows with the file size.
     fn copies(&self) -> bool {
         false
     }
 
-    /// Gives a closed file its final name, durably. Does nothing if that was done before. Says whether the file is there.
+    /// Renames a closed file durably and idempotently. Returns whether the target exists.
     fn rename(&self, from: &str, to: &str)
     -> impl Future<Output = Result<bool, StoreError>> + Send;
 
-    /// The names of the files in a folder and below it, without the folder's own, in any order. May miss the newest; nothing
-    /// if there is no such folder.
-    fn list(&self, folder: &str) -> impl Future<Output = Result<Vec<String>, StoreError>> + Send;
+    /// Lists a directory recursively, with relative paths in any order. The listing may omit recent
+    /// files, and is empty for a missing directory.
+    fn list(&self, directory: &str)
+    -> impl Future<Output = Result<Vec<String>, StoreError>> + Send;
 
-    /// Removes a file, if it is there.
+    /// Removes a file. A missing file is not an error.
     fn remove(&self, name: &str) -> impl Future<Output = Result<(), StoreError>> + Send;
 }
 
-/// A part of what is there, as far as it is there.
+/// Slices `whole`, clamping the range to its length.
 fn slice(whole: &Bytes, part: Range<u64>) -> Bytes {
     let at = |offset: u64| {
         usize::try_from(offset)
@@ -88,16 +98,16 @@ fn slice(whole: &Bytes, part: Range<u64>) -> Bytes {
     whole.slice(at(part.start)..at(part.end).max(at(part.start)))
 }
 
-/// A file that is being written. Dropped unclosed, it is left in any state.
+/// A file that is being written. Its state is undefined if it is dropped before it is closed.
 pub trait StoreFile: Send + Sync + 'static {
-    /// Adds bytes at its end.
+    /// Appends bytes to the file.
     fn write(&mut self, pieces: Vec<Bytes>) -> impl Future<Output = Result<(), StoreError>> + Send;
 
-    /// Ends it. It is durable and whole when this succeeds. Gives its length.
+    /// Closes the file and returns its size. On success the file is complete and durable.
     fn close(self) -> impl Future<Output = Result<u64, StoreError>> + Send;
 }
 
-/// Does something with a store for no longer than `timeout`. A store may hang: HDFS does, on a data node that was stopped.
+/// Runs a store operation with a timeout. HDFS, for example, hangs on a paused DataNode.
 pub(super) async fn with_timeout<I: Io, T: Send, E: From<StoreError> + Send>(
     io: &I,
     timeout: Duration,
@@ -106,16 +116,16 @@ pub(super) async fn with_timeout<I: Io, T: Send, E: From<StoreError> + Send>(
     match io.timeout(timeout, step).await {
         Some(outcome) => outcome,
         None => {
-            let why = format!("no answer for {} s", timeout.as_secs());
+            let why = format!("timed out after {} s", timeout.as_secs());
             Err(StoreError::unreachable("the store", why).into())
         }
     }
 }
 
-/// How many times as long as for other steps a store has for a list, which may be of very many names, and for the copy of a file.
+/// The timeout multiplier for listings, which can be very long, and for file copies.
 pub(super) const SLOW_OP_TIMEOUT_FACTOR: u32 = 10;
 
-/// A store that has only so long for each step.
+/// Applies a timeout to each operation of a store.
 #[derive(Clone)]
 pub(super) struct TimeoutStore<I, S> {
     pub(super) io: I,
@@ -164,13 +174,17 @@ impl<I: Io, S: Store> Store for TimeoutStore<I, S> {
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<bool, StoreError> {
-        let times = if self.copies() { SLOW_OP_TIMEOUT_FACTOR } else { 1 };
+        let times = if self.copies() {
+            SLOW_OP_TIMEOUT_FACTOR
+        } else {
+            1
+        };
         with_timeout(&self.io, self.timeout * times, self.store.rename(from, to)).await
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
+    async fn list(&self, directory: &str) -> Result<Vec<String>, StoreError> {
         let timeout = self.timeout * SLOW_OP_TIMEOUT_FACTOR;
-        with_timeout(&self.io, timeout, self.store.list(folder)).await
+        with_timeout(&self.io, timeout, self.store.list(directory)).await
     }
 
     async fn remove(&self, name: &str) -> Result<(), StoreError> {
@@ -178,27 +192,29 @@ impl<I: Io, S: Store> Store for TimeoutStore<I, S> {
     }
 }
 
-/// Does all of this, [`MAX_CONCURRENT_OPS`] at a time. Gives what comes of it in any order.
-pub(super) async fn run_concurrently<T, E>(steps: Vec<BoxFuture<'_, Result<T, E>>>) -> Result<Vec<T>, E> {
+/// Runs up to [`MAX_CONCURRENT_OPS`] futures at a time. Returns their results in any order.
+pub(super) async fn run_concurrently<T, E>(
+    steps: Vec<BoxFuture<'_, Result<T, E>>>,
+) -> Result<Vec<T>, E> {
     let steps = stream::iter(steps).buffer_unordered(MAX_CONCURRENT_OPS);
     steps.try_collect().await
 }
 
-/// Why a store did not do something. Whether it was done all the same nobody knows.
+/// A failed store operation. The operation may have taken effect nevertheless.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreError {
-    /// What was asked for: a verb and a name.
+    /// The operation: a verb and a path.
     pub what: String,
-    /// What the store says.
+    /// The store's error message.
     pub why: String,
-    /// Whether asking again is of no use: no such host, no access, no space.
+    /// Whether the error is permanent, such as an unknown host, denied access or a full disk.
     pub is_final: bool,
-    /// Whether nobody has answered, as where the address is wrong.
+    /// Whether the store did not respond, as with a wrong address.
     pub is_silence: bool,
 }
 
 impl StoreError {
-    /// One that may go away.
+    /// An error that a retry may resolve.
     pub fn transient(what: impl fmt::Display, why: impl fmt::Display) -> Self {
         Self {
             what: what.to_string(),
@@ -208,7 +224,7 @@ impl StoreError {
         }
     }
 
-    /// One of a store that nobody has reached.
+    /// A transient error for a store that did not respond.
     pub fn unreachable(what: impl fmt::Display, why: impl fmt::Display) -> Self {
         Self {
             is_silence: true,
@@ -216,7 +232,7 @@ impl StoreError {
         }
     }
 
-    /// One that stays until somebody does something about it.
+    /// An error that persists until an operator acts.
     pub fn permanent(what: impl fmt::Display, why: impl fmt::Display) -> Self {
         Self {
             is_final: true,

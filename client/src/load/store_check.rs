@@ -1,26 +1,30 @@
-//! Whether a store gives a name once, which is all that a load rests on.
+//! Checks that a store supports put-if-absent, on which exactly-once loading depends.
 //!
-//! Places that speak S3's protocol may not know the condition under which a file is put there (`If-None-Match`), and take it
-//! all the same: then two loaders could both decide on a range, and what the second one loaded would be there twice.
+//! Some S3-compatible stores ignore `If-None-Match` and accept the write. Two loaders could then
+//! both commit a range and duplicate its records.
 
 use super::{LoadError, Store};
 
-/// A file that stays. So loaders that begin at once do not take it from each other, and whoever was killed here has left nothing
-/// to put right. Readers of tables leave it out, as all that is in this folder.
+/// The probe file. It is never removed, so concurrent checks do not interfere and a crash needs no
+/// clean-up. Table readers skip its directory.
 const NAME: &str = "_ottla/first";
 
 fn name(topic: &str) -> String {
     format!("{topic}/{NAME}")
 }
 
-/// Has the store answer for the first time. Changes nothing.
-pub(super) async fn meet<S: Store>(store: &S, topic: &str) -> Result<(), LoadError> {
+/// Sends a first request to the store. Writes nothing.
+pub(super) async fn check_reachable<S: Store>(store: &S, topic: &str) -> Result<(), LoadError> {
     store.read(&name(topic)).await?;
     Ok(())
 }
 
-/// Puts a file in place twice, where the store's kind alone is no promise. One refusal is proof, whoever was the first.
-pub(super) async fn hold<S: Store>(store: &S, topic: &str) -> Result<(), LoadError> {
+/// Puts the probe file twice, if the store needs the check. One rejection proves support,
+/// regardless of which loader wrote the file.
+pub(super) async fn check_conditional_put<S: Store>(
+    store: &S,
+    topic: &str,
+) -> Result<(), LoadError> {
     if !store.needs_conditional_put_check() {
         return Ok(());
     }
@@ -40,16 +44,21 @@ mod tests {
     use crate::load::testing::MemoryStore;
 
     #[test]
-    fn a_store_that_replaces_what_is_there_is_found_out_each_time_and_others_never() {
+    fn check_fails_every_time_only_for_store_that_overwrites() {
         let store = MemoryStore::default();
         for _ in 0..3 {
-            assert!(hold(&store, "t").now_or_never().unwrap().is_ok());
+            assert!(
+                check_conditional_put(&store, "t")
+                    .now_or_never()
+                    .unwrap()
+                    .is_ok()
+            );
         }
         assert_eq!(store.inner().files["t/_ottla/first"], b"the first stays\n");
         store.inner().replaces = true;
         for _ in 0..3 {
-            let told = hold(&store, "t").now_or_never().unwrap();
-            assert!(matches!(told, Err(LoadError::Replaces)));
+            let result = check_conditional_put(&store, "t").now_or_never().unwrap();
+            assert!(matches!(result, Err(LoadError::Replaces)));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A store in memory, for tests.
+//! An in-memory store with fault injection, for tests.
 
 use std::{
     collections::BTreeMap,
@@ -12,34 +12,34 @@ use bytes::Bytes;
 use super::{Store, StoreError, StoreFile};
 use crate::sync::lock;
 
-/// What it has. Clones share it.
+/// Clones share the state.
 #[derive(Clone, Default)]
 pub(super) struct MemoryStore(Arc<Mutex<MemoryState>>);
 
 #[derive(Default)]
 pub(super) struct MemoryState {
     pub(super) files: BTreeMap<String, Vec<u8>>,
-    /// Names of small files, in the order in which they were put in place.
+    /// The names written by `put_new`, in order.
     pub(super) put: Vec<String>,
-    /// Files that are being written.
+    /// The number of open files.
     pub(super) open: usize,
-    /// The most that ever were.
+    /// The peak of `open`.
     pub(super) most_open: usize,
-    /// What the first requests for a small file are answered with, by its name.
+    /// The errors for the first reads and puts of a file, by its name.
     pub(super) failing: BTreeMap<String, Vec<StoreError>>,
     /// The error for the first `put_new` of a file, by its name.
     pub(super) failing_puts: BTreeMap<String, StoreError>,
-    /// Whether a file takes the place of one that is there.
+    /// Whether `put_new` overwrites existing files.
     pub(super) replaces: bool,
-    /// Requests so far.
+    /// The number of requests so far.
     pub(super) requests: usize,
-    /// The number of one that gets no answer, and whether it is done all the same.
+    /// The number of a request that times out, and whether it still takes effect.
     pub(super) unanswered: Option<(usize, bool)>,
-    /// Whether each is made twice, and the second one answered.
+    /// Whether each request is applied twice and returns the second result.
     pub(super) repeats: bool,
-    /// Whether nothing can be read, and nobody says so.
+    /// Whether reads hang forever.
     pub(super) hangs: bool,
-    /// The names that lists give, if they are out of date.
+    /// A stale listing that replaces the real one.
     pub(super) listed: Option<Vec<String>>,
 }
 
@@ -58,8 +58,8 @@ impl MemoryStore {
         error.map_or(Ok(()), Err)
     }
 
-    /// Does what a request asks for, and answers it, or not.
-    fn answer<T>(&self, act: impl Fn(&mut MemoryState) -> T) -> Result<T, StoreError> {
+    /// Applies a request with the configured faults.
+    fn execute<T>(&self, act: impl Fn(&mut MemoryState) -> T) -> Result<T, StoreError> {
         let mut inner = self.inner();
         inner.requests += 1;
         let number = inner.requests;
@@ -68,7 +68,7 @@ impl MemoryStore {
             act(&mut inner);
         }
         match unanswered {
-            Some(_) => Err(StoreError::transient("ask", "no answer came")),
+            Some(_) => Err(StoreError::transient("request", "timed out")),
             None => Ok(act(&mut inner)),
         }
     }
@@ -93,7 +93,7 @@ impl Store for MemoryStore {
             pending::<()>().await;
         }
         self.fail(name)?;
-        self.answer(|inner| inner.files.get(name).cloned().map(Bytes::from))
+        self.execute(|inner| inner.files.get(name).cloned().map(Bytes::from))
     }
 
     async fn put_new(&self, name: &str, contents: Bytes) -> Result<bool, StoreError> {
@@ -101,7 +101,7 @@ impl Store for MemoryStore {
         if let Some(error) = self.inner().failing_puts.remove(name) {
             return Err(error);
         }
-        self.answer(|inner| {
+        self.execute(|inner| {
             let is_new = inner.replaces || !inner.files.contains_key(name);
             if is_new {
                 inner.files.insert(name.to_owned(), contents.to_vec());
@@ -112,7 +112,7 @@ impl Store for MemoryStore {
     }
 
     async fn replace(&self, name: &str, contents: Bytes) -> Result<(), StoreError> {
-        self.answer(|inner| drop(inner.files.insert(name.to_owned(), contents.to_vec())))
+        self.execute(|inner| drop(inner.files.insert(name.to_owned(), contents.to_vec())))
     }
 
     fn needs_conditional_put_check(&self) -> bool {
@@ -120,7 +120,7 @@ impl Store for MemoryStore {
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<bool, StoreError> {
-        self.answer(|inner| {
+        self.execute(|inner| {
             let file = inner.files.remove(from);
             inner.files.extend(file.map(|file| (to.to_owned(), file)));
             inner.files.contains_key(to)
@@ -129,14 +129,14 @@ impl Store for MemoryStore {
 
     async fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
         let below = |name: &String| Some(name.strip_prefix(folder)?.strip_prefix('/')?.to_owned());
-        self.answer(|inner| match &inner.listed {
+        self.execute(|inner| match &inner.listed {
             Some(names) => names.iter().filter_map(below).collect(),
             None => inner.files.keys().filter_map(below).collect(),
         })
     }
 
     async fn remove(&self, name: &str) -> Result<(), StoreError> {
-        self.answer(|inner| drop(inner.files.remove(name)))
+        self.execute(|inner| drop(inner.files.remove(name)))
     }
 }
 
@@ -152,7 +152,7 @@ impl StoreFile for MemoryFile {
 
     async fn close(self) -> Result<u64, StoreError> {
         let mut has_waited = false;
-        // Whoever else can go on does so first.
+        // Yield once, so that other closes overlap with this one.
         poll_fn(|context| match std::mem::replace(&mut has_waited, true) {
             true => Poll::Ready(()),
             false => {

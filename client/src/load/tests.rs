@@ -1,4 +1,4 @@
-//! Loads of a topic out of a broker that gives what it is told to.
+//! Loads from a mock broker into an in-memory store.
 
 mod damage;
 mod ends;
@@ -32,10 +32,9 @@ use super::{
 };
 use crate::IsolationLevel;
 
-/// Whoever waits in vain for so long has failed.
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Loads what the topic has, one partition at a time.
+/// Options for a bounded load of one partition at a time.
 fn options(broker: &Broker) -> LoadOptions {
     LoadOptions {
         bootstrap: vec![format!("127.0.0.1:{}", broker.port)],
@@ -71,10 +70,12 @@ async fn load_as<F: Format>(
     let (progress, stop) = (Progress::default(), Stop::default());
     let options = Arc::new(options);
     let load = load_topic(io, TOPIC, store, format, &options, &progress, &stop);
-    io.timeout(TEST_TIMEOUT, load).await.expect("the load has an end")
+    io.timeout(TEST_TIMEOUT, load)
+        .await
+        .expect("the load finishes")
 }
 
-/// The offsets that the files of readers have.
+/// The offsets in the published data files.
 fn loaded(store: &MemoryStore) -> Vec<i64> {
     let inner = store.inner();
     let files = inner.files.iter().filter(|(name, _)| !name.contains("/_"));
@@ -87,7 +88,7 @@ fn loaded(store: &MemoryStore) -> Vec<i64> {
     text.lines().filter_map(offset).collect()
 }
 
-/// What was left out of the first partition.
+/// The gaps of partition 0.
 async fn gaps(store: &MemoryStore) -> Vec<(i64, i64)> {
     let decided = decided(store, TOPIC, &BTreeMap::new()).await.unwrap();
     let gaps = decided[&0].iter().filter(|decision| decision.gap);
@@ -95,8 +96,8 @@ async fn gaps(store: &MemoryStore) -> Vec<(i64, i64)> {
 }
 
 #[test]
-fn a_load_begins_though_its_store_fails_at_first_unless_that_will_not_pass() {
-    let told = real::run(|io| async move {
+fn startup_retries_transient_store_errors_but_not_permanent_ones() {
+    let message = real::run(|io| async move {
         let broker = Broker::start(&io, 1, vec![batch(0, 3)]).await;
         let store = MemoryStore::default();
         for name in ["first", "load", "partitions"] {
@@ -112,30 +113,30 @@ fn a_load_begins_though_its_store_fails_at_first_unless_that_will_not_pass() {
         let name = format!("{TOPIC}/_ottla/load");
         refusing.inner().failing.insert(name.clone(), vec![error]);
         let refused = load(&io, &refusing, options(&broker)).await;
-        // It was not tried again.
+        // The permanent error was not retried.
         assert!(!refusing.inner().files.contains_key(&name));
         refused.unwrap_err().to_string()
     });
-    assert_eq!(told.unwrap(), "write t: access is denied");
+    assert_eq!(message.unwrap(), "write t: access is denied");
 }
 
 #[test]
-fn a_topic_that_brokers_refuse_ends_a_load_before_its_patience_does() {
-    let told = real::run(|io| async move {
+fn authorization_failure_stops_load_without_retries() {
+    let message = real::run(|io| async move {
         let broker = Broker::start(&io, 1, Vec::new()).await;
         broker.topic().refused = Some(ErrorCode::TopicAuthorizationFailed);
-        let mut patient = options(&broker);
-        patient.patience = None;
-        let refused = load(&io, &MemoryStore::default(), patient).await;
+        let mut no_timeout = options(&broker);
+        no_timeout.patience = None;
+        let refused = load(&io, &MemoryStore::default(), no_timeout).await;
         refused.unwrap_err().to_string()
     });
-    let wanted = "the brokers refuse topic t: TOPIC_AUTHORIZATION_FAILED";
-    assert_eq!(told.unwrap(), wanted);
+    let wanted = "the brokers rejected topic t: TOPIC_AUTHORIZATION_FAILED";
+    assert_eq!(message.unwrap(), wanted);
 }
 
 #[test]
-fn a_load_into_a_store_that_replaces_files_does_not_begin() {
-    let told = real::run(|io| async move {
+fn store_without_conditional_put_is_rejected() {
+    let message = real::run(|io| async move {
         let broker = Broker::start(&io, 1, vec![batch(0, 3)]).await;
         let store = MemoryStore::default();
         store.inner().replaces = true;
@@ -143,11 +144,15 @@ fn a_load_into_a_store_that_replaces_files_does_not_begin() {
         assert!(loaded(&store).is_empty());
         refused.unwrap_err().to_string()
     });
-    assert!(told.unwrap().contains("cannot keep a load exactly once"));
+    assert!(
+        message
+            .unwrap()
+            .contains("cannot guarantee exactly-once loading")
+    );
 }
 
 #[test]
-fn a_batch_whose_length_is_damaged_is_told_or_passed_over_whoever_finds_it_out() {
+fn corrupt_batch_length_is_reported_or_skipped_whether_client_or_broker_detects_it() {
     let unread = "the batch at offset 2 of t-0 cannot be read";
     for damaged in [stretched(2, 5), (5, Err(ErrorCode::CorruptMessage))] {
         let log = vec![batch(0, 2), damaged, batch(5, 7)];
@@ -168,10 +173,10 @@ fn a_batch_whose_length_is_damaged_is_told_or_passed_over_whoever_finds_it_out()
 }
 
 #[test]
-fn all_good_batches_are_loaded_between_damaged_ones_though_the_broker_gives_nothing_at_times() {
+fn valid_batches_between_corrupt_ones_are_loaded_despite_throttling() {
     let damaged = |end| (end, Err(ErrorCode::CorruptMessage));
     real::run(|io| async move {
-        // Steps that double would go from damage to damage.
+        // A search with doubling steps would jump from one corrupt batch to the next.
         let log = vec![damaged(4), batch(4, 7), damaged(10), batch(10, 18)];
         let broker = Broker::start(&io, 1, log).await;
         broker.topic().throttled = [4, 10].into();
@@ -187,7 +192,7 @@ fn all_good_batches_are_loaded_between_damaged_ones_though_the_broker_gives_noth
     .unwrap();
 }
 
-/// A batch of a transaction, or the marker that ends it.
+/// A transactional batch, or a transaction marker.
 fn in_transaction(producer: i64, from: i64, end: i64, marker: Option<ControlRecord>) -> Piece {
     let batch = BatchBuilder::new().base_offset(from);
     let mut batch = batch.producer(producer, 0, -1).transactional(true);
@@ -201,7 +206,7 @@ fn in_transaction(producer: i64, from: i64, end: i64, marker: Option<ControlReco
 }
 
 #[test]
-fn of_transactions_what_is_committed_is_loaded_and_what_compaction_has_left_wherever_ranges_end() {
+fn committed_and_compacted_records_are_loaded_for_any_range_boundary() {
     let commit = Some(ControlRecord::Commit(EndTxnMarker::default()));
     let abort = Some(ControlRecord::Abort(EndTxnMarker::default()));
     let mut compacted = BatchBuilder::new().base_offset(11);
@@ -236,24 +241,26 @@ fn of_transactions_what_is_committed_is_loaded_and_what_compaction_has_left_wher
     .unwrap();
 }
 
-/// Waits until somebody has asked so often why nothing comes.
-async fn looked(io: &RealIo, broker: &Broker, looks: usize) {
-    let looked = async {
-        while broker.topic().looks < looks {
+/// Waits until the broker has received `probes` single-batch fetches.
+async fn probed(io: &RealIo, broker: &Broker, probes: usize) {
+    let probed = async {
+        while broker.topic().probes < probes {
             io.sleep(Duration::from_millis(1)).await;
         }
     };
-    io.timeout(TEST_TIMEOUT, looked).await.expect("somebody looks");
+    io.timeout(TEST_TIMEOUT, probed)
+        .await
+        .expect("the loader probes");
 }
 
 #[test]
-fn a_broker_that_gives_nothing_for_a_while_does_not_end_a_load_that_has_patience() {
+fn empty_fetches_within_retry_timeout_do_not_stop_load() {
     real::run(|io| async move {
         let log = vec![batch(0, 2), (6, Ok(Default::default()))];
         let broker = Broker::start(&io, 1, log).await;
         let store = MemoryStore::default();
         let recovers = async {
-            looked(&io, &broker, 5).await;
+            probed(&io, &broker, 5).await;
             broker.topic().log[1] = batch(2, 6);
         };
         let (ended, ()) = join(load(&io, &store, options(&broker)), recovers).await;
@@ -264,18 +271,21 @@ fn a_broker_that_gives_nothing_for_a_while_does_not_end_a_load_that_has_patience
 }
 
 #[test]
-fn what_is_before_a_place_that_a_broker_cannot_read_is_loaded_and_then_the_load_ends() {
+fn load_commits_records_before_storage_error_and_then_fails() {
     real::run(|io| async move {
         let log = vec![batch(0, 2), (5, Err(ErrorCode::KafkaStorageError))];
         let broker = Broker::start(&io, 1, log).await;
         let store = MemoryStore::default();
-        // The second one begins there.
+        // The second load starts at the unreadable offset.
         for _ in 0..2 {
             let mut short_timeout = options(&broker);
             short_timeout.patience = Some(Duration::from_secs(2));
-            // It may be good again tomorrow.
+            // The error may be transient, so it must not be skipped.
             short_timeout.ranges.skip_gaps = true;
-            let ended = load(&io, &store, short_timeout).await.unwrap_err().to_string();
+            let ended = load(&io, &store, short_timeout)
+                .await
+                .unwrap_err()
+                .to_string();
             let wanted = "nothing can be read at offset 2 of t-0: KAFKA_STORAGE_ERROR";
             assert_eq!(ended, wanted);
             assert_eq!(loaded(&store), [0, 1]);
@@ -285,13 +295,13 @@ fn what_is_before_a_place_that_a_broker_cannot_read_is_loaded_and_then_the_load_
 }
 
 #[test]
-fn a_load_ends_though_the_log_has_lost_its_tail_meanwhile() {
+fn load_terminates_when_log_is_truncated_below_target() {
     real::run(|io| async move {
         let log = vec![batch(0, 2), (6, Ok(Default::default()))];
         let broker = Broker::start(&io, 1, log).await;
         let store = MemoryStore::default();
         let loses = async {
-            looked(&io, &broker, 1).await;
+            probed(&io, &broker, 1).await;
             broker.topic().log.pop();
         };
         let mut short_timeout = options(&broker);
@@ -305,18 +315,18 @@ fn a_load_ends_though_the_log_has_lost_its_tail_meanwhile() {
 }
 
 #[test]
-fn a_broker_that_does_not_know_a_topic_yet_does_not_end_a_load() {
+fn single_unknown_topic_response_does_not_stop_load() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 1, vec![batch(0, 2)]).await;
-        // Each of the answers that a load gets, in turn.
-        for answer in 0.. {
-            broker.topic().unknown_topic_after = Some(answer);
+        // Inject the error into each Metadata response of a load in turn.
+        for response in 0.. {
+            broker.topic().unknown_topic_after = Some(response);
             let store = MemoryStore::default();
             let ended = load(&io, &store, options(&broker)).await;
-            assert!(ended.is_ok(), "answer {answer}: {ended:?}");
+            assert!(ended.is_ok(), "response {response}: {ended:?}");
             assert_eq!(loaded(&store), [0, 1]);
             if broker.topic().unknown_topic_after.is_some() {
-                assert!(answer > 2);
+                assert!(response > 2);
                 break;
             }
         }
@@ -325,11 +335,12 @@ fn a_broker_that_does_not_know_a_topic_yet_does_not_end_a_load() {
 }
 
 #[test]
-fn a_broker_that_still_knows_a_former_topic_does_not_keep_a_load_from_beginning() {
+fn stale_metadata_of_earlier_topic_does_not_prevent_startup() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 2, vec![batch(0, 2)]).await;
         let store = MemoryStore::default();
-        // The former topic lacks the partition, and then it is not the one that was loaded.
+        // The stale topic first lacks the partition, and then has a different ID than the stored
+        // one.
         for partitions in [BTreeSet::from([1]), BTreeSet::new()] {
             broker.topic().stale_metadata_responses = 3;
             let wanted = LoadOptions {
@@ -345,20 +356,22 @@ fn a_broker_that_still_knows_a_former_topic_does_not_keep_a_load_from_beginning(
 }
 
 #[test]
-fn a_topic_is_taken_for_another_only_when_it_is_told_again_and_again() {
+fn topic_counts_as_recreated_only_after_repeated_confirmation() {
     real::run(|io| async move {
         let log = vec![batch(0, 2), (6, Ok(Default::default()))];
         let broker = Broker::start(&io, 1, log).await;
         let store = MemoryStore::default();
         let recovers = async {
-            looked(&io, &broker, 1).await;
+            probed(&io, &broker, 1).await;
             broker.topic().stale_metadata_responses = 3;
-            let told = async {
+            let consumed = async {
                 while broker.topic().stale_metadata_responses > 0 {
                     io.sleep(Duration::from_millis(1)).await;
                 }
             };
-            io.timeout(TEST_TIMEOUT, told).await.expect("somebody asks again");
+            io.timeout(TEST_TIMEOUT, consumed)
+                .await
+                .expect("the loader requests metadata again");
             broker.topic().log[1] = batch(2, 6);
         };
         let (ended, ()) = join(load(&io, &store, options(&broker)), recovers).await;
@@ -369,35 +382,35 @@ fn a_topic_is_taken_for_another_only_when_it_is_told_again_and_again() {
 }
 
 #[test]
-fn partitions_that_ask_for_their_topic_at_once_share_the_answer_and_the_failure() {
+fn concurrent_topic_checks_share_one_response_or_error() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 3, Vec::new()).await;
         let (id, options) = (Uuid::from_parts(1, 1), Arc::new(options(&broker)));
         let source = Source::new(&io, &TOPIC.into(), id, &options).unwrap();
-        for (refused, told) in [(None, 1), (Some(ErrorCode::TopicAuthorizationFailed), 2)] {
+        for (refused, requests) in [(None, 1), (Some(ErrorCode::TopicAuthorizationFailed), 2)] {
             broker.topic().refused = refused;
             let now = io.now().monotonic;
-            // Of more than 30 `join_all` begins some only when others may have their answer.
-            let mut answers = pin!(join_all((0..20).map(|_| source.confirm(now))));
-            // Nor can the first have it before all others have called.
+            // With more than 30 futures, `join_all` may start some after others have completed.
+            let mut responses = pin!(join_all((0..20).map(|_| source.confirm(now))));
+            // Holding the lock blocks the response until all callers have started.
             let silent = broker.topic();
-            assert!(answers.as_mut().now_or_never().is_none());
+            assert!(responses.as_mut().now_or_never().is_none());
             drop(silent);
-            let answers = answers.await;
-            let failures = answers.iter().filter(|answer| answer.is_err());
+            let responses = responses.await;
+            let failures = responses.iter().filter(|response| response.is_err());
             assert_eq!(failures.count(), if refused.is_some() { 20 } else { 0 });
-            assert_eq!(broker.topic().told, told);
+            assert_eq!(broker.topic().metadata_requests, requests);
         }
-        // It is asked again by who comes later.
+        // A later caller sends a new request.
         broker.topic().refused = None;
         source.confirm(io.now().monotonic).await.unwrap();
-        assert_eq!(broker.topic().told, 3);
+        assert_eq!(broker.topic().metadata_requests, 3);
     })
     .unwrap();
 }
 
 #[test]
-fn a_store_that_says_not_now_is_waited_for_longer_than_one_that_says_nothing() {
+fn busy_store_is_retried_longer_than_unreachable_store() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 1, vec![batch(0, 2)]).await;
         let (standby, absent) = (
@@ -416,9 +429,9 @@ fn a_store_that_says_not_now_is_waited_for_longer_than_one_that_says_nothing() {
 }
 
 #[test]
-fn partitions_that_wait_for_their_turn_count_in_what_is_left_and_a_topic_that_goes_is_told() {
-    let told = real::run(|io| async move {
-        // Nothing comes of the rest for as long as it takes to look why.
+fn waiting_partitions_count_in_lag_and_topic_deletion_is_reported() {
+    let message = real::run(|io| async move {
+        // The partition stalls after offset 2 until the probe runs.
         let log = vec![batch(0, 2), (6, Ok(Default::default()))];
         let broker = Broker::start(&io, 3, log).await;
         let store = MemoryStore::default();
@@ -448,25 +461,27 @@ fn partitions_that_wait_for_their_turn_count_in_what_is_left_and_a_topic_that_go
                 io.sleep(Duration::from_millis(1)).await;
             }
         };
-        io.timeout(TEST_TIMEOUT, counted).await.expect("all are counted");
+        io.timeout(TEST_TIMEOUT, counted)
+            .await
+            .expect("all are counted");
         let begun = seen.partitions().into_values();
         let begun = begun.filter(|partition| partition.taken.load(Ordering::Relaxed) > 0);
         assert_eq!(begun.count(), 1);
         broker.topic().refused = Some(ErrorCode::UnknownTopicOrPartition);
         load.await.unwrap().unwrap_err().to_string()
     });
-    let told = told.unwrap();
+    let message = message.unwrap();
     assert!(
-        told.starts_with("t was deleted while it was loaded"),
-        "{told}"
+        message.starts_with("t was deleted during the load"),
+        "{message}"
     );
 }
 
 #[test]
-fn a_group_that_does_not_answer_in_time_does_not_end_a_load_that_has_patience() {
+fn coordinator_timeouts_within_retry_timeout_do_not_stop_load() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 2, vec![batch(0, 2)]).await;
-        // It is there when the load begins, and again after a few requests have had no more time.
+        // The coordinator is available at start-up, and again after a few requests time out.
         broker.topic().coordinator_loading = 1..6;
         let store = MemoryStore::default();
         let mut shared = options(&broker);
@@ -480,7 +495,7 @@ fn a_group_that_does_not_answer_in_time_does_not_end_a_load_that_has_patience() 
 }
 
 #[test]
-fn a_range_ends_before_a_record_that_needs_one_file_more_than_there_may_be() {
+fn range_closes_before_record_that_exceeds_file_limit() {
     let mut hourly = BatchBuilder::new().base_offset(0);
     for hour in 0..25 {
         let added = hourly.push_at(hour, hour * 3_600_000, None, Some(b"value"), &[]);
@@ -495,13 +510,13 @@ fn a_range_ends_before_a_record_that_needs_one_file_more_than_there_may_be() {
         load(&io, &store, in_folders).await.unwrap();
         let decided = decided(&store, TOPIC, &BTreeMap::new()).await.unwrap();
         let files = decided[&0].iter().map(|decision| decision.files.len());
-        // The first says where the load begins.
+        // The first decision is the origin.
         assert_eq!(files.collect::<Vec<_>>(), [0, 10, 10, 5]);
     })
     .unwrap();
 }
 
-/// One that goes on, with a place for one partition.
+/// Options for follow mode with one slot.
 fn following(broker: &Broker) -> LoadOptions {
     let mut following = options(broker);
     following.follow = true;
@@ -510,7 +525,7 @@ fn following(broker: &Broker) -> LoadOptions {
     following
 }
 
-/// Has a load go on until it has come far enough.
+/// Runs a load in follow mode until `is_enough` returns true.
 async fn follow(
     io: &RealIo,
     store: &MemoryStore,
@@ -528,11 +543,11 @@ async fn follow(
         Ok(())
     };
     let ended = io.timeout(TEST_TIMEOUT, try_join(load, watch)).await;
-    ended.expect("it comes so far").map(drop)
+    ended.expect("the load makes enough progress").map(drop)
 }
 
 #[test]
-fn partitions_that_are_followed_give_their_places_to_the_others_behind_each_range() {
+fn followed_partitions_yield_their_slot_after_each_range() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 3, vec![batch(0, 3)]).await;
         let store = MemoryStore::default();
@@ -556,7 +571,7 @@ fn partitions_that_are_followed_give_their_places_to_the_others_behind_each_rang
 }
 
 #[test]
-fn partitions_that_take_turns_have_one_file_of_what_came_since_the_last() {
+fn time_sliced_partition_writes_one_file_per_run() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 5, vec![batch(0, 2)]).await;
         let store = MemoryStore::default();
@@ -579,7 +594,7 @@ fn partitions_that_take_turns_have_one_file_of_what_came_since_the_last() {
 }
 
 #[test]
-fn a_partition_of_which_nothing_comes_does_not_keep_the_others_from_their_turns() {
+fn stalled_partition_does_not_starve_others() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 2, vec![batch(0, 2)]).await;
         broker.topic().silent.insert(0);
@@ -598,8 +613,8 @@ fn a_partition_of_which_nothing_comes_does_not_keep_the_others_from_their_turns(
 }
 
 #[test]
-fn a_topic_that_goes_while_no_partition_has_its_turn_ends_a_load_that_follows_it() {
-    let told = real::run(|io| async move {
+fn topic_deletion_stops_follow_mode_while_no_partition_is_running() {
+    let message = real::run(|io| async move {
         let broker = Broker::start(&io, 2, vec![batch(0, 2)]).await;
         let store = MemoryStore::default();
         let goes = || {
@@ -611,9 +626,9 @@ fn a_topic_that_goes_while_no_partition_has_its_turn_ends_a_load_that_follows_it
         let ended = follow(&io, &store, following(&broker), goes).await;
         ended.unwrap_err().to_string()
     });
-    let told = told.unwrap();
+    let message = message.unwrap();
     assert!(
-        told.starts_with("t was deleted while it was loaded"),
-        "{told}"
+        message.starts_with("t was deleted during the load"),
+        "{message}"
     );
 }

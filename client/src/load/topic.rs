@@ -1,4 +1,4 @@
-//! The load of one topic: which partitions are loaded here, and when it is at its end.
+//! The load of one topic: starts partition tasks and detects completion.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,12 +15,13 @@ use ottla_wire::{ErrorCode, Str};
 use super::{
     Format, LoadError, LoadOptions, PartitionPlan, Progress, Stop, Store,
     error::is_permanent_error,
-    partition::{Origin, PartitionLoad},
-    plan, settings,
     member::GroupMember,
-    source::{TopicUpdate, Source},
-    start::{StartupState, Startup},
+    partition::{Origin, PartitionLoad},
+    plan,
     scheduler::{Contention, RunResult, RunSpec, Scheduler},
+    settings,
+    source::{Source, TopicUpdate},
+    start::{Startup, StartupState},
 };
 use crate::{
     Client, ClientConfig, ConnectError, OffsetSpec, PartitionError, TopicPartition,
@@ -29,29 +30,30 @@ use crate::{
     metadata::Topic,
 };
 
-/// How often a load that goes on looks for partitions that the topic has got.
-pub(super) const LOOK_INTERVAL: Duration = Duration::from_secs(60);
+/// How often follow mode checks for new partitions.
+pub(super) const METADATA_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How often it looks for new records, at least and at most, where partitions take turns. Between that it goes by how old a file may
-/// become.
-const TURN_INTERVAL: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(10)];
+/// The minimum and maximum interval between checks for new records when partitions are time-sliced.
+/// Within these bounds the interval is the file age.
+const END_OFFSET_INTERVAL: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(10)];
 
-/// How long a load that is to end waits for other loaders until it goes on with its own partitions.
-const STANDSTILL: Duration = Duration::from_secs(10);
+/// How long a bounded load waits for other members before it extends its own targets.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Answers in a row that must say the same before a load ends with it: a broker that has just started may not know the topic
-/// yet, or know a former one of its name, or fewer partitions.
+/// Consecutive Metadata responses that must agree before a load fails. A broker that has just
+/// started may report no topic, an earlier topic with the same name, or fewer partitions.
 pub(super) const METADATA_CONFIRMATIONS: u32 = 4;
 
-/// The time between two of them. Tests wait for it.
+/// The delay between those requests. Shorter in tests.
 pub(super) const CONFIRMATION_BACKOFF: Duration =
     Duration::from_millis(if cfg!(test) { 100 } else { 2_000 });
 
-/// Loads a topic: up to where it ends now, or until it is stopped, as [`LoadOptions::follow`] has it.
+/// Loads a topic up to its current end offsets, or until stopped if [`LoadOptions::follow`] is set.
 ///
 /// # Errors
-/// At once with what concerns all partitions. One that cannot go on keeps no other from it: the load ends with what is wrong with the first
-/// of them when the others have come to their end. What was decided on stays, and the next load goes on behind it.
+/// An error that affects all partitions is returned immediately. An error of one partition does not
+/// stop the others, and the first such error is returned when they have finished. Committed ranges
+/// stay, and the next load continues after them.
 pub async fn load_topic<I: Io, S: Store, F: Format>(
     io: &I,
     topic: &str,
@@ -83,7 +85,7 @@ pub async fn load_topic<I: Io, S: Store, F: Format>(
         options: Arc::clone(options),
         progress: progress.clone(),
         source: Arc::new(source),
-        // Alone, all are ours.
+        // Without a group, this loader owns all partitions.
         assigned: if member.is_none() {
             wanted.clone()
         } else {
@@ -95,36 +97,36 @@ pub async fn load_topic<I: Io, S: Store, F: Format>(
         first,
         plans: Vec::new(),
         done: BTreeSet::new(),
-        given_up: BTreeSet::new(),
+        failed_partitions: BTreeSet::new(),
         running: BTreeMap::new(),
         scheduler: Scheduler::new(options.ranges.file_age),
         contention: Contention::default(),
         tasks: FuturesUnordered::new(),
-        still: None,
-        unheard: None,
-        left_out: None,
+        idle_since: None,
+        group_failing_since: None,
+        partition_error: None,
         failed: None,
     };
     load.run(&mut member, stop).await;
     if let Some(member) = member {
-        // Whoever has made room for another place must not claim the group for its own again.
+        // A member that lost to another target must not commit its own target again.
         let is_elsewhere = matches!(load.failed, Some(LoadError::Group { .. }));
         member.leave((!is_elsewhere).then_some(progress)).await;
     }
-    load.failed.or(load.left_out).map_or(Ok(()), Err)
+    load.failed.or(load.partition_error).map_or(Ok(()), Err)
 }
 
-/// A client of the brokers that have the topic.
+/// Creates a client for the bootstrap servers.
 pub(super) fn client<I: Io>(io: &I, options: &LoadOptions) -> Result<Client<I>, ConnectError> {
     let config = ClientConfig {
-        // Who asks for a topic must not make it.
+        // A Metadata request must not create the topic.
         allow_auto_create_topics: false,
         ..options.consumer.client.clone()
     };
     Client::new(io.clone(), &options.bootstrap, config)
 }
 
-/// What the brokers say of a topic.
+/// Fetches a topic's metadata, retrying if the topic is unknown.
 pub(super) async fn describe<I: Io>(
     io: &I,
     topic: &Str,
@@ -154,22 +156,22 @@ pub(super) async fn describe<I: Io>(
     })
 }
 
-/// The partitions that are to be loaded.
+/// The partitions to load. Fails if a requested partition does not exist.
 pub(super) fn wanted(topic: &Topic, options: &LoadOptions) -> Result<BTreeSet<i32>, LoadError> {
-    let there: BTreeSet<i32> = topic.partitions.iter().map(|one| one.index).collect();
-    if let Some(missing) = options.partitions.difference(&there).next() {
+    let existing: BTreeSet<i32> = topic.partitions.iter().map(|one| one.index).collect();
+    if let Some(missing) = options.partitions.difference(&existing).next() {
         return Err(LoadError::NoPartition(TopicPartition::new(
             topic.name.clone(),
             *missing,
         )));
     }
     Ok(match options.partitions.is_empty() {
-        true => there,
+        true => existing,
         false => options.partitions.clone(),
     })
 }
 
-/// The offsets at one end of partitions.
+/// Resolves `end` for each partition with ListOffsets.
 pub(super) async fn ends<I: Io>(
     io: &I,
     topic: &Str,
@@ -184,17 +186,20 @@ pub(super) async fn ends<I: Io>(
     let consumer = Consumer::new(io.clone(), &options.bootstrap, config)?;
     let named = |partition: &i32| TopicPartition::new(topic.clone(), *partition);
     let wanted = partitions.iter().map(|one| (named(one), end)).collect();
-    let mut answers = consumer.list_offsets(&wanted).await;
+    let mut responses = consumer.list_offsets(&wanted).await;
     let _ = consumer.close().await;
     let end = |partition: &i32| {
-        let answer = answers.remove(&named(partition));
-        Ok((*partition, answer.ok_or(PartitionError::NoLeader)??.offset))
+        let response = responses.remove(&named(partition));
+        Ok((
+            *partition,
+            response.ok_or(PartitionError::NoLeader)??.offset,
+        ))
     };
     partitions.iter().map(end).collect()
 }
 
-/// What a partition's task ends with: its number, and how far it has come.
-type Ended = (i32, Result<RunResult, LoadError>);
+/// The result of a partition's task, with the partition index.
+type TaskResult = (i32, Result<RunResult, LoadError>);
 
 struct TopicLoad<I: Io, S: Store, F: Format> {
     io: I,
@@ -205,32 +210,32 @@ struct TopicLoad<I: Io, S: Store, F: Format> {
     progress: Progress,
     source: Arc<Source<I>>,
     wanted: BTreeSet<i32>,
-    /// Those that are to be loaded here.
+    /// The partitions that this loader owns.
     assigned: BTreeSet<i32>,
-    /// Where each ends, if the load does.
+    /// The target offset of each partition. Empty in follow mode.
     targets: BTreeMap<i32, i64>,
-    /// Where those begin that nobody has loaded yet, as far as that was known when the load began.
+    /// The start offsets that were resolved at start-up, for partitions that were never loaded.
     origins: BTreeMap<i32, i64>,
-    /// How many there were when the topic was loaded first.
+    /// The partition count at the topic's first load.
     first: i32,
-    /// What was left of each, once that is known.
+    /// The initial backlog of each partition, once known.
     plans: Vec<PartitionPlan>,
-    /// Those that are loaded up to there.
+    /// The partitions that have reached their targets.
     done: BTreeSet<i32>,
-    /// Those that cannot be loaded any further.
-    given_up: BTreeSet<i32>,
+    /// The partitions that stopped with an error.
+    failed_partitions: BTreeSet<i32>,
     running: BTreeMap<i32, Stop>,
-    /// Whose turn it is, if they take turns.
+    /// Used only when partitions are time-sliced.
     scheduler: Scheduler,
     contention: Contention,
-    tasks: FuturesUnordered<Task<Ended>>,
-    /// Since when it only waits for others.
-    still: Option<Instant>,
-    /// Since when the group does not say how far its members are.
-    unheard: Option<Instant>,
-    /// What is wrong with the first partition that was given up.
-    left_out: Option<LoadError>,
-    /// What ends the load of all.
+    tasks: FuturesUnordered<Task<TaskResult>>,
+    /// Since when this loader has only been waiting for other members.
+    idle_since: Option<Instant>,
+    /// Since when OffsetFetch has been failing.
+    group_failing_since: Option<Instant>,
+    /// The error of the first failed partition.
+    partition_error: Option<LoadError>,
+    /// An error that stops all partitions.
     failed: Option<LoadError>,
 }
 
@@ -238,19 +243,19 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
     async fn run(&mut self, member: &mut Option<GroupMember<I>>, stop: &Stop) {
         let mut stopping = false;
         let mut survey = pin!(self.survey());
-        // Nobody waits where all are loaded at once.
-        let mut surveyed = self.wanted.len() <= self.places();
+        // The backlog survey is only needed if partitions wait for a slot.
+        let mut surveyed = self.wanted.len() <= self.slots();
         let at_first = match self.is_time_sliced() {
             true => Duration::ZERO,
-            false => LOOK_INTERVAL,
+            false => METADATA_INTERVAL,
         };
         let mut update = pin!(self.update(at_first));
         loop {
             stopping |= stop.is_set() || self.failed.is_some();
             if stopping {
-                // They decide on what they have.
+                // The tasks commit their open ranges.
                 self.running.values().for_each(Stop::stop);
-            } else if let Err(error) = self.begin_more(member).await {
+            } else if let Err(error) = self.start_partitions(member).await {
                 self.failed = Some(error);
                 continue;
             }
@@ -261,15 +266,16 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
                 biased;
                 Some(ended) = self.tasks.next() => self.ended(ended),
                 () = stop.wait(), if !stopping => {}
-                // Also while it stops: what looks may hold what partitions wait for that have yet to decide.
-                heard = &mut update, if self.options.follow => {
+                // Keep polling during shutdown: the refresh may hold a resource that partitions
+                // need in order to commit.
+                refreshed = &mut update, if self.options.follow => {
                     if !stopping {
-                        self.hear(heard, member.is_none());
+                        self.on_update(refreshed, member.is_none());
                     }
-                    let [least, most] = TURN_INTERVAL;
+                    let [least, most] = END_OFFSET_INTERVAL;
                     let next = match self.is_time_sliced() {
                         true => self.options.ranges.file_age.clamp(least, most),
-                        false => LOOK_INTERVAL,
+                        false => METADATA_INTERVAL,
                     };
                     update.set(self.update(next));
                 }
@@ -278,8 +284,8 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
                     self.plans = plans;
                     self.count_waiting();
                 }
-                turned = turn(member, &self.wanted, &self.progress), if !stopping => {
-                    let assigned = match turned {
+                assignment = poll_group(member, &self.wanted, &self.progress), if !stopping => {
+                    let assigned = match assignment {
                         Ok(assigned) => assigned,
                         Err(error) => {
                             self.failed = Some(error);
@@ -287,7 +293,7 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
                         }
                     };
                     for (partition, stop) in &self.running {
-                        // Whoever has it now begins where the last decision ends.
+                        // The new owner resumes at the end of the last decision.
                         if self.assigned.contains(partition) && !assigned.contains(partition) {
                             stop.stop();
                         }
@@ -300,16 +306,17 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
         }
     }
 
-    /// Whether the load has come to its end, if nothing is being loaded. Who has given a partition up does not wait for what others load:
-    /// they may wait for that one, or have given up another.
+    /// Whether the load is complete, given that no task is running. A loader with a failed
+    /// partition does not wait for other members: they may be waiting for that partition, or have
+    /// failed too.
     fn is_over(&self) -> bool {
         match self.options.follow {
-            true => self.given_up.is_superset(&self.wanted),
-            false => !self.given_up.is_empty() || self.done.is_superset(&self.wanted),
+            true => self.failed_partitions.is_superset(&self.wanted),
+            false => !self.failed_partitions.is_empty() || self.done.is_superset(&self.wanted),
         }
     }
 
-    /// Finds out what is left of each partition, beside the load. Only people want to know.
+    /// Computes each partition's backlog concurrently with the load, for progress reporting only.
     fn survey(&self) -> impl Future<Output = Vec<PartitionPlan>> + use<I, S, F> {
         let (io, store, options) = (
             self.io.clone(),
@@ -320,18 +327,19 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
         async move {
             let plans = plan::partitions(&io, &topic, &wanted, first, &store, &options).await;
             plans.unwrap_or_else(|error| {
-                tracing::debug!(%topic, %error, "what is left is not known");
+                tracing::debug!(%topic, %error, "cannot determine the backlog");
                 Vec::new()
             })
         }
     }
 
-    /// Has partitions that wait for their turn here count in what is left, and no more those that others load.
+    /// Adds the backlog of waiting partitions to the progress, and removes partitions of other
+    /// members.
     fn count_waiting(&self) {
         for plan in &self.plans {
             let partition = plan.partition;
             if self.assigned.contains(&partition) {
-                // A load that goes on has no end of its own.
+                // Follow mode has no targets.
                 let end = self.targets.get(&partition).copied();
                 let left = plan.next().max(plan.log_start)..end.unwrap_or(plan.end);
                 self.progress.wait(&self.topic, partition, left);
@@ -341,39 +349,40 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
         }
     }
 
-    /// How many partitions may be loaded at once.
-    fn places(&self) -> usize {
+    /// The number of partitions that may be loaded concurrently.
+    fn slots(&self) -> usize {
         self.options.parallel.max(1)
     }
 
-    /// Whether partitions are loaded in turns. Otherwise each that is begun keeps its place for as long as it is to be loaded here.
+    /// Whether partitions share the slots. Otherwise a partition keeps its slot until it finishes
+    /// or is revoked.
     fn is_time_sliced(&self) -> bool {
-        self.options.follow && self.wanted.len() > self.places()
+        self.options.follow && self.wanted.len() > self.slots()
     }
 
-    /// Looks for what is new of the topic after a while, beside the load.
+    /// Refreshes the partitions and end offsets after a delay, concurrently with the load.
     fn update(
         &self,
         after: Duration,
     ) -> impl Future<Output = Result<TopicUpdate, LoadError>> + use<I, S, F> {
-        let (source, places) = (Arc::clone(&self.source), self.places());
+        let (source, slots) = (Arc::clone(&self.source), self.slots());
         async move {
             source.io.sleep(after).await;
-            source.update(places).await
+            source.update(slots).await
         }
     }
 
-    /// Takes in what is new: partitions that the topic has got, and records of those that wait for their turn.
-    fn hear(&mut self, heard: Result<TopicUpdate, LoadError>, alone: bool) {
-        let update = match heard {
+    /// Applies a refresh: new partitions, and new end offsets of waiting partitions.
+    fn on_update(&mut self, refreshed: Result<TopicUpdate, LoadError>, alone: bool) {
+        let update = match refreshed {
             Ok(update) => update,
-            // Perhaps no partition has its turn that would notice it.
+            // There may be no running partition that would detect the error.
             Err(error) if error.is_final() && !error.may_be_stale() => {
                 self.failed = Some(error);
                 return;
             }
             Err(error) => {
-                tracing::debug!(topic = %self.topic, %error, "cannot look for what is new");
+                tracing::debug!(topic = %self.topic, %error, "refreshing the topic's metadata failed");
                 return;
             }
         };
@@ -383,7 +392,7 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
             self.assigned.clone_from(&self.wanted);
         }
         if self.is_time_sliced() && !was_time_sliced {
-            // There were places for all of them, and they would keep theirs for ever.
+            // The running tasks have no target, so they would hold their slots forever.
             self.running.values().for_each(Stop::stop);
         }
         for (partition, end) in &update.ends {
@@ -391,18 +400,21 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
                 self.progress.grow(&self.topic, *partition, *end);
             }
         }
-        self.scheduler.look(&update.ends, update.asked);
+        self.scheduler
+            .on_end_offsets(&update.ends, update.requested_at);
     }
 
-    /// Begins what is to be loaded here, as far as there is room.
-    async fn begin_more(&mut self, member: &Option<GroupMember<I>>) -> Result<(), LoadError> {
+    /// Starts partitions in the free slots.
+    async fn start_partitions(&mut self, member: &Option<GroupMember<I>>) -> Result<(), LoadError> {
         let is_time_sliced = self.is_time_sliced();
         let mut next = match is_time_sliced {
-            true => self.scheduler.waiting(&self.assigned, self.io.now().monotonic),
+            true => self
+                .scheduler
+                .waiting(&self.assigned, self.io.now().monotonic),
             false => self.left(member).await?.into_iter().collect(),
         };
-        next.retain(|one| !self.running.contains_key(one) && !self.given_up.contains(one));
-        let free = self.places().saturating_sub(self.running.len());
+        next.retain(|one| !self.running.contains_key(one) && !self.failed_partitions.contains(one));
+        let free = self.slots().saturating_sub(self.running.len());
         self.contention.set(is_time_sliced && next.len() > free);
         for partition in next.into_iter().take(free) {
             self.begin(partition);
@@ -410,63 +422,66 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
         Ok(())
     }
 
-    /// What is left to be loaded here.
+    /// The partitions that this loader still has to load.
     async fn left(&mut self, member: &Option<GroupMember<I>>) -> Result<BTreeSet<i32>, LoadError> {
         let mut next: BTreeSet<i32> = self.assigned.intersection(&self.wanted).copied().collect();
-        next.retain(|one| !self.done.contains(one) && !self.given_up.contains(one));
+        next.retain(|one| !self.done.contains(one) && !self.failed_partitions.contains(one));
         if next.is_empty()
             && !self.options.follow
             && let Some(member) = member
         {
-            // The others say that they are done. Their word is checked as the next load would: by loading what is left.
+            // Verify the partitions that other members report as complete, by loading any
+            // remainder.
             let left: BTreeSet<i32> = self.wanted.difference(&self.done).copied().collect();
-            let asked = self.io.now().monotonic;
+            let requested_at = self.io.now().monotonic;
             let claimed = match member.claimed(&self.wanted).await {
                 Ok(claimed) => claimed,
-                Err(error) => return self.wait_for_the_group(error, asked),
+                Err(error) => return self.on_offset_fetch_error(error, requested_at),
             };
-            self.unheard = None;
+            self.group_failing_since = None;
             next = left;
             next.retain(|one| claimed.get(one) >= self.targets.get(one));
             if next.is_empty() && self.running.is_empty() {
-                self.go_further().await;
+                self.extend_targets().await;
             }
         }
         Ok(next)
     }
 
-    /// Has the group asked again that did not answer what it was asked at some time. Fails if there is no use in that, or no patience.
-    fn wait_for_the_group(
+    /// Handles a failed OffsetFetch sent at `requested_at`. Returns the error if it is permanent or
+    /// the retry timeout has expired.
+    fn on_offset_fetch_error(
         &mut self,
         error: LoadError,
-        asked: Instant,
+        requested_at: Instant,
     ) -> Result<BTreeSet<i32>, LoadError> {
-        let since = *self.unheard.get_or_insert(asked);
-        let lasts = self.io.now().monotonic.since(since);
+        let since = *self.group_failing_since.get_or_insert(requested_at);
+        let elapsed = self.io.now().monotonic.since(since);
         if error.is_final()
             || self
                 .options
                 .patience
-                .is_some_and(|patience| lasts >= patience)
+                .is_some_and(|timeout| elapsed >= timeout)
         {
             return Err(error);
         }
-        tracing::warn!(topic = %self.topic, %error, "the group does not say how far it is, and is asked again");
+        tracing::warn!(topic = %self.topic, %error, "fetching the group's offsets failed; retrying");
         Ok(BTreeSet::new())
     }
 
-    /// Has what is ours loaded up to where it ends now. Of loaders that have begun at once each may have seen a later end of the others'
-    /// partitions than those have: they would wait for one another for ever.
-    async fn go_further(&mut self) {
+    /// Extends the targets of this loader's partitions to their current ends. Members that start
+    /// together may each see a later end of the others' partitions than the owners did, and would
+    /// then wait for each other forever.
+    async fn extend_targets(&mut self) {
         let now = self.io.now().monotonic;
-        if now.since(*self.still.get_or_insert(now)) < STANDSTILL {
+        if now.since(*self.idle_since.get_or_insert(now)) < IDLE_TIMEOUT {
             return;
         }
-        self.still = None;
+        self.idle_since = None;
         let ours = self.assigned.intersection(&self.done).copied().collect();
         let latest = OffsetSpec::Latest;
         let ends = ends(&self.io, &self.topic, &ours, latest, &self.options).await;
-        // If nobody answers they are asked again after a while.
+        // A failure is retried after the next idle timeout.
         for (partition, end) in ends.unwrap_or_default() {
             if self.targets.get(&partition).is_some_and(|it| *it < end) {
                 self.targets.insert(partition, end);
@@ -476,7 +491,7 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
     }
 
     fn begin(&mut self, partition: i32) {
-        self.still = None;
+        self.idle_since = None;
         let stop = Stop::default();
         let origin = match settings::origin(self.options.origin, self.first, partition) {
             OffsetSpec::Earliest => Origin::Of(OffsetSpec::Earliest),
@@ -494,19 +509,19 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
             stop.clone(),
             self.contention.clone(),
         );
-        let turn = match self.is_time_sliced() {
+        let run_spec = match self.is_time_sliced() {
             true => self.scheduler.begin(partition),
             false => RunSpec {
                 target: self.targets.get(&partition).copied(),
                 newest: None,
             },
         };
-        let run = async move { (partition, load.run(turn).await) };
+        let run = async move { (partition, load.run(run_spec).await) };
         self.tasks.push(self.io.spawn("load-partition", run));
         self.running.insert(partition, stop);
     }
 
-    fn ended(&mut self, ended: Result<Ended, TaskLost>) {
+    fn ended(&mut self, ended: Result<TaskResult, TaskLost>) {
         let (partition, loaded) = match ended {
             Ok(ended) => ended,
             Err(TaskLost) => {
@@ -525,23 +540,23 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
                 }
             }
             Err(error) if error.is_of_one_partition() => {
-                tracing::error!(topic = %self.topic, partition, %error, "a partition is loaded no further");
-                self.given_up.insert(partition);
-                self.left_out.get_or_insert(error);
+                tracing::error!(topic = %self.topic, partition, %error, "stopped loading the partition");
+                self.failed_partitions.insert(partition);
+                self.partition_error.get_or_insert(error);
             }
             Err(error) => _ = self.failed.get_or_insert(error),
         }
     }
 }
 
-/// What is ours, once that may have changed; never if nobody shares.
-async fn turn<I: Io>(
+/// Polls the group for the assignment. Never completes without a group.
+async fn poll_group<I: Io>(
     member: &mut Option<GroupMember<I>>,
     all: &BTreeSet<i32>,
     progress: &Progress,
 ) -> Result<BTreeSet<i32>, LoadError> {
     match member {
-        Some(member) => member.turn(all, progress).await,
+        Some(member) => member.poll(all, progress).await,
         None => std::future::pending().await,
     }
 }

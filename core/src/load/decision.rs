@@ -1,4 +1,4 @@
-//! What a range of offsets was loaded into, and how that is written down.
+//! The commit record of a range of offsets, and its text format.
 //!
 //! ```text
 //! ottla-load 1
@@ -9,8 +9,8 @@
 //! file 2200 104857 date=2026-12-19/00003-00000000000000001200.parquet
 //! end
 //! ```
-//! `epoch` is there if it is known. `gap` in place of files says that the log had deleted the records before they were loaded,
-//! or that they are damaged.
+//! `epoch` is omitted if it is unknown. `gap` replaces the `file` lines if the records were deleted
+//! before they were loaded, or are corrupt.
 
 use alloc::{
     format,
@@ -19,17 +19,17 @@ use alloc::{
 };
 use core::{fmt::Write as _, str::FromStr};
 
-/// What the first line says.
+/// The first line of every decision.
 const HEAD: &str = "ottla-load 1";
 
-/// A file of a range.
+/// A file that a [`Decision`] commits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loaded {
-    /// Its final name, below the topic's folder.
+    /// The final path, relative to the topic's directory.
     pub path: String,
-    /// How many records it has.
+    /// The number of records in the file.
     pub records: u64,
-    /// How many bytes it has.
+    /// The file size in bytes.
     pub bytes: u64,
 }
 
@@ -41,41 +41,41 @@ impl Loaded {
     }
 }
 
-/// A range of offsets, and the files that have its records.
+/// The commit record of a range: its offsets and the files that hold its records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// The first offset; [`Decision::ORIGIN`] for the load's beginning.
+    /// The first offset, or [`Decision::ORIGIN`] for the first link of the chain.
     pub start: i64,
-    /// The offset behind the last.
+    /// The end offset (exclusive).
     pub end: i64,
-    /// Who wrote the files.
+    /// The ID of the attempt that wrote the files. It is part of their temporary names.
     pub attempt: u64,
-    /// The epoch of the leader that wrote the record before `end`; -1 if that is not known. A log that is another up to there
-    /// has lost what was loaded.
+    /// The leader epoch of the record before `end`, or -1 if unknown. It detects a log that has
+    /// diverged from the loaded records.
     pub epoch: i32,
-    /// Whether the log had deleted the records, or has them damaged.
+    /// Whether the range was skipped because its records were deleted or corrupt.
     pub gap: bool,
     /// The files, in the order of their temporary names.
     pub files: Vec<Loaded>,
 }
 
-/// Why a decision cannot be read.
+/// A malformed decision file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} of a decision: {got:?}, expected {expected}")]
 pub struct ParseError {
-    /// The line, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// What is there.
+    /// The text of that line.
     pub got: String,
-    /// What should be.
+    /// The syntax that the parser expected.
     pub expected: &'static str,
 }
 
 impl Decision {
-    /// The `start` of the decision that says at which offset a load begins: its `end`.
+    /// The `start` of a partition's first decision, whose `end` is the offset where loading starts.
     pub const ORIGIN: i64 = -1;
 
-    /// As text.
+    /// Serializes the decision to the stored text format.
     #[must_use]
     pub fn format(&self) -> String {
         let Self {
@@ -99,10 +99,10 @@ impl Decision {
         text
     }
 
-    /// From text.
+    /// Parses the stored text format.
     ///
     /// # Errors
-    /// If it is not what [`Decision::format`] gives.
+    /// If the text is truncated or not in the format of [`Decision::format`].
     pub fn parse(text: &str) -> Result<Self, ParseError> {
         let mut lines = text.lines().enumerate();
         let mut line = |expected: &'static str| {

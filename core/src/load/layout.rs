@@ -1,53 +1,55 @@
-//! Names below a topic's folder.
+//! File names, relative to a topic's directory.
 //!
-//! | name | what it is |
+//! | name | contents |
 //! | --- | --- |
-//! | `date=2026-12-19/hour=07/00003-00000000000000001200.parquet` | records of partition 3, of the range that begins at 1200 |
+//! | `date=2026-12-19/hour=07/00003-00000000000000001200.parquet` | records of partition 3, from the range that starts at 1200 |
 //! | `_ottla/decided/00003/00000000000000001200` | that range's decision |
-//! | `_ottla/decided/00003/origin` | where the load of the partition began |
-//! | `_ottla/loading/00003/00000000000000001200-ATTEMPT-0` | a file without a decision |
-//! | `_ottla/lost/00003/00000000000000001200` | which offsets before this one the log has lost since they were loaded |
+//! | `_ottla/decided/00003/origin` | the offset where loading of the partition started |
+//! | `_ottla/loading/00003/00000000000000001200-ATTEMPT-0` | a temporary file |
+//! | `_ottla/lost/00003/00000000000000001200` | loaded offsets below 1200 that were later truncated from the log |
 //! | `_ottla/value-columns/00002.columns` | the third version of the value's columns |
 //! | `_dead/00003-00000000000000001200.jsonl` | dead letters; `.dead` if the data is `.jsonl` |
 //!
-//! Hive, Spark and Trino read folders named `KEY=VALUE` as columns, and leave out names that begin with `_`.
-//! DuckDB and shell globs do not skip such names, so only data files have the data's extension.
+//! Hive, Spark and Trino read directories named `KEY=VALUE` as columns, and skip names that begin
+//! with `_`. DuckDB and shell globs do not skip such names, so only data files have the data's
+//! extension.
 
 use alloc::{format, string::String};
 
 use super::Decision;
 use crate::time::Timestamp;
 
-/// What Hive calls a partition without a value.
+/// Hive's name for a null partition value.
 const NO_VALUE: &str = "__HIVE_DEFAULT_PARTITION__";
 
-/// Characters of a value's name in a folder's: file systems take 255 bytes, of which the field's name needs some.
+/// The maximum length of an escaped value in a directory name. File systems allow 255 bytes, and
+/// the field name needs some of them.
 const FIELD_VALUE_MAX: usize = 200;
 
 /// The directory of dead letters, below the topic's directory.
 pub const DEAD_LETTER_DIR: &str = "_dead/";
 
-/// Into which folders records go.
+/// How data files are partitioned into directories by record timestamp.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Layout {
-    /// All into one.
+    /// All files are in the topic's directory.
     #[default]
     Flat,
-    /// One a day, by the records' time.
+    /// One directory per day.
     Day {
-        /// What the local time is ahead of UTC, in minutes.
+        /// The time zone's offset east of UTC, in minutes.
         offset_minutes: i16,
     },
-    /// One an hour, by the records' time.
+    /// One directory per hour.
     Hour {
-        /// What the local time is ahead of UTC, in minutes.
+        /// The time zone's offset east of UTC, in minutes.
         offset_minutes: i16,
     },
 }
 
 impl Layout {
-    /// The folder of a record of this time: empty, or with a `/` at its end. Records without a time are in one of
-    /// their own.
+    /// The directory for a record timestamp: empty, or ending in `/`. Records without a timestamp
+    /// get their own directory.
     #[must_use]
     pub fn folder(self, time: Timestamp) -> String {
         let (offset, hours) = match self {
@@ -70,7 +72,8 @@ impl Layout {
         }
     }
 
-    /// What a time must share with another to be in the same folder; cheaper to compare than names.
+    /// A number that is equal for two timestamps exactly if their directories are. It is cheaper to
+    /// compare than the names.
     #[must_use]
     pub fn slot(self, time: Timestamp) -> i64 {
         let (offset, minutes) = match self {
@@ -85,8 +88,8 @@ impl Layout {
     }
 }
 
-/// The folder of records whose field has this value, with a `/` at its end; none if no name can be that long. What a
-/// folder's name cannot have, or Hive reads otherwise, is written as `%2F`.
+/// The directory for a field value, ending in `/`, or `None` if the name would be too long.
+/// Characters that are illegal in a name or special to Hive are escaped, as in `%2F`.
 #[must_use]
 pub fn field_folder(field: &str, value: Option<&str>) -> Option<String> {
     let value = match value {
@@ -97,7 +100,7 @@ pub fn field_folder(field: &str, value: Option<&str>) -> Option<String> {
     (value.len() <= FIELD_VALUE_MAX && folder.len() <= 255).then_some(folder)
 }
 
-/// As Hive and Spark write and read the names of partitions.
+/// Escapes a partition name as Hive and Spark do.
 fn escaped(text: &str) -> String {
     let mut name = String::with_capacity(text.len());
     for c in text.chars() {
@@ -124,8 +127,8 @@ fn escaped(text: &str) -> String {
     name
 }
 
-/// The date so many days after the first of January 1970 (Howard Hinnant, "chrono-Compatible Low-Level Date
-/// Algorithms"): years are taken to begin in March, so that a leap day is their last.
+/// Converts days since 1970-01-01 to (year, month, day). See Howard Hinnant, "chrono-Compatible
+/// Low-Level Date Algorithms": years start in March, so that the leap day comes last.
 fn date(days: i64) -> (i64, i64, i64) {
     let days = days + 719_468;
     let era = days.div_euclid(146_097);
@@ -138,7 +141,7 @@ fn date(days: i64) -> (i64, i64, i64) {
     (year + era * 400 + i64::from(month <= 2), month, day)
 }
 
-/// Where the decision of the range that begins at `start` stands.
+/// The path of the decision for the range that starts at `start`.
 #[must_use]
 pub fn decision_name(partition: i32, start: i64) -> String {
     match start {
@@ -147,13 +150,14 @@ pub fn decision_name(partition: i32, start: i64) -> String {
     }
 }
 
-/// What a file is called until it is decided on: the `number`th of an attempt.
+/// The path of an attempt's `number`th file until its range is committed.
 #[must_use]
 pub fn temporary_name(partition: i32, start: i64, attempt: u64, number: usize) -> String {
     format!("_ottla/loading/{partition:05}/{start:020}-{attempt:016x}-{number}")
 }
 
-/// Where it stands which offsets the log has lost after all below `loaded` was loaded. It is written as a decision on a gap.
+/// The path of the record of a log truncation below the loaded offset `loaded`. The file has the
+/// format of a gap decision.
 #[must_use]
 pub fn lost_name(partition: i32, loaded: i64) -> String {
     format!("_ottla/lost/{partition:05}/{loaded:020}")
@@ -195,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_are_named_for_the_local_date_and_hour_of_a_record() {
+    fn directory_name_uses_local_date_and_hour() {
         let day = |offset_minutes| Layout::Day { offset_minutes };
         let hour = |offset_minutes| Layout::Hour { offset_minutes };
         // 2026-12-19 23:30 UTC.
@@ -229,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn times_share_a_slot_where_they_share_a_folder() {
+    fn timestamps_share_a_slot_iff_they_share_a_directory() {
         let times = (0..200).map(|step| Timestamp(1_797_723_000_000 + step * 1_234_567));
         let times: alloc::vec::Vec<_> = times.chain([Timestamp::NONE, Timestamp(5)]).collect();
         for layout in [

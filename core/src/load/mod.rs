@@ -1,30 +1,32 @@
-//! Loading a partition into files, each record once: what is written when, and what makes it count.
+//! The state machine that loads one partition into files exactly once.
 //!
-//! A load is a chain of ranges of offsets. A range's records are written to temporary files; when those are
-//! closed, a [`Decision`] that names them is put in place under the range's first offset, which works for one
-//! loader only. That is the commit. The files then get their final names, which anybody can finish who finds
-//! the decision, and the next range begins where this one ends. So a loader may be killed anywhere, run twice,
-//! or wake up after another took over: what it wrote without a decision is never seen.
+//! A load is a chain of offset ranges. The loader writes a range's records to temporary files and
+//! closes them. It then stores a [`Decision`] that lists the files, with a put-if-absent keyed by
+//! the range's first offset. That put is the commit, and only one loader can win it. Next, the
+//! files are published (renamed to their final names); any loader that finds the decision can
+//! finish this step. The next range starts where this one ends. So a loader may crash at any point,
+//! run twice, or resume after another took over: uncommitted files are never visible.
 //!
-//! The chain's first link, the origin, is decided in the same way: two loaders that begin a topic at once begin at
-//! the same offset. Nothing depends on lists, which lag in some stores, on locks, or on the offsets that the group has
-//! committed: those are for people who look at the lag.
+//! The first link of the chain, the origin, is committed in the same way, so concurrent loaders
+//! start at the same offset. Correctness does not depend on listings (which are stale in some
+//! stores), on locks, or on the group's committed offsets, which only serve lag monitoring.
 //!
-//! | state | what is asked for | what may come of it |
+//! | state | pending step | next state |
 //! | --- | --- | --- |
-//! | `Seeking` | the decision of the next offset | `Seeking` behind it; `Settling` if there is none |
-//! | `Settling` | final names for the last decision's files | `Measuring`, or `Loading` if the records are at hand |
-//! | `Measuring` | the log's first offset and its end | `Loading`; `Deciding` a gap, or `Seeking` once more before it stops there; `Deciding` the origin; `Losing` |
-//! | `Loading` | records, written to temporary files | `Closing` when the range is large, old or complete, or before a damaged batch; `Deciding` a gap if it begins with one |
-//! | `Closing` | that the files are whole and durable | `Deciding` |
-//! | `Deciding` | the decision in its place, if there is none | `Settling`; `Seeking` if there was one |
-//! | `Losing` | a note of what the log has lost after it was loaded | `Resting` |
-//! | `Resting` | time for the log to come as far again | `Loading` |
-//! | `Waiting` | time after a failure | `Seeking` |
+//! | `Seeking` | read the decision at the next offset | `Seeking` at its end; `Publishing` if there is none |
+//! | `Publishing` | rename the last decision's files | `ListingOffsets`, or `Loading` if the consumer is positioned there |
+//! | `ListingOffsets` | get the log start and end offsets | `Loading`; `Committing` a gap or the origin; `Seeking` once more before it stops at a gap; `RecordingTruncation` |
+//! | `Loading` | write records to temporary files | `Closing` when the range is large, old or complete, or before a corrupt batch; `Committing` a gap if it starts with one |
+//! | `Closing` | make the files complete and durable | `Committing` |
+//! | `Committing` | store the decision if absent | `Publishing`; `Seeking` if one existed |
+//! | `RecordingTruncation` | persist which loaded offsets the log has lost | `AwaitingLog` |
+//! | `AwaitingLog` | wait for the log to reach the loaded offset again | `Loading` |
+//! | `BackingOff` | wait after a failure | `Seeking` |
 //!
-//! Whatever fails, or has an outcome that nobody knows, leads through `Waiting` back to `Seeking`: the store says what
-//! became of it. A decision that was put in place without an answer is found there, and its files with it: only whoever
-//! settles a range removes what others have left for it.
+//! A failure or an unknown outcome leads through `BackingOff` to `Seeking`, which reads the outcome
+//! from the store. If a commit succeeded but its response was lost, `Seeking` finds the decision.
+//! Its files still exist, because a range's other temporary files are removed only after the range
+//! is published.
 
 mod decision;
 mod layout;
@@ -42,209 +44,215 @@ pub use layout::{
 
 use crate::time::{Duration, Instant};
 
-/// The first wait after a failure; it doubles up to [`RETRY_MAX`].
+/// The initial back-off after a failure. It doubles up to [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_millis(100);
-/// The longest wait after a failure: a name node in safe mode is asked again this often.
+/// The maximum back-off, and so the retry interval for a NameNode in safe mode.
 const RETRY_MAX: Duration = Duration::from_secs(5);
 
-/// When a range ends, and what is done where records are missing.
+/// The limits that close a range, and the policy for missing records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LoadConfig {
-    /// Ends a range once its files have so many bytes.
+    /// A range closes when its files reach this total size.
     pub file_bytes: u64,
-    /// Ends a range so long after its first record.
+    /// A range closes this long after its first record was read.
     pub file_age: Duration,
-    /// Ends a range that has so many files.
+    /// A range closes when it has this many files.
     pub files: usize,
-    /// Whether to go on behind records that the log has deleted before they were loaded, or that are damaged there; and behind those that
-    /// it has lost since.
+    /// Whether to continue after records that were deleted before they were loaded, are corrupt, or
+    /// were truncated after they were loaded.
     pub skip_gaps: bool,
 }
 
-/// What came of a [`Step`].
+/// The result of a [`Step`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// Of [`Step::Read`]: the decision, if there is one.
+    /// Result of [`Step::Read`]: the decision, if it exists.
     Read(Option<Decision>),
-    /// Of [`Step::Measure`].
+    /// Result of [`Step::Measure`].
     Measured {
-        /// The first offset that can be read.
+        /// The log start offset.
         log_start: i64,
-        /// Where a load without an origin is to begin.
+        /// The start offset to use if the partition has no origin yet.
         origin: i64,
-        /// The end of what can be read.
+        /// The end of the readable log (exclusive).
         end: i64,
     },
-    /// Of [`Step::Load`] and [`Step::Go`]: what the range has by now.
+    /// Result of [`Step::Load`] or [`Step::Go`]: the totals of the open range.
     Filled {
-        /// The offset behind the last record that was written or passed over.
+        /// The offset after the last record that was written or skipped.
         next: i64,
-        /// The epoch of the leader that wrote what is before it; -1 if that is not known.
+        /// The leader epoch of the record before `next`, or -1 if unknown.
         epoch: i32,
-        /// Records in its files.
+        /// The number of records in the range's files.
         records: u64,
-        /// Bytes in its files.
+        /// The total size of the range's files.
         bytes: u64,
-        /// How many files those are.
+        /// The number of files in the range.
         files: usize,
     },
-    /// Of [`Step::Load`] and [`Step::Go`]: nothing came until the time that they gave.
+    /// Result of [`Step::Load`] or [`Step::Go`]: no records arrived before the deadline.
     Timer,
-    /// Of [`Step::Load`] and [`Step::Go`]: the log has deleted what comes next.
+    /// Result of [`Step::Load`] or [`Step::Go`]: the next offset has been deleted.
     Gone,
-    /// Of [`Step::Load`] and [`Step::Go`]: the batch that comes next is damaged.
+    /// Result of [`Step::Load`] or [`Step::Go`]: the next batch is corrupt.
     Damaged {
-        /// Where the one behind it begins, if that is known.
+        /// The base offset of the following batch, if known.
         next: Option<i64>,
     },
-    /// Of [`Step::Load`] and [`Step::Go`]: the loader is to stop, with what it has.
+    /// Result of [`Step::Load`] or [`Step::Go`]: the loader must commit the open range and stop.
     Finish,
-    /// Of [`Step::Close`]: the files are whole and durable.
+    /// Result of [`Step::Close`]: the files are complete and durable.
     Closed(Vec<Loaded>),
-    /// Of [`Step::Decide`]: whether the decision is in its place; there was one already if not.
+    /// Result of [`Step::Decide`]: true if the decision was stored, false if one already existed.
     Decided(bool),
-    /// Of [`Step::Settle`], [`Step::Lose`] and [`Step::Wait`].
+    /// [`Step::Settle`], [`Step::Lose`] or [`Step::Wait`] has completed.
     Done,
-    /// It failed, or nobody knows.
+    /// The step failed, or its outcome is unknown.
     Failed,
 }
 
-/// What is to be done next. The answer is an [`Input`].
+/// The next action for the driver, which reports the result as an [`Input`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Read the decision under this offset, [`Decision::ORIGIN`] among them.
+    /// Read the decision at this offset, which may be [`Decision::ORIGIN`].
     Read(i64),
-    /// Ask for the log's ends.
+    /// List the log's start and end offsets.
     Measure,
-    /// Begin a range: write the records from `start` on to temporary files of this attempt.
+    /// Open a range: write the records from `start` to this attempt's temporary files.
     Load {
         /// The range's first offset.
         start: i64,
-        /// Names the attempt.
+        /// The attempt ID, which makes the temporary names unique.
         attempt: u64,
-        /// The epoch of the leader that wrote what was loaded before `start`; -1 if that is not known.
+        /// The leader epoch of the record before `start`, or -1 if unknown.
         epoch: i32,
     },
-    /// Go on writing to the range's files; give up waiting for records at a time, if there is one.
+    /// Continue writing records to the open range.
     Go {
-        /// That time.
+        /// The deadline for waiting for records, if any.
         until: Option<Instant>,
     },
     /// Close the range's files and make them durable.
     Close,
-    /// Put a decision in its place, whole and durably, unless there is one.
+    /// Commit: store the decision atomically and durably, unless one exists.
     Decide(Decision),
-    /// Give a decision's files their final names, where they have not got them yet; then remove what else was written for
-    /// its range.
+    /// Publish: rename the decision's files that still have temporary names, then remove the
+    /// range's other temporary files.
     Settle(Decision),
-    /// Write down that the log ends at `from`, though what is before `to` is loaded. What it gets at these offsets will not be: they are
-    /// taken.
+    /// Persist that the log was truncated to `from` after it was loaded up to `to`. New records at
+    /// these offsets will not be loaded, because their range is already committed.
     Lose {
-        /// The log's end now.
+        /// The current log end offset.
         from: i64,
-        /// Everything below it is loaded.
+        /// The loaded offset (exclusive).
         to: i64,
     },
-    /// Wait before the next try.
+    /// Back off before the next attempt.
     Wait(Duration),
-    /// All is loaded that was to be. The last step.
+    /// The load has reached its target. This step is final.
     End,
-    /// It cannot go on. The last step.
+    /// The load cannot continue. This step is final.
     Stop(Stopped),
 }
 
-/// Why a load cannot go on.
+/// The reason why a partition's load cannot continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Stopped {
     /// Records were deleted before they were loaded.
     #[error("the records from offset {loaded} to {log_start} were deleted before they were loaded")]
     Gap {
-        /// Everything below it is loaded.
+        /// The loaded offset (exclusive).
         loaded: i64,
-        /// The log's first offset now.
+        /// The current log start offset.
         log_start: i64,
     },
-    /// The log ends below what was loaded: the topic was made anew, or lost records.
+    /// The log ends below the loaded offset: the topic was recreated or truncated.
     #[error("the log ends at offset {end}, but the records up to {loaded} have been loaded")]
     Shorter {
-        /// Everything below it is loaded.
+        /// The loaded offset (exclusive).
         loaded: i64,
-        /// The log's end now.
+        /// The current log end offset.
         end: i64,
     },
-    /// A batch cannot be read.
-    #[error("the batch behind offset {loaded} is damaged")]
+    /// A batch is corrupt.
+    #[error("the batch at or after offset {loaded} is corrupt")]
     Damaged {
-        /// Everything below it is loaded.
+        /// The loaded offset (exclusive).
         loaded: i64,
     },
-    /// An answer does not fit what was asked.
-    #[error("an answer does not fit what was asked (a bug)")]
+    /// The driver supplied an input after the final step.
+    #[error("the load received an input after its final step (a bug)")]
     Confused,
 }
 
 #[derive(Clone, Debug)]
 enum State {
-    Seeking { last: Option<Decision> },
-    Settling { end: i64, epoch: i32, follows: bool },
-    Measuring,
+    Seeking {
+        last: Option<Decision>,
+    },
+    Publishing {
+        end: i64,
+        epoch: i32,
+        is_positioned: bool,
+    },
+    ListingOffsets,
     Loading(Range),
     Closing(Range),
-    Deciding(Deciding),
-    Losing,
-    Resting,
-    Waiting,
+    Committing(Committing),
+    RecordingTruncation,
+    AwaitingLog,
+    BackingOff,
     Ended,
 }
 
-/// A range that is being written.
+/// The open range.
 #[derive(Clone, Copy, Debug)]
 struct Range {
     attempt: u64,
     next: i64,
-    /// Of what is before `next`.
+    /// The leader epoch of the record before `next`.
     epoch: i32,
     records: u64,
-    /// When its first record came.
+    /// When the first record was read.
     since: Option<Instant>,
-    /// Whether the loader stops behind it.
+    /// Whether the loader stops after this range.
     last: bool,
 }
 
 #[derive(Clone, Debug)]
-struct Deciding {
-    /// Whose files it names; none if it is about an origin or a gap.
+struct Committing {
+    /// `None` for an origin or a gap.
     range: Option<Range>,
     decision: Decision,
 }
 
-/// The load of one partition. Asks for one thing at a time: [`Load::begin`] gives the first step, and
-/// [`Load::step`] the next one for what came of the one before.
+/// The load of one partition, with one step in flight at a time. [`Load::begin`] returns the first
+/// step, and [`Load::step`] takes a step's result and returns the next step.
 #[derive(Clone, Debug)]
 pub struct Load {
     config: LoadConfig,
-    /// Everything below it is decided and has its final names; [`Decision::ORIGIN`] while nothing is known.
+    /// All offsets below this are committed and published. [`Decision::ORIGIN`] until known.
     start: i64,
-    /// The epoch of the leader that wrote what is before `start`; -1 if that is not known.
+    /// The leader epoch of the record before `start`, or -1 if unknown.
     epoch: i32,
-    /// Whether `start` was only seen in a list.
+    /// Whether `start` comes from a listing and is not yet confirmed by a read.
     hinted: bool,
-    /// Where records were missing at the last look.
-    missed: Option<i64>,
-    /// Where it was written down that the log ends below it.
-    lost: Option<i64>,
-    /// Where to end, if it does.
+    /// The offset at which the last check found deleted records.
+    suspected_gap: Option<i64>,
+    /// The loaded offset for which a truncation has been persisted.
+    recorded_truncation: Option<i64>,
+    /// The offset at which to stop, if any.
     target: Option<i64>,
     attempt: u64,
-    /// Failures in a row.
+    /// Consecutive failures.
     failures: u32,
     state: State,
 }
 
 impl Load {
-    /// Begins or goes on with a load, up to the offset `target` if there is one. `hint` is the largest offset under which a
-    /// decision was seen, if any was: the chain need not be followed from its first link. `seed` is a random number that no
-    /// other loader has.
+    /// Starts or resumes a load, which stops at the offset `target` if given. `hint` is the highest
+    /// offset at which a listing showed a decision; it avoids reading the chain from its origin.
+    /// `seed` is a random number that must be unique to this loader.
     #[must_use]
     pub fn new(config: LoadConfig, target: Option<i64>, hint: Option<i64>, seed: u64) -> Self {
         Self {
@@ -252,8 +260,8 @@ impl Load {
             start: hint.unwrap_or(Decision::ORIGIN),
             epoch: -1,
             hinted: hint.is_some(),
-            missed: None,
-            lost: None,
+            suspected_gap: None,
+            recorded_truncation: None,
             target,
             attempt: seed,
             failures: 0,
@@ -261,56 +269,56 @@ impl Load {
         }
     }
 
-    /// The first step.
+    /// Returns the first step, which reads a decision.
     #[must_use]
     pub fn begin(&self) -> Step {
         Step::Read(self.start)
     }
 
-    /// Everything below it is loaded, or was gone before; negative while nothing is known.
+    /// All offsets below this are loaded or skipped. Negative until known.
     #[must_use]
     pub fn loaded(&self) -> i64 {
         self.start
     }
 
-    /// The offset at which the load ends, if it does.
+    /// The offset at which the load stops, if any.
     #[must_use]
     pub fn target(&self) -> Option<i64> {
         self.target
     }
 
-    /// Takes what came of the last step, and gives the next one.
+    /// Takes the result of the previous step and returns the next step.
     pub fn step(&mut self, now: Instant, input: Input) -> Step {
         let state = core::mem::replace(&mut self.state, State::Ended);
         match (state, input) {
             (State::Seeking { .. }, Input::Read(found)) if found.is_some() => self.follow(found),
-            (State::Seeking { last: Some(last) }, Input::Read(_)) => self.settle(last, false),
+            (State::Seeking { last: Some(last) }, Input::Read(_)) => self.publish(last, false),
             (State::Seeking { last: None }, Input::Read(_)) if self.hinted => {
                 self.hinted = false;
                 self.start = Decision::ORIGIN;
                 self.seek()
             }
-            (State::Seeking { last: None }, Input::Read(_)) => self.measure(),
+            (State::Seeking { last: None }, Input::Read(_)) => self.list_offsets(),
             (
-                State::Settling {
+                State::Publishing {
                     end,
                     epoch,
-                    follows,
+                    is_positioned,
                 },
                 Input::Done,
             ) => {
                 self.epoch = epoch;
-                self.settled(end, follows)
+                self.on_published(end, is_positioned)
             }
             (
-                State::Measuring,
+                State::ListingOffsets,
                 Input::Measured {
                     log_start,
                     origin,
                     end,
                 },
-            ) => self.measured(log_start, origin, end),
-            (State::Loading(range), input) => self.loading(now, range, input),
+            ) => self.on_offsets(log_start, origin, end),
+            (State::Loading(range), input) => self.on_load_progress(now, range, input),
             (State::Closing(range), Input::Closed(files)) => {
                 let decision = Decision {
                     start: self.start,
@@ -320,23 +328,23 @@ impl Load {
                     gap: false,
                     files,
                 };
-                self.decide(Some(range), decision)
+                self.commit(Some(range), decision)
             }
-            (State::Deciding(Deciding { range, decision }), Input::Decided(true)) => {
+            (State::Committing(Committing { range, decision }), Input::Decided(true)) => {
                 if range.is_some_and(|range| range.last) {
                     self.target = Some(decision.end);
                 }
-                self.settle(decision, range.is_some())
+                self.publish(decision, range.is_some())
             }
-            (State::Losing, Input::Done) => {
-                self.lost = Some(self.start);
-                self.rest()
+            (State::RecordingTruncation, Input::Done) => {
+                self.recorded_truncation = Some(self.start);
+                self.await_log()
             }
-            (State::Resting, _) => self.load(),
-            // The one that is there may be this one: a store that has not heard its own answer asks twice.
-            (State::Deciding(_), Input::Decided(false)) | (State::Waiting, _) => self.seek(),
+            (State::AwaitingLog, _) => self.load(),
+            // The existing decision may be ours: a store client retries after a lost response.
+            (State::Committing(_), Input::Decided(false)) | (State::BackingOff, _) => self.seek(),
             (State::Ended, _) => Step::Stop(Stopped::Confused),
-            _ => self.wait(),
+            _ => self.back_off(),
         }
     }
 
@@ -345,7 +353,8 @@ impl Load {
         Step::Read(self.start)
     }
 
-    /// Nobody begins a range before the one below it has its names: only the last may be without.
+    /// Follows the chain. A loader opens a range only after the previous one is published, so only
+    /// the last decision can have unpublished files.
     fn follow(&mut self, last: Option<Decision>) -> Step {
         let Some(decision) = &last else {
             return self.seek();
@@ -356,39 +365,39 @@ impl Load {
         Step::Read(next)
     }
 
-    fn measure(&mut self) -> Step {
-        self.state = State::Measuring;
+    fn list_offsets(&mut self) -> Step {
+        self.state = State::ListingOffsets;
         Step::Measure
     }
 
-    fn settle(&mut self, decision: Decision, follows: bool) -> Step {
-        self.state = State::Settling {
+    fn publish(&mut self, decision: Decision, is_positioned: bool) -> Step {
+        self.state = State::Publishing {
             end: decision.end,
             epoch: decision.epoch,
-            follows,
+            is_positioned,
         };
         Step::Settle(decision)
     }
 
-    fn settled(&mut self, end: i64, follows: bool) -> Step {
+    fn on_published(&mut self, end: i64, is_positioned: bool) -> Step {
         (self.start, self.failures) = (end, 0);
         match self.target.map(|target| end.cmp(&target)) {
             Some(Ordering::Equal) => Step::End,
-            // Another loader went further, or the log has lost what was loaded: it says which.
-            Some(Ordering::Greater) => self.measure(),
-            _ if follows => self.load(),
-            _ => self.measure(),
+            // Another loader went further, or the log was truncated. The log end shows which.
+            Some(Ordering::Greater) => self.list_offsets(),
+            _ if is_positioned => self.load(),
+            _ => self.list_offsets(),
         }
     }
 
-    fn decide(&mut self, range: Option<Range>, decision: Decision) -> Step {
+    fn commit(&mut self, range: Option<Range>, decision: Decision) -> Step {
         let step = Step::Decide(decision.clone());
-        self.state = State::Deciding(Deciding { range, decision });
+        self.state = State::Committing(Committing { range, decision });
         step
     }
 
-    /// Decides that a stretch has no files.
-    fn pass_over(&mut self, start: i64, end: i64) -> Step {
+    /// Commits a range without files: the origin or a gap.
+    fn skip_range(&mut self, start: i64, end: i64) -> Step {
         let decision = Decision {
             start,
             end,
@@ -397,14 +406,14 @@ impl Load {
             gap: start != Decision::ORIGIN,
             files: Vec::new(),
         };
-        self.decide(None, decision)
+        self.commit(None, decision)
     }
 
-    fn wait(&mut self) -> Step {
-        self.state = State::Waiting;
-        let wait = RETRY_MIN * 2_u32.saturating_pow(self.failures.min(16));
+    fn back_off(&mut self) -> Step {
+        self.state = State::BackingOff;
+        let back_off = RETRY_MIN * 2_u32.saturating_pow(self.failures.min(16));
         self.failures += 1;
-        Step::Wait(wait.min(RETRY_MAX))
+        Step::Wait(back_off.min(RETRY_MAX))
     }
 
     fn load(&mut self) -> Step {
@@ -425,20 +434,21 @@ impl Load {
         }
     }
 
-    fn measured(&mut self, log_start: i64, origin: i64, end: i64) -> Step {
+    fn on_offsets(&mut self, log_start: i64, origin: i64, end: i64) -> Step {
         let start = self.start;
         if start == Decision::ORIGIN {
-            return self.pass_over(start, origin.max(log_start));
+            return self.skip_range(start, origin.max(log_start));
         }
         if end < start {
-            return self.shorter(end);
+            return self.on_log_truncated(end);
         }
         if log_start > start {
             if self.config.skip_gaps {
-                return self.pass_over(start, log_start);
+                return self.skip_range(start, log_start);
             }
-            // Others may have loaded them and had them deleted since the last look for a decision. Then it is there now.
-            if self.missed.replace(start) != Some(start) {
+            // Another loader may have committed these records before they were deleted. Read the
+            // decision once more before stopping.
+            if self.suspected_gap.replace(start) != Some(start) {
                 return self.seek();
             }
             return Step::Stop(Stopped::Gap {
@@ -452,42 +462,43 @@ impl Load {
         }
     }
 
-    /// The log ends below what is loaded. Whoever may skip goes on where that ends, once there is something again.
-    fn shorter(&mut self, end: i64) -> Step {
+    /// Handles a log that ends below the loaded offset. With `skip_gaps`, the load continues at
+    /// that offset once the log reaches it again.
+    fn on_log_truncated(&mut self, end: i64) -> Step {
         let loaded = self.start;
         if !self.config.skip_gaps {
             return Step::Stop(Stopped::Shorter { loaded, end });
         }
-        // Nobody compares the log with what it has lost.
+        // Skip epoch validation, because the divergence is already known.
         self.epoch = -1;
-        if self.lost == Some(loaded) {
-            return self.rest();
+        if self.recorded_truncation == Some(loaded) {
+            return self.await_log();
         }
-        self.state = State::Losing;
+        self.state = State::RecordingTruncation;
         Step::Lose {
             from: end,
             to: loaded,
         }
     }
 
-    fn rest(&mut self) -> Step {
+    fn await_log(&mut self) -> Step {
         if self.target.is_some_and(|target| self.start >= target) {
             return Step::End;
         }
-        self.state = State::Resting;
+        self.state = State::AwaitingLog;
         Step::Wait(RETRY_MAX)
     }
 
-    /// A damaged batch is passed over like one that was deleted, if it is known where the next one begins.
-    fn damaged(&mut self, next: Option<i64>) -> Step {
+    /// Skips a corrupt batch like a deleted one, if the next batch's offset is known.
+    fn on_corrupt_batch(&mut self, next: Option<i64>) -> Step {
         let start = self.start;
         match next.filter(|next| self.config.skip_gaps && *next > start) {
-            Some(next) => self.pass_over(start, next),
+            Some(next) => self.skip_range(start, next),
             None => Step::Stop(Stopped::Damaged { loaded: start }),
         }
     }
 
-    fn loading(&mut self, now: Instant, mut range: Range, input: Input) -> Step {
+    fn on_load_progress(&mut self, now: Instant, mut range: Range, input: Input) -> Step {
         let close = match input {
             Input::Filled {
                 next,
@@ -503,15 +514,15 @@ impl Load {
                 bytes >= self.config.file_bytes || files >= self.config.files
             }
             Input::Timer => false,
-            // What is missing is decided by itself.
-            Input::Gone if range.records == 0 => return self.measure(),
-            Input::Damaged { next } if range.records == 0 => return self.damaged(next),
+            // A gap gets its own decision.
+            Input::Gone if range.records == 0 => return self.list_offsets(),
+            Input::Damaged { next } if range.records == 0 => return self.on_corrupt_batch(next),
             Input::Gone | Input::Damaged { .. } => true,
             Input::Finish => {
                 range.last = true;
                 true
             }
-            _ => return self.wait(),
+            _ => return self.back_off(),
         };
         let complete = self.target.is_some_and(|target| range.next >= target);
         let until = range.since.map(|since| since.after(self.config.file_age));
@@ -521,7 +532,7 @@ impl Load {
             return Step::Go { until };
         }
         if range.records == 0 {
-            // Only markers came, or nothing: there is nothing to decide.
+            // The range has no records, at most transaction markers: nothing to commit.
             self.start = range.next;
             return Step::End;
         }

@@ -1,4 +1,4 @@
-//! Several loaders of one partition on one store that fails, forgets to answer and answers late.
+//! Several loaders of one partition, on a store with failures, lost responses and delayed writes.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +14,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// What a store and a log have.
+/// The state of the store and the log.
 #[derive(Default)]
 struct World {
     decisions: BTreeMap<i64, Decision>,
@@ -23,23 +23,23 @@ struct World {
     files: BTreeMap<String, Vec<i64>>,
     log_start: i64,
     end: i64,
-    /// A batch that cannot be read.
-    damaged: Offsets<i64>,
-    /// Decisions that were asked for, had no answer and may still take effect.
+    /// The offsets of a corrupt batch.
+    corrupt: Offsets<i64>,
+    /// Commits that timed out and may still take effect.
     late: Vec<Decision>,
 }
 
-/// How an operation goes.
+/// The fault injected into an operation.
 #[derive(Clone, Copy, Debug)]
-enum Luck {
-    Good,
-    /// Nothing happened.
+enum Fault {
+    Healthy,
+    /// The operation has no effect.
     Fails,
-    /// It happened, and nobody is told.
-    Unanswered,
-    /// It happens later.
+    /// The operation takes effect, but the response is lost.
+    ResponseLost,
+    /// The operation takes effect later.
     Late,
-    /// It happened, was asked for again, and the second answer is told.
+    /// The operation is applied twice, and the loader gets the second response.
     Repeated,
 }
 
@@ -58,7 +58,7 @@ impl World {
         free
     }
 
-    fn settle(&mut self, decision: &Decision) {
+    fn publish(&mut self, decision: &Decision) {
         for file in &decision.files {
             match self.temporary.remove(&(decision.start, decision.attempt)) {
                 Some(records) => {
@@ -68,22 +68,22 @@ impl World {
                 None => assert!(self.files.contains_key(&file.path), "{} is lost", file.path),
             }
         }
-        // What was left by others for ranges that are decided.
+        // Remove other loaders' temporary files for committed ranges.
         self.temporary
             .retain(|(start, _), _| *start > decision.start);
     }
 
-    /// Performs a loader's step, as far as it has luck, and gives it the answer.
-    fn turn(&mut self, loader: &mut Loader, now: Instant, luck: Luck, more: i64) {
-        let input = self.perform(loader, luck, more);
+    /// Performs a loader's step with the given fault, and passes it the result.
+    fn advance(&mut self, loader: &mut Loader, now: Instant, fault: Fault, more: i64) {
+        let input = self.perform(loader, fault, more);
         loader.step = loader.load.step(now, input);
     }
 
-    fn perform(&mut self, loader: &mut Loader, luck: Luck, more: i64) -> Input {
-        if matches!(luck, Luck::Fails) {
+    fn perform(&mut self, loader: &mut Loader, fault: Fault, more: i64) -> Input {
+        if matches!(fault, Fault::Fails) {
             return Input::Failed;
         }
-        let answer = match &loader.step {
+        let result = match &loader.step {
             Step::Read(start) => Input::Read(self.decisions.get(start).cloned()),
             Step::Measure => Input::Measured {
                 log_start: self.log_start,
@@ -100,12 +100,12 @@ impl World {
                 if next < self.log_start {
                     return Input::Gone;
                 }
-                if self.damaged.contains(&next) {
-                    let next = Some(self.damaged.end);
+                if self.corrupt.contains(&next) {
+                    let next = Some(self.corrupt.end);
                     return Input::Damaged { next };
                 }
-                let good = match next < self.damaged.start {
-                    true => self.damaged.start.min(self.end),
+                let good = match next < self.corrupt.start {
+                    true => self.corrupt.start.min(self.end),
                     false => self.end,
                 };
                 records.extend(next..(next + more).min(good));
@@ -127,28 +127,28 @@ impl World {
                 self.temporary.insert((start, attempt), records);
                 Input::Closed(vec![file])
             }
-            Step::Decide(decision) if matches!(luck, Luck::Late) => {
+            Step::Decide(decision) if matches!(fault, Fault::Late) => {
                 self.late.push(decision.clone());
                 return Input::Failed;
             }
             Step::Decide(decision) => {
                 let put = self.put(decision);
-                Input::Decided(put && !matches!(luck, Luck::Repeated))
+                Input::Decided(put && !matches!(fault, Fault::Repeated))
             }
             Step::Settle(decision) => {
-                self.settle(decision);
+                self.publish(decision);
                 Input::Done
             }
             Step::Lose { .. } | Step::Wait(_) => Input::Done,
             Step::End | Step::Stop(_) => return Input::Done,
         };
-        match luck {
-            Luck::Unanswered => Input::Failed,
-            _ => answer,
+        match fault {
+            Fault::ResponseLost => Input::Failed,
+            _ => result,
         }
     }
 
-    /// Every offset from the load's beginning on is in one file, unless the log had deleted it.
+    /// Asserts that every offset from the origin is in exactly one file, unless it is in a gap.
     fn check(&self) {
         let mut seen = BTreeSet::new();
         for offset in self.files.values().flatten() {
@@ -157,10 +157,10 @@ impl World {
         let mut at = Decision::ORIGIN;
         while let Some(decision) = self.decisions.get(&at) {
             let whole = !decision.gap && at != Decision::ORIGIN;
-            let settled = self.decisions.contains_key(&decision.end);
+            let published = self.decisions.contains_key(&decision.end);
             for offset in at.max(0)..decision.end {
                 let there = seen.contains(&offset);
-                assert!(there || !(whole && settled), "{offset} is not there");
+                assert!(there || !(whole && published), "{offset} is not there");
                 assert!(
                     whole || !there || at == Decision::ORIGIN,
                     "{offset} is in a gap"
@@ -189,20 +189,20 @@ fn config() -> LoadConfig {
     }
 }
 
-fn luck() -> impl Strategy<Value = Luck> {
+fn fault() -> impl Strategy<Value = Fault> {
     prop_oneof![
-        12 => Just(Luck::Good),
-        1 => Just(Luck::Fails),
-        1 => Just(Luck::Unanswered),
-        1 => Just(Luck::Late),
-        1 => Just(Luck::Repeated),
+        12 => Just(Fault::Healthy),
+        1 => Just(Fault::Fails),
+        1 => Just(Fault::ResponseLost),
+        1 => Just(Fault::Late),
+        1 => Just(Fault::Repeated),
     ]
 }
 
-/// What happens next, and to which loader.
+/// An event in a generated history. The index selects a loader.
 #[derive(Clone, Debug)]
 enum Event {
-    Turn(usize, Luck, i64),
+    Advance(usize, Fault, i64),
     Killed(usize, bool),
     Written(i64),
     Damaged(i64),
@@ -212,8 +212,8 @@ enum Event {
 
 fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
-        40 => (0..3_usize, luck(), 0..6_i64).prop_map(|(who, luck, more)| Event::Turn(who, luck, more)),
-        2 => (0..3_usize, any::<bool>()).prop_map(|(who, hint)| Event::Killed(who, hint)),
+        40 => (0..3_usize, fault(), 0..6_i64).prop_map(|(index, fault, more)| Event::Advance(index, fault, more)),
+        2 => (0..3_usize, any::<bool>()).prop_map(|(index, hint)| Event::Killed(index, hint)),
         4 => (1..9_i64).prop_map(Event::Written),
         1 => (1..9_i64).prop_map(Event::Damaged),
         1 => (1..9_i64).prop_map(Event::Deleted),
@@ -223,20 +223,20 @@ fn event() -> impl Strategy<Value = Event> {
 
 proptest! {
     #[test]
-    fn each_record_is_in_one_file_whatever_fails_and_whoever_loads(events in prop::collection::vec(event(), 1..600)) {
+    fn each_record_is_in_one_file_under_faults_and_concurrent_loaders(events in prop::collection::vec(event(), 1..600)) {
         let mut world = World { end: 20, ..World::default() };
         let mut loaders: Vec<_> = (0..3).map(|n| loader(config(), None, None, n << 32)).collect();
         for (at, event) in events.into_iter().enumerate() {
             let now = Instant(at as u64 * 500_000_000);
             match event {
-                Event::Turn(who, luck, more) => world.turn(&mut loaders[who], now, luck, more),
-                Event::Killed(who, hint) => {
+                Event::Advance(index, fault, more) => world.advance(&mut loaders[index], now, fault, more),
+                Event::Killed(index, hint) => {
                     let hint = world.decisions.keys().next_back().copied().filter(|_| hint);
-                    loaders[who] = loader(config(), None, hint, (at as u64 + 3) << 32);
+                    loaders[index] = loader(config(), None, hint, (at as u64 + 3) << 32);
                 }
                 Event::Written(more) => world.end += more,
                 Event::Damaged(more) => {
-                    world.damaged = world.end..world.end + more;
+                    world.corrupt = world.end..world.end + more;
                     world.end += more;
                 }
                 Event::Deleted(more) => world.log_start = (world.log_start + more).min(world.end),
@@ -248,15 +248,15 @@ proptest! {
             }
             world.check();
         }
-        // Once nothing fails any more, whoever comes next ends it.
+        // Without further faults, a new loader completes the load.
         world.late.clear();
         let mut last = loader(config(), Some(world.end), None, u64::MAX / 2);
-        for turn in 0.. {
-            prop_assert!(turn < 2_000, "it does not end: {:?}", last.step);
+        for advance in 0.. {
+            prop_assert!(advance < 2_000, "it does not end: {:?}", last.step);
             if last.step == Step::End {
                 break;
             }
-            world.turn(&mut last, Instant::default(), Luck::Good, 3);
+            world.advance(&mut last, Instant::default(), Fault::Healthy, 3);
         }
         world.check();
         prop_assert_eq!(last.load.loaded(), world.end.max(world.log_start));
@@ -265,7 +265,7 @@ proptest! {
 }
 
 #[test]
-fn deleted_records_and_a_shorter_log_stop_a_load_that_may_not_skip() {
+fn deleted_records_or_truncated_log_stop_load_without_skip_gaps() {
     let mut world = World {
         end: 9,
         ..World::default()
@@ -275,11 +275,11 @@ fn deleted_records_and_a_shorter_log_stop_a_load_that_may_not_skip() {
         ..config()
     };
     let run = |world: &mut World| {
-        let mut one = loader(stopping, Some(world.end), None, 0);
-        while !matches!(one.step, Step::End | Step::Stop(_)) {
-            world.turn(&mut one, Instant::default(), Luck::Good, 3);
+        let mut loader = loader(stopping, Some(world.end), None, 0);
+        while !matches!(loader.step, Step::End | Step::Stop(_)) {
+            world.advance(&mut loader, Instant::default(), Fault::Healthy, 3);
         }
-        one.step
+        loader.step
     };
     assert_eq!(run(&mut world), Step::End);
     (world.log_start, world.end) = (12, 20);
@@ -294,16 +294,16 @@ fn deleted_records_and_a_shorter_log_stop_a_load_that_may_not_skip() {
 }
 
 #[test]
-fn who_may_skip_says_what_a_shorter_log_has_lost_and_goes_on_when_it_is_as_long_again() {
+fn skip_gaps_records_truncation_and_resumes_when_log_regrows() {
     let mut world = World {
         end: 9,
         ..World::default()
     };
-    let run = |world: &mut World, one: &mut Loader| {
-        while !matches!(one.step, Step::End | Step::Lose { .. }) {
-            world.turn(one, Instant::default(), Luck::Good, 3);
+    let run = |world: &mut World, loader: &mut Loader| {
+        while !matches!(loader.step, Step::End | Step::Lose { .. }) {
+            world.advance(loader, Instant::default(), Fault::Healthy, 3);
         }
-        one.step.clone()
+        loader.step.clone()
     };
     let mut first = loader(config(), Some(9), None, 0);
     assert_eq!(run(&mut world, &mut first), Step::End);
@@ -312,7 +312,7 @@ fn who_may_skip_says_what_a_shorter_log_has_lost_and_goes_on_when_it_is_as_long_
     for target in [4, 12] {
         let mut next = loader(config(), Some(target), None, 1 << 32);
         assert_eq!(run(&mut world, &mut next), lost);
-        world.turn(&mut next, Instant::default(), Luck::Good, 3);
+        world.advance(&mut next, Instant::default(), Fault::Healthy, 3);
         if target > 4 {
             assert!(matches!(next.step, Step::Wait(_)), "{:?}", next.step);
             world.end = 12;
@@ -324,7 +324,7 @@ fn who_may_skip_says_what_a_shorter_log_has_lost_and_goes_on_when_it_is_as_long_
 }
 
 #[test]
-fn records_that_another_loader_has_loaded_and_had_deleted_do_not_stop_a_slow_one() {
+fn records_deleted_after_another_loaders_commit_do_not_stop_slow_loader() {
     let mut world = World {
         end: 9,
         ..World::default()
@@ -334,24 +334,24 @@ fn records_that_another_loader_has_loaded_and_had_deleted_do_not_stop_a_slow_one
         ..config()
     };
     let [mut slow, mut quick] = [0, 1 << 32].map(|seed| loader(stopping, Some(9), None, seed));
-    // There is no decision behind the origin yet.
+    // Run until the origin is the only decision.
     while slow.load.loaded() < 0 || slow.step != Step::Measure {
-        world.turn(&mut slow, Instant::default(), Luck::Good, 3);
+        world.advance(&mut slow, Instant::default(), Fault::Healthy, 3);
     }
-    for one in [&mut quick, &mut slow] {
-        while !matches!(one.step, Step::End | Step::Stop(_)) {
-            world.turn(one, Instant::default(), Luck::Good, 3);
+    for loader in [&mut quick, &mut slow] {
+        while !matches!(loader.step, Step::End | Step::Stop(_)) {
+            world.advance(loader, Instant::default(), Fault::Healthy, 3);
         }
-        assert_eq!((&one.step, one.load.loaded()), (&Step::End, 9));
+        assert_eq!((&loader.step, loader.load.loaded()), (&Step::End, 9));
         world.log_start = 9;
     }
 }
 
 #[test]
-fn what_is_before_a_damaged_batch_is_loaded_and_only_who_may_skip_goes_on_behind_it() {
+fn load_commits_up_to_corrupt_batch_and_continues_only_with_skip_gaps() {
     let mut world = World {
         end: 20,
-        damaged: 5..9,
+        corrupt: 5..9,
         ..World::default()
     };
     let mut run = |skip_gaps, target| {
@@ -359,15 +359,15 @@ fn what_is_before_a_damaged_batch_is_loaded_and_only_who_may_skip_goes_on_behind
             skip_gaps,
             ..config()
         };
-        let mut one = loader(config, Some(target), None, 0);
-        while !matches!(one.step, Step::End | Step::Stop(_)) {
-            world.turn(&mut one, Instant::default(), Luck::Good, 3);
+        let mut loader = loader(config, Some(target), None, 0);
+        while !matches!(loader.step, Step::End | Step::Stop(_)) {
+            world.advance(&mut loader, Instant::default(), Fault::Healthy, 3);
         }
         world.check();
-        (one.step, one.load.loaded())
+        (loader.step, loader.load.loaded())
     };
-    let damaged = Step::Stop(Stopped::Damaged { loaded: 5 });
-    assert_eq!(run(false, 20), (damaged, 5));
+    let corrupt = Step::Stop(Stopped::Damaged { loaded: 5 });
+    assert_eq!(run(false, 20), (corrupt, 5));
     assert_eq!(run(true, 20), (Step::End, 20));
     let gaps = world.decisions.values().filter(|decision| decision.gap);
     let gaps: Vec<_> = gaps.map(|gap| (gap.start, gap.end)).collect();
@@ -375,43 +375,43 @@ fn what_is_before_a_damaged_batch_is_loaded_and_only_who_may_skip_goes_on_behind
 }
 
 #[test]
-fn a_damaged_batch_without_a_known_end_is_not_passed_over() {
+fn corrupt_batch_with_unknown_end_is_not_skipped() {
     let mut world = World {
         end: 3,
         ..World::default()
     };
-    let mut one = loader(config(), None, None, 0);
-    while !matches!(one.step, Step::Go { .. }) {
-        world.turn(&mut one, Instant::default(), Luck::Good, 9);
+    let mut loader = loader(config(), None, None, 0);
+    while !matches!(loader.step, Step::Go { .. }) {
+        world.advance(&mut loader, Instant::default(), Fault::Healthy, 9);
     }
-    let damaged = Input::Damaged { next: None };
+    let corrupt = Input::Damaged { next: None };
     let stopped = Step::Stop(Stopped::Damaged { loaded: 0 });
-    assert_eq!(one.load.step(Instant::default(), damaged), stopped);
+    assert_eq!(loader.load.step(Instant::default(), corrupt), stopped);
 }
 
 #[test]
-fn a_range_begins_with_the_epoch_of_what_the_one_before_it_ended_with() {
+fn range_starts_with_last_epoch_of_previous_range() {
     let mut world = World {
         end: 5,
         ..World::default()
     };
     let run = |world: &mut World, hint| {
-        let mut one = loader(config(), None, hint, 0);
-        while !matches!(one.step, Step::Load { .. }) {
-            world.turn(&mut one, Instant::default(), Luck::Good, 9);
+        let mut loader = loader(config(), None, hint, 0);
+        while !matches!(loader.step, Step::Load { .. }) {
+            world.advance(&mut loader, Instant::default(), Fault::Healthy, 9);
         }
-        one
+        loader
     };
-    let mut one = run(&mut world, None);
-    assert!(matches!(one.step, Step::Load { epoch: -1, .. }));
-    while !matches!(one.step, Step::Go { until: Some(_) }) {
-        world.turn(&mut one, Instant::default(), Luck::Good, 9);
+    let mut loader = run(&mut world, None);
+    assert!(matches!(loader.step, Step::Load { epoch: -1, .. }));
+    while !matches!(loader.step, Step::Go { until: Some(_) }) {
+        world.advance(&mut loader, Instant::default(), Fault::Healthy, 9);
     }
-    one.step = one.load.step(Instant::default(), Input::Finish);
-    while one.load.loaded() < 5 {
-        world.turn(&mut one, Instant::default(), Luck::Good, 9);
+    loader.step = loader.load.step(Instant::default(), Input::Finish);
+    while loader.load.loaded() < 5 {
+        world.advance(&mut loader, Instant::default(), Fault::Healthy, 9);
     }
-    assert_eq!(one.step, Step::End);
+    assert_eq!(loader.step, Step::End);
     for hint in [None, Some(0)] {
         let next = run(&mut world, hint).step;
         let begins = matches!(
@@ -427,31 +427,31 @@ fn a_range_begins_with_the_epoch_of_what_the_one_before_it_ended_with() {
 }
 
 #[test]
-fn a_range_ends_when_it_is_old_and_a_loader_that_is_to_finish_keeps_what_it_has() {
+fn range_closes_at_file_age_or_on_finish() {
     let mut world = World {
         end: 3,
         ..World::default()
     };
-    let mut one = loader(config(), None, None, 0);
-    while !matches!(one.step, Step::Go { until: Some(_) }) {
-        world.turn(&mut one, Instant(5), Luck::Good, 9);
+    let mut loader = loader(config(), None, None, 0);
+    while !matches!(loader.step, Step::Go { until: Some(_) }) {
+        world.advance(&mut loader, Instant(5), Fault::Healthy, 9);
     }
     let until = Instant(5).after(Duration::from_secs(10));
-    assert_eq!(one.step, Step::Go { until: Some(until) });
-    let mut finishing = one.load.clone();
-    assert_eq!(one.load.step(until, Input::Timer), Step::Close);
+    assert_eq!(loader.step, Step::Go { until: Some(until) });
+    let mut finishing = loader.load.clone();
+    assert_eq!(loader.load.step(until, Input::Timer), Step::Close);
     assert_eq!(finishing.step(Instant(6), Input::Finish), Step::Close);
 }
 
 #[test]
-fn a_load_ends_behind_markers_that_come_after_all_records() {
+fn load_ends_after_trailing_transaction_markers() {
     let mut world = World {
         end: 5,
         ..World::default()
     };
-    let mut one = loader(config(), Some(5), None, 0);
-    while !matches!(one.step, Step::Go { .. }) {
-        world.turn(&mut one, Instant::default(), Luck::Good, 9);
+    let mut loader = loader(config(), Some(5), None, 0);
+    while !matches!(loader.step, Step::Go { .. }) {
+        world.advance(&mut loader, Instant::default(), Fault::Healthy, 9);
     }
     let markers = Input::Filled {
         next: 5,
@@ -460,12 +460,12 @@ fn a_load_ends_behind_markers_that_come_after_all_records() {
         bytes: 0,
         files: 0,
     };
-    assert_eq!(one.load.step(Instant::default(), markers), Step::End);
-    assert_eq!(one.load.loaded(), 5);
+    assert_eq!(loader.load.step(Instant::default(), markers), Step::End);
+    assert_eq!(loader.load.loaded(), 5);
 }
 
 #[test]
-fn a_decision_is_read_as_it_was_written_and_one_that_was_cut_is_refused() {
+fn decision_round_trips_and_truncated_text_is_rejected() {
     let decision = Decision {
         start: 1200,
         end: 3400,

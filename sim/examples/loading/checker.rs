@@ -1,4 +1,4 @@
-//! Whether the files have each record once.
+//! Checks that the files contain each record exactly once.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +17,7 @@ use crate::{
     world::{History, LOADERS, PARTITIONS, TOPIC, World},
 };
 
-/// A line that a load has written.
+/// A parsed line of a data file.
 struct Line {
     partition: i32,
     offset: i64,
@@ -25,82 +25,80 @@ struct Line {
     value: u64,
 }
 
-/// What the files say.
+/// The state collected while the decisions are checked against the files.
 struct Checker<'a> {
     history: &'a History,
     stored: &'a StoreState,
     layout: Layout,
     /// The value at each partition and offset.
     loaded: BTreeMap<(i32, i64), u64>,
-    /// What decisions have passed over, or begun behind.
-    passed_over: Vec<(i32, Range<i64>)>,
-    /// Files that readers see, and nobody has decided on so far.
-    undecided: BTreeSet<&'a str>,
+    /// Offsets in gaps or before the origin.
+    skipped: Vec<(i32, Range<i64>)>,
+    /// Visible data files that no checked decision lists yet.
+    uncommitted: BTreeSet<&'a str>,
 }
 
-pub(crate) fn judge(world: &World) -> Result<(), String> {
-    // Whatever is still on its way to the store arrives.
+pub(crate) fn check(world: &World) -> Result<(), String> {
+    // Apply all requests that are still in flight.
     let (history, stored) = (world.history(), world.backend.at(Instant(u64::MAX)));
     if let Some(violation) = &stored.violation {
         return Err(violation.clone());
     }
     if let Some(name) = LOADERS.iter().find(|name| !history.ended.contains(*name)) {
-        return Err(format!(
-            "{name} did not come to an end, though nothing was in its way any more"
-        ));
+        return Err(format!("{name} did not finish after the faults ended"));
     }
     let names = stored.files.keys().map(String::as_str);
-    let mut judge = Checker {
+    let mut checker = Checker {
         history: &history,
         stored: &stored,
         layout: world.setting.layout,
         loaded: BTreeMap::new(),
-        passed_over: Vec::new(),
-        undecided: names.filter(|name| is_data_file(name)).collect(),
+        skipped: Vec::new(),
+        uncommitted: names.filter(|name| is_data_file(name)).collect(),
     };
     for partition in 0..PARTITIONS[1] {
         let chain = stored.chain(partition)?;
         for decision in &chain {
-            judge.follow(partition, decision)?;
+            checker.check_range(partition, decision)?;
         }
         if let Some(last) = chain.last() {
-            judge.look_for_leftovers(partition, last.start)?;
+            checker.check_no_leftovers(partition, last.start)?;
         }
     }
-    if let Some(name) = judge.undecided.first() {
-        return Err(format!("{name} is there, and nobody has decided on it"));
+    if let Some(name) = checker.uncommitted.first() {
+        return Err(format!("{name} is visible but not committed"));
     }
-    judge.compare()?;
+    checker.compare()?;
     if world.setting.format_1 {
         migration::check(&stored, history.has_late_columns)?;
     }
     match world.setting.table {
-        true => table::judge(&stored),
+        true => table::check(&stored),
         false => Ok(()),
     }
 }
 
-/// Whether readers of tables take a file for one of the topic's.
+/// Whether table readers treat a file as data of the topic.
 pub(crate) fn is_data_file(name: &str) -> bool {
     let mut parts = name.split('/');
     parts.next() == Some(TOPIC) && !parts.any(|part| part.starts_with('_'))
 }
 
 impl Checker<'_> {
-    /// Looks whether a range is in its files, each of its records once.
-    fn follow(&mut self, partition: i32, decision: &Decision) -> Result<(), String> {
+    /// Checks that a range's files contain each of its records once.
+    fn check_range(&mut self, partition: i32, decision: &Decision) -> Result<(), String> {
         let Decision { start, end, .. } = *decision;
         if decision.gap || start == Decision::ORIGIN {
             let range = start.max(0)..end;
             if !range.is_empty() && !self.history.deleted.contains(&(partition, end)) {
                 return Err(format!(
-                    "{range:?} of partition {partition} is passed over, and nobody had that deleted"
+                    "{range:?} of partition {partition} was skipped but never deleted"
                 ));
             }
             if decision.gap {
                 marks::GAP.reach();
             }
-            self.passed_over.push((partition, range));
+            self.skipped.push((partition, range));
             return Ok(());
         }
         if partition >= PARTITIONS[0] {
@@ -113,22 +111,22 @@ impl Checker<'_> {
         for file in &decision.files {
             self.read(partition, start..end, file)?;
         }
-        // Nobody writes transactions here, of which some offsets would be.
+        // The workload has no transactions, so every offset is a record.
         let records = (self.loaded.len() - before) as i64;
         match records == end - start {
             true => Ok(()),
             false => Err(format!(
-                "of {start} to {end} of partition {partition} there are {records} records"
+                "range {start}..{end} of partition {partition} has {records} records"
             )),
         }
     }
 
     fn read(&mut self, partition: i32, range: Range<i64>, file: &Loaded) -> Result<(), String> {
         let name = format!("{TOPIC}/{}", file.path);
-        let there = self.stored.files.get(&name);
-        let there = there.ok_or_else(|| format!("{name} was loaded, and is not there"))?;
-        self.undecided.remove(name.as_str());
-        let text = String::from_utf8_lossy(&there.contents);
+        let contents = self.stored.files.get(&name);
+        let contents = contents.ok_or_else(|| format!("{name} is committed but missing"))?;
+        self.uncommitted.remove(name.as_str());
+        let text = String::from_utf8_lossy(&contents.contents);
         let (bytes, records) = (text.len() as u64, text.lines().count() as u64);
         if (bytes, records) != (file.bytes, file.records) {
             return Err(format!(
@@ -139,45 +137,47 @@ impl Checker<'_> {
             let line = parse(text).ok_or_else(|| format!("{name} has the line {text:?}"))?;
             let at = (line.partition, line.offset);
             if line.partition != partition || !range.contains(&line.offset) {
-                return Err(format!("{at:?} is in {name}, which is of {range:?}"));
+                return Err(format!("{at:?} is in {name}, which covers {range:?}"));
             }
             if self.history.sent.get(&line.value) != Some(&line.time) {
-                return Err(format!("{name} has {text:?}, which nobody has sent"));
+                return Err(format!("{name} has {text:?}, which was never produced"));
             }
-            if !self.is_at_home(&file.path, line.time) {
+            if !self.is_in_directory(&file.path, line.time) {
                 return Err(format!("{at:?} of {} is in {name}", line.time));
             }
             if self.loaded.insert(at, line.value).is_some() {
-                return Err(format!("{at:?} is there twice, once in {name}"));
+                return Err(format!("{at:?} is duplicated, with one copy in {name}"));
             }
         }
         Ok(())
     }
 
-    /// Whether a record of this time belongs into the folder of a file.
-    fn is_at_home(&self, path: &str, time: i64) -> bool {
-        let folder = path.rsplit_once('/').map(|(folder, _)| folder);
+    /// Whether a record with this timestamp belongs in the file's directory.
+    fn is_in_directory(&self, path: &str, time: i64) -> bool {
+        let directory = path.rsplit_once('/').map(|(directory, _)| directory);
         match self.layout {
-            Layout::Flat => folder.is_none(),
-            _ => folder.and_then(hours) == Some((time + UTC_OFFSET_MS).div_euclid(3_600_000)),
+            Layout::Flat => directory.is_none(),
+            _ => directory.and_then(hours) == Some((time + UTC_OFFSET_MS).div_euclid(3_600_000)),
         }
     }
 
-    /// The last loads had the time to remove what those have left that died.
-    fn look_for_leftovers(&self, partition: i32, start: i64) -> Result<(), String> {
-        let folder = format!("{TOPIC}/_ottla/loading/{partition:05}/");
+    /// The final loads must have removed the temporary files of crashed loaders.
+    fn check_no_leftovers(&self, partition: i32, start: i64) -> Result<(), String> {
+        let directory = format!("{TOPIC}/_ottla/loading/{partition:05}/");
         let is_left = |name: &&String| {
-            let of = name.strip_prefix(&folder)?.split_once('-')?.0;
+            let of = name.strip_prefix(&directory)?.split_once('-')?.0;
             Some(of.parse::<i64>().ok()? <= start)
         };
         let mut names = self.stored.files.keys();
         match names.find(|name| is_left(name) == Some(true)) {
-            Some(name) => Err(format!("{name} is still there, though {start} is decided")),
+            Some(name) => Err(format!(
+                "{name} still exists although range {start} is committed"
+            )),
             None => Ok(()),
         }
     }
 
-    /// Whether what was acknowledged is loaded, unless it was deleted before.
+    /// Checks that every acknowledged record is loaded, unless it was deleted first.
     fn compare(&self) -> Result<(), String> {
         if self.history.acknowledged.is_empty() {
             return Err("no record was acknowledged".to_owned());
@@ -185,9 +185,9 @@ impl Checker<'_> {
         for (at, value) in &self.history.acknowledged {
             let (partition, offset) = at;
             let found = self.loaded.get(at);
-            let mut passed_over = self.passed_over.iter();
+            let mut skipped = self.skipped.iter();
             let is_gone = found.is_none()
-                && passed_over.any(|(of, range)| of == partition && range.contains(offset));
+                && skipped.any(|(of, range)| of == partition && range.contains(offset));
             if found != Some(value) && !is_gone {
                 return Err(format!(
                     "{at:?} was acknowledged as {value}, the files have {found:?}"
@@ -198,12 +198,12 @@ impl Checker<'_> {
     }
 }
 
-/// The hours since 1970 that a folder's name means: reckoned here, since the loader's own calendar may be wrong.
-fn hours(folder: &str) -> Option<i64> {
-    let (date, hour) = folder.strip_prefix("date=")?.split_once("/hour=")?;
+/// Converts a directory name to hours since 1970, independently of the loader's calendar code.
+fn hours(directory: &str) -> Option<i64> {
+    let (date, hour) = directory.strip_prefix("date=")?.split_once("/hour=")?;
     let mut parts = date.split('-').map(|part| part.parse::<i64>().ok());
     let (year, month, day) = (parts.next()??, parts.next()??, parts.next()??);
-    // Years that begin in March, so that a leap day is their last.
+    // Years start in March, so that the leap day comes last.
     let (year, month) = match month {
         1 | 2 => (year - 1, month + 9),
         _ => (year, month - 3),

@@ -1,4 +1,4 @@
-//! A loader: loads what is there, again and again, as a scheduler would have it, or goes on with the topic.
+//! A loader process: runs bounded loads repeatedly, like a scheduled job, or follows the topic.
 
 use std::{
     collections::BTreeSet,
@@ -12,8 +12,8 @@ use ottla_client::{
     IsolationLevel, OffsetSpec,
     consumer::ConsumerConfig,
     load::{
-        LocalStore, Lines, LoadConfig, LoadError, LoadOptions, OnInvalid, PlainManifests, Progress, Stop,
-        Store, Table, load_topic,
+        Lines, LoadConfig, LoadError, LoadOptions, LocalStore, OnInvalid, PlainManifests, Progress,
+        Stop, Store, Table, load_topic,
     },
 };
 use ottla_io::Clock;
@@ -27,16 +27,16 @@ use crate::{
     world::{History, LOADERS, PARTITIONS, TOPIC, World, client},
 };
 
-/// How long the store may take for a step.
+/// The timeout of one store operation.
 pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a load that ends goes on trying what fails.
+/// The retry timeout of a bounded load.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often new files get into the table while a load goes on.
+/// The interval between table commits in follow mode.
 const TABLE_INTERVAL: Duration = Duration::from_secs(1);
 
 type TopicTable<S> = Table<SimIo, S, PlainManifests>;
 
-/// Files that a range may have.
+/// The maximum number of files in a range.
 pub(crate) const FILES: usize = 4;
 
 pub(crate) async fn load(at: Place, name: &'static str, world: World) {
@@ -48,7 +48,7 @@ pub(crate) async fn load(at: Place, name: &'static str, world: World) {
         (true, true) => {
             let folder = LocalStore::new(at.io.clone(), "/lake");
             let ended = load_into(&at, &world, &folder).await;
-            // For the judge.
+            // The checker reads only the backend.
             ended && world.backend.copy(&folder).await.is_ok()
         }
         (true, false) => true,
@@ -58,7 +58,7 @@ pub(crate) async fn load(at: Place, name: &'static str, world: World) {
     }
 }
 
-/// Loads until all is there that will ever be written. False if that takes too long.
+/// Loads until every record of the run is loaded. Returns false if the run ends first.
 async fn load_into(at: &Place, world: &World, store: &impl Store) -> bool {
     let table = Table::new(
         at.io.clone(),
@@ -71,18 +71,18 @@ async fn load_into(at: &Place, world: &World, store: &impl Store) -> bool {
     migration::prepare(at, world, store).await;
     while !at.is_over() {
         migration::before_load(at, world, store).await;
-        let begun = at.io.now().monotonic;
+        let started = at.io.now().monotonic;
         let follow = world.setting.follow && !at.is_settling();
         match load_once(at, world, store, &table, follow).await {
             Ok(()) => {
-                if settle(at, world, &table).await && world.was_fault_free(begun) {
+                if update_table(at, world, &table).await && world.was_fault_free(started) {
                     return true;
                 }
             }
-            // Nothing in this world is wrong for good.
+            // The simulation injects no permanent faults.
             Err(error) if error.is_final() => world.report_violation(at, &error.to_string()),
-            Err(LoadError::Store(_)) => marks::STORE_AWAY.reach(),
-            // A broker was away for too long.
+            Err(LoadError::Store(_)) => marks::STORE_OUTAGE.reach(),
+            // A broker was unavailable for longer than the retry timeout.
             Err(_) => {}
         }
         let rest = if at.is_settling() { 1_000 } else { 200 };
@@ -91,18 +91,18 @@ async fn load_into(at: &Place, world: &World, store: &impl Store) -> bool {
     false
 }
 
-/// Has what is loaded in the table, if one is kept. False if the store is away for too long.
-async fn settle(at: &Place, world: &World, table: &TopicTable<impl Store>) -> bool {
+/// Adds the loaded files to the table, if enabled. Returns false if that fails.
+async fn update_table(at: &Place, world: &World, table: &TopicTable<impl Store>) -> bool {
     if !world.setting.table {
         return true;
     }
-    let settled = table.settle(RETRY_TIMEOUT).await;
-    if let Err(error) = &settled
+    let updated = table.catch_up_with_retries(RETRY_TIMEOUT).await;
+    if let Err(error) = &updated
         && error.is_final()
     {
         world.report_violation(at, &error.to_string());
     }
-    settled.is_ok()
+    updated.is_ok()
 }
 
 async fn load_once<S: Store>(
@@ -122,11 +122,11 @@ async fn load_once<S: Store>(
         while !at.is_settling() {
             at.io.sleep(Duration::from_millis(100)).await;
         }
-        world.look_for_new_partitions(at);
+        world.check_new_partition_detected(at);
         let all = progress.partitions().into_values();
         let loaded = all.filter(|one| one.files.load(Ordering::Relaxed) > 0);
         if loaded.count() > world.setting.parallel {
-            marks::TURNS.reach();
+            marks::TIME_SLICED.reach();
         }
         stop.stop();
         pending().await
@@ -174,19 +174,18 @@ fn options(at: &Place, setting: &Setting, follow: bool) -> LoadOptions {
 impl World {
     fn report_violation(&self, at: &Place, violation: &str) {
         let mut stored = self.backend.at(at.io.now().monotonic);
-        stored.report_violation(format!("a load has ended: {violation}"));
+        stored.report_violation(format!("a load failed permanently: {violation}"));
     }
 
-    /// Whoever follows a topic notices within a minute what partitions it has got. The operator adds one at once.
-    fn look_for_new_partitions(&self, at: &Place) {
+    /// Follow mode must detect a new partition within a minute. The operator adds one early in the
+    /// run.
+    fn check_new_partition_detected(&self, at: &Place) {
         let new = PARTITIONS[0];
         let is_written = |history: &History| history.acknowledged.keys().any(|(of, _)| *of == new);
         if self.setting.is_followed_for_long() && is_written(&self.history()) {
             let mut stored = self.backend.at(at.io.now().monotonic);
             if stored.loaded(new) == 0 {
-                stored.report_violation(format!(
-                    "nobody has noticed that there is a partition {new}"
-                ));
+                stored.report_violation(format!("no loader has detected the new partition {new}"));
             }
         }
     }

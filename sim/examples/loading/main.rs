@@ -1,7 +1,7 @@
-//! Several loaders move a topic into a store that fails, answers late or not at all, and lists what was there a moment ago. They,
-//! the writer, the operator and the brokers have every kind of trouble on the way. Each record is in one file at the end, and each
-//! file once in the table, if there is one.
-//! `cargo sim example loading --seeds 100`.
+//! Several loaders load a topic into a store with failures, delayed or lost responses and stale
+//! listings. The loaders, the producer, the operator and the brokers also suffer faults. At the
+//! end, each record must be in exactly one file, and each file exactly once in the table, if there
+//! is one. Run it with `cargo sim example loading --seeds 100`.
 
 #[cfg(madsim)]
 mod checker;
@@ -14,6 +14,8 @@ mod migration;
 #[cfg(madsim)]
 mod operator;
 #[cfg(madsim)]
+mod producer;
+#[cfg(madsim)]
 mod setting;
 #[cfg(madsim)]
 mod store;
@@ -21,8 +23,6 @@ mod store;
 mod table;
 #[cfg(madsim)]
 mod world;
-#[cfg(madsim)]
-mod producer;
 
 #[cfg(madsim)]
 fn main() -> std::process::ExitCode {

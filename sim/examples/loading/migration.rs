@@ -20,9 +20,9 @@ use crate::{
 
 const SETTINGS: &str = "_ottla/load";
 const COLUMNS: [&str; 2] = ["a", "a b"];
-/// What a loader of version 1 adds while it runs beside the others.
+/// The columns that a version 1 loader adds while it runs alongside the others.
 const LATE_COLUMNS: &str = "a b c";
-/// Of a partition that the topic never has, so that no decision needs to name it.
+/// Uses a partition that the topic never has, so that no decision needs to list the file.
 const DEAD_LETTERS: &str = "_dead/00009-00000000000000000000";
 const DEAD_LETTER: &str = "a dead letter\n";
 
@@ -80,7 +80,8 @@ pub(crate) async fn before_load(at: &Place, world: &World, store: &impl Store) {
         let mut stored = world.backend.at(at.io.now().monotonic);
         stored.report_violation(format!("version 1 of the columns reads as {found:?}"));
     }
-    let adds = !world.setting.local_store && !at.is_settling() && at.io.random_u64().is_multiple_of(4);
+    let adds =
+        !world.setting.local_store && !at.is_settling() && at.io.random_u64().is_multiple_of(4);
     if adds && !std::mem::replace(&mut world.history().has_late_columns, true) {
         let name = format!("{TOPIC}/{}", columns_name(COLUMNS.len(), "parquet"));
         let now = at.io.now().monotonic;

@@ -1,4 +1,4 @@
-//! Who gives the topic more partitions, and has records deleted.
+//! An operator that adds partitions and deletes records.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -14,7 +14,7 @@ use crate::{
     world::{PARTITIONS, TOPIC, World, client},
 };
 
-/// Long enough for a group of loaders to begin, and short beside the minute within which they notice what is new.
+/// Long enough for a group to start, and short compared with the one-minute metadata refresh.
 const CREATE_PARTITIONS_DELAY: Duration = Duration::from_secs(8);
 
 pub(crate) async fn operate(at: Place, world: World) {
@@ -24,7 +24,7 @@ pub(crate) async fn operate(at: Place, world: World) {
     };
     let mut random = SimRandom::new(at.io.random_u64(), "operator");
     if world.setting.is_followed_for_long() {
-        // Loaders have asked how many partitions there are before there is one more.
+        // Let the loaders see the old partition count first.
         at.io.sleep(CREATE_PARTITIONS_DELAY).await;
     }
     let mut grows = true;
@@ -41,7 +41,7 @@ pub(crate) async fn operate(at: Place, world: World) {
     admin.close().await;
 }
 
-/// What cannot be done now is another time.
+/// Failures are ignored, because a later call tries again.
 async fn add_partition(admin: &Admin<SimIo>) {
     let Ok(topic) = admin.describe_topic(TOPIC).await else {
         return;
@@ -52,7 +52,7 @@ async fn add_partition(admin: &Admin<SimIo>) {
     }
 }
 
-/// Makes room, as people do once something is loaded, or before.
+/// Deletes records that are loaded, or with `skip_gaps` sometimes records that are not.
 async fn delete_records(at: &Place, admin: &Admin<SimIo>, world: &World, random: &mut SimRandom) {
     let index = random.index(PARTITIONS[1] as usize) as i32;
     let partition = TopicPartition::new(TOPIC, index);
@@ -60,10 +60,10 @@ async fn delete_records(at: &Place, admin: &Admin<SimIo>, world: &World, random:
     let mut end = loaded;
     if world.setting.skip_gaps && random.chance(1, 3) {
         let latest = BTreeMap::from([(partition.clone(), OffsetSpec::Latest)]);
-        let mut answers = admin
+        let mut responses = admin
             .list_offsets(&latest, IsolationLevel::ReadUncommitted)
             .await;
-        if let Some(Ok(latest)) = answers.remove(&partition) {
+        if let Some(Ok(latest)) = responses.remove(&partition) {
             end = latest.offset;
         }
     }
@@ -71,10 +71,10 @@ async fn delete_records(at: &Place, admin: &Admin<SimIo>, world: &World, random:
     if before == 0 {
         return;
     }
-    // It may be done though nobody says so.
+    // Record the deletion first, because it may succeed without a response.
     world.history().deleted.insert((index, before));
-    let answers = admin.delete_records(&[(partition, before)].into()).await;
-    if before <= loaded && answers.values().any(Result::is_ok) {
+    let responses = admin.delete_records(&[(partition, before)].into()).await;
+    if before <= loaded && responses.values().any(Result::is_ok) {
         marks::DELETED_LOADED.reach();
     }
 }

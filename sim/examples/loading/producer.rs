@@ -1,4 +1,4 @@
-//! Who writes the topic.
+//! The producer of the topic's records.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use ottla_sim::app::Place;
 
 use crate::world::{TOPIC, World, client};
 
-/// With fewer records a run says nothing.
+/// A run with fewer records proves nothing.
 const RECORDS_MIN: usize = 10;
 
 pub(crate) async fn write(at: Place, world: World) {
     let config = ClientConfig {
-        // Partitions that are new get records soon.
+        // New partitions must get records soon.
         metadata_max_age: Duration::from_secs(2),
         ..client("writer")
     };
@@ -24,17 +24,18 @@ pub(crate) async fn write(at: Place, world: World) {
     let Ok(producer) = producer.client(config).build() else {
         return;
     };
-    let is_short = || world.history().acknowledged.len() < RECORDS_MIN;
-    while !at.is_settling() || (is_short() && !at.is_over()) {
+    let needs_more = || world.history().acknowledged.len() < RECORDS_MIN;
+    while !at.is_settling() || (needs_more() && !at.is_over()) {
         let value = at.io.random_u64();
-        // Hours apart, so that many files are open at once, and on both sides of every hour's end.
+        // Spread timestamps over hours, so that many files are open and every hour boundary is
+        // crossed.
         let minutes = i64::try_from(value % 300).unwrap_or(0);
         let time = at.io.now().wall.0 - minutes * 60_000;
         world.history().sent.insert(value, time);
         let record = Record::to(TOPIC).value(value.to_string()).timestamp(time);
-        if let Ok(there) = producer.send(record).await {
-            let place = (there.partition.partition, there.offset);
-            world.history().acknowledged.insert(place, value);
+        if let Ok(metadata) = producer.send(record).await {
+            let position = (metadata.partition.partition, metadata.offset);
+            world.history().acknowledged.insert(position, value);
         }
         at.io.sleep(world.setting.pause).await;
     }

@@ -1,4 +1,4 @@
-//! How the world of a seed is set up.
+//! The configuration that is generated from a seed.
 
 use std::time::Duration;
 
@@ -7,43 +7,41 @@ use ottla_sim::{app::FaultKind, random::SimRandom};
 
 use crate::world::LOADERS;
 
-/// What the clocks of those who read the folders are ahead of UTC.
+/// The UTC offset of the hourly directories.
 pub(crate) const UTC_OFFSET_MS: i64 = 90 * 60_000;
 
-/// What a seed draws before anything runs.
 #[derive(Clone, Debug)]
 pub(crate) struct Setting {
     pub(crate) brokers: u32,
-    /// Whether one loader alone loads, into a folder of its own disk.
+    /// Whether a single loader loads into a directory on its own disk.
     pub(crate) local_store: bool,
     pub(crate) layout: Layout,
-    /// Whether the loaders share the partitions, as members of a group.
+    /// Whether the loaders share the partitions as a consumer group.
     pub(crate) shared: bool,
-    /// Whether loads go on while the topic is written.
+    /// Whether the loaders run in follow mode while records are produced.
     pub(crate) follow: bool,
-    /// Partitions that such a load may have open at once: with fewer than there are they take turns.
+    /// The slots in follow mode. With more partitions than slots, they are time-sliced.
     pub(crate) parallel: usize,
-    /// Whether the loaders keep a table over the files.
+    /// Whether the loaders maintain a table over the files.
     pub(crate) table: bool,
     /// Whether the topic's directory starts at format version 1.
     pub(crate) format_1: bool,
-    /// Whether records may be deleted that nobody has loaded. Loads pass over them then, and stop there else.
+    /// Whether unloaded records may be deleted, and loads skip them.
     pub(crate) skip_gaps: bool,
     pub(crate) file_bytes: u64,
-    /// Records of a poll: a range is of one, or of many.
+    /// `max_poll_records`, so that a range spans one poll or many.
     pub(crate) poll_records: usize,
-    /// What befalls brokers and all others.
+    /// The faults for brokers and all other processes.
     pub(crate) faults: Vec<FaultKind>,
-    /// About how often something does.
+    /// The approximate interval between faults.
     pub(crate) faults_every: Duration,
-    /// What befalls loaders beside that.
+    /// Additional faults for loaders.
     pub(crate) loader_faults: Vec<LoaderFault>,
     pub(crate) duration: Duration,
-    /// How long the writer rests between two records.
+    /// The producer's delay between records.
     pub(crate) pause: Duration,
 }
 
-/// A fault of a loader.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LoaderFault {
     pub(crate) loader: &'static str,
@@ -65,7 +63,7 @@ impl LoaderFault {
                 random.pick(&[K::Kill, K::Kill, K::PowerLoss, K::Pause, K::Pause, K::Cut]),
             ),
         };
-        // Long enough for the others to take over, at times.
+        // Sometimes long enough for other loaders to take over.
         let longest = random.pick(&[500_000, 8_000_000]);
         Self {
             loader,
@@ -79,7 +77,7 @@ impl LoaderFault {
 impl Setting {
     pub(crate) fn generate(seed: u64) -> Self {
         let mut random = SimRandom::new(seed, "loading");
-        // Few at a time, so that they meet often enough to matter; and those that loads are about.
+        // Few kinds per seed, so that they coincide often, plus the two that matter most for loads.
         let kinds = FaultKind::SURVIVABLE.into_iter();
         let mut faults: Vec<_> = kinds.filter(|_| random.chance(1, 5)).collect();
         faults.extend([FaultKind::Kill, FaultKind::PowerLoss]);
@@ -88,7 +86,7 @@ impl Setting {
         };
         let duration = Duration::from_secs(15);
         let (local_store, loader_faults) = (random.chance(1, 5), random.within(0..=8));
-        let generate = Self {
+        let setting = Self {
             brokers: random.pick(&[1, 1, 1, 3]),
             local_store,
             layout: random.pick(&[Layout::Flat, local, local]),
@@ -101,7 +99,7 @@ impl Setting {
             file_bytes: random.pick(&[300, 3_000, 100_000]),
             poll_records: random.pick(&[7, 500]),
             faults,
-            // Where something is always wrong little is loaded.
+            // With constant faults, little would be loaded.
             faults_every: Duration::from_secs(random.pick(&[1, 3, 3, 6])),
             loader_faults: (0..loader_faults)
                 .map(|_| LoaderFault::generate(local_store, duration, &mut random))
@@ -110,15 +108,15 @@ impl Setting {
             pause: Duration::from_millis(10),
         };
         match random.chance(1, 16) {
-            true => generate.followed_for_long(),
+            true => setting.followed_for_long(),
             false => Self {
                 table: random.chance(1, 2),
-                ..generate
+                ..setting
             },
         }
     }
 
-    /// A world where brokers and loaders have no trouble for so long that whoever follows a topic must have noticed all that is new.
+    /// A long run without broker or loader faults, in which follow mode must detect every change.
     fn followed_for_long(self) -> Self {
         Self {
             local_store: false,
@@ -139,7 +137,7 @@ impl Setting {
         }
     }
 
-    /// Whether loads that go on have had the time to notice everything.
+    /// Whether follow mode has had time to detect every change.
     pub(crate) fn is_followed_for_long(&self) -> bool {
         self.follow && self.faults.is_empty()
     }

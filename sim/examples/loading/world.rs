@@ -1,4 +1,4 @@
-//! The world of a seed, and what is known of it outside.
+//! Builds the simulation for a seed, and holds the state that outlives its processes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,26 +11,26 @@ use ottla_core::time::Instant;
 use ottla_sim::app::{Outcome, Simulation};
 
 use crate::{
-    checker::judge,
+    checker::check,
     loader::load,
     marks,
     operator::operate,
-    setting::{LoaderFault, Setting},
-    store::{LATE_MAX, Backend},
     producer::write,
+    setting::{LoaderFault, Setting},
+    store::{Backend, LATE_MAX},
 };
 
 pub(crate) const TOPIC: &str = "views";
 
-/// How many partitions the topic has at first, and at most.
+/// The topic's initial and maximum partition count.
 pub(crate) const PARTITIONS: [i32; 2] = [2, 4];
 
 pub(crate) const LOADERS: [&str; 3] = ["loader1", "loader2", "loader3"];
 
-/// For so long behind the last record the store goes on failing.
+/// How long store faults continue after the last record.
 const FAULT_TAIL: Duration = Duration::from_secs(3);
 
-/// What everybody in it has in common. Clones share it.
+/// The state that all processes share. Clones refer to the same state.
 #[derive(Clone)]
 pub(crate) struct World {
     pub(crate) setting: Arc<Setting>,
@@ -38,14 +38,14 @@ pub(crate) struct World {
     history: Arc<Mutex<History>>,
 }
 
-/// What the outside world knows, whoever dies.
+/// Events recorded for the checker. They survive process crashes.
 #[derive(Default)]
 pub(crate) struct History {
-    /// The time of each value that was ever sent.
+    /// The timestamp of each produced value.
     pub(crate) sent: BTreeMap<u64, i64>,
-    /// What a broker has acknowledged: the value at each partition and offset.
+    /// The acknowledged value at each partition and offset.
     pub(crate) acknowledged: BTreeMap<(i32, i64), u64>,
-    /// Before which offsets of which partitions records were to be deleted.
+    /// The partition and offset of each DeleteRecords request.
     pub(crate) deleted: BTreeSet<(i32, i64)>,
     /// When the last record was written.
     pub(crate) written: Option<Instant>,
@@ -53,7 +53,7 @@ pub(crate) struct History {
     pub(crate) has_format_1: bool,
     /// Whether a loader of that version has added columns since.
     pub(crate) has_late_columns: bool,
-    /// The loaders that have come to their end.
+    /// The loaders that have finished.
     pub(crate) ended: BTreeSet<&'static str>,
 }
 
@@ -62,16 +62,16 @@ impl World {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Nothing more will be written. The store has no more trouble from some time on.
+    /// Marks the end of production, and schedules the end of store faults.
     pub(crate) fn end_writing(&self, now: Instant) {
         self.history().written = Some(now);
         self.backend.at(now).faults_end = Some(now.after(FAULT_TAIL));
     }
 
-    /// Whether nothing could be in the way of a load that began then, and nothing came behind it.
-    pub(crate) fn was_fault_free(&self, begun: Instant) -> bool {
+    /// Whether a load that started at `started` ran after all faults, delayed requests and records.
+    pub(crate) fn was_fault_free(&self, started: Instant) -> bool {
         let written = self.history().written;
-        written.is_some_and(|written| begun > written.after(FAULT_TAIL + LATE_MAX))
+        written.is_some_and(|written| started > written.after(FAULT_TAIL + LATE_MAX))
     }
 }
 
@@ -103,10 +103,10 @@ pub(crate) fn simulation(seed: u64) -> Outcome {
         } = *loader_fault;
         simulation = simulation.fault(at, fault, loader, lasts);
     }
-    simulation.run(seed, move || judge(&world))
+    simulation.run(seed, move || check(&world))
 }
 
-/// What clients have in common: they give up soon enough to try again within the run.
+/// The common client configuration, with timeouts short enough to retry within the run.
 pub(crate) fn client(id: &str) -> ClientConfig {
     ClientConfig {
         client_id: id.to_owned(),

@@ -71,7 +71,8 @@ fn scalar(value: Value) -> Datum {
     }
 }
 
-/// A value as JSON. Bytes, and decimals that are kept as such, are in base64; dates and times are the numbers that Avro has.
+/// Converts a value to JSON. Bytes and byte-encoded decimals become base64. Dates and times keep
+/// Avro's numeric values.
 pub(super) fn json(value: Value) -> Json {
     let fields = |fields: Vec<(String, Value)>| {
         let fields = fields.into_iter().map(|(name, value)| (name, json(value)));
@@ -105,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_as_json_has_its_names_and_bytes_in_base64() {
+    fn json_keeps_field_names_and_encodes_bytes_as_base64() {
         let text = |text: &str| Value::String(text.into());
         let value = Value::Record(vec![
             ("b".into(), Value::Union(1, Box::new(Value::Long(7)))),

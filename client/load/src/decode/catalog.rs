@@ -64,7 +64,8 @@ impl Catalog {
         let Some((number, file)) = newest else {
             return Ok(None);
         };
-        let invalid = |why| StoreError::permanent(format!("read {}", self.history.name(number)), why);
+        let invalid =
+            |why| StoreError::permanent(format!("read {}", self.history.name(number)), why);
         if !file.starts_with(PARQUET_MAGIC) {
             return Ok(Some((number, parse(&file).map_err(invalid)?)));
         }

@@ -1,5 +1,5 @@
-//! Decoded values as Parquet's columns keep them: values, and for each place the levels that say how deep it is defined
-//! and where lists go on (Dremel, Melnik et al. 2010).
+//! Shreds decoded values into Parquet columns: values with definition and repetition levels
+//! (Dremel, Melnik et al. 2010).
 
 use parquet::{
     basic::Type as Physical,
@@ -12,12 +12,12 @@ use parquet::{
 
 use super::columns::{Datum, Field, Node, distribute, route};
 
-/// The cells of one column.
+/// The buffered values and levels of one column.
 #[derive(Debug)]
 pub(crate) struct Cells {
     values: Values,
-    defined: Vec<i16>,
-    repeats: Vec<i16>,
+    definition: Vec<i16>,
+    repetition: Vec<i16>,
 }
 
 #[derive(Debug)]
@@ -30,28 +30,28 @@ enum Values {
     Bytes(Vec<ByteArray>),
 }
 
-/// Where a value stands.
+/// A value's position in the nested schema.
 #[derive(Clone, Copy)]
 struct Level {
-    /// How deep it is defined that it may be there.
-    defined: i16,
-    /// Lists around it.
+    /// The definition level of its parent.
+    definition: i16,
+    /// The number of enclosing lists.
     lists: i16,
-    /// Which of them goes on with it.
-    repeats: i16,
+    /// The repetition level.
+    repetition: i16,
 }
 
 impl Level {
     fn deeper(self, by: i16) -> Self {
         Self {
-            defined: self.defined + by,
+            definition: self.definition + by,
             ..self
         }
     }
 }
 
 impl Cells {
-    /// Empty ones for all columns of a node.
+    /// Creates an empty buffer for each leaf column of a node.
     pub(crate) fn of(node: &Node) -> Vec<Self> {
         match node {
             Node::Leaf(leaf) => vec![Self::new(leaf.physical)],
@@ -77,17 +77,17 @@ impl Cells {
         };
         Self {
             values,
-            defined: Vec::new(),
-            repeats: Vec::new(),
+            definition: Vec::new(),
+            repetition: Vec::new(),
         }
     }
 
-    /// Adds a value that [`Node::check`] has let pass.
+    /// Adds a value that passed [`Node::check`].
     pub(crate) fn push(all: &mut [Self], node: &Node, datum: Datum) {
         let level = Level {
-            defined: 0,
+            definition: 0,
             lists: 0,
-            repeats: 0,
+            repetition: 0,
         };
         let mut cursor = Cursor {
             cells: all,
@@ -106,14 +106,14 @@ impl Cells {
             (Values::Float(values), Datum::Double(value)) => values.push(value as f32),
             (Values::Double(values), Datum::Double(value)) => values.push(value),
             (Values::Bytes(values), Datum::Bytes(value)) => values.push(value.into()),
-            // Nothing is there.
+            // A null has levels but no value.
             _ => {}
         }
-        self.defined.push(at.defined);
-        self.repeats.push(at.repeats);
+        self.definition.push(at.definition);
+        self.repetition.push(at.repetition);
     }
 
-    /// Writes them to their column, which may be in a list.
+    /// Writes the values and levels to a column writer.
     pub(crate) fn write(&self, column: &mut ColumnWriter<'static>) -> Result<()> {
         match &self.values {
             Values::Boolean(values) => self.write_as::<BoolType>(column, values),
@@ -130,14 +130,14 @@ impl Cells {
         column: &mut ColumnWriter<'static>,
         values: &[T::T],
     ) -> Result<()> {
-        let other = || ParquetError::General("a column is of another type (a bug)".into());
+        let other = || ParquetError::General("unexpected column type (a bug)".into());
         let column = T::get_column_writer_mut(column).ok_or_else(other)?;
-        let written = column.write_batch(values, Some(&self.defined), Some(&self.repeats));
+        let written = column.write_batch(values, Some(&self.definition), Some(&self.repetition));
         written.map(drop)
     }
 }
 
-/// The cells of all columns, and whose turn it is.
+/// The buffers of all columns, and the index of the next one.
 struct Cursor<'a> {
     cells: &'a mut [Cells],
     next: usize,
@@ -147,7 +147,7 @@ impl Cursor<'_> {
     /// Adds a value to all columns below a node: each gets a cell, or several if it is in a list.
     fn add(&mut self, node: &Node, datum: Datum, at: Level) {
         match (node, datum) {
-            (_, Datum::Null) => self.add_nothing(node, at),
+            (_, Datum::Null) => self.add_null(node, at),
             (Node::Variants(variants), datum) => {
                 for ((_, node), datum) in variants.iter().zip(route(variants, datum)) {
                     self.add(node, datum, at);
@@ -163,7 +163,7 @@ impl Cursor<'_> {
                 let data = data.into_iter().map(|(key, datum)| (Some(key), datum));
                 self.add_items(node, value, data, at);
             }
-            _ => self.add_nothing(node, at),
+            _ => self.add_null(node, at),
         }
     }
 
@@ -180,7 +180,7 @@ impl Cursor<'_> {
         }
     }
 
-    /// The items of a list, or the entries of a map, which have a key.
+    /// Adds the items of a list, or the keyed entries of a map.
     fn add_items(
         &mut self,
         node: &Node,
@@ -190,9 +190,9 @@ impl Cursor<'_> {
     ) {
         let first = self.next;
         let mut inside = Level {
-            defined: at.defined + 2,
+            definition: at.definition + 2,
             lists: at.lists + 1,
-            repeats: at.repeats,
+            repetition: at.repetition,
         };
         for (key, datum) in items {
             self.next = first;
@@ -200,30 +200,30 @@ impl Cursor<'_> {
                 self.push(Datum::Bytes(key.into()), inside);
             }
             self.add(item, datum, inside);
-            inside.repeats = inside.lists;
+            inside.repetition = inside.lists;
         }
         if self.next == first {
-            self.add_nothing(node, at.deeper(1));
+            self.add_null(node, at.deeper(1));
         }
     }
 
-    fn add_nothing(&mut self, node: &Node, at: Level) {
+    fn add_null(&mut self, node: &Node, at: Level) {
         match node {
             Node::Leaf(_) => self.push(Datum::Null, at),
             Node::Record(fields) => {
                 for field in fields {
-                    self.add_nothing(&field.node, at);
+                    self.add_null(&field.node, at);
                 }
             }
             Node::Variants(variants) => {
                 for (_, node) in variants {
-                    self.add_nothing(node, at);
+                    self.add_null(node, at);
                 }
             }
-            Node::List(item) => self.add_nothing(item, at),
+            Node::List(item) => self.add_null(item, at),
             Node::Map(value) => {
                 self.push(Datum::Null, at);
-                self.add_nothing(value, at);
+                self.add_null(value, at);
             }
         }
     }

@@ -162,15 +162,21 @@ pub(super) fn unused_name(wanted: &str, taken: &[String]) -> String {
 ///
 /// # Errors
 /// If a sibling column or a union branch has that name.
-pub(super) fn field_index_or_add(fields: &mut Vec<Field>, name: &str) -> Result<usize, ColumnMismatch> {
-    let is_sibling = || name.contains("__") && column_names(fields).any(|it| eq_ignore_case(&it, name));
+pub(super) fn field_index_or_add(
+    fields: &mut Vec<Field>,
+    name: &str,
+) -> Result<usize, ColumnMismatch> {
+    let is_sibling =
+        || name.contains("__") && column_names(fields).any(|it| eq_ignore_case(&it, name));
     match field_index(fields, name) {
         Some(at) if fields[at].branch.is_none() => Ok(at),
         None if !is_sibling() => {
             fields.push(Field::new(name, Node::UNKNOWN));
             Ok(fields.len() - 1)
         }
-        _ => Err(ColumnMismatch::new("has the name of a column that the loader added").within(name)),
+        _ => {
+            Err(ColumnMismatch::new("has the name of a column that the loader added").within(name))
+        }
     }
 }
 
@@ -204,7 +210,7 @@ pub(super) fn route(variants: &[(String, Node)], datum: Datum) -> Vec<Datum> {
     routed
 }
 
-/// Whether a record has another value under a name that differs from this one in capitals only.
+/// Whether a record has another non-null value whose name differs from this one only in case.
 fn has_case_duplicate(data: &[(String, Datum)], name: &str) -> bool {
     let mut others = data.iter().filter(|(other, _)| other != name);
     others.any(|(other, datum)| *datum != Datum::Null && eq_ignore_case(other, name))
@@ -397,7 +403,7 @@ impl Node {
             ));
         }
         let fields = declared.get_fields();
-        // What repeats is a group around what there is several of; a map's has the key before it.
+        // A repeated group wraps the item. In a map, the key precedes it.
         let inner = fields.first().and_then(|repeated| {
             let repeated = repeated.is_group().then(|| repeated.get_fields())?;
             repeated.last().map(|inner| Box::new(Self::declared(inner)))
@@ -454,9 +460,11 @@ impl Node {
             (Self::Record(fields), Datum::Record(data)) => {
                 for (name, datum) in data.iter().filter(|(_, datum)| *datum != Datum::Null) {
                     let fits = match field_index(fields, name).map(|at| &fields[at]) {
-                        Some(field) if field.name != *name && has_case_duplicate(data, name) => Err(
-                            ColumnMismatch::new("is there twice, with names that differ only in case"),
-                        ),
+                        Some(field) if field.name != *name && has_case_duplicate(data, name) => {
+                            Err(ColumnMismatch::new(
+                                "is there twice, with names that differ only in case",
+                            ))
+                        }
                         Some(field) => field.node.check(datum),
                         None if datum.is_blank() => Ok(()),
                         None => Err(ColumnMismatch::too_wide()),

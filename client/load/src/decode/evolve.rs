@@ -5,7 +5,8 @@
 
 use super::{
     columns::{
-        Field, ColumnMismatch, Node, eq_ignore_case, column_names, branch_index, field_index_or_add, unused_name,
+        ColumnMismatch, Field, Node, branch_index, column_names, eq_ignore_case,
+        field_index_or_add, unused_name,
     },
     leaf::Leaf,
     shape::{Form, Shape},
@@ -69,7 +70,9 @@ fn merge_variants(
     }
     let mut sibling = Node::UNKNOWN;
     match (first, merge(&mut sibling, shape, None)) {
-        (Some(Conflict::Invalid(mismatch)), _) | (_, Err(Conflict::Invalid(mismatch))) => Err(mismatch),
+        (Some(Conflict::Invalid(mismatch)), _) | (_, Err(Conflict::Invalid(mismatch))) => {
+            Err(mismatch)
+        }
         (Some(Conflict::Sibling(label)), Ok(())) => Ok(Some((label, sibling))),
         _ => Err(another_type()),
     }

@@ -1,4 +1,4 @@
-//! Decoded values as files of Avro keep them: the schema of their columns, and values for it.
+//! Converts decoded columns to the schema and values of Avro output files.
 
 use apache_avro::{Decimal, types::Value};
 use parquet::basic::{LogicalType, Type as Physical};
@@ -22,8 +22,8 @@ pub(crate) fn declare(node: &Node, name: &str, namespace: &str) -> Vec<Json> {
 /// files. A record's namespace is its path, because full names must be unique in a schema.
 fn schema(node: &Node, name: &str, namespace: &str) -> Json {
     let inside = format!("{namespace}.{name}");
-    let there = match node {
-        Node::Leaf(leaf) => single(leaf),
+    let inner = match node {
+        Node::Leaf(leaf) => leaf_schema(leaf),
         Node::Record(fields) => {
             let declared = |field: &Field| declare(&field.node, &field.name, &inside);
             let fields: Vec<_> = fields.iter().flat_map(declared).collect();
@@ -33,14 +33,14 @@ fn schema(node: &Node, name: &str, namespace: &str) -> Json {
         Node::Map(value) => json!({"type": "map", "values": schema(value, "value", &inside)}),
         Node::Variants(_) => return schema(node.primary(), name, namespace),
     };
-    json!(["null", there])
+    json!(["null", inner])
 }
 
-fn single(leaf: &Leaf) -> Json {
-    let meant = |plain: &str, logical: &str| json!({"type": plain, "logicalType": logical});
+fn leaf_schema(leaf: &Leaf) -> Json {
+    let annotated = |plain: &str, logical: &str| json!({"type": plain, "logicalType": logical});
     match (leaf.physical, &leaf.logical) {
         (Physical::BOOLEAN, _) => json!("boolean"),
-        (Physical::INT32, Some(LogicalType::Date)) => meant("int", "date"),
+        (Physical::INT32, Some(LogicalType::Date)) => annotated("int", "date"),
         (Physical::INT32, _) => json!("int"),
         (
             Physical::INT64,
@@ -49,8 +49,8 @@ fn single(leaf: &Leaf) -> Json {
                 ..
             }),
         ) => match is_adjusted_to_u_t_c {
-            true => meant("long", "timestamp-micros"),
-            false => meant("long", "local-timestamp-micros"),
+            true => annotated("long", "timestamp-micros"),
+            false => annotated("long", "local-timestamp-micros"),
         },
         (Physical::INT64, _) => json!("long"),
         (Physical::FLOAT, _) => json!("float"),
@@ -75,9 +75,9 @@ pub(crate) fn values(node: &Node, name: &str, datum: Datum) -> Vec<(String, Valu
 }
 
 fn value(node: &Node, datum: Datum) -> Value {
-    let there = match (node, datum) {
+    let inner = match (node, datum) {
         (_, Datum::Null) => None,
-        (Node::Leaf(leaf), datum) => one(leaf, leaf.store(datum)),
+        (Node::Leaf(leaf), datum) => leaf_value(leaf, leaf.store(datum)),
         (Node::Record(fields), datum) => {
             let all = fields.iter().zip(distribute(fields, datum));
             let all = all.flat_map(|(field, datum)| values(&field.node, &field.name, datum));
@@ -93,13 +93,13 @@ fn value(node: &Node, datum: Datum) -> Value {
         }
         _ => None,
     };
-    match there {
-        Some(there) => Value::Union(1, there.into()),
+    match inner {
+        Some(inner) => Value::Union(1, inner.into()),
         None => Value::Union(0, Value::Null.into()),
     }
 }
 
-fn one(leaf: &Leaf, datum: Datum) -> Option<Value> {
+fn leaf_value(leaf: &Leaf, datum: Datum) -> Option<Value> {
     Some(match (leaf.physical, &leaf.logical, datum) {
         (_, _, Datum::Boolean(value)) => Value::Boolean(value),
         (Physical::INT32, logical, Datum::Long(value)) => {

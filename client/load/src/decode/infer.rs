@@ -10,7 +10,10 @@
 //! A column is pinned once a committed file may have it, or if the schema file declares it.
 
 use super::{
-    columns::{Datum, Field, LEAVES_MAX, ColumnMismatch, Node, column_names, field_index, field_index_or_add},
+    columns::{
+        ColumnMismatch, Datum, Field, LEAVES_MAX, Node, column_names, field_index,
+        field_index_or_add,
+    },
     leaf::Leaf,
     number::NumberType,
 };
@@ -121,18 +124,27 @@ pub(super) fn adapt(
         }
         adapted.check(datum)?;
         match adapted.is_too_wide() {
-            true => Err(columns.check(datum).err().unwrap_or_else(ColumnMismatch::too_wide)),
+            true => Err(columns
+                .check(datum)
+                .err()
+                .unwrap_or_else(ColumnMismatch::too_wide)),
             false => Ok(adapted),
         }
     };
-    attempt(false).or_else(|mismatch| match mismatch.why == ColumnMismatch::too_wide().why {
-        true => attempt(true),
-        false => Err(mismatch),
-    })
+    attempt(false).or_else(
+        |mismatch| match mismatch.why == ColumnMismatch::too_wide().why {
+            true => attempt(true),
+            false => Err(mismatch),
+        },
+    )
 }
 
 /// Adapts one of a field's variants to a value, or returns the sibling that the field needs.
-fn fit_variants(node: &mut Node, datum: &Datum, pins: Pins<'_>) -> Result<Option<Node>, ColumnMismatch> {
+fn fit_variants(
+    node: &mut Node,
+    datum: &Datum,
+    pins: Pins<'_>,
+) -> Result<Option<Node>, ColumnMismatch> {
     if node.check(datum).is_ok() {
         return Ok(None);
     }
@@ -282,7 +294,8 @@ fn fit_fields(
 
 /// The map that replaces a struct, if the object's keys are data and its values have one type.
 fn as_map(fields: &[Field], data: &[(String, Datum)], pins: Pins<'_>) -> Option<Node> {
-    let is_new = |(key, datum): &(&str, &Datum)| !datum.is_blank() && field_index(fields, key).is_none();
+    let is_new =
+        |(key, datum): &(&str, &Datum)| !datum.is_blank() && field_index(fields, key).is_none();
     let new: Vec<&str> = entries(data).filter(is_new).map(|(key, _)| key).collect();
     let keys = || (fields.iter().map(|it| it.name.as_str())).chain(new.iter().copied());
     let total = fields.len() + new.len();

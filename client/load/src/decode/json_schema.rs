@@ -1,6 +1,6 @@
-//! JSON Schema: the columns that it asks for.
+//! Derives columns from a JSON Schema.
 //!
-//! What a schema leaves open (a field without a type, fields beyond its own) is learnt from the values, as without one.
+//! Fields that the schema omits or leaves untyped get their types from the values.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +14,14 @@ use super::{
     leaf::Leaf,
 };
 
-/// How deep a schema may be: one with itself among its fields has no end.
+/// The maximum nesting depth. It stops the expansion of recursive schemas.
 const DEPTH_MAX: usize = 64;
 
-/// The columns that a schema asks for, which may use others by their names. Of no fields if it leaves all open.
+/// The columns that a schema declares; none if it has no types. `used` holds the referenced schemas
+/// by name.
 ///
 /// # Errors
-/// Why a table cannot have them.
+/// If the schema is invalid or cannot be represented as columns.
 pub(super) fn columns(schema: &[u8], used: &[(String, String)]) -> Result<Node, String> {
     let named = |(name, text): &(String, String)| Ok((name.clone(), parse(text.as_bytes())?));
     let documents = used.iter().map(named).collect::<Result<_, String>>()?;
@@ -50,7 +51,7 @@ fn type_of(value: &Value) -> Option<Node> {
     infer::type_of(&text.datum().ok()?)
 }
 
-/// A part of a schema, and where what it refers to is found.
+/// A subschema, with the documents needed to resolve its references.
 #[derive(Clone, Copy)]
 struct Schema<'a> {
     documents: &'a BTreeMap<String, Value>,
@@ -76,7 +77,7 @@ impl<'a> Schema<'a> {
         self.part.get(name).or(alike.map(|(_, value)| value))
     }
 
-    /// None for what is always null, or left open.
+    /// `None` if the subschema is untyped or only allows null.
     fn node(self) -> Result<Option<Node>, String> {
         if self.depth > DEPTH_MAX {
             return Err("its schema has itself among its fields, which no table can have".into());
@@ -105,7 +106,8 @@ impl<'a> Schema<'a> {
         Ok(node)
     }
 
-    /// What stands at `to`: `#/definitions/page` here, `page.json#/definitions/page` elsewhere.
+    /// Resolves a `$ref`: `#/definitions/page` in this document, or `page.json#/definitions/page`
+    /// in another.
     fn referred(self, to: &str) -> Result<Self, String> {
         let (name, path) = to.split_once('#').unwrap_or((to, ""));
         let document = match name {
@@ -163,7 +165,7 @@ impl<'a> Schema<'a> {
         if !columns.is_empty() {
             return Ok(Some(Node::record(columns)));
         }
-        // Fields of any name, all of one type.
+        // Arbitrary keys with one value type form a map.
         let patterns = self.keyword("patternProperties").and_then(Value::as_object);
         let patterns = patterns.into_iter().flat_map(|patterns| patterns.values());
         let mut value = None;
@@ -177,7 +179,7 @@ impl<'a> Schema<'a> {
     }
 }
 
-/// Makes room for one more of the types that a value may have.
+/// Widens `node` to also hold an alternative type.
 fn add(node: &mut Option<Node>, more: Option<Node>) -> Result<(), String> {
     match (node, more) {
         (Some(node), Some(more)) => match node.widen(&more) {

@@ -3,7 +3,7 @@
 use parquet::basic::{LogicalType, TimeUnit, Type as Physical};
 
 use super::{
-    columns::{Datum, ColumnMismatch},
+    columns::{ColumnMismatch, Datum},
     number::NumberType,
 };
 

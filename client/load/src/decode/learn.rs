@@ -1,4 +1,4 @@
-//! Prepares a [`Decoder`] for a batch: fetches its schemas and gives the columns what it needs.
+//! Prepares a [`Decoder`] for a batch: fetches its schemas and adds the columns that it needs.
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -6,12 +6,13 @@ use bytes::Bytes;
 use ottla_client::load::StoreError;
 
 use super::{
-    Decoder, Kind, CachedSchema, ResolvedWriterSchema,
+    CachedSchema, Decoder, Kind, ResolvedWriterSchema,
     columns::{ColumnMismatch, Node},
     evolve,
     infer::{self, Pins},
-    members, split_schema_id,
+    members,
     registry::{Schemas, WriterSchema},
+    split_schema_id,
 };
 
 /// How long a missing or unusable schema is cached before the registry is asked again.
@@ -24,7 +25,7 @@ impl Decoder {
             return Ok(());
         }
         let all: Vec<&Bytes> = all.collect();
-        let is_first = !self.known().begun;
+        let is_first = !self.known().is_initialized;
         let mut newest = None;
         if is_first {
             self.columns.include_late().await?;
@@ -42,7 +43,7 @@ impl Decoder {
             self.learn_avro(&written).await?;
         }
         self.remember(schemas, self.kind == Kind::Avro);
-        self.known().begun = true;
+        self.known().is_initialized = true;
         Ok(())
     }
 
@@ -88,7 +89,9 @@ impl Decoder {
             };
             // Big-endian UTF-16 starts like a header, but with an id of 2^24 or more.
             let is_id = |id: &u32| self.kind == Kind::Avro || *id < 1 << 24;
-            let ids = all.iter().filter_map(|bytes| Some(split_schema_id(bytes)?.0));
+            let ids = all
+                .iter()
+                .filter_map(|bytes| Some(split_schema_id(bytes)?.0));
             ids.filter(is_id).filter(is_unknown).collect()
         };
         registry.schemas(ids).await
@@ -102,7 +105,7 @@ impl Decoder {
     ) -> Result<(), StoreError> {
         let batch = || all.iter().filter_map(|bytes| self.json(bytes).ok());
         let columns = self.columns();
-        // Most batches bring nothing new.
+        // Most batches need no new columns.
         if !is_first && schemas.is_empty() && batch().all(|datum| columns.check(&datum).is_ok()) {
             return Ok(());
         }
@@ -135,7 +138,11 @@ impl Decoder {
             Some((registry, subject)) if has_members => registry.history(subject).await?,
             _ => None,
         };
-        let older: Vec<_> = history.iter().flatten().flat_map(WriterSchema::shape).collect();
+        let older: Vec<_> = history
+            .iter()
+            .flatten()
+            .flat_map(WriterSchema::shape)
+            .collect();
         let all: Vec<_> = shapes.iter().chain(&older).collect();
         self.columns
             .update(|version| {
@@ -176,7 +183,9 @@ impl Decoder {
                 Ok(Arc::new(ResolvedWriterSchema { written, shape }))
             });
             let since = registry.now();
-            self.known().schemas.insert(id, CachedSchema { schema, since });
+            self.known()
+                .schemas
+                .insert(id, CachedSchema { schema, since });
         }
     }
 }

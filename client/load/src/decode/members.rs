@@ -5,7 +5,7 @@
 //! its old rows, and the branches get new columns under their names.
 
 use super::{
-    columns::{Field, Node, field_index, branch_index},
+    columns::{Field, Node, branch_index, field_index},
     number::NumberType,
     shape::{Form, Shape},
 };

@@ -28,7 +28,7 @@ use std::{
 
 use apache_avro::{reader::datum::GenericDatumReader, types::Value};
 use bytes::Bytes;
-use ottla_client::load::{StoreError, EncodeError};
+use ottla_client::load::{EncodeError, StoreError};
 use ottla_core::time::Instant;
 use ottla_io::real::RealIo;
 use reqwest::Url;
@@ -39,7 +39,7 @@ pub(crate) use self::{
     columns::{Node, within},
 };
 use self::{
-    columns::{Datum, ColumnMismatch, eq_ignore_case},
+    columns::{ColumnMismatch, Datum, eq_ignore_case},
     infer::Pins,
     json::JsonText,
     leaf::Leaf,
@@ -48,21 +48,21 @@ use self::{
     shared::SharedColumns,
 };
 
-/// What keys or values are.
+/// The encoding of keys or values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Kind {
-    /// Bytes, as they are.
+    /// Raw bytes.
     #[default]
     Bytes,
-    /// Text: what is not UTF-8 does not fit.
+    /// UTF-8 text. Other bytes make the record invalid.
     Text,
-    /// JSON: its fields become columns. Their types come from the values, or from a schema.
+    /// JSON. Its fields become columns, with types from the values or from a schema.
     Json,
-    /// Avro, its schemas in the registry: fields become columns.
+    /// Avro with schemas in the registry. Its fields become columns.
     Avro,
 }
 
-/// What a topic's keys, or its values, are, and what is known of their columns. Clones share that.
+/// Decodes a topic's keys or values. Clones share the columns and the schema cache.
 #[derive(Clone, Debug)]
 pub(crate) struct Decoder {
     kind: Kind,
@@ -80,11 +80,11 @@ struct DecoderState {
     /// The registry's schemas by their ids.
     schemas: BTreeMap<u32, CachedSchema>,
     /// Whether the columns were read from the catalog and given the schema file's types.
-    begun: bool,
+    is_initialized: bool,
     has_logged_blank: bool,
 }
 
-/// A schema that the registry was asked for.
+/// The cached result of a registry lookup.
 #[derive(Debug)]
 struct CachedSchema {
     /// The schema, or why it is unusable.
@@ -100,10 +100,10 @@ struct ResolvedWriterSchema {
 }
 
 impl Decoder {
-    /// Of a topic's keys or values: `what` says which. A registry has an address, and is asked through an io.
+    /// Creates a decoder. `what` is `"key"` or `"value"`.
     ///
     /// # Errors
-    /// Without the registry that Avro needs, or where none can be asked.
+    /// If Avro has no registry, or the registry client cannot be created.
     pub(crate) fn new(
         kind: Kind,
         what: &'static str,
@@ -198,7 +198,8 @@ impl Decoder {
 
     /// The JSON in a key or value; `None` if it is empty or blank.
     fn json_text(&self, bytes: &Bytes) -> Result<Option<JsonText>, EncodeError> {
-        let text = JsonText::read(bytes).map_err(|why| self.encode_error(&ColumnMismatch::new(why)))?;
+        let text =
+            JsonText::read(bytes).map_err(|why| self.encode_error(&ColumnMismatch::new(why)))?;
         if text.is_none() && !std::mem::replace(&mut self.known().has_logged_blank, true) {
             tracing::warn!("empty or blank {}s are loaded as null", self.what);
         }
@@ -213,12 +214,14 @@ impl Decoder {
     }
 
     fn avro(&self, bytes: &Bytes) -> Result<(Value, Arc<ResolvedWriterSchema>), EncodeError> {
-        let encode_error = |why: &str| EncodeError(format!("has a {} that cannot be decoded: {why}", self.what));
+        // These texts are stored in dead letters.
+        let encode_error =
+            |why: &str| EncodeError(format!("has a {} that cannot be decoded: {why}", self.what));
         if bytes.is_empty() {
             return Err(encode_error("it is empty"));
         }
-        let (id, mut rest) =
-            split_schema_id(bytes).ok_or_else(|| encode_error("no schema's number stands before it"))?;
+        let (id, mut rest) = split_schema_id(bytes)
+            .ok_or_else(|| encode_error("no schema's number stands before it"))?;
         let schema = self.known().schemas.get(&id).map(|it| it.schema.clone());
         let schema = schema.unwrap_or_else(|| Err("its schema is not known".into()));
         let usable = schema.map_err(|why| encode_error(&why))?;
@@ -231,22 +234,29 @@ impl Decoder {
         let value = value.map_err(|error| encode_error(&error.to_string()))?;
         match rest.is_empty() {
             true => Ok((value, usable)),
-            false => Err(encode_error(&format!("{} bytes are left behind it", rest.len()))),
+            false => Err(encode_error(&format!(
+                "{} bytes are left behind it",
+                rest.len()
+            ))),
         }
     }
 
-    /// Whether text is text.
+    /// Checks that text is valid UTF-8.
     pub(crate) fn check(&self, bytes: Option<&Bytes>) -> Result<(), EncodeError> {
         match (self.kind, bytes) {
-            (Kind::Text, Some(bytes)) if std::str::from_utf8(bytes).is_err() => {
-                Err(EncodeError(format!("has a {} that is not UTF-8", self.what)))
-            }
+            (Kind::Text, Some(bytes)) if std::str::from_utf8(bytes).is_err() => Err(EncodeError(
+                format!("has a {} that is not UTF-8", self.what),
+            )),
             _ => Ok(()),
         }
     }
 
-    /// A key or value for these columns.
-    pub(crate) fn decode(&self, bytes: Option<&Bytes>, columns: &Node) -> Result<Datum, EncodeError> {
+    /// Decodes a key or value and checks that `columns` can hold it.
+    pub(crate) fn decode(
+        &self,
+        bytes: Option<&Bytes>,
+        columns: &Node,
+    ) -> Result<Datum, EncodeError> {
         self.check(bytes)?;
         let Some(bytes) = bytes else {
             return Ok(Datum::Null);
@@ -256,7 +266,8 @@ impl Decoder {
             Kind::Json => self.json(bytes)?,
             Kind::Avro => {
                 let (value, schema) = self.avro(bytes)?;
-                let unknown = || self.encode_error(&ColumnMismatch::new("has a schema without columns"));
+                let unknown =
+                    || self.encode_error(&ColumnMismatch::new("has a schema without columns"));
                 avro::datum(value, schema.shape.as_ref().ok_or_else(unknown)?)
             }
         };
@@ -273,7 +284,7 @@ impl Decoder {
         Err(self.encode_error(&mismatch))
     }
 
-    /// A key or value as JSON without line ends; none if it is nothing but bytes or text.
+    /// Converts a key or value to single-line JSON. `None` for null, bytes and text.
     pub(crate) fn to_json(&self, bytes: Option<&Bytes>) -> Result<Option<Vec<u8>>, EncodeError> {
         self.check(bytes)?;
         let Some(bytes) = bytes else {
@@ -296,7 +307,7 @@ impl Decoder {
         })
     }
 
-    /// The text, number or truth value that a field has, by its names from the outermost on.
+    /// The scalar at a field path, as text. `None` if it is missing or null.
     pub(crate) fn field(
         &self,
         bytes: Option<&Bytes>,
@@ -315,7 +326,8 @@ impl Decoder {
                 Some(Datum::Long(value)) => value.to_string(),
                 Some(Datum::Number(number)) => number.canonical(),
                 Some(_) => {
-                    let mismatch = ColumnMismatch::new("is not a single value").within(&path.join("."));
+                    let mismatch =
+                        ColumnMismatch::new("is not a single value").within(&path.join("."));
                     return Err(self.encode_error(&mismatch));
                 }
             },
@@ -323,7 +335,7 @@ impl Decoder {
     }
 }
 
-/// The number of a schema, and what stands behind it.
+/// Splits Confluent's wire format into the schema ID and the payload.
 fn split_schema_id(bytes: &[u8]) -> Option<(u32, &[u8])> {
     let (id, rest) = bytes.strip_prefix(&[0])?.split_first_chunk()?;
     Some((u32::from_be_bytes(*id), rest))

@@ -1,4 +1,4 @@
-//! A schema registry, as Confluent's: it gives the schema for the number that stands before each value.
+//! A client for a Confluent-compatible schema registry, which maps schema IDs to schemas.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,27 +11,26 @@ use serde::{Deserialize, de::DeserializeOwned};
 
 use super::{columns::Node, json_schema, shape::Shape};
 
-/// How long a schema that is not there is asked for: of a registry's nodes one hears after the other of what is new.
-const MISSING: Duration = Duration::from_secs(5);
-/// How long to wait before asking again.
+/// How long to retry a missing schema. A new schema reaches the registry's nodes at different
+/// times.
+const MISSING_SCHEMA_TIMEOUT: Duration = Duration::from_secs(5);
+/// The back-off between those retries.
 const RETRY: Duration = Duration::from_millis(250);
 
-/// One, by its address.
 #[derive(Clone, Debug)]
 pub(super) struct Registry {
     io: RealIo,
     address: Url,
     client: Client,
-    /// What its schemas are to be of: AVRO or JSON.
+    /// The expected schema type: `AVRO` or `JSON`.
     kind: &'static str,
 }
 
-/// A schema that values were written with.
 #[derive(Debug)]
 pub(super) enum WriterSchema {
-    /// Of Avro, with those that it uses.
+    /// An Avro schema and the schemas that it references.
     Avro { schema: Schema, used: Vec<Schema> },
-    /// Of JSON: the columns that it asks for, or why no table can have them.
+    /// The columns of a JSON Schema, or the reason why it has none.
     Json(Result<Node, String>),
 }
 
@@ -45,10 +44,9 @@ impl WriterSchema {
     }
 }
 
-/// Schemas by their numbers, or why one is of no use.
+/// Schemas by ID, each with the reason if it is unusable.
 pub(super) type Schemas = Vec<(u32, Result<WriterSchema, String>)>;
 
-/// What it says of a schema.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct SchemaResponse {
@@ -67,10 +65,10 @@ enum Deleted {
     Exclude,
 }
 
-/// A schema that another one uses.
+/// A reference to another schema.
 #[derive(Deserialize)]
 struct Reference {
-    /// What the other one calls it.
+    /// The name by which the referencing schema imports it.
     name: String,
     subject: String,
     version: i64,
@@ -78,12 +76,12 @@ struct Reference {
 
 impl Registry {
     /// # Errors
-    /// Why no registry can be asked from here, as where there are no certificates to know one by.
+    /// If the HTTP client cannot be created, for example without root certificates.
     pub(super) fn new(io: RealIo, address: Url, kind: &'static str) -> Result<Self, String> {
         let client = Client::builder().build();
         let client = client.map_err(|error| {
             let why = cause(&error);
-            format!("no schema registry can be asked: {why}")
+            format!("cannot create the schema registry client: {why}")
         })?;
         Ok(Self {
             io,
@@ -97,18 +95,17 @@ impl Registry {
         self.io.now().monotonic
     }
 
-    /// The schemas that values with these numbers were written with, or why they cannot be read with one: that is the fault of
-    /// those values alone.
+    /// Fetches schemas by ID. An unusable schema only invalidates the records that refer to it.
     pub(super) async fn schemas(&self, mut ids: BTreeSet<u32>) -> Result<Schemas, StoreError> {
         let mut schemas = Vec::new();
-        let until = self.now().after(MISSING);
+        let until = self.now().after(MISSING_SCHEMA_TIMEOUT);
         loop {
             for id in std::mem::take(&mut ids) {
                 match self
-                    .ask(&["schemas", "ids", &id.to_string()], Deleted::Exclude)
+                    .get_json(&["schemas", "ids", &id.to_string()], Deleted::Exclude)
                     .await?
                 {
-                    Some(said) => schemas.push((id, self.read(said).await?)),
+                    Some(fetched) => schemas.push((id, self.read(fetched).await?)),
                     None => _ = ids.insert(id),
                 }
             }
@@ -122,17 +119,18 @@ impl Registry {
         Ok(schemas)
     }
 
-    /// The newest schema of a subject, if there is any that is of use. It is not needed: the columns of what comes are learnt from that.
+    /// The latest schema of a subject, if it is usable. It is optional, because each record names
+    /// its own schema.
     pub(super) async fn newest(&self, subject: &str) -> Result<Option<WriterSchema>, StoreError> {
-        let Some(said) = self.latest(subject).await? else {
+        let Some(fetched) = self.latest(subject).await? else {
             return Ok(None);
         };
-        let written = self.read(said).await?;
+        let written = self.read(fetched).await?;
         if let Err(why) = &written {
             tracing::warn!(
                 subject,
                 why,
-                "the newest schema is of no use, and is left out"
+                "ignoring the latest schema, which is unusable"
             );
         }
         Ok(written.ok())
@@ -140,23 +138,33 @@ impl Registry {
 
     async fn latest(&self, subject: &str) -> Result<Option<SchemaResponse>, StoreError> {
         let path = ["subjects", subject, "versions", "latest"];
-        self.ask(&path, Deleted::Exclude).await
+        self.get_json(&path, Deleted::Exclude).await
     }
 
-    async fn version(&self, subject: &str, version: i64) -> Result<Option<SchemaResponse>, StoreError> {
+    async fn version(
+        &self,
+        subject: &str,
+        version: i64,
+    ) -> Result<Option<SchemaResponse>, StoreError> {
         let path = ["subjects", subject, "versions", &version.to_string()];
-        self.ask(&path, Deleted::Include).await
+        self.get_json(&path, Deleted::Include).await
     }
 
     /// Every readable version of a subject, or `None` if the registry does not provide them all.
-    pub(super) async fn history(&self, subject: &str) -> Result<Option<Vec<WriterSchema>>, StoreError> {
+    pub(super) async fn history(
+        &self,
+        subject: &str,
+    ) -> Result<Option<Vec<WriterSchema>>, StoreError> {
         let path = ["subjects", subject, "versions"];
-        let versions = match self.ask::<Vec<i64>>(&path, Deleted::Include).await {
+        let versions = match self.get_json::<Vec<i64>>(&path, Deleted::Include).await {
             Ok(Some(versions)) => Some(versions),
             Err(error) if !error.is_final => return Err(error),
             // Versions count from 1, so the latest one also shows which there are.
             _ => {
-                let latest = self.latest(subject).await?.and_then(|said| said.version);
+                let latest = self
+                    .latest(subject)
+                    .await?
+                    .and_then(|fetched| fetched.version);
                 latest.map(|latest| (1..=latest).collect())
             }
         };
@@ -166,31 +174,34 @@ impl Registry {
         let mut history = Vec::new();
         for version in versions {
             match self.version(subject, version).await? {
-                Some(said) => history.extend(self.read(said).await?),
+                Some(fetched) => history.extend(self.read(fetched).await?),
                 None => return Ok(None),
             }
         }
         Ok(Some(history))
     }
 
-    async fn read(&self, said: SchemaResponse) -> Result<Result<WriterSchema, String>, StoreError> {
-        let kind = said.schema_type.as_deref().unwrap_or("AVRO");
+    async fn read(
+        &self,
+        fetched: SchemaResponse,
+    ) -> Result<Result<WriterSchema, String>, StoreError> {
+        let kind = fetched.schema_type.as_deref().unwrap_or("AVRO");
         if kind != self.kind {
             return Ok(Err(format!(
                 "it is a schema of {kind}, not of {}",
                 self.kind
             )));
         }
-        let (mut used, mut wanted) = (Vec::new(), said.references);
-        let mut asked = BTreeSet::new();
+        let (mut used, mut wanted) = (Vec::new(), fetched.references);
+        let mut requested = BTreeSet::new();
         while let Some(Reference {
             name,
             subject,
             version,
         }) = wanted.pop()
         {
-            // Two that are used may use one more between them.
-            if !asked.insert((subject.clone(), version)) {
+            // Two referenced schemas may share a reference.
+            if !requested.insert((subject.clone(), version)) {
                 continue;
             }
             let Some(found) = self.version(&subject, version).await? else {
@@ -203,12 +214,12 @@ impl Registry {
             used.push((name, found.schema));
         }
         if kind == "JSON" {
-            let columns = json_schema::columns(said.schema.as_bytes(), &used);
+            let columns = json_schema::columns(fetched.schema.as_bytes(), &used);
             return Ok(Ok(WriterSchema::Json(columns)));
         }
         // Two subjects may hold the same schema.
         let used: BTreeSet<&str> = used.iter().map(|(_, text)| text.as_str()).collect();
-        let parsed = Schema::parse_str_with_list(&said.schema, &used);
+        let parsed = Schema::parse_str_with_list(&fetched.schema, &used);
         Ok(match parsed {
             Ok((schema, used)) => Ok(WriterSchema::Avro {
                 schema,
@@ -218,8 +229,8 @@ impl Registry {
         })
     }
 
-    /// None for what it does not have.
-    async fn ask<T: DeserializeOwned>(
+    /// Sends a GET request. Returns `None` for 404.
+    async fn get_json<T: DeserializeOwned>(
         &self,
         segments: &[&str],
         deleted: Deleted,
@@ -233,23 +244,24 @@ impl Registry {
             url.query_pairs_mut().append_pair("deleted", "true");
         }
         let transient = |why: &dyn ToString| self.error(path, why.to_string(), false);
-        let answer = self.client.get(url).send().await;
-        let answer = answer.map_err(|error| transient(&error.without_url()))?;
-        match answer.status() {
+        let response = self.client.get(url).send().await;
+        let response = response.map_err(|error| transient(&error.without_url()))?;
+        match response.status() {
             StatusCode::OK => {}
             StatusCode::NOT_FOUND => return Ok(None),
             status => {
-                let may_pass = !status.is_client_error()
+                let is_transient = !status.is_client_error()
                     || status == StatusCode::REQUEST_TIMEOUT
                     || status == StatusCode::TOO_MANY_REQUESTS;
-                let why = format!("it answers with {status}");
-                return Err(self.error(path, why, !may_pass));
+                let why = format!("the response status is {status}");
+                return Err(self.error(path, why, !is_transient));
             }
         }
-        let text = answer.bytes().await;
+        let text = response.bytes().await;
         let text = text.map_err(|error| transient(&error.without_url()))?;
-        let said = serde_json::from_slice(&text);
-        said.map(Some)
+        let fetched = serde_json::from_slice(&text);
+        fetched
+            .map(Some)
             .map_err(|error| self.permanent(path, &error.to_string()))
     }
 
@@ -258,10 +270,10 @@ impl Registry {
     }
 
     fn error(&self, path: &str, why: String, is_final: bool) -> StoreError {
-        // Without the password that may stand in the address.
+        // Name only the host, because the URL may contain a password.
         let host = self.address.host_str().unwrap_or_default();
         StoreError {
-            what: format!("ask the schema registry at {host} for {path}"),
+            what: format!("get {path} from the schema registry at {host}"),
             why,
             is_final,
             is_silence: false,
@@ -290,7 +302,7 @@ fn percent_encode(segment: &str) -> String {
     parts.collect::<String>().replace('+', "%20")
 }
 
-/// The first cause of an error: what is around it says again what was tried.
+/// The root cause of an error. The outer errors only repeat the request.
 fn cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
@@ -311,46 +323,48 @@ mod tests {
 
     use super::*;
 
-    /// A registry that gives each of these answers once, and then the last one.
+    /// A mock registry that returns these responses in order and then repeats the last.
     #[expect(clippy::disallowed_methods, reason = "axum serves tokio's listener")]
-    async fn serve(io: &RealIo, answers: &'static [(u16, &'static str)]) -> Registry {
+    async fn serve(io: &RealIo, responses: &'static [(u16, &'static str)]) -> Registry {
         crate::objects::prepare_tls();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
-        let asked = Arc::new(AtomicUsize::new(0));
-        let answer = move || {
-            let next = asked.fetch_add(1, Ordering::Relaxed).min(answers.len() - 1);
-            let (status, text) = answers[next];
+        let requested = Arc::new(AtomicUsize::new(0));
+        let response = move || {
+            let next = requested
+                .fetch_add(1, Ordering::Relaxed)
+                .min(responses.len() - 1);
+            let (status, text) = responses[next];
             async move { (axum::http::StatusCode::from_u16(status).unwrap(), text) }
         };
-        let router = Router::new().fallback(answer);
+        let router = Router::new().fallback(response);
         let serving = async move { axum::serve(listener, router).await.unwrap() };
         io.spawn_detached("registry", Box::pin(serving));
         Registry::new(io.clone(), Url::parse(&address).unwrap(), "AVRO").unwrap()
     }
 
     #[test]
-    fn a_schema_that_one_node_lacks_for_a_moment_is_asked_for_again() {
+    fn missing_schema_is_retried() {
         let found = real::run(|io| async move {
-            let answers = &[(404, "{}"), (200, r#"{"schema": "\"long\""}"#)];
-            serve(&io, answers).await.schemas([7].into()).await
+            let responses = &[(404, "{}"), (200, r#"{"schema": "\"long\""}"#)];
+            serve(&io, responses).await.schemas([7].into()).await
         });
         let found = found.unwrap().unwrap();
         assert!(matches!(found[..], [(7, Ok(_))]), "{found:?}");
     }
 
     #[test]
-    fn a_newest_schema_that_cannot_be_read_keeps_no_load_from_beginning() {
+    fn unusable_latest_schema_is_ignored() {
         let other = r#"{"schema": "{}", "schemaType": "PROTOBUF"}"#;
         let torn = r#"{"schema": "{\"type\": \"rec"}"#;
         let newest = real::run(|io| async move {
             let mut newest = Vec::new();
-            for answer in [
+            for response in [
                 [(200_u16, other)],
                 [(200, torn)],
                 [(200, r#"{"schema": "\"long\""}"#)],
             ] {
-                let registry = serve(&io, Box::leak(Box::new(answer))).await;
+                let registry = serve(&io, Box::leak(Box::new(response))).await;
                 newest.push(registry.newest("t-value").await.unwrap().is_some());
             }
             newest
@@ -359,13 +373,13 @@ mod tests {
     }
 
     #[test]
-    fn a_registry_that_is_busy_is_asked_again_and_one_that_refuses_is_not() {
-        let is_final = |answers: &'static [(u16, &'static str)]| {
-            let asked = real::run(|io| async move {
-                let registry = serve(&io, answers).await;
+    fn busy_registry_is_transient_and_unauthorized_is_permanent() {
+        let is_final = |responses: &'static [(u16, &'static str)]| {
+            let requested = real::run(|io| async move {
+                let registry = serve(&io, responses).await;
                 registry.schemas([7].into()).await
             });
-            asked.unwrap().unwrap_err().is_final
+            requested.unwrap().unwrap_err().is_final
         };
         assert!(!is_final(&[(429, "")]) && !is_final(&[(408, "")]) && !is_final(&[(503, "")]));
         assert!(is_final(&[(401, "")]));

@@ -32,7 +32,7 @@ fn record(value: Option<&[u8]>) -> ConsumerRecord {
     }
 }
 
-/// Learns at once: nothing is fetched for JSON.
+/// Prepares synchronously, which works because JSON needs no requests.
 fn learn(format: &Parquet, records: &[ConsumerRecord]) {
     let mut learning = std::pin::pin!(format.prepare(records));
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
@@ -147,7 +147,7 @@ fn present(path: &str, cell: &Cell) -> Vec<String> {
 }
 
 #[test]
-fn json_becomes_columns_with_lists_in_lists_and_what_is_absent() {
+fn json_columns_preserve_nested_lists_and_nulls() {
     let format = json();
     let texts = [
         Some(r#"{"a": 1, "b": {"c": [[1, 2], [], [3]], "d": null}, "e": "x"}"#),
@@ -175,7 +175,7 @@ fn json_becomes_columns_with_lists_in_lists_and_what_is_absent() {
 }
 
 #[test]
-fn a_new_field_ends_the_file_and_is_in_the_next() {
+fn new_field_closes_file_and_appears_in_next() {
     let format = json();
     let (one, two) = (
         record(Some(br#"{"a": 1}"#)),
@@ -211,7 +211,7 @@ fn an_invalid_value_adds_no_column_and_its_error_names_the_invalid_field() {
 }
 
 #[test]
-fn a_given_schema_says_what_fields_are_before_the_first_value_does() {
+fn schema_file_takes_precedence_over_inferred_types() {
     let schema = r#"{"properties": {"a": {"type": "number"}, "b": {"type": "string"}}}"#;
     let values = decoder(Kind::Json).with_schema(schema.as_bytes()).unwrap();
     let format = Parquet::new(decoder(Kind::Bytes), values, Codec::None);
@@ -232,7 +232,7 @@ fn a_given_schema_says_what_fields_are_before_the_first_value_does() {
 }
 
 #[test]
-fn a_field_of_another_type_does_not_fit_and_adds_no_cell() {
+fn field_with_wrong_type_is_rejected_and_adds_no_cell() {
     let format = json();
     let good = record(Some(br#"{"a": {"b": 1}}"#));
     let bad = [r#"{"a": {"b": "x"}}"#, r#"{"a": [1]}"#, "[1]", "{"];
@@ -256,7 +256,7 @@ fn a_field_of_another_type_does_not_fit_and_adds_no_cell() {
     );
 }
 
-/// A decoder whose registry does not answer.
+/// A decoder whose registry is unreachable.
 fn without_registry(io: &RealIo, kind: Kind) -> Decoder {
     crate::objects::prepare_tls();
     let registry = Url::parse("http://localhost:1").unwrap();
@@ -264,7 +264,7 @@ fn without_registry(io: &RealIo, kind: Kind) -> Decoder {
 }
 
 #[test]
-fn a_given_schema_is_not_forgotten_where_its_columns_could_not_be_agreed_on() {
+fn failed_initialization_leaves_schema_file_pending() {
     let decoder = real::run(|io| async move {
         let schema = br#"{"properties": {"a": {"type": "number"}}}"#;
         let decoder = without_registry(&io, Kind::Json);
@@ -273,11 +273,11 @@ fn a_given_schema_is_not_forgotten_where_its_columns_could_not_be_agreed_on() {
         assert!(decoder.learn([&first].into_iter()).await.is_err());
         decoder
     });
-    assert!(!decoder.unwrap().known().begun);
+    assert!(!decoder.unwrap().known().is_initialized);
 }
 
 #[test]
-fn fields_that_differ_in_capitals_only_share_a_column_and_no_record_has_both() {
+fn names_differing_in_case_share_column_and_record_with_both_is_rejected() {
     let format = json();
     let texts = [
         r#"{"userId": 1, "b": {"c": 2}}"#,
@@ -305,7 +305,7 @@ fn fields_that_differ_in_capitals_only_share_a_column_and_no_record_has_both() {
 }
 
 #[test]
-fn a_field_beyond_what_a_table_can_have_is_told_as_such() {
+fn error_names_field_that_exceeds_column_limit() {
     let format = json();
     // Values of several types cannot become a map.
     let field = |at: usize| format!("\"a{at}\": {}", ["1", "true"][at % 2]);
@@ -350,9 +350,9 @@ fn encoded(id: u8, schema: &str, value: apache_avro::types::Value) -> ConsumerRe
 }
 
 #[test]
-fn an_avro_value_that_claims_more_items_than_memory_has_does_not_fit_and_takes_none() {
+fn avro_array_with_huge_length_is_rejected_without_allocation() {
     let decoder = avro(&[r#"{"type": "array", "items": "int"}"#]);
-    // In Avro a positive number is written as twice that, in parts of seven bits.
+    // Avro encodes a positive number as a varint of twice its value.
     for items in [1_u64 << 29, 1 << 40, 1 << 62] {
         let mut value = vec![0, 0, 0, 0, 7];
         let mut left = items * 2;
@@ -361,13 +361,13 @@ fn an_avro_value_that_claims_more_items_than_memory_has_does_not_fit_and_takes_n
             left >>= 7;
         }
         value.extend([left as u8, 2]);
-        let told = decoder.to_json(Some(&value.into())).unwrap_err();
-        assert!(told.to_string().contains("allocat"), "{told}");
+        let error = decoder.to_json(Some(&value.into())).unwrap_err();
+        assert!(error.to_string().contains("allocat"), "{error}");
     }
 }
 
 #[test]
-fn avro_of_several_schemas_becomes_columns_of_all() {
+fn avro_columns_are_union_of_all_schemas() {
     use apache_avro::types::Value;
     const OLD: &str = r#"{"type": "record", "name": "View", "fields": [
         {"name": "page", "type": "string"},
@@ -403,8 +403,8 @@ fn avro_of_several_schemas_becomes_columns_of_all() {
         (b"{}", "no schema's number stands before it"),
         (b"\0\0\0\0\x07", "cannot be decoded"),
     ] {
-        let told = rows.push(&record(Some(wrong))).unwrap_err().to_string();
-        assert!(told.contains(why), "{told}");
+        let error = rows.push(&record(Some(wrong))).unwrap_err().to_string();
+        assert!(error.contains(why), "{error}");
     }
     assert_eq!(
         values(rows.finish().unwrap()),
@@ -416,7 +416,7 @@ fn avro_of_several_schemas_becomes_columns_of_all() {
 }
 
 #[test]
-fn a_schema_that_holds_itself_or_changes_a_type_is_told_for_each_record() {
+fn recursive_or_conflicting_schema_invalidates_its_records() {
     let itself = r#"{"type": "record", "name": "Tree", "fields": [
         {"name": "below", "type": {"type": "array", "items": "Tree"}}]}"#;
     let decoder = avro(&[
@@ -425,28 +425,28 @@ fn a_schema_that_holds_itself_or_changes_a_type_is_told_for_each_record() {
         r#"{"type": "record", "name": "A", "fields": [{"name": "a", "type": "string"}]}"#,
     ]);
     let columns = decoder.columns();
-    let told = |id: u8| {
+    let error = |id: u8| {
         let bytes = Bytes::copy_from_slice(&[0, 0, 0, 0, id, 0]);
         decoder
             .decode(Some(&bytes), &columns)
             .map(drop)
             .map_err(|error| error.to_string())
     };
-    assert_eq!(told(7), Ok(()));
+    assert_eq!(error(7), Ok(()));
     assert!(
-        told(8)
+        error(8)
             .unwrap_err()
             .contains("Tree has itself among its fields")
     );
     assert!(
-        told(9)
+        error(9)
             .unwrap_err()
             .contains("in its schema 9, value.a has another type")
     );
 }
 
 #[test]
-fn what_spark_cannot_read_is_kept_as_numbers_and_a_number_has_the_digits_of_its_column() {
+fn types_unknown_to_spark_become_numbers_and_decimal_precision_is_enforced() {
     use apache_avro::{Decimal, types::Value};
     const SCHEMA: &str = r#"{"type": "record", "name": "Sale", "fields": [
         {"name": "of_day", "type": {"type": "int", "logicalType": "time-millis"}},
@@ -473,7 +473,7 @@ fn what_spark_cannot_read_is_kept_as_numbers_and_a_number_has_the_digits_of_its_
 }
 
 #[test]
-fn avro_files_have_the_fields_of_avro_and_of_all_that_came_before() {
+fn avro_output_has_fields_of_all_schema_versions() {
     use apache_avro::{Decimal, Reader, types::Value};
     const OLD: &str = r#"{"type": "record", "name": "View", "fields": [
         {"name": "page", "type": "string"},

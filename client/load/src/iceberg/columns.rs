@@ -1,8 +1,8 @@
-//! The columns of an Iceberg table over files that were not made for it.
+//! The Iceberg schema for Parquet files that have no field IDs.
 //!
-//! Iceberg knows columns by numbers, the files have names. So the table has every column that any of its files has, and says
-//! by which name each is found (`schema.name-mapping.default`): a column that is new to the table is there for files that
-//! had it before.
+//! Iceberg identifies columns by ID, but the files only have names. So the table has the union of
+//! all files' columns and a name mapping (`schema.name-mapping.default`). A column that is added to
+//! the table also resolves in earlier files that have it.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 
 use crate::decode::within;
 
-/// A column of the table.
+/// A field of the table schema.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) struct Field {
     pub(super) id: i32,
@@ -23,17 +23,17 @@ pub(crate) struct Field {
     required: bool,
     #[serde(rename = "type")]
     pub(super) kind: Kind,
-    /// What others have said of it.
+    /// Attributes from other writers, which are preserved.
     #[serde(flatten)]
     more: Map<String, Value>,
 }
 
-/// What is in a column.
+/// An Iceberg type.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(untagged)]
 pub(super) enum Kind {
-    /// One value, of a type that has this name.
-    Plain(String),
+    /// A primitive type, by name.
+    Primitive(String),
     Nested(Nested),
 }
 
@@ -74,7 +74,7 @@ impl Field {
 }
 
 impl Nested {
-    /// The columns in it.
+    /// The child fields.
     fn fields(&self) -> Vec<Field> {
         match self {
             Self::Struct { fields } => fields.clone(),
@@ -102,10 +102,10 @@ impl Nested {
     }
 }
 
-/// Gives a table's columns room for those of a file. New ones get the numbers behind `last`.
+/// Merges a file's columns into the table's fields. New columns get the IDs after `last`.
 ///
 /// # Errors
-/// The name of a column that cannot have both types, or that Iceberg has no type for.
+/// The name of a column whose types conflict, or that has no Iceberg type.
 pub(super) fn widen(
     known: &[Field],
     file: &[TypePtr],
@@ -114,10 +114,10 @@ pub(super) fn widen(
     let mut fields = known.to_vec();
     for column in file {
         let name = column.name();
-        let place = fields.iter().position(|field| field.name == name);
-        let found = field(place.map(|at| &fields[at]), column, last);
+        let index = fields.iter().position(|field| field.name == name);
+        let found = field(index.map(|at| &fields[at]), column, last);
         let found = found.map_err(|below| within(name, &below))?;
-        match place {
+        match index {
             Some(at) => fields[at] = found,
             None => fields.push(found),
         }
@@ -125,7 +125,7 @@ pub(super) fn widen(
     Ok(fields)
 }
 
-/// A column with room for what a file has under its name.
+/// Merges a file's column into the field of the same name, or creates the field.
 fn field(known: Option<&Field>, column: &Column, last: &mut i32) -> Result<Field, String> {
     let id = known.map_or_else(
         || {
@@ -135,9 +135,9 @@ fn field(known: Option<&Field>, column: &Column, last: &mut i32) -> Result<Field
         |known| known.id,
     );
     let kind = kind(known.map(|field| &field.kind), column, last)?;
-    // A file without the column may come, or have come: only those that each record has are asked for.
-    let is_there = column.get_basic_info().repetition() == Repetition::REQUIRED;
-    let required = is_there && known.is_none_or(|field| field.required);
+    // Other files may lack the column, so only columns that every record has are required.
+    let is_required = column.get_basic_info().repetition() == Repetition::REQUIRED;
+    let required = is_required && known.is_none_or(|field| field.required);
     Ok(Field {
         more: known.map(|known| known.more.clone()).unwrap_or_default(),
         ..Field::new(id, column.name(), required, kind)
@@ -148,21 +148,21 @@ fn kind(known: Option<&Kind>, column: &Column, last: &mut i32) -> Result<Kind, S
     let info = column.get_basic_info();
     let logical = info.logical_type_ref();
     if column.is_primitive() {
-        // Who declares text in the old way has no logical type.
+        // The legacy UTF8 annotation has no logical type.
         let text = (info.converted_type() == ConvertedType::UTF8).then_some(&LogicalType::String);
-        let found = plain(column, logical.or(text)).ok_or("")?;
+        let found = primitive(column, logical.or(text)).ok_or("")?;
         return match known {
             None => Some(found),
-            Some(Kind::Plain(known)) => wider(known, &found),
+            Some(Kind::Primitive(known)) => wider(known, &found),
             Some(Kind::Nested(_)) => None,
         }
-        .map(Kind::Plain)
+        .map(Kind::Primitive)
         .ok_or_else(String::new);
     }
     let known = match known {
         None => None,
         Some(Kind::Nested(known)) => Some(known),
-        Some(Kind::Plain(_)) => return Err(String::new()),
+        Some(Kind::Primitive(_)) => return Err(String::new()),
     };
     let is_same = match (logical, known) {
         (_, None) => true,
@@ -175,7 +175,7 @@ fn kind(known: Option<&Kind>, column: &Column, last: &mut i32) -> Result<Kind, S
     }
     let is_repeated = matches!(logical, Some(LogicalType::List | LogicalType::Map));
     let inner = match column.get_fields() {
-        // What is repeated is in a group of its own.
+        // A repeated group wraps the items.
         [repeated] if is_repeated => Arc::clone(repeated),
         _ if is_repeated => return Err(String::new()),
         _ => Arc::new(column.clone()),
@@ -201,8 +201,8 @@ fn kind(known: Option<&Kind>, column: &Column, last: &mut i32) -> Result<Kind, S
     Ok(Kind::Nested(nested))
 }
 
-/// What Iceberg calls it.
-fn plain(column: &Column, logical: Option<&LogicalType>) -> Option<String> {
+/// The Iceberg name of a primitive Parquet type.
+fn primitive(column: &Column, logical: Option<&LogicalType>) -> Option<String> {
     use LogicalType as L;
     let name = match (column.get_physical_type(), logical) {
         (_, Some(L::Decimal { scale, precision })) => {
@@ -211,7 +211,7 @@ fn plain(column: &Column, logical: Option<&LogicalType>) -> Option<String> {
         (_, Some(L::Date)) => "date",
         (_, Some(L::Uuid)) => "uuid",
         (_, Some(L::Time { unit, .. })) if *unit == TimeUnit::MICROS => "time",
-        // Readers take what a file says of its least and greatest time for microseconds.
+        // Readers interpret a file's timestamp bounds as microseconds.
         (
             _,
             Some(L::Timestamp {
@@ -234,7 +234,7 @@ fn plain(column: &Column, logical: Option<&LogicalType>) -> Option<String> {
     Some(name.into())
 }
 
-/// The type that takes the values of both, if a table may go over to it.
+/// The common type of both, if Iceberg allows the promotion.
 fn wider(one: &str, other: &str) -> Option<String> {
     let wider = match (one, other) {
         (one, other) if one == other => one,
@@ -245,7 +245,7 @@ fn wider(one: &str, other: &str) -> Option<String> {
     Some(wider.into())
 }
 
-/// By which names the columns are found in files that have no numbers.
+/// The name mapping for files without field IDs.
 pub(super) fn names(fields: &[Field]) -> Value {
     let name = |field: &Field| {
         let mut named = json!({"field-id": field.id, "names": [field.name]});

@@ -1,4 +1,4 @@
-//! What a table says of a file: how many records it has, and between which values, so that readers skip it.
+//! Data file statistics for manifests: record counts, and the bounds that let readers skip files.
 
 use ottla_client::load::{Loaded, Store, StoreError};
 use parquet::{
@@ -9,12 +9,12 @@ use parquet::{
 use super::columns::Field;
 use crate::sparse_file::SparseFile;
 
-/// What stands at a file's end.
+/// A Parquet footer.
 pub(crate) struct Footer(ParquetMetaData);
 
 impl Footer {
-    /// Looks at it; none if the file does not have its name yet.
-    pub(super) async fn look<S: Store>(
+    /// Reads the footer. Returns `None` if the file is not published yet.
+    pub(super) async fn read<S: Store>(
         store: &S,
         name: &str,
         file: &Loaded,
@@ -23,7 +23,7 @@ impl Footer {
             return Ok(None);
         };
         if count(footer.file_metadata().num_rows()) != file.records {
-            let why = "it has not as many records as were written";
+            let why = "its record count differs from the committed count";
             return Err(StoreError::permanent(format!("read {name}"), why));
         }
         Ok(Some(Self(footer)))
@@ -33,13 +33,13 @@ impl Footer {
         self.0.file_metadata().schema().get_fields()
     }
 
-    /// Where its row groups begin, so that several readers can share it.
-    pub(super) fn groups_at(&self) -> impl Iterator<Item = i64> {
+    /// The byte offsets of the row groups, at which readers can split the file.
+    pub(super) fn split_offsets(&self) -> impl Iterator<Item = i64> {
         let groups = self.0.row_groups().iter();
         groups.map(|group| group.column(0).byte_range().0.cast_signed())
     }
 
-    /// The least and the greatest values that it says of its columns, by the columns' numbers in the table.
+    /// The lower and upper bounds of the columns, by field ID.
     pub(super) fn bounds(&self, fields: &[Field]) -> [Vec<(i32, Vec<u8>)>; 2] {
         let mut bounds = [Vec::new(), Vec::new()];
         for field in fields {
@@ -60,7 +60,7 @@ impl Footer {
     }
 }
 
-/// What a row group says of a column of numbers.
+/// The minimum and maximum of an integer column in one row group.
 struct Bound {
     least: i64,
     greatest: i64,
@@ -81,7 +81,7 @@ impl Bound {
         })
     }
 
-    /// As tables have single values: of the type that the column had when the file was written.
+    /// Iceberg's single-value serialization, in the type that the file has.
     fn bytes(&self, value: i64) -> Vec<u8> {
         let bytes = value.to_le_bytes();
         match self.is_long {

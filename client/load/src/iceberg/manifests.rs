@@ -1,7 +1,7 @@
-//! The Avro files between a snapshot and its data files: a manifest names files, a manifest list names manifests.
+//! Iceberg's Avro manifests, which list data files, and manifest lists.
 //!
-//! Readers find the fields by the numbers in their schemas. So what others have added to a list is copied under the schema
-//! that it has, and ours are put into its fields by their numbers.
+//! Readers resolve fields by ID. So a list from another writer is copied with its own schema, and
+//! the new entry is mapped to that schema by field ID.
 
 use apache_avro::{
     Error, Reader, Schema, schema::RecordSchema, types::Value, writer::datum::GenericDatumWriter,
@@ -16,16 +16,17 @@ use super::{
 
 const MANIFEST: &str = include_str!("manifest.avsc");
 const LIST: &str = include_str!("manifest-list.avsc");
-/// How an Avro container file begins, and what stands behind each of its blocks: anything that is not likely in them.
+/// The magic bytes of an Avro container, and the sync marker after each block. The marker may be
+/// any value that is unlikely to occur in a block.
 const MAGIC: &[u8] = b"Obj\x01";
 const MARKER: &[u8; 16] = b"ottla-load table";
-/// What an entry of a manifest says of its file: it is new.
+/// The status of a manifest entry for a new file.
 const ADDED: i32 = 1;
 const NO_PARTITIONS: i32 = 0;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// Iceberg's own manifests, over files of Parquet.
+/// Iceberg's standard manifests, over Parquet files.
 pub(crate) struct AvroManifests;
 
 impl Manifests for AvroManifests {
@@ -38,7 +39,7 @@ impl Manifests for AvroManifests {
         name: &str,
         file: &Loaded,
     ) -> Result<Option<Footer>, StoreError> {
-        Footer::look(store, name, file).await
+        Footer::read(store, name, file).await
     }
 
     fn widen(&self, known: &[Field], file: &Footer, last: &mut i32) -> Result<Vec<Field>, String> {
@@ -68,7 +69,7 @@ impl Manifests for AvroManifests {
     }
 }
 
-/// A manifest of new files.
+/// Encodes a manifest of added files.
 fn manifest(
     snapshot: i64,
     (schema_id, fields): (i32, &[Field]),
@@ -100,11 +101,11 @@ fn manifest(
             details,
         } = file;
         let [lower, upper] = details.bounds(fields);
-        let splits = details.groups_at().map(Value::Long).collect();
+        let splits = details.split_offsets().map(Value::Long).collect();
         record(vec![
             ("status", Value::Int(ADDED)),
             ("snapshot_id", some(Value::Long(snapshot))),
-            // Those of the list.
+            // Inherited from the manifest list.
             ("sequence_number", none()),
             ("file_sequence_number", none()),
             (
@@ -138,7 +139,7 @@ fn manifest(
     container(MANIFEST, &metadata, files.iter().map(entry))
 }
 
-/// The list `before`, if there is one, with a manifest more.
+/// Encodes the manifest list `before`, if any, plus a new manifest.
 fn list(before: Option<&[u8]>, parent: Option<i64>, new: &Manifest) -> Result<Vec<u8>, Error> {
     let (schema, mut manifests) = match before {
         Some(before) => {
@@ -162,7 +163,7 @@ fn list(before: Option<&[u8]>, parent: Option<i64>, new: &Manifest) -> Result<Ve
     container(&schema, &metadata, manifests)
 }
 
-/// A manifest as a list with this schema has it.
+/// A manifest's entry in a list with this schema.
 fn listed(new: &Manifest, schema: &RecordSchema) -> Value {
     let count = |count: usize| Value::Int(i32::try_from(count).unwrap_or(i32::MAX));
     let value = |number: Option<i64>| {
@@ -187,17 +188,17 @@ fn listed(new: &Manifest, schema: &RecordSchema) -> Value {
     Value::Record(schema.fields.iter().map(field).collect())
 }
 
-/// A value as a field has it that may allow for none.
+/// Wraps a value in the matching union branch if the field is nullable.
 fn fit(schema: &Schema, value: Option<Value>) -> Value {
     let Schema::Union(union) = schema else {
         return value.unwrap_or(Value::Null);
     };
     let is_wanted = |one: &Schema| matches!(one, Schema::Null) == value.is_none();
-    let place = union.variants().iter().position(is_wanted).unwrap_or(0);
-    Value::Union(place as u32, Box::new(value.unwrap_or(Value::Null)))
+    let index = union.variants().iter().position(is_wanted).unwrap_or(0);
+    Value::Union(index as u32, Box::new(value.unwrap_or(Value::Null)))
 }
 
-/// An Avro container file. Its schema stands there word for word, with what Iceberg says in it.
+/// Encodes an Avro container. The schema is embedded verbatim to keep Iceberg's attributes.
 fn container(
     schema: &str,
     metadata: &[(&str, String)],
@@ -238,13 +239,13 @@ fn put_long(file: &mut Vec<u8>, value: i64) {
     file.push(left as u8);
 }
 
-/// The schema of a container file, word for word.
+/// The verbatim schema of a container file.
 fn schema_of(file: &[u8]) -> Option<String> {
     let mut rest = file.strip_prefix(MAGIC)?;
     let mut left = take_long(&mut rest)?;
     while left != 0 {
         if left < 0 {
-            // The block's size stands behind the number of its entries.
+            // A negative count is followed by the block's size.
             take_long(&mut rest)?;
         }
         for _ in 0..left.unsigned_abs() {

@@ -1,4 +1,4 @@
-//! What an Apache Iceberg table says of files of Parquet, and how (`--table iceberg`). How it is kept over the files of a load:
+//! Iceberg schemas and manifests for Parquet files (`--table iceberg`). The commit protocol is in
 //! [`ottla_client::load::Table`].
 
 mod columns;
@@ -9,7 +9,7 @@ mod tests;
 
 pub(crate) use manifests::AvroManifests;
 
-/// The folder of a load as everybody finds it, not this machine alone.
+/// Converts `--to` into the absolute URL that table metadata needs.
 pub(crate) fn url(to: &str) -> std::io::Result<String> {
     let to = match to.contains("://") {
         true => to.to_owned(),

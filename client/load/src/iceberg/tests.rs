@@ -1,10 +1,10 @@
-//! What readers of a table find, and what becomes of its columns.
+//! Manifests as readers see them, and schema evolution.
 
 use apache_avro::{Reader, types::Value};
 use bytes::Bytes;
 use ottla_client::load::{
-    Decision, LocalStore, Format as _, Loaded, Manifest, Manifests as _, Rows as _, Store as _, Table,
-    decision_name,
+    Decision, Format as _, Loaded, LocalStore, Manifest, Manifests as _, Rows as _, Store as _,
+    Table, decision_name,
 };
 use ottla_io::real::{self, RealIo};
 
@@ -26,7 +26,7 @@ fn file() -> Bytes {
     rows.finish().unwrap().concat().into()
 }
 
-/// Adds a range of partition 3 with a file, or the load's beginning.
+/// Commits a range of partition 3 with one file, or the origin.
 async fn decide(store: &LocalStore<RealIo>, start: i64, end: i64) {
     let contents = file();
     let loaded = Loaded {
@@ -53,7 +53,7 @@ async fn decide(store: &LocalStore<RealIo>, start: i64, end: i64) {
     assert!(store.put_new(&name, text).await.unwrap());
 }
 
-/// What the records of an Avro file have in a field.
+/// The value at a field path in each record of an Avro file.
 fn values(file: &[u8], path: &[&str]) -> Vec<String> {
     let value = |mut value: Value| {
         for name in path {
@@ -78,7 +78,7 @@ fn values(file: &[u8], path: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn a_table_names_each_file_once_with_its_columns_in_manifests_that_readers_find() {
+fn table_has_schema_and_lists_each_file_once() {
     let folder = tempfile::tempdir().unwrap();
     real::run(|io| async move {
         let store = LocalStore::new(io.clone(), folder.path());
@@ -122,7 +122,7 @@ fn columns_of(text: &str) -> Vec<parquet::schema::types::TypePtr> {
 }
 
 #[test]
-fn columns_keep_their_numbers_when_others_come_and_grow_where_they_may() {
+fn field_ids_are_stable_and_types_are_promoted() {
     let mut last = 0;
     let first = columns_of(
         "message m { REQUIRED INT64 offset; OPTIONAL GROUP value { OPTIONAL INT32 a; } }",
@@ -136,14 +136,14 @@ fn columns_keep_their_numbers_when_others_come_and_grow_where_they_may() {
         (next[0].id, next[1].id, last),
         (first[0].id, first[1].id, 4)
     );
-    let told = serde_json::to_value(&next[1]).unwrap();
+    let serialized = serde_json::to_value(&next[1]).unwrap();
     let fields = serde_json::json!([
         {"id": 3, "name": "a", "required": false, "type": "long"},
         {"id": 4, "name": "b", "required": false, "type": "string"},
     ]);
-    assert_eq!(told["type"]["fields"], fields);
+    assert_eq!(serialized["type"]["fields"], fields);
     assert_eq!(
-        serde_json::from_value::<columns::Field>(told).unwrap(),
+        serde_json::from_value::<columns::Field>(serialized).unwrap(),
         next[1]
     );
     let text = columns_of("message m { OPTIONAL GROUP value { OPTIONAL BINARY a (UTF8); } }");
@@ -154,7 +154,7 @@ fn columns_keep_their_numbers_when_others_come_and_grow_where_they_may() {
 }
 
 #[test]
-fn a_list_of_another_writer_keeps_its_schema_and_gets_our_manifest_by_the_fields_numbers() {
+fn foreign_manifest_list_keeps_schema_and_is_extended_by_field_id() {
     let manifest = |snapshot| Manifest {
         url: format!("m{snapshot}"),
         bytes: 7,
@@ -164,7 +164,7 @@ fn a_list_of_another_writer_keeps_its_schema_and_gets_our_manifest_by_the_fields
         sequence: snapshot,
     };
     let first = AvroManifests.list(None, None, &manifest(1)).unwrap();
-    // Of the same length, so that the file holds together.
+    // The replacement has the same length, so the file stays valid.
     let text = String::from_utf8_lossy(&first);
     assert!(text.contains("manifest_path") && text.contains("added_files_count"));
     let replace = |file: &[u8], from: &str, to: &str| {

@@ -1,52 +1,50 @@
-//! Why files are not in a table.
+//! The errors of table commits.
 
 use std::error::Error;
 
 use crate::load::{LoadError, StoreError};
 
-/// Why files are not in a table.
+/// The reason why files could not be added to a table.
 #[derive(Debug, thiserror::Error)]
 pub enum TableError {
-    /// The store refuses.
+    /// A store operation failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// What was decided cannot be read.
+    /// The load's decisions cannot be read.
     #[error(transparent)]
     Load(#[from] LoadError),
-    /// What stands there is no state of a table.
+    /// A table metadata file is malformed or has an unsupported version.
     #[error("{name}: {why}")]
     State {
-        /// Its name.
+        /// The file's path in the store.
         name: String,
-        /// What is wrong.
+        /// The parse error.
         why: String,
     },
-    /// What a state says of its offsets cannot be read, or a state cannot be written.
+    /// The offsets property cannot be parsed, or the metadata cannot be serialized.
     #[error(transparent)]
     Json(#[from] serde_json::Error),
-    /// A file cannot be in the table with those that are there.
-    #[error(
-        "{file} cannot be in the table: its column {column} has a type that it cannot have there"
-    )]
+    /// A data file has a column type that is incompatible with the table.
+    #[error("{file} cannot be added to the table: column {column} has an incompatible type")]
     Column {
-        /// The file.
+        /// The data file's path in the store.
         file: String,
-        /// Its column.
+        /// The column's dotted path.
         column: String,
     },
-    /// Somebody has removed a file that is to be in the table.
-    #[error("{0} was loaded, and removed before the table had it (--on-gap)")]
+    /// A committed data file was removed before it was added to the table.
+    #[error("{0} was loaded, but removed before it was added to the table (--on-gap)")]
     Removed(String),
-    /// Somebody has removed the list of a snapshot's manifests.
-    #[error("{0} is not there")]
+    /// A snapshot's manifest list is missing.
+    #[error("manifest list {0} is missing")]
     NoList(String),
-    /// A manifest cannot be written, or a list of them not be read.
+    /// A manifest cannot be encoded, or a manifest list cannot be decoded.
     #[error(transparent)]
     Manifest(Box<dyn Error + Send + Sync>),
 }
 
 impl TableError {
-    /// Whether trying again is of no use.
+    /// Whether the error is permanent, so that a retry cannot succeed.
     #[must_use]
     pub fn is_final(&self) -> bool {
         match self {

@@ -1,4 +1,4 @@
-//! What stands between a table's states and the files of a load, and depends on the formats of both.
+//! The format-specific layer between table metadata and data files: manifests and schemas.
 
 use std::error::Error;
 
@@ -7,42 +7,43 @@ use serde_json::Value;
 
 use crate::load::{Loaded, Store, StoreError};
 
-/// A file that is new to a table.
+/// A data file to be added to a table.
 #[derive(Clone, Debug)]
 pub struct TableFile<D> {
-    /// Where readers find it.
+    /// The file's absolute URL.
     pub url: String,
-    /// How many records and bytes it has.
+    /// The file's entry in its decision.
     pub loaded: Loaded,
-    /// What else it says of itself.
+    /// Format-specific metadata, such as a Parquet footer.
     pub details: D,
 }
 
-/// A manifest that is to be in the next list.
+/// A manifest to be added to the next manifest list.
 #[derive(Clone, Debug)]
 pub struct Manifest {
-    /// Where readers find it.
+    /// The manifest's absolute URL.
     pub url: String,
-    /// How many bytes it has.
+    /// The manifest's size in bytes.
     pub bytes: usize,
-    /// How many files it names.
+    /// The number of data files in the manifest.
     pub files: usize,
-    /// How many records those have.
+    /// The total number of records in those files.
     pub records: u64,
-    /// The id of the snapshot that adds them.
+    /// The ID of the snapshot that adds the files.
     pub snapshot: i64,
-    /// That snapshot's number in the table's history.
+    /// That snapshot's sequence number.
     pub sequence: i64,
 }
 
-/// How files are named in a table, and which columns they bring: a manifest names files, a list names manifests.
+/// Encodes manifests, which list data files, and manifest lists. Also derives the table schema from
+/// the files.
 pub trait Manifests: Send + Sync {
-    /// A column of the table.
+    /// A field of the table schema.
     type Column: DeserializeOwned + PartialEq + Clone + Serialize + Send + Sync;
-    /// What a file says of itself.
+    /// The metadata read from a data file.
     type Details: Send + Sync;
 
-    /// Looks at a file; none if it does not have its name yet.
+    /// Reads a data file's metadata. Returns `None` if the file is not published yet.
     fn look<S: Store>(
         &self,
         store: &S,
@@ -50,10 +51,10 @@ pub trait Manifests: Send + Sync {
         file: &Loaded,
     ) -> impl Future<Output = Result<Option<Self::Details>, StoreError>> + Send;
 
-    /// Gives a table's columns room for those of a file. New ones get the numbers behind `last`.
+    /// Merges a file's columns into the table schema. New columns get the field IDs after `last`.
     ///
     /// # Errors
-    /// The name of a column that cannot have both types, or none that a table knows.
+    /// The name of a column whose types conflict or whose type is unsupported.
     fn widen(
         &self,
         known: &[Self::Column],
@@ -61,13 +62,14 @@ pub trait Manifests: Send + Sync {
         last: &mut i32,
     ) -> Result<Vec<Self::Column>, String>;
 
-    /// By which names the columns are found in the files.
+    /// The name mapping from field IDs to the column names in data files.
     fn names(&self, columns: &[Self::Column]) -> Value;
 
-    /// A manifest of new files, which a snapshot adds to a table that has these columns under this number.
+    /// Encodes the manifest of the files that a snapshot adds. `schema` is the schema ID and its
+    /// fields.
     ///
     /// # Errors
-    /// If the format cannot say it.
+    /// If encoding fails.
     fn manifest(
         &self,
         snapshot: i64,
@@ -75,10 +77,11 @@ pub trait Manifests: Send + Sync {
         files: &[TableFile<Self::Details>],
     ) -> Result<Vec<u8>, Box<dyn Error + Send + Sync>>;
 
-    /// The list `before`, if there is one, with a manifest more. `parent` is the snapshot that had it.
+    /// Encodes the manifest list `before`, if any, plus a new manifest. `parent` is the snapshot of
+    /// `before`.
     ///
     /// # Errors
-    /// If the list cannot be read.
+    /// If `before` cannot be decoded.
     fn list(
         &self,
         before: Option<&[u8]>,
@@ -87,8 +90,8 @@ pub trait Manifests: Send + Sync {
     ) -> Result<Vec<u8>, Box<dyn Error + Send + Sync>>;
 }
 
-/// Lines of text, over files that have no columns. No engine reads them: the simulator does, which has to do without
-/// libraries for Avro and Parquet.
+/// Plain-text manifests for files without columns. Only the simulator reads them, because it is
+/// built without Avro and Parquet libraries.
 #[derive(Clone, Copy, Debug)]
 pub struct PlainManifests;
 

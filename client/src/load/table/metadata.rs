@@ -1,4 +1,4 @@
-//! A state of a table, as `vN.metadata.json` has it (format version 2). What only others use is kept as it is.
+//! Iceberg table metadata (`vN.metadata.json`, format version 2). Unknown fields are preserved.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 type More = Map<String, Value>;
 
-/// Of a table with columns of the type `C`.
+/// `C` is the type of a schema field.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) struct Metadata<C> {
@@ -73,7 +73,7 @@ pub(super) struct Reference {
     more: More,
 }
 
-/// States before this one that are named in it, as `write.metadata.previous-versions-max` has it where nobody says more.
+/// The length of the metadata log: the default of `write.metadata.previous-versions-max`.
 pub(super) const LOG_MAX: usize = 100;
 
 impl<C: DeserializeOwned + PartialEq> Metadata<C> {
@@ -109,16 +109,16 @@ impl<C: DeserializeOwned + PartialEq> Metadata<C> {
         }
     }
 
-    /// From a file's text.
+    /// Parses a metadata file.
     ///
     /// # Errors
-    /// If it is none, or of another format version.
+    /// If it is malformed or has another format version.
     pub(super) fn parse(text: &[u8]) -> Result<Self, String> {
         let found: Value = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         match found.get("format-version").and_then(Value::as_u64) {
             Some(2) => serde_json::from_value(found).map_err(|error| error.to_string()),
             Some(version) => Err(format!("the table has format version {version}, not 2")),
-            None => Err("it has no format version".into()),
+            None => Err("the file has no format version".into()),
         }
     }
 
@@ -128,7 +128,7 @@ impl<C: DeserializeOwned + PartialEq> Metadata<C> {
         current.map_or(&[], |schema| &schema.fields)
     }
 
-    /// Takes up other columns, if they are.
+    /// Adds a schema and makes it current, if the fields have changed.
     pub(super) fn set_fields(&mut self, fields: Vec<C>, last: i32) {
         if self.fields() == fields {
             return;
@@ -150,17 +150,17 @@ impl<C: DeserializeOwned + PartialEq> Metadata<C> {
         self.snapshots.iter().find(|one| one.snapshot_id == id)
     }
 
-    /// Notes where the state before this one is. Gives the places of those that are named no more.
-    pub(super) fn follows(&mut self, url: &str) -> Vec<String> {
+    /// Appends the previous metadata file to the log. Returns the URLs that drop out of the log.
+    pub(super) fn log_previous(&mut self, url: &str) -> Vec<String> {
         self.metadata_log
             .push(json!({"metadata-file": url, "timestamp-ms": self.last_updated_ms}));
         let surplus = self.metadata_log.len().saturating_sub(LOG_MAX);
-        let unnamed = self.metadata_log.drain(..surplus);
-        let place = |state: Value| state["metadata-file"].as_str().map(str::to_owned);
-        unnamed.filter_map(place).collect()
+        let expired = self.metadata_log.drain(..surplus);
+        let url_of = |state: Value| state["metadata-file"].as_str().map(str::to_owned);
+        expired.filter_map(url_of).collect()
     }
 
-    /// Makes it the newest snapshot of the main branch.
+    /// Adds a snapshot as the head of the main branch.
     pub(super) fn add(&mut self, snapshot: Snapshot) {
         let (id, time) = (snapshot.snapshot_id, snapshot.timestamp_ms);
         self.last_sequence_number = snapshot.sequence_number;

@@ -1,12 +1,13 @@
 //! An Apache Iceberg table over the files of a load.
 //!
-//! The table is in `TOPIC/_iceberg`, laid out as Hadoop's tables are: each state is a file `metadata/vN.metadata.json`, and
-//! whoever puts the next one in place has committed. Which decisions of the load it has stands in the same file, by
-//! the offset behind the last one of each partition. So a file is in the table once, whoever appends, however often, and
-//! wherever one is killed: what was decided and is not in the table is appended by whoever looks next.
+//! The table is in `TOPIC/_iceberg` and has the layout of a Hadoop table. Each version is a file
+//! `metadata/vN.metadata.json`, and a commit is a put-if-absent of the next version. The same file
+//! records, per partition, the end offset of the last decision in the table. So each data file is
+//! added exactly once despite concurrent appends and crashes: the next loader appends every
+//! decision that the table lacks.
 //!
-//! The files stay where they are, for those who read them without Iceberg. What stands between them and a state depends on
-//! their format: [`Manifests`].
+//! Data files stay in place for readers without Iceberg. [`Manifests`] provides the format-specific
+//! parts.
 
 mod error;
 mod manifests;
@@ -28,20 +29,21 @@ use ottla_io::Io;
 use self::metadata::{Metadata, Snapshot};
 use super::{Decision, LoadError, Store, StoreError, plan, store::TimeoutStore};
 
-/// Where the table is, below the topic's folder. Hive and Spark pass over it where they look for files.
-const FOLDER: &str = "_iceberg";
-/// The table's property that says which decisions are in it: for each partition the offset behind the last one.
+/// The table's directory within the topic's. Hive and Spark skip it when they list data files.
+const DIRECTORY: &str = "_iceberg";
+/// The table property with the end offset of each partition's last decision in the table.
 const OFFSETS: &str = "ottla.offsets";
-/// Which state is about the newest.
+/// The file with the approximate latest version number.
 const HINT: &str = "version-hint.text";
-/// How Iceberg finds columns in files that do not number them.
+/// The property that maps columns by name, for files without field IDs.
 const NAMES: &str = "schema.name-mapping.default";
-/// How long to wait before a store is asked again.
+/// The back-off after a store failure.
 const RETRY: Duration = Duration::from_secs(1);
-/// About how many files one commit adds. What they say of themselves is in memory until then, and is asked for again if it fails.
-const FILES_AT_ONCE: usize = if cfg!(test) { 3 } else { 1_000 };
+/// The approximate maximum number of files per commit. Their metadata stays in memory until the
+/// commit, and is read again if the commit fails.
+const FILES_PER_COMMIT: usize = if cfg!(test) { 3 } else { 1_000 };
 
-/// A topic's table.
+/// The Iceberg table of one topic. Several loaders may update it concurrently.
 pub struct Table<I, S, M> {
     io: I,
     store: TimeoutStore<I, S>,
@@ -51,24 +53,24 @@ pub struct Table<I, S, M> {
     skips_gaps: bool,
 }
 
-/// How many looks of whoever looks again and again go by between two lists of what was decided.
-const LOOKS_A_LIST: u32 = 60;
+/// In follow mode, the number of refreshes between two listings of all decisions.
+const REFRESHES_PER_LISTING: u32 = 60;
 
-/// What whoever looks again and again knows from before.
+/// The state that follow mode keeps between refreshes.
 #[derive(Clone, Default)]
-struct Seen {
-    looks: u32,
-    /// The partitions that loads have begun.
+struct FollowState {
+    refreshes: u32,
+    /// The partitions that have an origin.
     partitions: BTreeSet<i32>,
 }
 
-/// A state of the table that was committed.
+/// A committed version of the table metadata.
 struct State<C> {
     version: u64,
     metadata: Metadata<C>,
 }
 
-/// What the next state has more.
+/// The files and offsets for the next commit.
 struct PendingAppend<D> {
     offsets: BTreeMap<i32, i64>,
     files: Vec<TableFile<D>>,
@@ -85,8 +87,8 @@ impl<D> PendingAppend<D> {
 }
 
 impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
-    /// The table of a topic that is loaded into `store`, which may take no longer than `timeout` for one step. `url` is what
-    /// readers find the topics' folders by: `hdfs://namenode:8020/topics`.
+    /// Creates a handle for a topic's table. `timeout` limits each store operation. `url` is the
+    /// store's root as readers address it, such as `hdfs://namenode:8020/topics`.
     pub fn new(io: I, store: S, timeout: Duration, manifests: M, topic: &str, url: &str) -> Self {
         Self {
             store: TimeoutStore {
@@ -102,70 +104,70 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
         }
     }
 
-    /// The same, which may go on without files that somebody has removed before it had them.
+    /// Sets whether to skip data files that were removed before they were added to the table.
     #[must_use]
     pub fn skipping_gaps(self, skips_gaps: bool) -> Self {
         Self { skips_gaps, ..self }
     }
 
-    /// The topic.
+    /// The name of the topic whose files the table tracks.
     pub fn topic(&self) -> &str {
         &self.topic
     }
 
-    /// Has everything in the table that is decided and has its name. Gives the records that this has added.
+    /// Adds all committed and published files to the table. Returns the number of records added.
     ///
     /// # Errors
-    /// If the store does not answer, or the files cannot be one table.
+    /// If the store fails, or the files have incompatible schemas.
     pub async fn catch_up(&self) -> Result<u64, TableError> {
-        let partitions = plan::begun(&self.store, &self.topic).await?;
+        let partitions = plan::started_partitions(&self.store, &self.topic).await?;
         self.add(&partitions).await
     }
 
-    /// As [`Table::catch_up`]. A list names every decision that was ever made, so that it is asked for now and then only.
-    async fn look(&self, seen: &mut Seen) -> Result<u64, TableError> {
-        if seen.looks.is_multiple_of(LOOKS_A_LIST) {
-            let begun = plan::begun(&self.store, &self.topic).await?;
-            seen.partitions.extend(begun);
+    /// Like [`Table::catch_up`], but only occasionally lists all decisions, which is expensive.
+    async fn refresh(&self, follow_state: &mut FollowState) -> Result<u64, TableError> {
+        if follow_state.refreshes.is_multiple_of(REFRESHES_PER_LISTING) {
+            let started_partitions = plan::started_partitions(&self.store, &self.topic).await?;
+            follow_state.partitions.extend(started_partitions);
         }
-        seen.looks = seen.looks.wrapping_add(1);
-        // Partitions that a topic has got have the next numbers.
-        let mut next = seen.partitions.last().map_or(0, |last| last + 1);
+        follow_state.refreshes = follow_state.refreshes.wrapping_add(1);
+        // New partitions have consecutive indexes.
+        let mut next = follow_state.partitions.last().map_or(0, |last| last + 1);
         while self.decision(next, Decision::ORIGIN).await?.is_some() {
-            seen.partitions.insert(next);
+            follow_state.partitions.insert(next);
             next += 1;
         }
-        self.add(&seen.partitions).await
+        self.add(&follow_state.partitions).await
     }
 
-    /// The same of these partitions.
+    /// Adds the pending files of these partitions.
     async fn add(&self, partitions: &BTreeSet<i32>) -> Result<u64, TableError> {
         let mut added = 0;
         loop {
             let state = self.newest().await?;
             let Some(pending) = self.pending(state.as_ref(), partitions).await? else {
                 if let Some(state) = state {
-                    // Whoever committed it may have died before it said so.
+                    // The committer may have crashed before it updated the hint.
                     self.hint(state.version).await;
                 }
                 return Ok(added);
             };
-            // If somebody else was faster, what is left is seen from there.
+            // After a lost race, retry on top of the winner's version.
             if self.commit(state, &pending).await? {
                 added += pending.records();
-                if pending.files.len() < FILES_AT_ONCE {
+                if pending.files.len() < FILES_PER_COMMIT {
                     return Ok(added);
                 }
             }
         }
     }
 
-    /// As [`Table::catch_up`], and goes on trying for so long when the store does not answer.
+    /// Like [`Table::catch_up`], but retries transient errors until `timeout` expires.
     ///
     /// # Errors
-    /// What it failed with last.
-    pub async fn settle(&self, patience: Duration) -> Result<u64, TableError> {
-        let until = self.io.now().monotonic.after(patience);
+    /// A permanent error, or the last transient one.
+    pub async fn catch_up_with_retries(&self, timeout: Duration) -> Result<u64, TableError> {
+        let until = self.io.now().monotonic.after(timeout);
         loop {
             match self.catch_up().await {
                 Err(error) if !error.is_final() && self.io.now().monotonic < until => {
@@ -176,26 +178,26 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
         }
     }
 
-    /// Goes on for ever: has new files in these tables now and then.
+    /// Adds new files to the tables at the interval `every`. Never returns.
     pub async fn follow(io: &I, tables: &[Self], every: Duration) {
-        let mut seen = vec![Seen::default(); tables.len()];
+        let mut follow_state = vec![FollowState::default(); tables.len()];
         loop {
             io.sleep(every).await;
-            for (table, seen) in tables.iter().zip(&mut seen) {
-                if let Err(error) = table.look(seen).await {
-                    // The next turn has it in as well, and so has the next load.
+            for (table, follow_state) in tables.iter().zip(&mut follow_state) {
+                if let Err(error) = table.refresh(follow_state).await {
+                    // The next refresh or the next load adds them.
                     tracing::warn!(
                         topic = table.topic,
                         %error,
-                        "new files are not in the table yet"
+                        "adding new files to the table failed; will retry"
                     );
                 }
             }
         }
     }
 
-    fn place(&self, name: &str) -> String {
-        format!("{}/{FOLDER}/metadata/{name}", self.topic)
+    fn metadata_path(&self, name: &str) -> String {
+        format!("{}/{DIRECTORY}/metadata/{name}", self.topic)
     }
 
     fn url(&self, name: &str) -> String {
@@ -203,32 +205,38 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
     }
 
     async fn newest(&self) -> Result<Option<State<M::Column>>, TableError> {
-        let folder = format!("{}/{FOLDER}/metadata", self.topic);
-        let names = self.store.list(&folder).await?;
+        let directory = format!("{}/{DIRECTORY}/metadata", self.topic);
+        let names = self.store.list(&directory).await?;
         let listed = names.iter().filter_map(|name| version_of(name)).max();
-        // A list may lack the newest, and states that are too old may be gone.
+        // The listing may omit the latest version, and old versions may have been removed.
         let mut version = listed.unwrap_or(1);
         let mut newest = None;
-        while let Some(text) = self.store.read(&self.place(&version_name(version))).await? {
+        while let Some(text) = self
+            .store
+            .read(&self.metadata_path(&version_name(version)))
+            .await?
+        {
             newest = Some((version, text));
             version += 1;
         }
         let Some((version, text)) = newest else {
             if listed.is_some() {
-                // Whoever took this for no table would begin another one.
-                let what = format!("list {folder}");
-                return Err(StoreError::transient(what, "what it names is gone").into());
+                // Treating this as a missing table would create a second one.
+                let what = format!("list {directory}");
+                return Err(
+                    StoreError::transient(what, "the listed versions no longer exist").into(),
+                );
             }
             return Ok(None);
         };
         let metadata = Metadata::parse(&text).map_err(|why| TableError::State {
-            name: self.place(&version_name(version)),
+            name: self.metadata_path(&version_name(version)),
             why,
         })?;
         Ok(Some(State { version, metadata }))
     }
 
-    /// What was decided about partitions and is not in the table, or the first of it.
+    /// Collects the next batch of decisions that the table lacks, if any.
     async fn pending(
         &self,
         state: Option<&State<M::Column>>,
@@ -244,7 +252,7 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
             files: Vec::new(),
         };
         for partition in partitions {
-            if pending.files.len() < FILES_AT_ONCE {
+            if pending.files.len() < FILES_PER_COMMIT {
                 self.gather(*partition, &mut pending).await?;
             }
         }
@@ -252,15 +260,19 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
         Ok(is_new.then_some(pending))
     }
 
-    /// Takes in what was decided about a partition behind what is known, while there is room.
-    async fn gather(&self, partition: i32, pending: &mut PendingAppend<M::Details>) -> Result<(), TableError> {
+    /// Adds a partition's next decisions to `pending`, up to the file limit.
+    async fn gather(
+        &self,
+        partition: i32,
+        pending: &mut PendingAppend<M::Details>,
+    ) -> Result<(), TableError> {
         let known = pending.offsets.get(&partition).copied();
         let start = known.unwrap_or(Decision::ORIGIN);
         let mut next = self.decision(partition, start).await?;
         while let Some(decision) = next
-            && pending.files.len() < FILES_AT_ONCE
+            && pending.files.len() < FILES_PER_COMMIT
         {
-            // Before its files are looked at: by the time that there is another one they have had their names.
+            // Read the next decision first: if it exists, this one's files were published.
             next = self.decision(partition, decision.end).await?;
             let mut files = Vec::new();
             for loaded in decision.files {
@@ -274,13 +286,13 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
                         loaded,
                         details,
                     }),
-                    // Whoever decided is about to give it its name, or the next load does.
+                    // The committer or the next load will publish the file.
                     None if next.is_none() => return Ok(()),
                     None if !self.skips_gaps => return Err(TableError::Removed(name)),
                     None => tracing::warn!(
                         topic = self.topic,
                         file = loaded.path,
-                        "it was loaded, and removed before it was in the table"
+                        "skipping a file that was removed before it was added to the table"
                     ),
                 }
             }
@@ -294,23 +306,24 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
         plan::read(&self.store, &self.topic, partition, start).await
     }
 
-    /// Puts the next state in place. Says whether nobody else was faster.
+    /// Commits the next metadata version. Returns false if another loader was first.
     async fn commit(
         &self,
         before: Option<State<M::Column>>,
         pending: &PendingAppend<M::Details>,
     ) -> Result<bool, TableError> {
-        let mut unnamed = Vec::new();
+        let mut expired = Vec::new();
         let (version, mut next) = match before {
             Some(State {
                 version,
                 mut metadata,
             }) => {
-                unnamed = metadata.follows(&self.url(&self.place(&version_name(version))));
+                expired =
+                    metadata.log_previous(&self.url(&self.metadata_path(&version_name(version))));
                 (version, metadata)
             }
             None => {
-                let location = self.url(&format!("{}/{FOLDER}", self.topic));
+                let location = self.url(&format!("{}/{DIRECTORY}", self.topic));
                 let random = [self.io.random_u64(), self.io.random_u64()];
                 (0, Metadata::new(location, random))
             }
@@ -320,7 +333,7 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
         next.properties.insert(NAMES.into(), names);
         let offsets = serde_json::to_string(&pending.offsets)?;
         next.properties.insert(OFFSETS.into(), offsets);
-        // Times in a table's history do not go back, whatever the clock of this machine says.
+        // Table timestamps must not decrease, even if the local clock does.
         next.last_updated_ms = self.io.now().wall.0.max(next.last_updated_ms);
         let mut written = Vec::new();
         if !pending.files.is_empty() {
@@ -328,52 +341,54 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
             next.add(snapshot);
         }
         let text = Bytes::from(serde_json::to_vec(&next)?);
-        let name = self.place(&version_name(version + 1));
+        let name = self.metadata_path(&version_name(version + 1));
         let mut is_ours = self.store.put_new(&name, text.clone()).await?;
         if !is_ours {
-            // A store that was asked twice, since its first answer was lost, finds our own there.
-            let there = self.store.read(&name).await?;
-            is_ours = there.is_some_and(|there| there == text);
+            // A store client that retries after a lost response finds our own file.
+            let existing = self.store.read(&name).await?;
+            is_ours = existing.is_some_and(|stored| stored == text);
         }
         if is_ours && self.is_overtaken(version + 1).await {
-            // Its manifests stay: a newer state may name them, if this one was there before it was removed.
+            // Keep the manifests: if this version existed before it expired, a later one may use
+            // them.
             let _ = self.store.remove(&name).await;
             return Ok(false);
         }
         if is_ours {
             self.hint(version + 1).await;
-            self.remove_states(&unnamed).await;
+            self.remove_states(&expired).await;
             return Ok(true);
         }
         for name in written {
-            // What stays of it nobody reads.
+            // A file that cannot be removed is unreferenced and harmless.
             let _ = self.store.remove(&name).await;
         }
         Ok(false)
     }
 
-    /// Whether a state was put where one has been removed since: whoever wakes up after a hundred others have committed finds its name free.
+    /// Whether this version number had already expired. A loader that was paused during 100 other
+    /// commits finds the name free again.
     async fn is_overtaken(&self, version: u64) -> bool {
-        let hint = self.store.read(&self.place(HINT)).await;
+        let hint = self.store.read(&self.metadata_path(HINT)).await;
         let hint = hint.ok().flatten().unwrap_or_default();
         let newest = std::str::from_utf8(&hint).ok();
         let newest = newest.and_then(|newest| newest.trim().parse::<u64>().ok());
         newest.is_some_and(|newest| newest > version + metadata::LOG_MAX as u64)
     }
 
-    /// Removes states that the newest one names no more. One that stays does no harm.
+    /// Removes metadata files that dropped out of the metadata log. A failure is harmless.
     async fn remove_states(&self, urls: &[String]) {
-        let folder = self.url(&self.place(""));
+        let directory = self.url(&self.metadata_path(""));
         for url in urls {
-            // Others may have written theirs elsewhere.
-            let name = url.strip_prefix(&folder);
+            // Other writers may keep their metadata elsewhere.
+            let name = url.strip_prefix(&directory);
             if let Some(name) = name.filter(|name| version_of(name).is_some()) {
-                let _ = self.store.remove(&self.place(name)).await;
+                let _ = self.store.remove(&self.metadata_path(name)).await;
             }
         }
     }
 
-    /// Gives the table the columns that new files have.
+    /// Adds the new files' columns to the table schema.
     fn widen(
         &self,
         next: &mut Metadata<M::Column>,
@@ -392,21 +407,22 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
         Ok(())
     }
 
-    /// Writes the manifests of a snapshot with more files. Their names are `written`.
+    /// Writes the manifest and manifest list of an append snapshot, and adds their names to
+    /// `written`.
     async fn append(
         &self,
         table: &Metadata<M::Column>,
         pending: &PendingAppend<M::Details>,
         written: &mut Vec<String>,
     ) -> Result<Snapshot, TableError> {
-        // Ids are positive.
+        // Snapshot IDs are positive.
         let id = (self.io.random_u64() >> 1).cast_signed();
         let sequence = table.last_sequence_number + 1;
         let parent = table.snapshot();
         let schema = (table.current_schema_id, table.fields());
         let manifest = self.manifests.manifest(id, schema, &pending.files);
         let manifest = manifest.map_err(TableError::Manifest)?;
-        let name = self.place(&format!("{id:016x}-m0.avro"));
+        let name = self.metadata_path(&format!("{id:016x}-m0.avro"));
         let new = Manifest {
             url: self.url(&name),
             bytes: manifest.len(),
@@ -415,7 +431,7 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
             snapshot: id,
             sequence,
         };
-        self.keep(name, manifest, written).await?;
+        self.write_file(name, manifest, written).await?;
 
         let before = match parent {
             Some(parent) => Some(self.manifest_list(parent).await?),
@@ -424,9 +440,9 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
         let parent_id = parent.map(|parent| parent.snapshot_id);
         let list = self.manifests.list(before.as_deref(), parent_id, &new);
         let list = list.map_err(TableError::Manifest)?;
-        let name = self.place(&format!("snap-{id}.avro"));
+        let name = self.metadata_path(&format!("snap-{id}.avro"));
         let url = self.url(&name);
-        self.keep(name, list, written).await?;
+        self.write_file(name, list, written).await?;
         Ok(Snapshot {
             snapshot_id: id,
             parent_snapshot_id: parent_id,
@@ -439,16 +455,16 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
         })
     }
 
-    /// The list of a snapshot's manifests.
+    /// Reads a snapshot's manifest list.
     async fn manifest_list(&self, snapshot: &Snapshot) -> Result<Bytes, TableError> {
         let list = &snapshot.manifest_list;
-        // Others write into the table's folder as well, and may name it otherwise.
+        // Other writers use the same directory, but may spell its URL differently.
         let file = list.rsplit('/').next().unwrap_or_default();
-        let found = self.store.read(&self.place(file)).await?;
+        let found = self.store.read(&self.metadata_path(file)).await?;
         found.ok_or_else(|| TableError::NoList(list.clone()))
     }
 
-    async fn keep(
+    async fn write_file(
         &self,
         name: String,
         contents: Vec<u8>,
@@ -459,9 +475,9 @@ impl<I: Io, S: Store, M: Manifests> Table<I, S, M> {
         Ok(())
     }
 
-    /// Says where to begin to look for the newest state. Most readers can do without.
+    /// Updates the version hint. Most readers do not need it.
     async fn hint(&self, version: u64) {
-        let name = self.place(HINT);
+        let name = self.metadata_path(HINT);
         let version = Bytes::from(version.to_string());
         let known = self.store.read(&name).await;
         if known.is_ok_and(|known| known.as_ref() != Some(&version))
@@ -481,7 +497,7 @@ fn version_of(name: &str) -> Option<u64> {
     version.parse().ok()
 }
 
-/// What a snapshot says of itself: what it has added, what there is now, and up to which offsets.
+/// The snapshot summary: added and total counts, and the offsets.
 fn summary<D>(
     before: Option<&Snapshot>,
     pending: &PendingAppend<D>,
@@ -491,15 +507,15 @@ fn summary<D>(
         ("records", pending.records()),
         ("files-size", pending.bytes()),
     ];
-    let mut told = BTreeMap::from([
+    let mut summary = BTreeMap::from([
         ("operation".to_owned(), "append".to_owned()),
         (OFFSETS.to_owned(), serde_json::to_string(&pending.offsets)?),
     ]);
     for (name, more) in added {
         let total = format!("total-{name}");
         let known = before.and_then(|before| before.summary.get(&total)?.parse::<u64>().ok());
-        told.insert(total, (known.unwrap_or(0) + more).to_string());
-        told.insert(format!("added-{name}"), more.to_string());
+        summary.insert(total, (known.unwrap_or(0) + more).to_string());
+        summary.insert(format!("added-{name}"), more.to_string());
     }
-    Ok(told)
+    Ok(summary)
 }

@@ -1,5 +1,5 @@
-//! What becomes of a table whose store, or whoever adds to it, is in trouble: a test for each line that
-//! `docs/adr/0017-loading.md` has about it.
+//! Table commits under store faults and loader crashes: one test for each row of the table in
+//! `docs/adr/0017-loading.md`.
 
 use std::ops::Range;
 
@@ -11,9 +11,8 @@ use ottla_io::{
 use super::*;
 use crate::load::{Loaded, decision_name, testing::MemoryStore};
 
-/// Whoever waits in vain for so long has failed.
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The records of each file.
+/// The number of records in each file.
 const RECORDS: u64 = 3;
 const FIRST_STATE: &str = "t/_iceberg/metadata/v1.metadata.json";
 const HINT_FILE: &str = "t/_iceberg/metadata/version-hint.text";
@@ -29,7 +28,7 @@ fn file_name(partition: i32, start: i64) -> String {
     format!("{partition:05}-{start:020}.jsonl")
 }
 
-/// A store with a load of so many partitions, each of which begins at 0.
+/// A store in which each partition has its origin at offset 0.
 fn begun(partitions: i32) -> MemoryStore {
     let store = MemoryStore::default();
     for partition in 0..partitions {
@@ -38,7 +37,7 @@ fn begun(partitions: i32) -> MemoryStore {
     store
 }
 
-/// Has a range decided on. Its file has no name yet.
+/// Commits a range without publishing its file.
 fn decide(store: &MemoryStore, partition: i32, range: Range<i64>) {
     let file = Loaded {
         path: file_name(partition, range.start),
@@ -61,14 +60,14 @@ fn decide(store: &MemoryStore, partition: i32, range: Range<i64>) {
         .insert(name, decision.format().into_bytes());
 }
 
-/// Has a range in a file that has its name.
+/// Commits a range and publishes its file.
 fn load(store: &MemoryStore, partition: i32, range: Range<i64>) {
     let name = format!("t/{}", file_name(partition, range.start));
     store.inner().files.insert(name, b"x".to_vec());
     decide(store, partition, range);
 }
 
-/// The files of the newest snapshot, in order. Fails if one is there twice.
+/// The sorted files of the latest snapshot. Panics on a duplicate.
 async fn files_of(table: &MemoryTable) -> Vec<String> {
     let state = table.newest().await.unwrap().unwrap();
     let snapshot = state.metadata.snapshot().unwrap();
@@ -79,7 +78,7 @@ async fn files_of(table: &MemoryTable) -> Vec<String> {
         let manifest = table.store.read(name).await.unwrap();
         for file in lines(&manifest.unwrap()) {
             let name = file.strip_prefix("file:///lake/t/").unwrap();
-            assert!(files.insert(name.to_owned()), "{name} is there twice");
+            assert!(files.insert(name.to_owned()), "{name} is duplicated");
         }
     }
     files.into_iter().collect()
@@ -90,8 +89,9 @@ fn lines(text: &[u8]) -> Vec<String> {
     text.lines().map(str::to_owned).collect()
 }
 
-/// Has a loader give up the first state of its table, which is still on its way. Gives what will arrive.
-async fn given_up(table: &MemoryTable, store: &MemoryStore) -> Vec<u8> {
+/// Makes the first table commit time out while it is in flight. Returns the delayed file's
+/// contents.
+async fn timed_out_commit(table: &MemoryTable, store: &MemoryStore) -> Vec<u8> {
     for number in 1.. {
         {
             let mut inner = store.inner();
@@ -103,11 +103,11 @@ async fn given_up(table: &MemoryTable, store: &MemoryStore) -> Vec<u8> {
             return state;
         }
     }
-    unreachable!("a state is put in place");
+    unreachable!("some request writes the metadata file");
 }
 
 #[test]
-fn each_file_is_there_once_wherever_a_loader_is_killed_or_gets_no_answer() {
+fn each_file_is_added_once_after_crash_or_lost_response_at_any_request() {
     real::run(|io| async move {
         for is_done in [false, true] {
             for number in 1.. {
@@ -120,7 +120,7 @@ fn each_file_is_there_once_wherever_a_loader_is_killed_or_gets_no_answer() {
                     let mut inner = store.inner();
                     (inner.requests, inner.unanswered) = (0, Some((number, is_done)));
                 }
-                // Whoever was killed there is followed by another one.
+                // The first call simulates a crashed loader, and the second its successor.
                 let _ = table.catch_up().await;
                 let was_reached = store.inner().requests >= number;
                 store.inner().unanswered = None;
@@ -141,13 +141,13 @@ fn each_file_is_there_once_wherever_a_loader_is_killed_or_gets_no_answer() {
 }
 
 #[test]
-fn a_state_that_arrives_after_it_was_given_up_counts_unless_another_is_there() {
+fn delayed_commit_takes_effect_unless_another_commit_won() {
     real::run(|io| async move {
         for is_first in [true, false] {
             let store = begun(1);
             load(&store, 0, 0..20);
             let table = table(&io, &store);
-            let late = given_up(&table, &store).await;
+            let late = timed_out_commit(&table, &store).await;
             if !is_first {
                 assert_eq!(table.catch_up().await.unwrap(), RECORDS);
             }
@@ -161,7 +161,7 @@ fn a_state_that_arrives_after_it_was_given_up_counts_unless_another_is_there() {
 }
 
 #[test]
-fn a_state_is_its_loaders_own_though_the_store_was_asked_for_it_twice() {
+fn loader_recognizes_own_commit_after_duplicated_put() {
     real::run(|io| async move {
         let store = begun(1);
         load(&store, 0, 0..20);
@@ -174,16 +174,16 @@ fn a_state_is_its_loaders_own_though_the_store_was_asked_for_it_twice() {
 }
 
 #[test]
-fn two_at_once_add_what_is_new_once_and_the_slower_one_leaves_nothing() {
+fn concurrent_commits_add_files_once_and_loser_cleans_up() {
     real::run(|io| async move {
         let store = begun(1);
         load(&store, 0, 0..20);
         let (one, other) = (table(&io, &store), table(&io, &store));
         let pending = one.pending(None, &[0].into()).await.unwrap().unwrap();
         assert_eq!(other.catch_up().await.unwrap(), RECORDS);
-        let there = store.list("t/_iceberg").await.unwrap();
+        let before = store.list("t/_iceberg").await.unwrap();
         assert!(!one.commit(None, &pending).await.unwrap());
-        assert_eq!(store.list("t/_iceberg").await.unwrap(), there);
+        assert_eq!(store.list("t/_iceberg").await.unwrap(), before);
         assert_eq!(one.catch_up().await.unwrap(), 0);
         assert_eq!(files_of(&one).await, [file_name(0, 0)]);
     })
@@ -191,7 +191,7 @@ fn two_at_once_add_what_is_new_once_and_the_slower_one_leaves_nothing() {
 }
 
 #[test]
-fn lists_that_lack_the_newest_state_and_a_partition_keep_no_file_out_for_good() {
+fn stale_listing_only_delays_files() {
     real::run(|io| async move {
         let store = begun(1);
         load(&store, 0, 0..20);
@@ -214,7 +214,7 @@ fn lists_that_lack_the_newest_state_and_a_partition_keep_no_file_out_for_good() 
 }
 
 #[test]
-fn a_list_of_states_that_are_gone_begins_no_second_table() {
+fn listing_of_removed_versions_does_not_create_second_table() {
     real::run(|io| async move {
         let store = begun(1);
         load(&store, 0, 0..20);
@@ -223,7 +223,7 @@ fn a_list_of_states_that_are_gone_begins_no_second_table() {
         load(&store, 0, 20..40);
         table.catch_up().await.unwrap();
         {
-            // Somebody keeps the newest state only, as tables can be told to.
+            // Another writer retains only the latest version, which Iceberg allows.
             let mut inner = store.inner();
             inner.files.remove(FIRST_STATE);
             inner.listed = Some(vec![FIRST_STATE.to_owned()]);
@@ -238,7 +238,7 @@ fn a_list_of_states_that_are_gone_begins_no_second_table() {
 }
 
 #[test]
-fn a_file_without_its_name_is_waited_for_and_one_that_gets_it_twice_is_there_once() {
+fn unpublished_file_is_awaited_and_added_once_if_published_twice() {
     real::run(|io| async move {
         let store = begun(1);
         load(&store, 0, 0..20);
@@ -261,16 +261,16 @@ fn a_file_without_its_name_is_waited_for_and_one_that_gets_it_twice_is_there_onc
 }
 
 #[test]
-fn a_file_that_somebody_has_removed_is_told_and_keeps_no_other_out_where_gaps_are_skipped() {
+fn removed_file_is_an_error_unless_gaps_are_skipped() {
     real::run(|io| async move {
         let store = begun(1);
         decide(&store, 0, 0..20);
         load(&store, 0, 20..40);
         let table = table(&io, &store);
-        let told = table.catch_up().await.unwrap_err();
-        assert!(told.is_final(), "{told}");
+        let error = table.catch_up().await.unwrap_err();
+        assert!(error.is_final(), "{error}");
         let wanted = format!("t/{} was loaded", file_name(0, 0));
-        assert!(told.to_string().starts_with(&wanted), "{told}");
+        assert!(error.to_string().starts_with(&wanted), "{error}");
         let table = table.skipping_gaps(true);
         assert_eq!(table.catch_up().await.unwrap(), RECORDS);
         assert_eq!(files_of(&table).await, [file_name(0, 20)]);
@@ -279,7 +279,7 @@ fn a_file_that_somebody_has_removed_is_told_and_keeps_no_other_out_where_gaps_ar
 }
 
 #[test]
-fn many_files_are_added_in_several_commits_and_each_is_there_once() {
+fn many_files_are_added_once_across_several_commits() {
     real::run(|io| async move {
         let store = begun(2);
         for start in [0, 20, 40, 60] {
@@ -297,7 +297,7 @@ fn many_files_are_added_in_several_commits_and_each_is_there_once() {
 }
 
 #[test]
-fn states_go_that_are_named_no_more_and_who_wakes_up_then_commits_nothing_in_their_place() {
+fn paused_loader_cannot_commit_an_expired_version() {
     real::run(|io| async move {
         let store = begun(1);
         load(&store, 0, 0..20);
@@ -322,7 +322,7 @@ fn states_go_that_are_named_no_more_and_who_wakes_up_then_commits_nothing_in_the
 }
 
 #[test]
-fn a_store_that_hangs_is_given_up_after_the_time_for_a_step() {
+fn hanging_store_times_out() {
     real::run(|io| async move {
         let store = begun(1);
         store.inner().hangs = true;
@@ -330,7 +330,7 @@ fn a_store_that_hangs_is_given_up_after_the_time_for_a_step() {
         let own = store.clone();
         let table = Table::new(io.clone(), own, timeout, PlainManifests, "t", "lake");
         let failed = io.timeout(TEST_TIMEOUT, table.catch_up()).await;
-        let failed = failed.expect("it is given up").unwrap_err();
+        let failed = failed.expect("the operation times out").unwrap_err();
         assert!(!failed.is_final(), "{failed}");
     })
     .unwrap();

@@ -1,4 +1,4 @@
-//! What a batch has once it is unpacked, and failures between which a load gets on.
+//! Batches that fail to decompress, and failures with progress between them.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -7,7 +7,7 @@ use ottla_wire::records::Compression;
 use super::*;
 use crate::consumer::ConsumerRecord;
 
-/// A batch with the right checksum whose payload is none.
+/// A batch with a valid CRC and an invalid compressed payload.
 fn garbage(from: i64, end: i64) -> Piece {
     let mut batch = BatchBuilder::new().base_offset(from);
     for _ in from..end {
@@ -17,7 +17,7 @@ fn garbage(from: i64, end: i64) -> Piece {
     (end, Ok(built.unwrap()))
 }
 
-/// A batch of one record with so many bytes.
+/// A batch with one record of the given size.
 fn large(at: i64, bytes: usize) -> Piece {
     let mut batch = BatchBuilder::new().base_offset(at);
     let value = vec![b'x'; bytes];
@@ -27,37 +27,37 @@ fn large(at: i64, bytes: usize) -> Piece {
 }
 
 #[test]
-fn a_batch_with_garbage_in_it_may_be_passed_over_and_one_that_is_too_large_may_not() {
+fn corrupt_payload_can_be_skipped_but_oversized_batch_cannot() {
     real::run(|io| async move {
         let log = vec![batch(0, 2), garbage(2, 5), large(5, 4 << 20), batch(6, 7)];
         let broker = Broker::start(&io, 1, log).await;
         let store = MemoryStore::default();
         let stopped = load(&io, &store, options(&broker)).await.unwrap_err();
-        let told = "the batch at offset 2 of t-0 is damaged: bad zstd data";
-        assert!(stopped.to_string().starts_with(told), "{stopped}");
+        let expected = "the batch at offset 2 of t-0 is damaged: bad zstd data";
+        assert!(stopped.to_string().starts_with(expected), "{stopped}");
         let mut skipping = options(&broker);
         skipping.ranges.skip_gaps = true;
         skipping.consumer.max_batch_bytes = 1 << 20;
-        // The second one begins there.
+        // The second load starts at the oversized batch.
         for _ in 0..2 {
             let stopped = load(&io, &store, skipping.clone()).await.unwrap_err();
-            let told = "the batch at offset 5 of t-0 is too large to be unpacked";
-            assert!(stopped.to_string().starts_with(told), "{stopped}");
+            let expected = "the batch at offset 5 of t-0 is too large to decompress";
+            assert!(stopped.to_string().starts_with(expected), "{stopped}");
             assert_eq!(loaded(&store), [0, 1]);
             assert_eq!(gaps(&store).await, [(2, 5)]);
         }
-        // Nobody has set a limit that it is beyond.
+        // The batch is within the default limit.
         load(&io, &store, options(&broker)).await.unwrap();
         assert_eq!(loaded(&store), [0, 1, 5, 6]);
     })
     .unwrap();
 }
 
-/// Lines, for which what has to be known of each of these records is not there at first.
+/// JSON Lines whose `prepare` fails once for each of these offsets.
 #[derive(Clone)]
-struct Moody(Arc<Mutex<BTreeSet<i64>>>);
+struct FlakyFormat(Arc<Mutex<BTreeSet<i64>>>);
 
-impl Format for Moody {
+impl Format for FlakyFormat {
     type Rows = LinesRows;
 
     fn name(&self) -> String {
@@ -82,16 +82,16 @@ impl Format for Moody {
 }
 
 #[test]
-fn failures_between_which_a_load_has_read_further_do_not_use_up_its_patience_together() {
+fn read_progress_resets_retry_timeout() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 1, vec![batch(0, 6)]).await;
         let store = MemoryStore::default();
         let mut short_timeout = options(&broker);
         short_timeout.consumer.max_poll_records = 1;
-        // Less than the waits behind the first three take.
+        // Less than the sum of the first three back-offs.
         short_timeout.patience = Some(Duration::from_millis(500));
-        let moody = Moody(Arc::new(Mutex::new((1..5).collect())));
-        load_as(&io, &store, &moody, short_timeout).await.unwrap();
+        let flaky = FlakyFormat(Arc::new(Mutex::new((1..5).collect())));
+        load_as(&io, &store, &flaky, short_timeout).await.unwrap();
         assert_eq!(loaded(&store), [0, 1, 2, 3, 4, 5]);
     })
     .unwrap();

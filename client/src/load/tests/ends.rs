@@ -1,20 +1,20 @@
-//! Where loads begin and where they end.
+//! The start and end offsets of loads.
 
 use ottla_core::load::lost_name;
 
 use super::*;
 
 #[test]
-fn what_is_written_while_the_first_record_of_a_time_is_looked_for_is_loaded() {
+fn records_appended_during_timestamp_lookup_are_loaded() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 1, vec![batch(0, 2)]).await;
         broker.topic().late = Some(batch(2, 5));
         let store = MemoryStore::default();
-        // The second one goes on where the first has begun.
+        // The second load continues from the first one's origin.
         for _ in 0..2 {
-            let mut young = options(&broker);
-            young.origin = OffsetSpec::AtTimestamp(9);
-            load(&io, &store, young).await.unwrap();
+            let mut from_later = options(&broker);
+            from_later.origin = OffsetSpec::AtTimestamp(9);
+            load(&io, &store, from_later).await.unwrap();
         }
         assert_eq!(loaded(&store), [2, 3, 4]);
     })
@@ -22,7 +22,7 @@ fn what_is_written_while_the_first_record_of_a_time_is_looked_for_is_loaded() {
 }
 
 #[test]
-fn latest_is_where_a_partition_ends_when_the_load_begins_however_long_it_waits_for_its_place() {
+fn latest_is_resolved_at_startup_even_if_partition_waits_for_slot() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 2, vec![batch(0, 2)]).await;
         let store = MemoryStore::default();
@@ -35,15 +35,15 @@ fn latest_is_where_a_partition_ends_when_the_load_begins_however_long_it_waits_f
             }
             loaded(&store).len() == 6
         };
-        let mut young = following(&broker);
-        young.origin = OffsetSpec::Latest;
-        follow(&io, &store, young, is_enough).await.unwrap();
+        let mut from_later = following(&broker);
+        from_later.origin = OffsetSpec::Latest;
+        follow(&io, &store, from_later, is_enough).await.unwrap();
     })
     .unwrap();
 }
 
 #[test]
-fn the_last_range_says_who_led_the_partition_though_more_was_read_than_it_takes() {
+fn last_range_has_leader_epoch_when_consumer_read_past_target() {
     let mut written = BatchBuilder::new().base_offset(0).leader_epoch(0);
     for offset in 0..5 {
         let added = written.push_at(offset, 5, None, Some(b"value"), &[]);
@@ -52,7 +52,7 @@ fn the_last_range_says_who_led_the_partition_though_more_was_read_than_it_takes(
     let log = vec![(5, Ok(written.build()))];
     real::run(|io| async move {
         let broker = Broker::start(&io, 1, log).await;
-        // The load is to end within the batch.
+        // The target offset is inside the batch.
         broker.topic().open = Some(3);
         let store = MemoryStore::default();
         load(&io, &store, options(&broker)).await.unwrap();
@@ -64,8 +64,8 @@ fn the_last_range_says_who_led_the_partition_though_more_was_read_than_it_takes(
 }
 
 #[test]
-fn a_partition_that_cannot_go_on_stops_no_other_and_the_load_ends_with_what_is_wrong() {
-    let told = real::run(|io| async move {
+fn failed_partition_does_not_stop_others_and_its_error_is_returned() {
+    let message = real::run(|io| async move {
         let broker = Broker::start(&io, 3, vec![batch(0, 2)]).await;
         let store = MemoryStore::default();
         let name = format!("{TOPIC}/{}", decision_name(0, Decision::ORIGIN));
@@ -74,21 +74,21 @@ fn a_partition_that_cannot_go_on_stops_no_other_and_the_load_ends_with_what_is_w
         assert_eq!(loaded(&store), [0, 1, 0, 1]);
         ended.unwrap_err().to_string()
     });
-    let told = told.unwrap();
+    let message = message.unwrap();
     let wanted = "t/_ottla/decided/00000/origin: line 1";
-    assert!(told.starts_with(wanted), "{told}");
+    assert!(message.starts_with(wanted), "{message}");
 }
 
 #[test]
-fn who_may_skip_goes_on_behind_a_log_that_has_lost_what_was_loaded_and_writes_that_down() {
+fn skip_gaps_records_truncation_and_continues() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 1, vec![batch(0, 9)]).await;
         let store = MemoryStore::default();
         load(&io, &store, options(&broker)).await.unwrap();
         broker.topic().log = vec![batch(0, 4)];
         let stopped = load(&io, &store, options(&broker)).await.unwrap_err();
-        let told = "the log ends at offset 4, but the records up to 9 have been loaded";
-        assert!(stopped.to_string().ends_with(told), "{stopped}");
+        let message = "the log ends at offset 4, but the records up to 9 have been loaded";
+        assert!(stopped.to_string().ends_with(message), "{stopped}");
         for longer in [None, Some(batch(4, 12))] {
             broker.topic().log.extend(longer);
             let mut skipping = options(&broker);
@@ -96,7 +96,7 @@ fn who_may_skip_goes_on_behind_a_log_that_has_lost_what_was_loaded_and_writes_th
             load(&io, &store, skipping).await.unwrap();
         }
         assert_eq!(loaded(&store), (0..12).collect::<Vec<_>>());
-        // Of somebody who was killed.
+        // A partial file of a crashed loader.
         let part = format!("{TOPIC}/{}.5.tmp", lost_name(0, 9));
         store.inner().files.insert(part, Vec::new());
         let lost = lost(&store, TOPIC).await.unwrap();
@@ -107,12 +107,12 @@ fn who_may_skip_goes_on_behind_a_log_that_has_lost_what_was_loaded_and_writes_th
 }
 
 #[test]
-fn what_was_read_of_another_topic_of_the_name_does_not_count_and_is_read_again() {
+fn records_from_another_topic_id_cause_retriable_error() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 1, Vec::new()).await;
         let (id, options) = (Uuid::from_parts(1, 1), Arc::new(options(&broker)));
         let source = Source::new(&io, &TOPIC.into(), id, &options).unwrap();
-        // Old brokers tell no ids.
+        // Old brokers do not return topic IDs.
         for same in [id, Uuid::ZERO] {
             source.compare(same).await.unwrap();
         }

@@ -1,8 +1,8 @@
-//! Loaders of one group that load to two places.
+//! Members of one group that load into different targets.
 
 use super::*;
 
-/// A load that shares the topic's partitions.
+/// Adds a consumer group to the options.
 fn shared(options: LoadOptions) -> LoadOptions {
     let mut shared = options;
     shared.consumer.group_id = Some("loaders".into());
@@ -10,23 +10,27 @@ fn shared(options: LoadOptions) -> LoadOptions {
 }
 
 #[test]
-fn what_a_group_has_claimed_for_another_place_than_its_own_is_not_taken_for_loaded() {
+fn offsets_committed_for_another_target_do_not_count_as_loaded() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 2, vec![batch(0, 2)]).await;
-        broker.topic().places = [(1, "elsewhere")].into();
+        broker.topic().committed_targets = [(1, "elsewhere")].into();
         let store = MemoryStore::default();
         let others_end = async {
             while loaded(&store).len() < 2 {
                 io.sleep(Duration::from_millis(1)).await;
             }
-            let asked = broker.topic().offset_fetches;
-            while broker.topic().offset_fetches < asked + 2 {
+            let fetches = broker.topic().offset_fetches;
+            while broker.topic().offset_fetches < fetches + 2 {
                 io.sleep(Duration::from_millis(1)).await;
             }
             assert_eq!(loaded(&store), [0, 1]);
-            broker.topic().places.clear();
+            broker.topic().committed_targets.clear();
         };
-        let others_end = async { io.timeout(TEST_TIMEOUT, others_end).await.expect("it is asked") };
+        let others_end = async {
+            io.timeout(TEST_TIMEOUT, others_end)
+                .await
+                .expect("the loader fetches the offsets")
+        };
         let load = load(&io, &store, shared(options(&broker)));
         let (ended, ()) = join(load, others_end).await;
         ended.unwrap();
@@ -36,12 +40,12 @@ fn what_a_group_has_claimed_for_another_place_than_its_own_is_not_taken_for_load
 }
 
 #[test]
-fn a_load_that_follows_ends_when_others_that_began_with_it_have_made_another_place_the_groups() {
-    let told = real::run(|io| async move {
+fn follow_mode_stops_when_group_commits_another_target() {
+    let message = real::run(|io| async move {
         let broker = Broker::start(&io, 2, vec![batch(0, 2)]).await;
         let others_commit = || {
             if broker.topic().offset_fetches > 0 {
-                broker.topic().places = [(0, "elsewhere")].into();
+                broker.topic().committed_targets = [(0, "elsewhere")].into();
             }
             false
         };
@@ -50,24 +54,24 @@ fn a_load_that_follows_ends_when_others_that_began_with_it_have_made_another_pla
         let ended = follow(&io, &MemoryStore::default(), both, others_commit).await;
         ended.unwrap_err().to_string()
     });
-    let told = told.unwrap();
+    let message = message.unwrap();
     let wanted = "the group loads this topic into \"elsewhere\"";
-    assert!(told.starts_with(wanted), "{told}");
+    assert!(message.starts_with(wanted), "{message}");
 }
 
 #[test]
-fn a_load_ends_when_its_group_refuses_it_for_good_whether_it_follows_or_not() {
+fn permanent_join_error_stops_bounded_and_following_loads() {
     let ended = real::run(|io| async move {
         let broker = Broker::start(&io, 2, vec![batch(0, 2)]).await;
-        // As where others of the group know no common way to share.
+        // As if the members had no assignor in common.
         broker.topic().join_error = ErrorCode::InconsistentGroupProtocol;
-        broker.topic().places = [(1, "elsewhere")].into();
+        broker.topic().committed_targets = [(1, "elsewhere")].into();
         let store = MemoryStore::default();
         let once = load(&io, &store, shared(options(&broker))).await;
         let on = follow(&io, &store, shared(following(&broker)), || false).await;
         [once, on].map(|ended| ended.unwrap_err().to_string())
     });
-    for told in ended.unwrap() {
-        assert!(told.starts_with("group loaders: "), "{told}");
+    for message in ended.unwrap() {
+        assert!(message.starts_with("group loaders: "), "{message}");
     }
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::*;
 use crate::consumer::ConsumerRecord;
 
-/// JSON lines that reject some offsets. Each pair of offsets has its own folder.
+/// JSON lines that reject some offsets. Each pair of offsets has its own directory.
 #[derive(Clone)]
 pub(super) struct Rejecting {
     pub(super) offsets: &'static [i64],
@@ -64,7 +64,7 @@ impl Rows for RejectingRows {
     }
 
     fn settle(&mut self) -> Result<(), EncodeError> {
-        self.1.settle()
+        self.1.flush()
     }
 
     fn finish(self) -> Result<Vec<Bytes>, EncodeError> {

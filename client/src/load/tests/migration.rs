@@ -104,7 +104,9 @@ fn columns_that_an_old_loader_adds_after_the_migration_never_become_a_version() 
 /// Rewrites a directory as version 1 would have written it, with the dead letters named `dead`.
 fn downgrade(store: &MemoryStore, dead: &str) {
     let mut inner = store.inner();
-    let letters = inner.files.remove("t/_dead/00000-00000000000000000000.dead");
+    let letters = inner
+        .files
+        .remove("t/_dead/00000-00000000000000000000.dead");
     inner.files.insert(dead.to_owned(), letters.unwrap());
     for file in inner.files.values_mut() {
         let text = String::from_utf8_lossy(file).replace(".dead", ".jsonl");

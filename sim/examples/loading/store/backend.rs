@@ -1,5 +1,5 @@
-//! What the store has. Nothing in it is ever lost, and it goes on when those who ask are dead: what they asked for may come after
-//! them.
+//! The store's server-side state. It never loses data and outlives its clients, so a request may
+//! take effect after its sender has crashed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,10 +12,10 @@ use ottla_client::load::{Decision, decision_name};
 use ottla_core::time::Instant;
 use ottla_sim::random::SimRandom;
 
-use super::faults::{RequestFault, Outage};
+use super::faults::{Outage, RequestFault};
 use crate::{marks, migration::is_format_1, world::TOPIC};
 
-/// What somebody asks the store to change.
+/// A mutation request.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     Create(String),
@@ -26,7 +26,7 @@ pub(super) enum Change {
 }
 
 impl Change {
-    /// The name that there is to be, or not any more.
+    /// The path that is created or removed.
     pub(super) fn name(&self) -> &str {
         match self {
             Self::Create(name) | Self::PutNew(name, _) | Self::Replace(name, _) => name,
@@ -42,12 +42,12 @@ impl Change {
     }
 }
 
-/// What a small file settles for whoever puts it in place first.
+/// The kind of commit that a put-if-absent represents.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Commit {
-    /// What a range was loaded into.
+    /// The commit of a range.
     Decision,
-    /// What is in the table.
+    /// The commit of a table version.
     State,
 }
 
@@ -61,47 +61,46 @@ impl Commit {
     }
 }
 
-/// A file.
 #[derive(Clone, Debug)]
 pub(crate) struct File {
     pub(crate) contents: Vec<u8>,
-    /// Whether its writer has ended it.
+    /// Whether the writer closed it.
     pub(super) is_closed: bool,
-    /// Whether the store has, since its writer was not heard of any more.
+    /// Whether the store closed it because the writer's lease expired.
     pub(super) lease_expired: bool,
-    /// Who wrote it.
+    /// The process that wrote it.
     owner: u64,
-    /// When it got its name.
+    /// When it got its current name.
     named: Instant,
 }
 
-/// How long a writer may not be heard of: a minute in HDFS, and here as long as some loaders stand still.
+/// The lease duration. It is a minute in HDFS; here it is short enough for some pauses to exceed
+/// it.
 pub(super) const LEASE: Duration = Duration::from_secs(3);
 
-/// Clones are the same store.
+/// Clones share the state.
 #[derive(Clone, Default)]
 pub(crate) struct Backend(Arc<Mutex<StoreState>>);
 
-/// What it has at some time.
 #[derive(Default)]
 pub(crate) struct StoreState {
     pub(crate) files: BTreeMap<String, File>,
-    /// From when on it does what it is asked for.
+    /// When fault injection ends.
     pub(crate) faults_end: Option<Instant>,
-    /// The first thing that must not be.
+    /// The first invariant violation.
     pub(crate) violation: Option<String>,
     outage: Option<Outage>,
-    /// The files that somebody writes, and until when nobody else may end them: the leases of HDFS.
+    /// The lease expiry of each open file, as in HDFS.
     leases: BTreeMap<String, Instant>,
-    /// Names that are gone, and since when.
-    gone: BTreeMap<String, Instant>,
-    /// What is on its way and by whom, by the time when it arrives.
+    /// The removal time of each removed name.
+    removed: BTreeMap<String, Instant>,
+    /// Delayed requests and their senders, by arrival time.
     late: BTreeMap<(Instant, u64), (Change, u64)>,
     sent: u64,
 }
 
 impl Backend {
-    /// As it is at a time: what was on its way has arrived.
+    /// Advances the state to `now`: applies delayed requests and expires leases.
     pub(crate) fn at(&self, now: Instant) -> MutexGuard<'_, StoreState> {
         let mut stored = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         stored.receive(now);
@@ -126,7 +125,7 @@ impl StoreState {
         }
     }
 
-    /// Takes what will arrive at a time.
+    /// Schedules a delayed request.
     pub(super) fn send(&mut self, arrives: Instant, change: Change, owner: u64) {
         self.sent += 1;
         self.late.insert((arrives, self.sent), (change, owner));
@@ -150,19 +149,18 @@ impl StoreState {
         }
     }
 
-    /// A file's writer is there.
     pub(super) fn renew_lease(&mut self, name: &str, now: Instant) {
         if let Some(until) = self.leases.get_mut(name) {
             *until = now.after(LEASE);
         }
     }
 
-    /// A file's writer has ended it.
+    /// Releases the lease of a closed file.
     pub(super) fn end_lease(&mut self, name: &str) {
         self.leases.remove(name);
     }
 
-    /// Ends the files of writers that are not heard of. They look like others then, and are not whole.
+    /// Closes files whose leases have expired. They look like other files, but are incomplete.
     fn end_leases(&mut self, now: Instant) {
         let ended = self.leases.extract_if(.., |_, until| *until <= now);
         for (name, _) in ended {
@@ -173,7 +171,7 @@ impl StoreState {
         }
     }
 
-    /// Does what was asked for. False if something is in the way, or not there.
+    /// Applies a request. Returns false if the target already exists or the source is missing.
     pub(super) fn apply(&mut self, change: &Change, owner: u64, now: Instant) -> bool {
         let file = |contents, is_closed| File {
             contents,
@@ -184,21 +182,22 @@ impl StoreState {
         };
         match change {
             Change::Create(name) => {
-                // In HDFS the lease of whoever began it keeps all others off it, also when that loader is dead.
+                // In HDFS, the creator's lease excludes other writers even after the creator has
+                // crashed.
                 let before = self.files.insert(name.clone(), file(Vec::new(), false));
                 if before.is_some() {
-                    self.report_violation(format!("{name} was begun twice"));
+                    self.report_violation(format!("{name} was created twice"));
                 }
                 self.leases.insert(name.clone(), now.after(LEASE));
                 true
             }
             Change::PutNew(name, contents) => {
-                if let Some(there) = self.files.get(name) {
-                    let is_others = there.owner != owner;
+                if let Some(existing) = self.files.get(name) {
+                    let is_others = existing.owner != owner;
                     match Commit::of(name) {
                         Some(Commit::Decision) if is_others => marks::RACE.reach(),
                         Some(Commit::State) if is_others => marks::STATE_RACE.reach(),
-                        Some(Commit::State) if there.contents == contents[..] => {
+                        Some(Commit::State) if existing.contents == contents[..] => {
                             marks::STATE_TWICE.reach();
                         }
                         _ => {}
@@ -220,9 +219,9 @@ impl StoreState {
                     self.report_violation(format!("{name} is removed while old loaders can start"));
                 }
                 if let Some(file) = self.files.remove(name) {
-                    self.gone.insert(name.clone(), now);
+                    self.removed.insert(name.clone(), now);
                     if !file.is_closed {
-                        marks::CUT_UPLOAD.reach();
+                        marks::INCOMPLETE_UPLOAD.reach();
                     }
                 }
                 true
@@ -234,31 +233,31 @@ impl StoreState {
         // The marks are about data files, not about the migration.
         let is_data = !to.contains("/_dead/");
         let Some(file) = self.files.remove(from) else {
-            let is_there = self.files.contains_key(to);
-            if is_there && is_data {
-                marks::NAMED_TWICE.reach();
+            let exists = self.files.contains_key(to);
+            if exists && is_data {
+                marks::PUBLISHED_TWICE.reach();
             }
-            return is_there;
+            return exists;
         };
         if !file.is_closed {
-            self.report_violation(format!("{from} got the name {to} before it was whole"));
+            self.report_violation(format!("{from} was renamed to {to} before it was closed"));
         }
         if file.owner != owner && is_data {
-            marks::NAMED_BY_ANOTHER.reach();
+            marks::PUBLISHED_BY_ANOTHER.reach();
         }
-        self.gone.insert(from.to_owned(), now);
+        self.removed.insert(from.to_owned(), now);
         let file = File { named: now, ..file };
         if self.files.insert(to.to_owned(), file).is_some() {
-            self.report_violation(format!("{to} was there, and was overwritten"));
+            self.report_violation(format!("{to} was overwritten"));
         }
         true
     }
 
-    /// The names in a folder and below it. What has changed within the last `lag` is not seen.
-    pub(super) fn list(&self, folder: &str, now: Instant, lag: Duration) -> Vec<String> {
+    /// Lists a directory recursively, without the changes of the last `lag`.
+    pub(super) fn list(&self, directory: &str, now: Instant, lag: Duration) -> Vec<String> {
         let is_new = |since: Instant| now.since(since) < lag && !self.is_fault_free(now);
         let below = |name: &String| {
-            let name = name.strip_prefix(folder)?.strip_prefix('/')?;
+            let name = name.strip_prefix(directory)?.strip_prefix('/')?;
             Some(name.to_owned())
         };
         let mut names = BTreeSet::new();
@@ -273,12 +272,12 @@ impl StoreState {
                 },
             }
         }
-        let gone = self.gone.iter().filter(|(_, since)| is_new(**since));
-        names.extend(gone.filter_map(|(name, _)| below(name)));
+        let removed = self.removed.iter().filter(|(_, since)| is_new(**since));
+        names.extend(removed.filter_map(|(name, _)| below(name)));
         names.into_iter().collect()
     }
 
-    /// The decisions about a partition, from the load's beginning on.
+    /// A partition's decisions, starting at the origin.
     pub(crate) fn chain(&self, partition: i32) -> Result<Vec<Decision>, String> {
         let mut chain = Vec::new();
         let mut next = Decision::ORIGIN;
@@ -291,7 +290,7 @@ impl StoreState {
             let decision = decision.map_err(|error| format!("{name}: {error}"))?;
             if decision.start != next || decision.end <= next {
                 return Err(format!(
-                    "{name} is no range that begins there: {decision:?}"
+                    "{name} is not a range that starts at this offset: {decision:?}"
                 ));
             }
             next = decision.end;
@@ -299,7 +298,7 @@ impl StoreState {
         }
     }
 
-    /// Up to which offset a partition is loaded.
+    /// The loaded offset of a partition.
     pub(crate) fn loaded(&self, partition: i32) -> i64 {
         let chain = self.chain(partition).unwrap_or_default();
         chain.last().map_or(0, |last| last.end)

@@ -1,46 +1,51 @@
-//! What becomes of requests to a store that is far away.
+//! Fault injection for requests to a remote store.
 
 use std::time::Duration;
 
 use ottla_core::time::Instant;
 use ottla_sim::random::SimRandom;
 
-/// The longest that a request is on its way.
+/// The maximum delay of a request.
 pub(crate) const LATE_MAX: Duration = Duration::from_secs(5);
 
-/// One request in so many finds that the store has just gone away.
+/// One in this many requests starts an outage.
 const OUTAGE_ONE_IN: u64 = 1_500;
 
-/// What becomes of a request.
+/// The outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RequestFault {
-    /// It is done and answered.
+    /// Applied and acknowledged.
     Good,
-    /// Nothing is done, and the store says so.
+    /// Not applied; the store returns an error.
     Rejected,
-    /// Nothing is done, and nobody says so.
+    /// Not applied; no response.
     Lost,
-    /// It is done, and nobody says so.
+    /// Applied; no response.
     ResponseLost,
-    /// It is done, and what is heard is an error.
+    /// Applied, but the client gets an error.
     AppliedWithError,
-    /// It is done so much later: whoever asked has given up, or is dead.
+    /// Applied after this delay, when the client has timed out or crashed.
     Delayed(Duration),
-    /// It is done twice, and the second answer is heard.
+    /// Applied twice; the client gets the second response.
     Duplicated,
 }
 
-/// A time in which nobody gets anything done.
+/// A period in which all requests fail.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Outage {
     until: Instant,
-    /// Whether the store says so, as a name node in safe mode does.
+    /// Whether requests are rejected, as by a NameNode in safe mode, or lost.
     fault: RequestFault,
 }
 
 impl RequestFault {
-    /// Of a request that comes now. `outage` is the last one, and may be another behind it.
-    pub(super) fn generate(outage: &mut Option<Outage>, now: Instant, random: &mut SimRandom) -> Self {
+    /// Chooses the outcome of a request. `outage` is the latest outage, which this call may
+    /// replace.
+    pub(super) fn generate(
+        outage: &mut Option<Outage>,
+        now: Instant,
+        random: &mut SimRandom,
+    ) -> Self {
         if random.chance(1, OUTAGE_ONE_IN) {
             *outage = Some(Outage {
                 until: now.after(random.micros(200_000..=9_000_000)),

@@ -1,7 +1,7 @@
-//! A store far away, such as a cluster of HDFS or a bucket. Whoever asks it for something may not hear what became of it.
+//! A simulated remote store, such as HDFS or a bucket. A client may not learn a request's outcome.
 
-mod faults;
 mod backend;
+mod faults;
 
 use std::{
     sync::{Arc, Weak},
@@ -14,17 +14,17 @@ use ottla_core::time::Instant;
 use ottla_io::{Clock, Random, Spawn};
 use ottla_sim::{app::SimIo, random::SimRandom};
 
-use self::{
-    faults::RequestFault,
-    backend::{Change, Commit, LEASE},
-};
 pub(crate) use self::{
+    backend::{Backend, File, StoreState},
     faults::LATE_MAX,
-    backend::{File, StoreState, Backend},
+};
+use self::{
+    backend::{Change, Commit, LEASE},
+    faults::RequestFault,
 };
 use crate::{checker::is_data_file, marks, world::TOPIC};
 
-/// Longer than anybody waits for an answer.
+/// Longer than any client timeout.
 const HANG_DURATION: Duration = Duration::from_secs(30);
 
 impl Backend {
@@ -33,7 +33,7 @@ impl Backend {
         self.at(now).apply(&Change::PutNew(name, contents), 0, now);
     }
 
-    /// Takes over what another store has.
+    /// Copies the topic's files from another store.
     pub(crate) async fn copy(&self, from: &impl Store) -> Result<(), StoreError> {
         for name in from.list(TOPIC).await? {
             let name = format!("{TOPIC}/{name}");
@@ -45,12 +45,12 @@ impl Backend {
     }
 }
 
-/// A process's way to the store.
+/// A process's client for the store.
 #[derive(Clone)]
 pub(crate) struct RemoteStore {
     io: SimIo,
     backend: Backend,
-    /// What the process is known by there.
+    /// Identifies the process to the store.
     owner: u64,
 }
 
@@ -64,14 +64,14 @@ impl RemoteStore {
         self.io.now().monotonic
     }
 
-    /// Takes a while, and says what becomes of a request.
-    async fn ask(&self) -> RequestFault {
+    /// Simulates a request's latency and chooses its outcome.
+    async fn send_request(&self) -> RequestFault {
         let mut random = SimRandom::new(self.io.random_u64(), "request");
         let is_fault_free = self.backend.at(self.now()).is_fault_free(self.now());
         let takes = match random.chance(1, 32) {
-            // Loads of many small files are to come to their end.
+            // Fast, so that loads with many small files finish.
             _ if is_fault_free => 200..=2_000,
-            // Not long enough for anybody to give up.
+            // Slow, but within the timeout.
             true => 50_000..=900_000,
             false => 200..=20_000,
         };
@@ -80,28 +80,30 @@ impl RemoteStore {
         self.backend.at(now).fault(now, &mut random)
     }
 
-    /// Lets whoever has asked for `what` hear of it, or not.
-    async fn answer(&self, what: &str, fault: RequestFault) -> Result<(), StoreError> {
+    /// Delivers the response for `what`, or hangs if it is lost.
+    async fn respond(&self, what: &str, fault: RequestFault) -> Result<(), StoreError> {
         match fault {
             RequestFault::Good | RequestFault::Duplicated => Ok(()),
             RequestFault::Rejected => Err(StoreError::transient(what, "the store is busy")),
-            RequestFault::AppliedWithError => Err(StoreError::transient(what, "the connection was reset")),
+            RequestFault::AppliedWithError => {
+                Err(StoreError::transient(what, "the connection was reset"))
+            }
             RequestFault::Lost | RequestFault::ResponseLost | RequestFault::Delayed(_) => {
                 self.io.sleep(HANG_DURATION).await;
-                Err(StoreError::transient(what, "no answer"))
+                Err(StoreError::transient(what, "timed out"))
             }
         }
     }
 
-    /// Has something changed. Says whether it was.
+    /// Sends a mutation. Returns whether it took effect.
     async fn change(&self, change: Change) -> Result<bool, StoreError> {
-        let fault = self.ask().await;
-        let done = self.carry_out(&change, fault);
-        self.answer(change.name(), fault).await.map(|()| done)
+        let fault = self.send_request().await;
+        let done = self.apply(&change, fault);
+        self.respond(change.name(), fault).await.map(|()| done)
     }
 
-    /// Says that the writer of a file is there for as long as it writes, as the clients of HDFS do beside that. One that stands still
-    /// says nothing.
+    /// Renews a file's lease in the background while it is open, as HDFS clients do. A paused
+    /// process does not renew.
     async fn renew_lease(self, file: Weak<str>) {
         loop {
             self.io.sleep(LEASE / 3).await;
@@ -111,7 +113,7 @@ impl RemoteStore {
         }
     }
 
-    fn carry_out(&self, change: &Change, fault: RequestFault) -> bool {
+    fn apply(&self, change: &Change, fault: RequestFault) -> bool {
         let (now, owner) = (self.now(), self.owner);
         let mut stored = self.backend.at(now);
         let done = match fault {
@@ -126,11 +128,15 @@ impl RemoteStore {
             }
             _ => stored.apply(change, owner, now),
         };
-        let is_unheard = done && matches!(fault, RequestFault::ResponseLost | RequestFault::AppliedWithError);
+        let is_unacknowledged = done
+            && matches!(
+                fault,
+                RequestFault::ResponseLost | RequestFault::AppliedWithError
+            );
         match change.commits() {
-            Some(Commit::Decision) if is_unheard => marks::MADE_UNHEARD.reach(),
-            Some(Commit::Decision) if fault == RequestFault::Lost => marks::LOST_UNHEARD.reach(),
-            Some(Commit::State) if is_unheard => marks::STATE_UNHEARD.reach(),
+            Some(Commit::Decision) if is_unacknowledged => marks::COMMIT_RESPONSE_LOST.reach(),
+            Some(Commit::Decision) if fault == RequestFault::Lost => marks::COMMIT_LOST.reach(),
+            Some(Commit::State) if is_unacknowledged => marks::TABLE_RESPONSE_LOST.reach(),
             _ => {}
         }
         done
@@ -153,12 +159,12 @@ impl Store for RemoteStore {
     }
 
     async fn read(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
-        let fault = self.ask().await;
-        self.answer(name, fault).await?;
+        let fault = self.send_request().await;
+        self.respond(name, fault).await?;
         let stored = self.backend.at(self.now());
         let file = stored.files.get(name);
         if file.is_none() && is_data_file(name) {
-            marks::NAME_AWAITED.reach();
+            marks::UNPUBLISHED_FILE.reach();
         }
         Ok(file.map(|file| file.contents.clone().into()))
     }
@@ -181,14 +187,14 @@ impl Store for RemoteStore {
         self.change(change).await
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
-        let fault = self.ask().await;
-        self.answer(folder, fault).await?;
-        // Half of them are up to date.
+    async fn list(&self, directory: &str) -> Result<Vec<String>, StoreError> {
+        let fault = self.send_request().await;
+        self.respond(directory, fault).await?;
+        // Half of the listings are up to date.
         let lag = (self.io.random_u64() % 6_000).saturating_sub(3_000);
         let now = self.now();
         let stored = self.backend.at(now);
-        Ok(stored.list(folder, now, Duration::from_millis(lag)))
+        Ok(stored.list(directory, now, Duration::from_millis(lag)))
     }
 
     async fn remove(&self, name: &str) -> Result<(), StoreError> {
@@ -205,18 +211,18 @@ pub(crate) struct RemoteFile {
 }
 
 impl RemoteFile {
-    /// Does something with what there is of it.
+    /// Applies `act` to the stored file, if it exists and its lease is valid.
     fn with<T>(&self, act: impl FnOnce(&mut File) -> T) -> Result<T, StoreError> {
         let mut stored = self.remote.backend.at(self.remote.now());
         match stored.files.get_mut(&*self.name) {
             Some(file) if file.lease_expired => {
                 marks::LEASE_LOST.reach();
-                Err(StoreError::transient(&self.name, "its lease has ended"))
+                Err(StoreError::transient(&self.name, "the lease has expired"))
             }
             Some(file) => Ok(act(file)),
             None => {
                 marks::GONE_WHILE_WRITTEN.reach();
-                Err(StoreError::transient(&self.name, "somebody has removed it"))
+                Err(StoreError::transient(&self.name, "the file was removed"))
             }
         }
     }
@@ -224,23 +230,32 @@ impl RemoteFile {
 
 impl StoreFile for RemoteFile {
     async fn write(&mut self, pieces: Vec<Bytes>) -> Result<(), StoreError> {
-        let fault = self.remote.ask().await;
+        let fault = self.remote.send_request().await;
         let all = pieces.concat();
         let (half, rest) = all.split_at(all.len() / 2);
         self.written += all.len();
         self.with(|file| match fault {
-            RequestFault::Rejected | RequestFault::Lost | RequestFault::Delayed(_) => file.contents.extend_from_slice(half),
-            // Something on the way has sent a part again, or forgotten it: only the file's length tells.
-            RequestFault::Duplicated if all.len().is_multiple_of(2) => file.contents.extend_from_slice(half),
+            RequestFault::Rejected | RequestFault::Lost | RequestFault::Delayed(_) => {
+                file.contents.extend_from_slice(half)
+            }
+            // A chunk is dropped or duplicated in transit. Only the file size reveals it.
+            RequestFault::Duplicated if all.len().is_multiple_of(2) => {
+                file.contents.extend_from_slice(half)
+            }
             RequestFault::Duplicated => file.contents.extend([half, half, rest].concat()),
-            RequestFault::Good | RequestFault::ResponseLost | RequestFault::AppliedWithError => file.contents.extend_from_slice(&all),
+            RequestFault::Good | RequestFault::ResponseLost | RequestFault::AppliedWithError => {
+                file.contents.extend_from_slice(&all)
+            }
         })?;
-        self.remote.answer(&self.name, fault).await
+        self.remote.respond(&self.name, fault).await
     }
 
     async fn close(self) -> Result<u64, StoreError> {
-        let fault = self.remote.ask().await;
-        let is_ended = !matches!(fault, RequestFault::Rejected | RequestFault::Lost | RequestFault::Delayed(_));
+        let fault = self.remote.send_request().await;
+        let is_ended = !matches!(
+            fault,
+            RequestFault::Rejected | RequestFault::Lost | RequestFault::Delayed(_)
+        );
         let len = self.with(|file| {
             file.is_closed = is_ended;
             file.contents.len()
@@ -249,7 +264,7 @@ impl StoreFile for RemoteFile {
             let stored = &self.remote.backend;
             stored.at(self.remote.now()).end_lease(&self.name);
         }
-        self.remote.answer(&self.name, fault).await?;
+        self.remote.respond(&self.name, fault).await?;
         if len != self.written {
             marks::WRONG_LENGTH.reach();
         }

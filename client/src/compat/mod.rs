@@ -1,0 +1,3 @@
+//! Deprecated names of released items.
+
+pub(crate) mod load;
