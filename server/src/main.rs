@@ -1,23 +1,22 @@
-//! The `ottla` binary: the broker on the real backend, and the tools.
+//! The `ottla` binary: the broker on the real I/O backend, and the command-line tools.
 
 mod cli;
 
 use std::process::ExitCode;
 
-/// Record batches are many buffers of all sizes, freed by other threads than took them: general
-/// allocators differ by twofold on that.
+/// Record batches are many buffers of varying size, and are freed by a different thread than
+/// allocated them. General-purpose allocators differ by a factor of two on this workload.
 ///
-/// It is built to ask for no huge pages (`no_thp`): an idle broker would hold eight megabytes and use one, and
-/// under load they gained nothing measurable.
+/// Transparent huge pages are disabled (`no_thp`): with them an idle broker holds 8 MB while using
+/// 1 MB, and they gave no measurable gain under load.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The allocator's option that says after how many milliseconds freed memory goes back to the system.
+/// mimalloc's option for the delay, in milliseconds, before freed memory is returned to the OS.
 const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 
-/// Long enough that the buffers of the next requests are there already (10 ms cost half as much CPU again), and
-/// short enough that what one burst needed is not held beside what the next one needs (a second held twice the
-/// memory).
+/// Long enough that the next requests reuse their buffers (10 ms cost 50% more CPU). Short enough
+/// that the memory of one burst is released before the next (1 s doubled memory use).
 const PURGE_DELAY_MS: std::ffi::c_long = 100;
 
 fn main() -> ExitCode {
@@ -31,8 +30,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_allocators_option_has_the_number_that_its_default_shows() {
-        // SAFETY: it reads a number.
+    fn purge_delay_option_id_reads_mimallocs_default() {
+        // SAFETY: this only reads an integer option.
         let delay = unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY) };
         assert_eq!(delay, 1000);
     }

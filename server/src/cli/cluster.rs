@@ -1,4 +1,4 @@
-//! `ottla cluster`: who its nodes are, and who leads.
+//! `ottla cluster`: describes the nodes and the metadata quorum, and unregisters brokers.
 
 use std::{cmp::Reverse, process::ExitCode};
 
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::tool::{self, Cluster, Failure};
 
-/// Shows a cluster.
+/// Describes a cluster and unregisters brokers.
 #[derive(Debug, Args)]
 pub(crate) struct ClusterArgs {
     #[command(flatten)]
@@ -23,29 +23,29 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
-    /// Shows its id, its nodes, and who leads the metadata quorum.
+    /// Shows the cluster id, the nodes and the leader of the metadata quorum.
     Describe {
-        /// For programs.
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Forgets a broker that is gone for good. Its partitions stay assigned to it until they are moved.
+    /// Unregisters a broker that has been permanently removed. Its replicas stay assigned to it
+    /// until they are reassigned.
     Unregister {
-        /// Its node.id.
+        /// The broker's node.id.
         broker: i32,
     },
 }
 
-/// Does what the arguments say.
 pub(crate) fn run(args: ClusterArgs) -> ExitCode {
     tool::run(|io| async move {
         let admin = Admin::new(io, [&args.cluster.bootstrap_server])?;
         match args.command {
             ClusterCommand::Describe { json } => describe(&admin, json).await,
             ClusterCommand::Unregister { broker } => {
-                let forgotten = admin.unregister_broker(broker).await;
-                forgotten.map_err(|error| tool::named(&format!("broker {broker}"), error))?;
-                tool::print(&format!("broker {broker} is forgotten\n"))
+                let unregistered = admin.unregister_broker(broker).await;
+                unregistered.map_err(|error| tool::named(&format!("broker {broker}"), error))?;
+                tool::print(&format!("broker {broker} is unregistered\n"))
             }
         }
     })
@@ -53,32 +53,35 @@ pub(crate) fn run(args: ClusterArgs) -> ExitCode {
 
 async fn describe(admin: &Admin<RealIo>, json: bool) -> Result<(), Failure> {
     let cluster = admin.describe_cluster().await?;
-    let (quorum, is_led) = match admin.describe_quorum().await {
-        // The broker that was asked still knows the others.
+    let (quorum, has_leader) = match admin.describe_quorum().await {
+        // Without a quorum leader, the broker's list of nodes is still worth printing.
         Err(AdminError::Broker(error)) if error.code == ErrorCode::NotLeaderOrFollower => {
-            (NOTHING_KNOWN, false)
+            (UNKNOWN_QUORUM, false)
         }
-        answer => (answer?, true),
+        result => (result?, true),
     };
     if json {
-        tool::print_json(&for_programs(&cluster, &quorum))?;
+        tool::print_json(&to_json(&cluster, &quorum))?;
     } else {
-        let leader = quorum.leader.map_or("nobody".to_owned(), |id| {
+        let leader = quorum.leader.map_or("none".to_owned(), |id| {
             format!("node {id}, epoch {}", quorum.leader_epoch)
         });
-        tool::print(&format!("{}  led by {leader}\n", cluster.cluster_id))?;
+        tool::print(&format!(
+            "{}  quorum leader: {leader}\n",
+            cluster.cluster_id
+        ))?;
         let headings = ["NODE", "ROLE", "ADDRESS", "RACK", "METADATA LAG"];
         tool::print_table(&headings, &rows(&cluster, &quorum))?;
     }
-    match is_led {
+    match has_leader {
         true => Ok(()),
-        false => Err(Failure::new("no controller leads the metadata quorum")
-            .hint("are most of the controllers running, and can they reach each other?")),
+        false => Err(Failure::new("the metadata quorum has no leader")
+            .hint("check that a majority of the controllers are running and can reach each other")),
     }
 }
 
-/// What is known of a quorum that nobody leads.
-const NOTHING_KNOWN: QuorumDescription = QuorumDescription {
+/// Placeholder for a quorum that has no leader to describe it.
+const UNKNOWN_QUORUM: QuorumDescription = QuorumDescription {
     leader: None,
     leader_epoch: -1,
     high_watermark: -1,
@@ -86,7 +89,7 @@ const NOTHING_KNOWN: QuorumDescription = QuorumDescription {
     observers: Vec::new(),
 };
 
-fn for_programs(cluster: &ClusterDescription, quorum: &QuorumDescription) -> Value {
+fn to_json(cluster: &ClusterDescription, quorum: &QuorumDescription) -> Value {
     let brokers = cluster.brokers.iter().map(|broker| {
         json!({"id": broker.id, "host": broker.host.as_str(), "port": broker.port,
                "rack": broker.rack.as_ref().map(|rack| rack.as_str())})
@@ -94,10 +97,10 @@ fn for_programs(cluster: &ClusterDescription, quorum: &QuorumDescription) -> Val
     let brokers: Vec<Value> = brokers.collect();
     let voters = quorum.voters.iter().map(|replica| (replica, true));
     let observers = quorum.observers.iter().map(|replica| (replica, false));
-    let replicas = voters.chain(observers).map(|(replica, votes)| {
+    let replicas = voters.chain(observers).map(|(replica, is_voter)| {
         let directory = Some(replica.directory_id).filter(|id| !id.is_zero());
         json!({"id": replica.id, "directoryId": directory.map(|id| id.to_string()),
-               "votes": votes, "lag": lag(quorum, replica)})
+               "votes": is_voter, "lag": lag(quorum, replica)})
     });
     let replicas: Vec<Value> = replicas.collect();
     json!({"id": cluster.cluster_id.as_str(), "brokers": brokers,
@@ -105,20 +108,20 @@ fn for_programs(cluster: &ClusterDescription, quorum: &QuorumDescription) -> Val
                       "highWatermark": quorum.high_watermark, "replicas": replicas}})
 }
 
-/// How many offsets a replica is behind the leader; none if it is not known where one of them ends.
+/// A replica's lag behind the leader, in offsets. `None` if either log end offset is unknown.
 fn lag(quorum: &QuorumDescription, replica: &QuorumReplica) -> Option<i64> {
     let mut voters = quorum.voters.iter();
     let leader = voters.find(|voter| Some(voter.id) == quorum.leader)?;
     (replica.log_end >= 0).then(|| leader.log_end - replica.log_end)
 }
 
-/// A row for each node, and one for what it was before its disk was replaced while that still votes: it counts for the
-/// majority until it is removed.
+/// One row for each node. A node whose disk was replaced gets a second row while its old directory
+/// is still a voter, because that voter counts towards the majority until it is removed.
 fn rows(cluster: &ClusterDescription, quorum: &QuorumDescription) -> Vec<Vec<String>> {
     let observers = quorum.observers.iter().map(|replica| (replica, false));
     let voters = quorum.voters.iter().map(|replica| (replica, true));
     let mut replicas: Vec<(&QuorumReplica, bool)> = observers.chain(voters).collect();
-    // Of several with one id, the node itself is the one that fetched last.
+    // Among replicas with the same id, the live one has the most recent fetch.
     replicas.sort_by_key(|(replica, _)| Reverse(replica.last_fetch));
     let mut ids: Vec<i32> = cluster.brokers.iter().map(|broker| broker.id).collect();
     ids.extend(replicas.iter().map(|(replica, _)| replica.id));
@@ -127,24 +130,24 @@ fn rows(cluster: &ClusterDescription, quorum: &QuorumDescription) -> Vec<Vec<Str
     let mut rows = Vec::with_capacity(ids.len());
     for id in ids {
         let broker = cluster.brokers.iter().find(|broker| broker.id == id);
-        let mut own = replicas.iter().filter(|(replica, _)| replica.id == id);
-        let itself = own.next();
-        let role = match (broker, itself) {
+        let mut with_id = replicas.iter().filter(|(replica, _)| replica.id == id);
+        let live = with_id.next();
+        let role = match (broker, live) {
             (Some(_), Some((_, true))) => "broker, controller",
             (None, Some((_, true))) => "controller",
             _ => "broker",
         };
-        let behind = itself.and_then(|(replica, _)| lag(quorum, replica));
-        rows.push(row(id, role, broker, behind));
-        for (former, _) in own.filter(|(_, votes)| *votes) {
-            let behind = lag(quorum, former);
-            rows.push(row(id, "controller, on a replaced disk", None, behind));
+        let offset_lag = live.and_then(|(replica, _)| lag(quorum, replica));
+        rows.push(row(id, role, broker, offset_lag));
+        for (former, _) in with_id.filter(|(_, is_voter)| *is_voter) {
+            let offset_lag = lag(quorum, former);
+            rows.push(row(id, "controller, on a replaced disk", None, offset_lag));
         }
     }
     rows
 }
 
-fn row(id: i32, role: &str, broker: Option<&Broker>, behind: Option<i64>) -> Vec<String> {
+fn row(id: i32, role: &str, broker: Option<&Broker>, offset_lag: Option<i64>) -> Vec<String> {
     let none = || "-".to_owned();
     let address = broker.map(|broker| format!("{}:{}", broker.host, broker.port));
     let rack = broker.and_then(|broker| broker.rack.as_ref().map(ToString::to_string));
@@ -153,7 +156,7 @@ fn row(id: i32, role: &str, broker: Option<&Broker>, behind: Option<i64>) -> Vec
         role.to_owned(),
         address.unwrap_or_else(none),
         rack.unwrap_or_else(none),
-        behind.map_or_else(none, |behind| behind.to_string()),
+        offset_lag.map_or_else(none, |offset_lag| offset_lag.to_string()),
     ]
 }
 
@@ -174,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_disk_was_replaced_is_shown_as_it_is_and_its_former_self_while_that_votes() {
+    fn replaced_disk_has_its_own_row_while_it_is_a_voter() {
         let broker = |id| Broker {
             id,
             host: "host".into(),
@@ -200,23 +203,23 @@ mod tests {
         };
         let shown = |role: &str, lag: &str| (role.to_owned(), lag.to_owned());
         let leader = || replica(1, 1, 100, 9_000);
-        let leads = || shown("broker, controller", "0");
+        let leader_row = || shown("broker, controller", "0");
         for (end, lag) in [(40, "60"), (-1, "-")] {
             let former = replica(2, 2, end, -1);
             assert_eq!(
                 described(vec![leader(), former], vec![replica(2, 3, 98, 8_000)]),
                 [
-                    leads(),
+                    leader_row(),
                     shown("broker", "2"),
                     shown("controller, on a replaced disk", lag)
                 ]
             );
         }
-        // Removed as a voter, and the new one added.
+        // The old directory is removed from the voter set, and the new one is added.
         let added = vec![leader(), replica(2, 3, 99, 8_000)];
         assert_eq!(
             described(added, vec![replica(2, 2, 40, 7_000)]),
-            [leads(), shown("broker, controller", "1")]
+            [leader_row(), shown("broker, controller", "1")]
         );
     }
 }

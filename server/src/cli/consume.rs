@@ -20,48 +20,48 @@ use serde_json::json;
 
 use super::tool::{self, Cluster, Failure};
 
-/// Writes a topic's records to standard output, one a line, until stopped.
+/// Writes a topic's records to standard output, one per line, until stopped.
 ///
 /// A pipe or a file gets the bytes unchanged. On a terminal, control characters are escaped.
 #[derive(Debug, Args)]
 pub(crate) struct ConsumeArgs {
-    /// The topic.
+    /// The topic to consume.
     topic: String,
     #[command(flatten)]
     cluster: Cluster,
-    /// From the first record on, not only new ones. With --group: where the group has no offset yet.
+    /// Start at the earliest offset instead of the latest. With --group, this applies only to
+    /// partitions without a committed offset.
     #[arg(long)]
     from_beginning: bool,
-    /// As a member of this group, whose offsets are committed.
+    /// Join this consumer group and commit its offsets.
     #[arg(long, short)]
     group: Option<String>,
-    /// Stop after so many records.
+    /// Stop after this many records.
     #[arg(long, short = 'n')]
     max_messages: Option<u64>,
-    /// Only this partition.
+    /// Consume only this partition.
     #[arg(long, short, conflicts_with = "group")]
     partition: Option<i32>,
-    /// From this offset on; needs --partition.
+    /// Start at this offset; requires --partition.
     #[arg(long, short, requires = "partition", conflicts_with = "from_beginning")]
     offset: Option<i64>,
-    /// Stop when the ends are reached that the partitions have now.
+    /// Stop at the end offsets that the partitions have when the command starts.
     #[arg(long, short = 'e', conflicts_with = "group")]
     exit: bool,
-    /// The key and a tab before each value.
+    /// Print the key and a tab before the value.
     #[arg(long)]
     print_key: bool,
-    /// The headers and a tab before that.
+    /// Print the headers and a tab before the key and value.
     #[arg(long)]
     print_headers: bool,
-    /// The timestamp and a tab before that.
+    /// Print the timestamp and a tab at the start of the line.
     #[arg(long)]
     timestamp: bool,
-    /// Each record as a line of JSON; bytes that are not UTF-8 are replaced.
+    /// Print each record as a line of JSON; invalid UTF-8 is replaced.
     #[arg(long)]
     json: bool,
 }
 
-/// Runs the command.
 pub(crate) fn run(args: ConsumeArgs) -> ExitCode {
     tool::run(|io| async move {
         let admin = ottla_client::admin::Admin::new(io.clone(), [&args.cluster.bootstrap_server])?;
@@ -69,7 +69,7 @@ pub(crate) fn run(args: ConsumeArgs) -> ExitCode {
         admin.close().await;
         let topic = topic.map_err(|e| tool::named(&format!("topic {}", args.topic), e))?;
         let reset = if args.offset.is_some() {
-            // An offset that is not there is told, not replaced by another.
+            // An explicit offset that is out of range is an error, not a reason to reset.
             AutoOffsetReset::None
         } else if args.from_beginning {
             AutoOffsetReset::Earliest
@@ -83,18 +83,18 @@ pub(crate) fn run(args: ConsumeArgs) -> ExitCode {
             ..ConsumerConfig::default()
         };
         config.client.allow_auto_create_topics = false;
-        // From here on there are offsets to commit and a group to leave.
+        // From here on, a signal must let the consumer commit its offsets and leave the group.
         let mut termination = io.termination()?;
         let mut consumer = Consumer::new(io.clone(), [&args.cluster.bootstrap_server], config)?;
         if args.group.is_some() {
             consumer.subscribe([args.topic.as_str()]).map_err(failure)?;
         } else {
             let all = topic.partitions.iter().map(|p| p.index);
-            let wanted = all.filter(|p| args.partition.is_none_or(|only| only == *p));
-            let wanted: Vec<_> = wanted
+            let partitions = all.filter(|p| args.partition.is_none_or(|only| only == *p));
+            let partitions: Vec<_> = partitions
                 .map(|p| TopicPartition::new(args.topic.as_str(), p))
                 .collect();
-            if wanted.is_empty() {
+            if partitions.is_empty() {
                 return Err(Failure::new(format!(
                     "topic {} has no partition {}, only 0 to {}",
                     args.topic,
@@ -102,8 +102,8 @@ pub(crate) fn run(args: ConsumeArgs) -> ExitCode {
                     topic.partitions.len().saturating_sub(1)
                 )));
             }
-            consumer.assign(wanted.clone());
-            if let (Some(offset), [only]) = (args.offset, &wanted[..]) {
+            consumer.assign(partitions.clone());
+            if let (Some(offset), [only]) = (args.offset, &partitions[..]) {
                 consumer.seek(only, offset).map_err(failure)?;
             }
         }
@@ -123,24 +123,24 @@ fn failure(error: ConsumerError) -> Failure {
 
 async fn read(consumer: &mut Consumer<RealIo>, args: &ConsumeArgs) -> Result<(), Failure> {
     let bar = tool::progress("read");
-    let mut left = args.max_messages.unwrap_or(u64::MAX);
+    let mut remaining = args.max_messages.unwrap_or(u64::MAX);
     let mut ends = BTreeMap::new();
     if args.exit {
-        let wanted = consumer
+        let partitions = consumer
             .assignment()
             .into_iter()
             .map(|p| (p, OffsetSpec::Latest))
             .collect();
-        for (partition, end) in consumer.list_offsets(&wanted).await {
+        for (partition, end) in consumer.list_offsets(&partitions).await {
             let end = end.map_err(|e| Failure::new(format!("{partition}: {e}")))?;
             ends.insert(partition, end.offset);
         }
     }
-    // Where the last poll began.
-    let mut begun = BTreeMap::new();
-    while left > 0 {
-        if tool::reader_is_gone() {
-            return rewind(consumer, &begun);
+    // The first offset of the last poll, for each partition.
+    let mut poll_start = BTreeMap::new();
+    while remaining > 0 {
+        if tool::is_stdout_closed() {
+            return rewind(consumer, &poll_start);
         }
         if args.exit {
             let reached = |(p, end): (&TopicPartition, &i64)| {
@@ -158,43 +158,43 @@ async fn read(consumer: &mut Consumer<RealIo>, args: &ConsumeArgs) -> Result<(),
             .poll(Duration::from_secs(1))
             .await
             .map_err(failure)?;
-        begun.clear();
+        poll_start.clear();
         for record in &records {
-            begun
+            poll_start
                 .entry(record.topic_partition())
                 .or_insert(record.offset);
         }
         let take = records
             .len()
-            .min(usize::try_from(left).unwrap_or(usize::MAX));
+            .min(usize::try_from(remaining).unwrap_or(usize::MAX));
         match write(&records[..take], args) {
             Ok(()) => {}
-            Err(error) if tool::is_broken_pipe(&error) => return rewind(consumer, &begun),
+            Err(error) if tool::is_broken_pipe(&error) => return rewind(consumer, &poll_start),
             Err(error) => return Err(error.into()),
         }
         if take < records.len() {
-            // What was not written was not read.
+            // Seek back, so that unprinted records are not committed.
             for skipped in records[take..].iter().rev() {
                 consumer
                     .seek(&skipped.topic_partition(), skipped.offset)
                     .map_err(failure)?;
             }
         }
-        left -= take as u64;
+        remaining -= take as u64;
         bar.inc(take as u64);
     }
     bar.finish();
     Ok(())
 }
 
-/// How much of the last poll was read by a reader that went away, only the reader knows: the group
-/// reads it again.
+/// Seeks back to the start of the last poll after standard output was closed. We cannot know how
+/// much of that poll the downstream process read, so the group must consume it again.
 fn rewind(
     consumer: &mut Consumer<RealIo>,
-    begun: &BTreeMap<TopicPartition, i64>,
+    poll_start: &BTreeMap<TopicPartition, i64>,
 ) -> Result<(), Failure> {
-    for (partition, offset) in begun {
-        // A partition that was revoked meanwhile is for others to read.
+    for (partition, offset) in poll_start {
+        // A partition that has been revoked since the poll belongs to another member.
         match consumer.seek(partition, *offset) {
             Ok(()) | Err(ConsumerError::NotAssigned(_)) => {}
             Err(error) => return Err(failure(error)),
@@ -203,7 +203,8 @@ fn rewind(
     Ok(())
 }
 
-/// Writes a poll's records in one go, so that a slow reader slows the polling down.
+/// Writes all records of a poll before the next poll, so that a slow downstream process applies
+/// backpressure.
 fn write(records: &[ConsumerRecord], args: &ConsumeArgs) -> io::Result<()> {
     let mut out = io::BufWriter::with_capacity(256 << 10, io::stdout().lock());
     let is_terminal = io::stdout().is_terminal();

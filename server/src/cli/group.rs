@@ -25,23 +25,23 @@ pub(crate) struct GroupArgs {
 enum GroupCommand {
     /// Lists groups.
     List {
-        /// For programs.
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
     /// Shows a group's members, offsets and lag.
     Describe {
-        /// Its id.
+        /// The group id.
         group: String,
-        /// For programs.
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Moves the committed offsets of a topic, for a group without members.
+    /// Resets a group's committed offsets for a topic. The group must be empty.
     ResetOffsets(ResetArgs),
-    /// Deletes groups without members, with their offsets.
+    /// Deletes empty groups and their committed offsets.
     Delete {
-        /// Their ids.
+        /// The group ids.
         #[arg(required = true)]
         groups: Vec<String>,
     },
@@ -50,39 +50,39 @@ enum GroupCommand {
 #[derive(Debug, Args)]
 #[group(skip)]
 struct ResetArgs {
-    /// Its id.
+    /// The group id.
     group: String,
-    /// The topic.
+    /// The topic whose offsets are reset.
     #[arg(long, short)]
     topic: String,
-    /// Only this partition.
+    /// Reset only this partition.
     #[arg(long, short)]
     partition: Option<i32>,
     #[command(flatten)]
-    to: To,
-    /// Only show what would be committed.
+    to: ResetTarget,
+    /// Show the new offsets without committing them.
     #[arg(long)]
     dry_run: bool,
 }
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-struct To {
-    /// To the first record.
+struct ResetTarget {
+    /// Reset to the earliest offset.
     #[arg(long)]
     to_earliest: bool,
-    /// Behind the last record.
+    /// Reset to the latest offset.
     #[arg(long)]
     to_latest: bool,
-    /// To this offset.
+    /// Reset to this offset.
     #[arg(long, value_name = "OFFSET")]
     to_offset: Option<i64>,
-    /// To the first record of this time or later, in milliseconds since the Unix epoch.
+    /// Reset to the first record with this timestamp or a later one, in milliseconds since the Unix
+    /// epoch.
     #[arg(long, value_name = "MILLISECONDS")]
     to_timestamp: Option<i64>,
 }
 
-/// Runs the command.
 pub(crate) fn run(args: GroupArgs) -> ExitCode {
     tool::run(|io| async move {
         let admin = Admin::new(io, [&args.cluster.bootstrap_server])?;
@@ -123,66 +123,64 @@ async fn list(admin: &Admin<RealIo>, json: bool) -> Result<(), Failure> {
     tool::print_table(&["GROUP", "STATE", "TYPE"], &rows)
 }
 
-/// A partition that a group has an offset for, or a member reads.
-struct Line {
+/// A partition that has a committed offset or is assigned to a member.
+struct PartitionRow {
     partition: TopicPartition,
     committed: Option<i64>,
     end: Option<i64>,
     member: Option<String>,
 }
 
-async fn lines(admin: &Admin<RealIo>, described: &GroupDescription) -> Result<Vec<Line>, Failure> {
+async fn partition_rows(
+    admin: &Admin<RealIo>,
+    described: &GroupDescription,
+) -> Result<Vec<PartitionRow>, Failure> {
     let committed = admin
         .list_group_offsets(described.group_id.clone(), None)
         .await?;
-    let mut readers = BTreeMap::new();
+    let mut owners = BTreeMap::new();
     for member in &described.members {
-        let reader = format!(
+        let owner = format!(
             "{} ({})",
             member.member_id,
             member.host.trim_start_matches('/')
         );
-        readers.extend(
-            member
-                .assignment
-                .iter()
-                .map(|p| (p.clone(), reader.clone())),
-        );
+        owners.extend(member.assignment.iter().map(|p| (p.clone(), owner.clone())));
     }
     let all = committed
         .keys()
-        .chain(readers.keys())
+        .chain(owners.keys())
         .map(|p| (p.clone(), OffsetSpec::Latest));
-    let wanted: BTreeMap<_, _> = all.collect();
+    let specs: BTreeMap<_, _> = all.collect();
     let ends = admin
-        .list_offsets(&wanted, IsolationLevel::ReadUncommitted)
+        .list_offsets(&specs, IsolationLevel::ReadUncommitted)
         .await;
-    let line = |partition: TopicPartition| Line {
+    let line = |partition: TopicPartition| PartitionRow {
         committed: committed.get(&partition).map(|c| c.offset),
         end: ends
             .get(&partition)
             .and_then(|e| e.as_ref().ok())
             .map(|e| e.offset),
-        member: readers.get(&partition).cloned(),
+        member: owners.get(&partition).cloned(),
         partition,
     };
-    Ok(wanted.into_keys().map(line).collect())
+    Ok(specs.into_keys().map(line).collect())
 }
 
 async fn describe(admin: &Admin<RealIo>, group: &str, json: bool) -> Result<(), Failure> {
     let described = admin.describe_group(group).await?;
-    let lines = lines(admin, &described).await?;
-    if described.state == "Dead" && lines.is_empty() {
-        return Err(Failure::new(format!("there is no group {group}"))
+    let partition_rows = partition_rows(admin, &described).await?;
+    if described.state == "Dead" && partition_rows.is_empty() {
+        return Err(Failure::new(format!("group {group} does not exist"))
             .hint("`ottla group list` shows the groups"));
     }
-    let lag = |l: &Line| Some((l.end? - l.committed?).max(0));
+    let lag = |l: &PartitionRow| Some((l.end? - l.committed?).max(0));
     if json {
-        let one = |l: &Line| {
+        let one = |l: &PartitionRow| {
             json!({"topic": l.partition.topic.as_str(), "partition": l.partition.partition,
                    "committed": l.committed, "end": l.end, "lag": lag(l), "member": l.member})
         };
-        let partitions: Vec<_> = lines.iter().map(one).collect();
+        let partitions: Vec<_> = partition_rows.iter().map(one).collect();
         return tool::print_json(&json!({"group": group, "state": described.state.as_str(),
             "assignor": described.protocol.as_str(), "coordinator": described.coordinator,
             "members": described.members.len(), "partitions": partitions}));
@@ -199,7 +197,7 @@ async fn describe(admin: &Admin<RealIo>, group: &str, json: bool) -> Result<(), 
         described.coordinator
     ))?;
     let number = |n: Option<i64>| n.map_or("-".to_owned(), |n| n.to_string());
-    let row = |l: &Line| {
+    let row = |l: &PartitionRow| {
         vec![
             l.partition.topic.to_string(),
             l.partition.partition.to_string(),
@@ -209,7 +207,7 @@ async fn describe(admin: &Admin<RealIo>, group: &str, json: bool) -> Result<(), 
             l.member.clone().unwrap_or_else(|| "-".to_owned()),
         ]
     };
-    let rows: Vec<_> = lines.iter().map(row).collect();
+    let rows: Vec<_> = partition_rows.iter().map(row).collect();
     tool::print_table(
         &["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER"],
         &rows,
@@ -233,13 +231,13 @@ async fn reset_offsets(admin: &Admin<RealIo>, args: ResetArgs) -> Result<(), Fai
         )));
     }
     if !args.dry_run {
-        for (p, answer) in admin
+        for (p, result) in admin
             .alter_group_offsets(args.group.as_str(), &offsets)
             .await?
         {
-            answer.map_err(|error| {
+            result.map_err(|error| {
                 Failure::new(format!("{p}: {error}"))
-                    .hint("offsets can be moved only while the group has no members")
+                    .hint("offsets can be reset only while the group has no members")
             })?;
         }
     }
@@ -254,12 +252,12 @@ async fn reset_offsets(admin: &Admin<RealIo>, args: ResetArgs) -> Result<(), Fai
     tool::print_table(&["TOPIC", "PARTITION", "OFFSET"], &rows)
 }
 
-/// Where each partition's committed offset is to go: never before the first record, nor further
-/// behind the last than the next one.
+/// The new committed offset of each partition, clamped to the range from the earliest to the latest
+/// offset.
 async fn targets(
     admin: &Admin<RealIo>,
     partitions: &[TopicPartition],
-    to: &To,
+    to: &ResetTarget,
 ) -> Result<BTreeMap<TopicPartition, OffsetAndMetadata>, Failure> {
     let earliest = offsets_at(admin, partitions, OffsetSpec::Earliest).await?;
     let latest = offsets_at(admin, partitions, OffsetSpec::Latest).await?;
@@ -270,20 +268,24 @@ async fn targets(
     let mut targets = BTreeMap::new();
     for partition in partitions {
         let known = |found: &BTreeMap<TopicPartition, i64>| {
-            let unknown = || Failure::new(format!("{partition}: its offsets are not known"));
+            let unknown = || {
+                Failure::new(format!(
+                    "{partition}: the earliest or latest offset is unknown"
+                ))
+            };
             found.get(partition).copied().ok_or_else(unknown)
         };
         let (first, end) = (known(&earliest)?, known(&latest)?);
         let target = if let Some(offset) = to.to_offset {
-            let possible = offset.clamp(first, end.max(first));
-            if possible != offset {
-                tool::tell(&Failure::new(format!(
-                    "{partition} has offsets {first} to {end}: {possible} is taken for {offset}"
+            let clamped = offset.clamp(first, end.max(first));
+            if clamped != offset {
+                tool::report(&Failure::new(format!(
+                    "offset {offset} is out of range for {partition} ({first} to {end}); using {clamped}"
                 )));
             }
-            possible
+            clamped
         } else if to.to_timestamp.is_some() {
-            // Where no record is as late as that: behind the last one.
+            // If no record has such a timestamp, use the latest offset.
             at_time
                 .get(partition)
                 .copied()
@@ -304,9 +306,9 @@ async fn offsets_at(
     partitions: &[TopicPartition],
     spec: OffsetSpec,
 ) -> Result<BTreeMap<TopicPartition, i64>, Failure> {
-    let wanted = partitions.iter().map(|p| (p.clone(), spec)).collect();
+    let specs = partitions.iter().map(|p| (p.clone(), spec)).collect();
     let found = admin
-        .list_offsets(&wanted, IsolationLevel::ReadUncommitted)
+        .list_offsets(&specs, IsolationLevel::ReadUncommitted)
         .await;
     found
         .into_iter()

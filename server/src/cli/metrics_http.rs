@@ -1,5 +1,5 @@
-//! `/metrics` over HTTP, where `ottla.metrics.listeners` says so. It is the binary's: the broker
-//! itself knows no HTTP, so the simulator need not.
+//! Serves `/metrics` over HTTP at `ottla.metrics.listeners`. This is part of the binary, so that
+//! neither the broker library nor the simulator needs HTTP.
 
 use std::{io, sync::Arc};
 
@@ -13,10 +13,10 @@ use ottla::{Broker, RunningBroker};
 use ottla_io::{Spawn, real::RealIo};
 use tracing::{error, info};
 
-/// The type of OpenMetrics' text form.
+/// The media type of the OpenMetrics text format.
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Listens on `address` (`HOST:PORT`, `http://` before it or not) until the process ends.
+/// Listens on `address` (`HOST:PORT`, optionally prefixed with `http://`) until the process exits.
 #[expect(clippy::disallowed_methods, reason = "axum serves tokio's listener")]
 pub(super) async fn serve(
     io: &RealIo,
@@ -28,7 +28,7 @@ pub(super) async fn serve(
         .unwrap_or(address)
         .trim_end_matches('/');
     let listener = tokio::net::TcpListener::bind(address).await?;
-    info!(address = %listener.local_addr()?, "metrics are at /metrics");
+    info!(address = %listener.local_addr()?, "serving metrics at /metrics");
     let broker = Arc::clone(running.broker());
     let router = Router::new().route(
         "/metrics",
@@ -41,7 +41,7 @@ pub(super) async fn serve(
         "metrics",
         Box::pin(async move {
             if let Err(error) = axum::serve(listener, router).await {
-                error!(%error, "metrics are served no more");
+                error!(%error, "the metrics HTTP server failed; metrics are unavailable");
             }
         }),
     );

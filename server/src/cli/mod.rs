@@ -1,4 +1,4 @@
-//! The command line: what `ottla` alone and its subcommands do.
+//! Command-line parsing and dispatch to the subcommands.
 
 pub(crate) mod server;
 
@@ -30,7 +30,7 @@ use ottla_client::text;
 
 use self::server::ServerArgs;
 
-/// Apache Kafka, rebuilt in Rust. Without a command: a single node on 127.0.0.1:9092.
+/// Apache Kafka, rebuilt in Rust. Without a command, runs a single node on 127.0.0.1:9092.
 #[derive(Debug, Parser)]
 #[command(name = "ottla", version, max_term_width = 100)]
 struct Ottla {
@@ -50,34 +50,34 @@ enum Command {
     Consume(consume::ConsumeArgs),
     /// Manages consumer groups.
     Group(group::GroupArgs),
-    /// Moves partitions and their leaders.
+    /// Reassigns partitions and elects leaders.
     Partition(partition::PartitionArgs),
-    /// Shows a cluster's nodes.
+    /// Describes a cluster and unregisters brokers.
     Cluster(cluster::ClusterArgs),
-    /// Formats log directories and says what they are.
+    /// Formats and inspects log directories.
     Storage(storage::StorageArgs),
     /// Writes a completion script for a shell.
     Completions {
-        /// The shell.
+        /// The shell to generate the script for.
         shell: Shell,
     },
-    /// Writes manual pages and completion scripts: what `cargo xtask dist` packs.
+    /// Writes the manual pages and completion scripts that `cargo xtask dist` packages.
     #[command(hide = true)]
     HelpFiles {
-        /// Where to.
-        folder: PathBuf,
+        /// The output directory.
+        directory: PathBuf,
     },
 }
 
-fn help_files(folder: &Path) -> io::Result<()> {
-    clap_mangen::generate_to(Ottla::command(), folder)?;
+fn help_files(directory: &Path) -> io::Result<()> {
+    clap_mangen::generate_to(Ottla::command(), directory)?;
     for shell in Shell::value_variants() {
-        clap_complete::generate_to(*shell, &mut Ottla::command(), "ottla", folder)?;
+        clap_complete::generate_to(*shell, &mut Ottla::command(), "ottla", directory)?;
     }
     Ok(())
 }
 
-/// Does what the command line says.
+/// Parses the command line and runs the subcommand.
 pub(crate) fn run() -> ExitCode {
     let parsed = Ottla::try_parse().unwrap_or_else(|error| {
         let escaped = Ottla::try_parse_from(text::escaped_args());
@@ -95,11 +95,13 @@ pub(crate) fn run() -> ExitCode {
         Some(Command::Storage(args)) => storage::run(args),
         Some(Command::Completions { shell }) => {
             let mut command = Ottla::command();
-            // Collected first: the generator panics when nobody reads what it writes.
+            // Buffer the script, because the generator panics on a closed pipe.
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut command, "ottla", &mut script);
             tool::exit(tool::print_bytes(&script))
         }
-        Some(Command::HelpFiles { folder }) => tool::exit(help_files(&folder).map_err(Into::into)),
+        Some(Command::HelpFiles { directory }) => {
+            tool::exit(help_files(&directory).map_err(Into::into))
+        }
     }
 }

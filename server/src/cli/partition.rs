@@ -1,4 +1,4 @@
-//! `ottla partition`: who leads partitions, and who holds them.
+//! `ottla partition`: leader elections and partition reassignments.
 
 use std::{collections::BTreeMap, process::ExitCode};
 
@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::tool::{self, Cluster, Failure};
 
-/// Moves partitions and their leaders.
+/// Reassigns partitions and elects leaders.
 #[derive(Debug, Args)]
 pub(crate) struct PartitionArgs {
     #[command(flatten)]
@@ -23,32 +23,32 @@ pub(crate) struct PartitionArgs {
 
 #[derive(Debug, Subcommand)]
 enum PartitionCommand {
-    /// Makes the preferred replicas the leaders, of all partitions or of those named.
+    /// Elects the preferred replica as leader, for the given partitions or for all.
     Elect {
         /// Partitions, as TOPIC:PARTITION.
         partitions: Vec<String>,
-        /// Where none is there that has all records, take one that lacks some: they are lost.
+        /// Run an unclean election: if no replica with all committed records is available, elect
+        /// another one. The records that it lacks are lost.
         #[arg(long, requires = "partitions")]
         unclean: bool,
     },
-    /// Moves partitions to other brokers; they serve meanwhile.
+    /// Reassigns partitions to other brokers. The partitions stay available.
     Reassign {
-        /// Who is to hold which, the preferred leader first, as TOPIC:PARTITION=ID,ID,...
+        /// The target replicas, preferred leader first, as TOPIC:PARTITION=ID,ID,...
         #[arg(required_unless_present = "cancel")]
         moves: Vec<String>,
-        /// Takes back the move of TOPIC:PARTITION; may be repeated.
+        /// Cancel the reassignment of TOPIC:PARTITION; may be repeated.
         #[arg(long, value_name = "TOPIC:PARTITION")]
         cancel: Vec<String>,
     },
-    /// Shows which partitions are on their way to other brokers.
+    /// Lists the reassignments in progress.
     Moves {
-        /// For programs.
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
 }
 
-/// Does what the arguments say.
 pub(crate) fn run(args: PartitionArgs) -> ExitCode {
     tool::run(|io| async move {
         let admin = Admin::new(io, [&args.cluster.bootstrap_server])?;
@@ -58,7 +58,7 @@ pub(crate) fn run(args: PartitionArgs) -> ExitCode {
                 unclean,
             } => elect(&admin, &partitions, unclean).await,
             PartitionCommand::Reassign { moves, cancel } => reassign(&admin, &moves, &cancel).await,
-            PartitionCommand::Moves { json } => show_moves(&admin, json).await,
+            PartitionCommand::Moves { json } => list_reassignments(&admin, json).await,
         }
     })
 }
@@ -70,12 +70,12 @@ async fn elect(admin: &Admin<RealIo>, named: &[String], unclean: bool) -> Result
         true => ElectionType::Unclean,
         false => ElectionType::Preferred,
     };
-    let wanted = (!partitions.is_empty()).then_some(&partitions[..]);
-    let answers = admin.elect_leaders(election, wanted).await?;
-    if answers.is_empty() {
+    let requested = (!partitions.is_empty()).then_some(&partitions[..]);
+    let results = admin.elect_leaders(election, requested).await?;
+    if results.is_empty() {
         return tool::print("all partitions have their preferred leaders\n");
     }
-    report(answers, "has another leader")
+    report(results, "has a new leader")
 }
 
 async fn reassign(
@@ -83,25 +83,25 @@ async fn reassign(
     moves: &[String],
     cancel: &[String],
 ) -> Result<(), Failure> {
-    let mut wanted = BTreeMap::new();
+    let mut requested = BTreeMap::new();
     for text in moves {
-        let wrong = || {
-            Failure::new(format!("`{text}` is no move"))
-                .hint("name the brokers that are to hold it, as orders:0=1,2,3")
+        let invalid = || {
+            Failure::new(format!("invalid reassignment `{text}`"))
+                .hint("use TOPIC:PARTITION=ID,ID,..., for example orders:0=1,2,3")
         };
-        let (name, ids) = text.rsplit_once('=').ok_or_else(wrong)?;
+        let (name, ids) = text.rsplit_once('=').ok_or_else(invalid)?;
         let ids = ids.split(',').map(|id| id.trim().parse::<i32>());
-        let ids = ids.collect::<Result<Vec<_>, _>>().map_err(|_| wrong())?;
-        wanted.insert(partition(name)?, Some(ids));
+        let ids = ids.collect::<Result<Vec<_>, _>>().map_err(|_| invalid())?;
+        requested.insert(partition(name)?, Some(ids));
     }
     for name in cancel {
-        wanted.insert(partition(name)?, None);
+        requested.insert(partition(name)?, None);
     }
-    let answers = admin.reassign_partitions(&wanted).await?;
-    report(answers, "is on its way")
+    let results = admin.reassign_partitions(&requested).await?;
+    report(results, "is being reassigned")
 }
 
-async fn show_moves(admin: &Admin<RealIo>, json: bool) -> Result<(), Failure> {
+async fn list_reassignments(admin: &Admin<RealIo>, json: bool) -> Result<(), Failure> {
     let moves = admin.list_reassignments().await?;
     if json {
         let one = |(name, one): (&TopicPartition, &ottla_client::admin::Reassignment)| {
@@ -111,22 +111,22 @@ async fn show_moves(admin: &Admin<RealIo>, json: bool) -> Result<(), Failure> {
         return tool::print_json(&moves.iter().map(one).collect());
     }
     if moves.is_empty() {
-        return tool::print("no partition is on its way\n");
+        return tool::print("no reassignment is in progress\n");
     }
     let ids = |ids: &[i32]| ids.iter().map(i32::to_string).collect::<Vec<_>>().join(",");
     let rows: Vec<_> = moves
         .iter()
         .map(|(name, one)| {
-            let held_by = ids(&one.replicas);
+            let replicas = ids(&one.replicas);
             vec![
                 name.to_string(),
-                held_by,
+                replicas,
                 ids(&one.adding),
                 ids(&one.removing),
             ]
         })
         .collect();
-    tool::print_table(&["PARTITION", "REPLICAS", "COMING", "GOING"], &rows)
+    tool::print_table(&["PARTITION", "REPLICAS", "ADDING", "REMOVING"], &rows)
 }
 
 fn partition(text: &str) -> Result<TopicPartition, Failure> {
@@ -134,18 +134,21 @@ fn partition(text: &str) -> Result<TopicPartition, Failure> {
         let index = index.parse().ok().filter(|index: &i32| *index >= 0)?;
         (!topic.is_empty()).then(|| TopicPartition::new(topic, index))
     });
-    let wrong = || Failure::new(format!("`{text}` is no partition")).hint("name it as orders:0");
-    parsed.ok_or_else(wrong)
+    let invalid = || {
+        Failure::new(format!("invalid partition `{text}`"))
+            .hint("use TOPIC:PARTITION, for example orders:0")
+    };
+    parsed.ok_or_else(invalid)
 }
 
-/// Tells what became of each partition. What was refused is a failure.
-fn report(answers: PerPartition<()>, done: &str) -> Result<(), Failure> {
-    let mut refused = Vec::new();
-    for (name, outcome) in answers {
+/// Prints the result for each partition. The command fails if any partition has an error.
+fn report(results: PerPartition<()>, done: &str) -> Result<(), Failure> {
+    let mut errors = Vec::new();
+    for (name, outcome) in results {
         match outcome {
             Ok(()) => tool::print(&format!("{name} {done}\n"))?,
-            Err(error) => refused.push(format!("{name}: {error}")),
+            Err(error) => errors.push(format!("{name}: {error}")),
         }
     }
-    Failure::of_all(refused).map_or(Ok(()), Err)
+    Failure::of_all(errors).map_or(Ok(()), Err)
 }

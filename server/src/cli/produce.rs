@@ -14,26 +14,27 @@ use super::{
     tool::{self, Cluster, Failure},
 };
 
-/// Writes the lines of standard input to a topic, one record a line.
+/// Writes the lines of standard input to a topic, one record per line.
 ///
 /// A line ends at LF, and all other bytes are sent unchanged. A record may be as large as the
 /// topic's max.message.bytes allows.
 #[derive(Debug, Args)]
 pub(crate) struct ProduceArgs {
-    /// The topic.
+    /// The topic to produce to.
     topic: String,
     #[command(flatten)]
     cluster: Cluster,
-    /// What divides a line into key and value; without it lines are values.
+    /// Split each line into key and value at this separator. By default the whole line is the
+    /// value.
     #[arg(long, short, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     key_separator: Option<String>,
-    /// All to this partition.
+    /// Send all records to this partition.
     #[arg(long, short)]
     partition: Option<i32>,
     /// A header for every record, as key=value; may be repeated.
     #[arg(long, value_name = "KEY=VALUE")]
     header: Vec<String>,
-    /// What must have happened before a record counts as written.
+    /// The acknowledgements required for a record to count as written.
     #[arg(long, value_enum, default_value = "all")]
     acks: AcksArg,
     /// none, gzip, snappy, lz4 or zstd.
@@ -50,27 +51,26 @@ pub(crate) struct ProduceArgs {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum AcksArg {
-    /// Every in-sync replica has it.
+    /// Wait for all in-sync replicas.
     All,
-    /// The leader has it.
+    /// Wait for the leader only.
     #[value(name = "1")]
     Leader,
-    /// It was sent.
+    /// Do not wait for an acknowledgement.
     #[value(name = "0")]
     None,
 }
 
-/// Deliveries that may be open before the oldest is waited for.
-const OPEN_MAX: usize = 100_000;
+/// The most deliveries that may be pending. At this limit, reading waits for the oldest one.
+const PENDING_DELIVERIES_MAX: usize = 100_000;
 
-/// How long a line may be without an answer before somebody who looks on is told.
-const SLOW: Duration = Duration::from_secs(10);
+/// How long a record may be unacknowledged before the command prints a warning.
+const SLOW_DELIVERY_THRESHOLD: Duration = Duration::from_secs(10);
 
-/// Runs the command.
 pub(crate) fn run(args: ProduceArgs) -> ExitCode {
     tool::run(|io| async move {
         let compression: Compression = args.compression.parse().map_err(|_| {
-            Failure::new(format!("there is no compression `{}`", args.compression))
+            Failure::new(format!("unknown compression type `{}`", args.compression))
                 .hint("use none, gzip, snappy, lz4 or zstd")
         })?;
         let acks = match args.acks {
@@ -81,11 +81,11 @@ pub(crate) fn run(args: ProduceArgs) -> ExitCode {
         let mut template = Record::to(args.topic.as_str());
         template.partition = args.partition;
         for header in &args.header {
-            let wrong = || Failure::new(format!("`{header}` is not key=value"));
-            let (key, value) = header.split_once('=').ok_or_else(wrong)?;
+            let invalid = || Failure::new(format!("`{header}` is not key=value"));
+            let (key, value) = header.split_once('=').ok_or_else(invalid)?;
             template = template.header(key, value.to_owned());
         }
-        // A wrong address is better told now than with the first record.
+        // Connect now, to report a wrong address before the first record is read.
         let admin = ottla_client::admin::Admin::new(io.clone(), [&args.cluster.bootstrap_server])?;
         let cluster = admin.describe_cluster().await?;
         let broker = cluster.brokers.first().map_or(-1, |broker| broker.id);
@@ -167,47 +167,46 @@ async fn lines<I: ottla_io::Io>(
     input: &Input<'_>,
 ) -> Result<(), Failure> {
     let bar = tool::progress("written");
-    let (open, deliveries) = mpsc::channel(OPEN_MAX);
-    let (tell, settled) = oneshot::channel();
-    let task = settle(io.clone(), producer.clone(), deliveries, tell);
-    io.spawn_detached("produce-settle", Box::pin(task));
-    let queued = queue_lines(producer, input, &bar, open).await;
-    // Whatever ended the reading: what was read before is sent, and its failure told first.
+    let (pending, deliveries) = mpsc::channel(PENDING_DELIVERIES_MAX);
+    let (done, all_delivered) = oneshot::channel();
+    let task = await_deliveries(io.clone(), producer.clone(), deliveries, done);
+    io.spawn_detached("produce-deliveries", Box::pin(task));
+    let queued = queue_lines(producer, input, &bar, pending).await;
+    // Even if reading failed, send the earlier lines, and report a send failure first.
     producer.flush().await;
-    // The task ends the process if it cannot say that all went well.
-    let _ = settled.await;
+    // The task exits the process if any delivery fails.
+    let _ = all_delivered.await;
     bar.finish();
     queued
 }
 
-/// Waits for the deliveries, in the order of their lines. The first failure is told at once and ends
-/// the process, because the main thread may be blocked in a read of standard input that never
-/// returns.
-async fn settle<I: ottla_io::Io>(
+/// Awaits the deliveries in line order. The first failure is reported immediately and exits the
+/// process, because the main thread may be blocked forever in a read of standard input.
+async fn await_deliveries<I: ottla_io::Io>(
     io: I,
     producer: Producer<I>,
     mut deliveries: mpsc::Receiver<(u64, Delivery)>,
     done: oneshot::Sender<()>,
 ) {
     while let Some((line, mut delivery)) = deliveries.recv().await {
-        let settled = match io.timeout(SLOW, &mut delivery).await {
-            Some(settled) => settled,
+        let result = match io.timeout(SLOW_DELIVERY_THRESHOLD, &mut delivery).await {
+            Some(result) => result,
             None => {
-                tool::tell(&Failure::new(format!(
-                    "line {line} has no answer after {} s; it is tried again",
-                    SLOW.as_secs()
+                tool::report(&Failure::new(format!(
+                    "line {line} is not acknowledged after {} s; still retrying",
+                    SLOW_DELIVERY_THRESHOLD.as_secs()
                 )));
                 delivery.await
             }
         };
-        if let Err(error) = settled {
-            tool::tell(&failed(line, &error));
-            // What was read before is sent all the same.
+        if let Err(error) = result {
+            tool::report(&failed(line, &error));
+            // Send the lines that have already been read.
             producer.flush().await;
             std::process::exit(1);
         }
     }
-    // Nobody waits for it if reading has failed for good.
+    // The receiver may be gone if reading has failed.
     let _ = done.send(());
 }
 
@@ -215,7 +214,7 @@ async fn queue_lines<I: ottla_io::Io>(
     producer: &Producer<I>,
     input: &Input<'_>,
     bar: &indicatif::ProgressBar,
-    open: mpsc::Sender<(u64, Delivery)>,
+    pending: mpsc::Sender<(u64, Delivery)>,
 ) -> Result<(), Failure> {
     // The producer's task runs on other threads, so this one may block on its input.
     let stdin = io::BufReader::with_capacity(256 << 10, io::stdin().lock());
@@ -242,23 +241,23 @@ async fn queue_lines<I: ottla_io::Io>(
         if input.mode == Mode::Bytes && !(input.separator.is_some() && is_blank(&line)) {
             warnings.check(number, &line, |warning, hint| {
                 let warning = Failure::new(format!("warning: {warning}")).hint(hint);
-                bar.suspend(|| tool::tell(&warning));
+                bar.suspend(|| tool::report(&warning));
             });
         }
         let record = input.record(number, &line)?;
         let queued = producer.queue(record).await;
         let delivery = queued.map_err(|e| failed(number, &e))?;
-        // Its receiver lives until the process ends.
-        let _ = open.send((number, delivery)).await;
+        // The receiver lives until the process exits.
+        let _ = pending.send((number, delivery)).await;
         bar.inc(1);
     }
 }
 
 fn failed(line: u64, error: &SendError) -> Failure {
-    // The error itself says whether the line may be written all the same.
+    // The error text states whether the record may have been written anyway.
     let failure = Failure::new(format!("line {line} was not acknowledged: {error}"));
     if line == 1 {
-        return failure.hint("lines after it may be written");
+        return failure.hint("later lines may have been written");
     }
-    failure.hint("the lines before it are written; those after it may be")
+    failure.hint("earlier lines were written; later lines may have been written")
 }

@@ -1,4 +1,4 @@
-//! What `--add-scram` says: a user's credential (RFC 5802), as the metadata keeps it.
+//! Parses `--add-scram` into the metadata record of a user's SCRAM credential (RFC 5802).
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ottla_io::Random;
@@ -9,41 +9,45 @@ use pbkdf2::{
     sha2::{Digest, Sha256, Sha512},
 };
 
-/// How often a password is hashed if nothing is said, and at the least.
+/// The default and minimum number of hash iterations.
 const ITERATIONS_MIN: i32 = 4096;
-/// Kafka's servers take no more.
+/// The maximum that Kafka's brokers accept.
 const ITERATIONS_MAX: i32 = 16384;
 
-/// What becomes of a password. Kafka's numbers.
+/// The discriminants are Kafka's `ScramMechanism` type codes.
 #[derive(Clone, Copy, Debug)]
 enum Mechanism {
     Sha256 = 1,
     Sha512 = 2,
 }
 
-/// A user's password, or what its hashing gave elsewhere.
+/// A plain password, or one that has already been salted and hashed.
 enum Secret {
     Password(String),
     Salted(Vec<u8>),
 }
 
-/// Reads `SCRAM-SHA-256=[name=alice,password=secret]`, as `kafka-storage.sh` has it: `iterations` and `salt` (base64) may be
-/// given too, and `saltedpassword` (base64) in place of the password.
+/// Parses `SCRAM-SHA-256=[name=alice,password=secret]`, the syntax of `kafka-storage.sh`.
+/// `iterations` and `salt` (base64) are optional, and `saltedpassword` (base64) may replace the
+/// password.
 ///
 /// # Errors
-/// Why it cannot be taken, without the secret.
+/// A description of the problem, which never contains the secret.
 pub(super) fn credential(
     io: &impl Random,
     text: &str,
 ) -> Result<UserScramCredentialRecord, String> {
-    let (mechanism, fields) = text.trim().split_once('=').ok_or("it has no `=`")?;
+    let (mechanism, fields) = text
+        .trim()
+        .split_once('=')
+        .ok_or("no `=` after the mechanism")?;
     let mechanism = match mechanism {
         "SCRAM-SHA-256" => Mechanism::Sha256,
         "SCRAM-SHA-512" => Mechanism::Sha512,
-        _ => return Err("there are SCRAM-SHA-256 and SCRAM-SHA-512".into()),
+        _ => return Err("the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512".into()),
     };
     let fields = fields.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
-    let fields = fields.ok_or("what follows the mechanism must stand in brackets")?;
+    let fields = fields.ok_or("the fields must be enclosed in brackets")?;
     let (mut name, mut salt, mut iterations) = (None, None, ITERATIONS_MIN);
     let (mut password, mut salted) = (None, None);
     for field in fields.split(',') {
@@ -52,7 +56,7 @@ pub(super) fn credential(
         let value = quoted.unwrap_or(value);
         let bytes = || {
             let bytes = STANDARD.decode(value);
-            bytes.map_err(|_| format!("{key} is no base64"))
+            bytes.map_err(|_| format!("{key} is not valid base64"))
         };
         match key {
             "name" => name = Some(value),
@@ -66,16 +70,16 @@ pub(super) fn credential(
                     format!("iterations must be from {ITERATIONS_MIN} to {ITERATIONS_MAX}")
                 })?;
             }
-            _ => return Err(format!("there is no field `{key}`")),
+            _ => return Err(format!("unknown field `{key}`")),
         }
     }
     let name = name.filter(|name| !name.is_empty());
-    let name = name.ok_or("it has no name")?;
+    let name = name.ok_or("no name is given")?;
     let secret = match (password, salted) {
         (Some(password), _) => Secret::Password(password),
-        (None, Some(_)) if salt.is_none() => return Err("saltedpassword needs its salt".into()),
+        (None, Some(_)) if salt.is_none() => return Err("saltedpassword requires a salt".into()),
         (None, Some(salted)) => Secret::Salted(salted),
-        (None, None) => return Err("it has no password".into()),
+        (None, None) => return Err("no password is given".into()),
     };
     let salt = salt.unwrap_or_else(|| {
         let mut salt = vec![0; 16];
@@ -98,7 +102,7 @@ pub(super) fn credential(
     })
 }
 
-/// The stored key and the server key: from neither can the password be told.
+/// Derives the stored key and the server key. Neither reveals the password.
 fn keys<D: EagerHash + Digest>(
     secret: &Secret,
     salt: &[u8],
@@ -131,7 +135,7 @@ mod tests {
 
     use super::*;
 
-    /// Other bytes each time.
+    /// Returns different bytes on each call.
     #[derive(Default)]
     struct Counting(AtomicU8);
 
@@ -147,9 +151,10 @@ mod tests {
         credential(&Counting::default(), text)
     }
 
-    /// The password and the salt of the example in RFC 7677; the keys are what Python's hashlib makes of them.
+    /// The password and salt are from the example in RFC 7677. The expected keys were computed with
+    /// Python's hashlib.
     #[test]
-    fn a_password_becomes_the_keys_of_the_rfcs_example() {
+    fn keys_match_the_rfc_7677_example() {
         for (mechanism, number, stored, server) in [
             (
                 "SCRAM-SHA-256",
@@ -174,14 +179,14 @@ mod tests {
     }
 
     #[test]
-    fn a_salted_password_gives_what_the_password_gives() {
+    fn salted_password_yields_the_same_record_as_the_password() {
         let read = |secret| read(&format!("SCRAM-SHA-256=[name=user,{SALT},{secret}]"));
         let salted = read("saltedpassword=xKSVEDI6tPlSysH6mUQZOeeOp01r6B3fcJbodRPcYV0=");
         assert_eq!(salted, read("password=pencil"));
     }
 
     #[test]
-    fn each_user_has_a_salt_of_his_own_if_none_is_given() {
+    fn default_salt_differs_for_each_credential() {
         let random = Counting::default();
         let text = "SCRAM-SHA-512=[name=user,iterations=8192,password=a=b]";
         let [one, other] = [(); 2].map(|()| credential(&random, text).unwrap());
@@ -190,8 +195,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_without_the_secret() {
-        for (text, why) in [
+    fn parse_errors_name_the_problem_and_omit_the_secret() {
+        for (text, expected) in [
             ("SCRAM-SHA-256", "no `=`"),
             ("SCRAM-MD5=[name=a,password=pencil]", "SCRAM-SHA-512"),
             ("SCRAM-SHA-256=name=a,password=pencil", "brackets"),
@@ -207,18 +212,18 @@ mod tests {
             ),
             (
                 "SCRAM-SHA-256=[name=a,saltedpassword=cGVuY2ls]",
-                "needs its salt",
+                "requires a salt",
             ),
             (
                 "SCRAM-SHA-256=[name=a,salt=pencil!,password=b]",
-                "salt is no base64",
+                "salt is not valid base64",
             ),
-            ("SCRAM-SHA-256=[name=a,pass=pencil]", "no field `pass`"),
+            ("SCRAM-SHA-256=[name=a,pass=pencil]", "unknown field `pass`"),
         ] {
-            let told = read(text).unwrap_err();
+            let message = read(text).unwrap_err();
             assert!(
-                told.contains(why) && !told.contains("pencil"),
-                "{text}: {told}"
+                message.contains(expected) && !message.contains("pencil"),
+                "{text}: {message}"
             );
         }
     }

@@ -11,23 +11,23 @@ use tracing_subscriber::{filter::Targets, fmt, prelude::*, reload};
 
 use super::{config_file, log_format::EscapedFields, metrics_http, tool};
 
-/// What `ottla server` is given.
+/// Runs a broker.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct ServerArgs {
-    /// A server.properties file, as it is written for Apache Kafka.
+    /// A server.properties file in Apache Kafka's format.
     file: Option<PathBuf>,
-    /// A configuration that is stronger than the file's; may be repeated.
+    /// Override a property of the file; may be repeated.
     #[arg(long = "override", value_name = "KEY=VALUE")]
     overrides: Vec<String>,
 }
 
-/// Runs a broker to its end. Fails with one line on standard error.
+/// Runs a broker until it stops. A start-up failure prints one line on standard error.
 pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     let mut config = match config_file::load(args.file.as_deref(), &args.overrides) {
         Ok(config) => config,
         Err(reason) => return fail(&reason),
     };
-    // With no file somebody is trying things out: then only what matters is shown.
+    // Without a file the user is probably trying Ottla out, so log only warnings and errors.
     let level = if args.file.is_some() { "info" } else { "warn" };
     let loggers = log_to_stderr(level);
     for warning in config.warnings() {
@@ -38,34 +38,35 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     settings.loggers = loggers;
     match real::run(|io| serve(io, config, settings)) {
         Ok(code) => code,
-        Err(error) => fail(&format!("the runtime cannot start: {error}")),
+        Err(error) => fail(&format!("cannot start the runtime: {error}")),
     }
 }
 
-/// Begins to log what `RUST_LOG` says, or this level; the loggers can be changed from then on.
+/// Starts logging with the filter in `RUST_LOG`, or else at `level`. The result allows changing log
+/// levels at run time.
 fn log_to_stderr(level: &str) -> Loggers {
-    let given = std::env::var("RUST_LOG").ok();
-    let given = given.filter(|text| !text.is_empty() && text.parse::<Targets>().is_ok());
-    let filter = given.unwrap_or_else(|| level.to_owned());
+    let from_env = std::env::var("RUST_LOG").ok();
+    let from_env = from_env.filter(|text| !text.is_empty() && text.parse::<Targets>().is_ok());
+    let filter = from_env.unwrap_or_else(|| level.to_owned());
     let levels = |filter: &str| filter.parse::<Targets>().unwrap_or_default();
-    let (shown, handle) = reload::Layer::new(levels(&filter));
+    let (filter_layer, handle) = reload::Layer::new(levels(&filter));
     let lines = fmt::layer()
         .with_writer(std::io::stderr)
         .fmt_fields(EscapedFields)
         .with_ansi(allows_color(&std::io::stderr()));
     tracing_subscriber::registry()
-        .with(shown)
+        .with(filter_layer)
         .with(lines)
         .init();
     Loggers::new(&filter, move |filter| {
         if let Err(error) = handle.reload(levels(filter)) {
-            error!(%error, filter, "log levels cannot be changed");
+            error!(%error, filter, "failed to change log levels");
         }
     })
 }
 
-/// Clients are told the machine's name where nothing was said, as Kafka does it; that is no name for
-/// anybody if not even the machine itself knows what it stands for.
+/// Advertises the host name for wildcard listeners, as Kafka does. Falls back to `localhost` if the
+/// host cannot resolve its own name, because clients are then unlikely to resolve it.
 pub(super) fn advertise(config: &mut BrokerConfig) {
     use std::net::ToSocketAddrs;
 
@@ -74,22 +75,23 @@ pub(super) fn advertise(config: &mut BrokerConfig) {
     }
     let uname = rustix::system::uname();
     let name = uname.nodename().to_str().ok();
-    let known = |name: &&str| (*name, 0).to_socket_addrs().is_ok();
-    let host = name.filter(known).unwrap_or("localhost");
+    let resolves = |name: &&str| (*name, 0).to_socket_addrs().is_ok();
+    let host = name.filter(resolves).unwrap_or("localhost");
     config.advertise_wildcards_as(host);
     if !config.wildcard_listeners.is_empty() {
         warn!(
-            "{} listens on every address, and advertised.listeners is not set: clients are told {host}",
+            "{} listens on every address, and advertised.listeners is not set: advertising {host}",
             config.wildcard_listeners.join(", ")
         );
     }
 }
 
 async fn serve(io: RealIo, config: BrokerConfig, settings: BrokerSettings) -> ExitCode {
-    // Before anything is opened: a signal at any time from here on leads to a clean end.
+    // Install the handlers before opening anything, so that any later signal causes a clean
+    // shutdown.
     let mut termination = match io.termination() {
         Ok(termination) => termination,
-        Err(error) => return fail(&format!("signals cannot be received: {error}")),
+        Err(error) => return fail(&format!("cannot install signal handlers: {error}")),
     };
     io.use_direct_io(match config.direct_io {
         true => DirectIo::WhereCheaper,
@@ -111,14 +113,14 @@ async fn serve(io: RealIo, config: BrokerConfig, settings: BrokerSettings) -> Ex
         };
         return fail(&format!("{key}: {address}: {error}"));
     }
-    if let Err(error) = first_screen(&config, &running) {
-        info!(%error, "nobody reads standard output");
+    if let Err(error) = print_banner(&config, &running) {
+        info!(%error, "cannot write the start-up banner to standard output");
     }
     let code = tokio::select! {
         biased;
         () = termination.requested() => ExitCode::SUCCESS,
         reason = running.failed() => {
-            error!(%reason, "this node cannot go on, and ends");
+            error!(%reason, "fatal error; stopping this node");
             ExitCode::FAILURE
         }
     };
@@ -128,21 +130,21 @@ async fn serve(io: RealIo, config: BrokerConfig, settings: BrokerSettings) -> Ex
     code
 }
 
-/// What a person who starts it for the first time wants to know.
-fn first_screen(config: &BrokerConfig, running: &RunningBroker<RealIo>) -> std::io::Result<()> {
+/// Prints the addresses, the log directories and example commands for a first-time user.
+fn print_banner(config: &BrokerConfig, running: &RunningBroker<RealIo>) -> std::io::Result<()> {
     let addresses: Vec<String> = running
         .addresses()
         .iter()
         .map(ToString::to_string)
         .collect();
-    let folders: Vec<String> = config
+    let log_dirs: Vec<String> = config
         .log_dirs
         .iter()
-        .map(|folder| fs::canonicalize(folder).unwrap_or_else(|_| folder.clone()))
-        .map(|folder| folder.display().to_string())
+        .map(|dir| fs::canonicalize(dir).unwrap_or_else(|_| dir.clone()))
+        .map(|dir| dir.display().to_string())
         .collect();
-    // The tools look at 127.0.0.1:9092 unless they are told.
-    let elsewhere = match running.addresses().first() {
+    // The client commands default to 127.0.0.1:9092.
+    let bootstrap_flag = match running.addresses().first() {
         Some(at) if at.port() == 9092 && (at.ip().is_unspecified() || is_default(at.ip())) => {
             String::new()
         }
@@ -161,7 +163,7 @@ fn first_screen(config: &BrokerConfig, running: &RunningBroker<RealIo>) -> std::
         env!("CARGO_PKG_VERSION")
     )?;
     writeln!(out, "  listening  {}", addresses.join(", "))?;
-    writeln!(out, "  data       {}", escape(&folders.join(", ")))?;
+    writeln!(out, "  data       {}", escape(&log_dirs.join(", ")))?;
     writeln!(
         out,
         "  cluster    {} (node {})",
@@ -171,11 +173,11 @@ fn first_screen(config: &BrokerConfig, running: &RunningBroker<RealIo>) -> std::
     if config.roles.broker {
         writeln!(
             out,
-            "  produce    echo hello | {ottla} produce greetings{elsewhere}"
+            "  produce    echo hello | {ottla} produce greetings{bootstrap_flag}"
         )?;
         writeln!(
             out,
-            "  consume    {ottla} consume greetings --from-beginning{elsewhere}"
+            "  consume    {ottla} consume greetings --from-beginning{bootstrap_flag}"
         )?;
     }
     writeln!(out, "  stop       Ctrl-C")?;

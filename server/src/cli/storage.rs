@@ -1,4 +1,4 @@
-//! `ottla storage`: formats log directories and says what they are, with the options of `kafka-storage.sh`.
+//! `ottla storage`: formats and inspects log directories, with the options of `kafka-storage.sh`.
 
 use std::{
     path::{Path, PathBuf},
@@ -25,7 +25,7 @@ use super::{
     tool::{self, Failure},
 };
 
-/// Formats log directories and says what they are.
+/// Formats and inspects log directories.
 #[derive(Debug, Args)]
 pub(crate) struct StorageArgs {
     #[command(subcommand)]
@@ -39,57 +39,59 @@ enum StorageCommand {
         /// The node's server.properties.
         #[arg(long, short, value_name = "FILE")]
         config: PathBuf,
-        /// The cluster's id: any text; `ottla storage random-uuid` makes one.
+        /// The cluster id: any text without whitespace. `ottla storage random-uuid` generates one.
         #[arg(long, short = 't')]
         cluster_id: String,
         #[command(flatten)]
-        voters: FirstArgs,
+        voters: InitialControllerArgs,
         #[command(flatten)]
         features: FeatureArgs,
-        /// A user whom a new cluster knows (SCRAM-SHA-512 as well; `iterations`, `salt` and `saltedpassword` as for Kafka).
+        /// Add a SCRAM credential to a new cluster. As in Kafka, SCRAM-SHA-512, `iterations`,
+        /// `salt` and `saltedpassword` are also accepted.
         #[arg(
             long,
             short = 'S',
             value_name = "SCRAM-SHA-256=[name=NAME,password=PASSWORD]"
         )]
         add_scram: Vec<String>,
-        /// Leaves directories alone that are formatted for this cluster.
+        /// Skip directories that are already formatted for this cluster.
         #[arg(long, short = 'g')]
         ignore_formatted: bool,
     },
-    /// Says to which cluster and node the log directories belong. Fails if they do not belong together.
+    /// Shows the cluster id and node id of each log directory. Fails if they are inconsistent.
     Info {
         /// The node's server.properties.
         #[arg(long, short, value_name = "FILE")]
         config: PathBuf,
     },
-    /// Prints a random id, as for a cluster.
+    /// Prints a random UUID, for use as a cluster id.
     RandomUuid,
 }
 
-/// Who are the first controllers, where controller.quorum.voters does not say so (KIP-853).
+/// The initial voters of a dynamic quorum, when controller.quorum.voters is not set (KIP-853).
 #[derive(Debug, Args)]
 #[group(multiple = false)]
-struct FirstArgs {
-    /// This node is the only controller at first, which is so in any case if it is all of its cluster.
+struct InitialControllerArgs {
+    /// Make this node the only initial controller. This is the default for a single-node cluster.
     #[arg(long, short)]
     standalone: bool,
-    /// These are the first controllers, as ID@HOST:PORT:DIRECTORY-ID,...; each of them is formatted so.
+    /// The initial controllers, as ID@HOST:PORT:DIRECTORY-ID,... Format each of them with the same
+    /// list.
     #[arg(long, short = 'I', value_name = "CONTROLLERS", value_delimiter = ',')]
     initial_controllers: Vec<String>,
-    /// This node joins controllers that are there, or will be.
+    /// Format without initial controllers: this node joins a quorum that other nodes bootstrap.
     #[arg(long, short = 'N')]
     no_initial_controllers: bool,
 }
 
-impl FirstArgs {
+impl InitialControllerArgs {
     fn voters(&self, settings: &BrokerSettings) -> Result<InitialVoters, Failure> {
         let metadata = &settings.metadata;
         let is_given =
             self.standalone || self.no_initial_controllers || !self.initial_controllers.is_empty();
         if is_given && metadata.is_static_quorum {
             return Err(Failure::new(
-                "the first controllers are named by controller.quorum.voters, and cannot be others",
+                "initial controllers cannot be specified when controller.quorum.voters is set",
             ));
         }
         if self.standalone {
@@ -101,84 +103,92 @@ impl FirstArgs {
             .is_some_and(|cluster| cluster.roles.controller);
         let begins_alone = metadata.is_static_quorum || metadata.begins_alone;
         if !is_given && is_controller && !begins_alone {
-            return Err(Failure::new("who are the first controllers?").hint(
-                "say --standalone, --initial-controllers or --no-initial-controllers, or set \
+            return Err(
+                Failure::new("the initial controllers are not specified").hint(
+                    "pass --standalone, --initial-controllers or --no-initial-controllers, or set \
                  controller.quorum.voters",
-            ));
+                ),
+            );
         }
         let voter = |text: &String| {
             let voter = parse_voter(text.trim(), &metadata.controller.name);
-            let wrong = || Failure::new(format!("`{text}` is not ID@HOST:PORT:DIRECTORY-ID"));
+            let invalid = || Failure::new(format!("`{text}` is not ID@HOST:PORT:DIRECTORY-ID"));
             voter
                 .filter(|voter| !voter.key.directory_id.is_zero())
-                .ok_or_else(wrong)
+                .ok_or_else(invalid)
         };
-        let named = self.initial_controllers.iter().map(voter);
-        let named = named.collect::<Result<Vec<_>, _>>()?;
+        let initial = self.initial_controllers.iter().map(voter);
+        let initial = initial.collect::<Result<Vec<_>, _>>()?;
         if is_controller
-            && !named.is_empty()
-            && named.iter().all(|voter| voter.key.id != settings.node_id)
+            && !initial.is_empty()
+            && initial.iter().all(|voter| voter.key.id != settings.node_id)
         {
             return Err(Failure::new(format!(
-                "--initial-controllers does not name this node, {}",
+                "--initial-controllers does not include this node (node.id {})",
                 settings.node_id
             )));
         }
-        Ok(match named.is_empty() {
+        Ok(match initial.is_empty() {
             true => InitialVoters::Configured,
-            false => InitialVoters::Named(named),
+            false => InitialVoters::Named(initial),
         })
     }
 }
 
-/// The features that a new cluster begins with.
+/// The initial feature levels of a new cluster.
 #[derive(Debug, Args)]
 struct FeatureArgs {
-    /// The release of Kafka whose features a new cluster begins with, for nodes of that release beside these: 3.3 to 4.3.
+    /// Use the feature levels of this Kafka release (3.3 to 4.3), so that nodes of that release can
+    /// be part of the cluster.
     #[arg(long, short, value_name = "VERSION")]
     release_version: Option<String>,
-    /// A feature's level, where it is to be another one than that release's.
+    /// Override the release's level for one feature.
     #[arg(long = "feature", short, value_name = "FEATURE=LEVEL", value_parser = parse_feature)]
     features: Vec<(String, i16)>,
 }
 
-/// The first `metadata.version` (3.9-IV0) under which the log may name the voters (KIP-853).
+/// The first `metadata.version` (3.9-IV0) that supports storing the voter set in the log (KIP-853).
 const METADATA_VERSION_OF_VOTERS: i16 = 21;
 
 fn parse_feature(text: &str) -> Result<(String, i16), String> {
-    let (name, level) = text.split_once('=').ok_or("it has no `=`")?;
+    let (name, level) = text
+        .split_once('=')
+        .ok_or("no `=` between feature and level")?;
     let level = level.trim().parse();
-    let level = level.map_err(|_| "the level is a small number".to_owned())?;
+    let level = level.map_err(|_| "the level must be a 16-bit integer".to_owned())?;
     Ok((name.trim().to_owned(), level))
 }
 
 impl FeatureArgs {
     fn levels(&self, settings: &BrokerSettings) -> Result<Levels, Failure> {
-        let chosen = |wanted: &str| {
-            let mut chosen = self.features.iter().filter(|(name, _)| name == wanted);
+        let chosen = |feature: &str| {
+            let mut chosen = self.features.iter().filter(|(name, _)| name == feature);
             chosen.next_back().map(|(_, level)| *level)
         };
         let metadata_version = match (&self.release_version, chosen(METADATA_VERSION)) {
             (Some(_), Some(_)) => {
-                let why = "--release-version and --feature metadata.version say the same thing";
-                return Err(Failure::new(why).hint("one of them is enough"));
+                let message = "--release-version and --feature metadata.version cannot be combined";
+                return Err(Failure::new(message).hint("pass only one of them"));
             }
             (Some(release), None) => metadata_version_of(release).ok_or_else(|| {
-                Failure::new(format!("there is no release {release} from 3.3 to 4.3"))
+                Failure::new(format!(
+                    "unknown release {release}; supported releases are 3.3 to 4.3"
+                ))
             })?,
             (None, level) => level.unwrap_or(METADATA_VERSION_LATEST),
         };
-        // The configuration decides.
+        // `kraft.version` follows from whether `controller.quorum.voters` is set.
         let quorum = i16::from(!settings.metadata.is_static_quorum);
         if let Some(level) = chosen(KRAFT_VERSION).filter(|level| *level != quorum) {
-            let why = format!("kraft.version cannot be {level}, but {quorum}");
-            let hint = "it is 0 where controller.quorum.voters names the controllers, and else 1";
-            return Err(Failure::new(why).hint(hint));
+            let message =
+                format!("kraft.version cannot be {level}; this configuration requires {quorum}");
+            let hint = "kraft.version is 0 if controller.quorum.voters is set, and 1 otherwise";
+            return Err(Failure::new(message).hint(hint));
         }
         if quorum > 0 && metadata_version < METADATA_VERSION_OF_VOTERS {
-            let why = "a cluster of that release cannot keep its controllers in the metadata log";
-            let hint = "name them in controller.quorum.voters, or take 3.9 or a later release";
-            return Err(Failure::new(why).hint(hint));
+            let message = "this release does not support a dynamic controller quorum";
+            let hint = "set controller.quorum.voters, or use release 3.9 or later";
+            return Err(Failure::new(message).hint(hint));
         }
         let others = self.features.iter();
         let others = others.filter(|(name, _)| name != KRAFT_VERSION);
@@ -190,7 +200,7 @@ impl FeatureArgs {
     }
 }
 
-/// The first `metadata.version` (3.5-IV2) that has users' credentials (KIP-900).
+/// The first `metadata.version` (3.5-IV2) that supports SCRAM credentials (KIP-900).
 const METADATA_VERSION_OF_SCRAM: i16 = 11;
 
 fn credentials(
@@ -199,18 +209,17 @@ fn credentials(
     levels: Levels,
 ) -> Result<Vec<UserScramCredentialRecord>, Failure> {
     if !given.is_empty() && levels.metadata_version() < METADATA_VERSION_OF_SCRAM {
-        let why = "a cluster of that release cannot keep users in its metadata";
-        return Err(Failure::new(why).hint("take 3.6 or a later release"));
+        let message = "this release does not support SCRAM credentials in the metadata log";
+        return Err(Failure::new(message).hint("use release 3.6 or later"));
     }
     let read = given.iter().map(|text| scram::credential(io, text));
     let read = read.collect::<Result<_, _>>();
-    read.map_err(|why| {
-        let why = format!("--add-scram cannot be taken: {why}");
-        Failure::new(why).hint("it is SCRAM-SHA-256=[name=alice,password=secret]")
+    read.map_err(|message| {
+        let message = format!("invalid --add-scram: {message}");
+        Failure::new(message).hint("the format is SCRAM-SHA-256=[name=alice,password=secret]")
     })
 }
 
-/// Does what the arguments say.
 pub(crate) fn run(args: StorageArgs) -> ExitCode {
     tool::run(|io| async move {
         match args.command {
@@ -224,12 +233,12 @@ pub(crate) fn run(args: StorageArgs) -> ExitCode {
             } => {
                 let settings = settings(&config)?;
                 let levels = features.levels(&settings)?;
-                let beginning = BootstrapSettings {
+                let bootstrap = BootstrapSettings {
                     voters: voters.voters(&settings)?,
                     levels,
                     credentials: credentials(&io, &add_scram, levels)?,
                 };
-                format(&io, &settings, &cluster_id, &beginning, ignore_formatted).await
+                format(&io, &settings, &cluster_id, &bootstrap, ignore_formatted).await
             }
             StorageCommand::Info { config } => info(&io, &config).await,
             StorageCommand::RandomUuid => {
@@ -254,22 +263,21 @@ async fn format(
     io: &RealIo,
     settings: &BrokerSettings,
     cluster_id: &str,
-    beginning: &BootstrapSettings,
+    bootstrap: &BootstrapSettings,
     ignore_formatted: bool,
 ) -> Result<(), Failure> {
     if cluster_id.is_empty() || cluster_id.contains(char::is_whitespace) {
         return Err(Failure::new(format!(
-            "{cluster_id:?} is no cluster id: it must be one word"
+            "invalid cluster id `{cluster_id}`: it must be non-empty and contain no whitespace"
         ))
-        .hint("`ottla storage random-uuid` makes one"));
+        .hint("`ottla storage random-uuid` generates one"));
     }
-    let formatted = format::format(io, settings, cluster_id, beginning, ignore_formatted).await;
+    let formatted = format::format(io, settings, cluster_id, bootstrap, ignore_formatted).await;
     let formatted = formatted.map_err(|error| {
         let failure = Failure::new(error.to_string());
         match error {
-            FormatError::AlreadyFormatted { .. } => {
-                failure.hint("--ignore-formatted leaves it as it is, and formats the others")
-            }
+            FormatError::AlreadyFormatted { .. } => failure
+                .hint("--ignore-formatted skips formatted directories and formats the others"),
             FormatError::Start(_) => failure,
         }
     })?;
@@ -311,7 +319,7 @@ async fn info(io: &RealIo, config: &Path) -> Result<(), Failure> {
     }
 }
 
-/// What keeps a node from starting on these directories.
+/// The first inconsistency that would prevent a node from starting on these directories.
 fn problem(found: &[LogDirectory], node_id: i32) -> Option<String> {
     let known = found
         .iter()
@@ -322,20 +330,20 @@ fn problem(found: &[LogDirectory], node_id: i32) -> Option<String> {
         let path = path.display();
         if identity.cluster_id != first.cluster_id {
             return Some(format!(
-                "{path} belongs to the cluster {}, the others to {}",
+                "{path} belongs to cluster {}, but other directories belong to {}",
                 identity.cluster_id, first.cluster_id
             ));
         }
         if identity.node_id != node_id {
             return Some(format!(
-                "{path} belongs to node {}, and node.id is {node_id}",
+                "{path} belongs to node {}, but node.id is {node_id}",
                 identity.node_id
             ));
         }
     }
     let missing = found.iter().find(|one| one.identity.is_none())?;
     Some(format!(
-        "{} is not formatted, and others are",
+        "{} is not formatted, but other directories are",
         missing.path.display()
     ))
 }

@@ -1,4 +1,4 @@
-//! What the client commands share: where the cluster is, how errors and tables are shown.
+//! Shared parts of the client commands: the bootstrap option, error reporting and table output.
 //!
 //! Every function here that prints text escapes its control characters, because the text may come
 //! from a client or a broker.
@@ -20,10 +20,10 @@ use ottla_client::{
 use ottla_io::real::{self, RealIo};
 use unicode_width::UnicodeWidthStr as _;
 
-/// Which cluster to talk to.
+/// Connection options.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Cluster {
-    /// Brokers to connect to first, as host:port, separated by commas.
+    /// Bootstrap brokers, as a comma-separated list of host:port.
     #[arg(
         long,
         alias = "bootstrap",
@@ -33,19 +33,19 @@ pub(crate) struct Cluster {
     pub(crate) bootstrap_server: String,
 }
 
-/// Why a command failed: one line, and perhaps one that says what to do.
+/// A command's error: a one-line message and an optional hint on how to fix it.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    what: String,
+    message: String,
     /// Further failures of the same command, one line each.
     others: Vec<String>,
     hint: Option<String>,
 }
 
 impl Failure {
-    pub(crate) fn new(what: impl Into<String>) -> Self {
+    pub(crate) fn new(message: impl Into<String>) -> Self {
         Self {
-            what: what.into(),
+            message: message.into(),
             others: Vec::new(),
             hint: None,
         }
@@ -77,7 +77,7 @@ impl From<ConnectError> for Failure {
             ConnectError::NotKafka { .. } => {
                 failure.hint("is --bootstrap-server the address of a plaintext Kafka listener?")
             }
-            _ => failure.hint("name a broker with --bootstrap-server HOST:PORT"),
+            _ => failure.hint("specify a broker with --bootstrap-server HOST:PORT"),
         }
     }
 }
@@ -95,9 +95,8 @@ impl From<BrokerError> for Failure {
     fn from(error: BrokerError) -> Self {
         let failure = Self::new(error.to_string());
         match error.code {
-            ErrorCode::UnknownTopicOrPartition => {
-                failure.hint("`ottla topic list` shows the topics, `ottla topic create` makes one")
-            }
+            ErrorCode::UnknownTopicOrPartition => failure
+                .hint("`ottla topic list` shows the topics; `ottla topic create` creates one"),
             ErrorCode::NonEmptyGroup => failure.hint("stop the group's members first"),
             ErrorCode::GroupIdNotFound => failure.hint("`ottla group list` shows the groups"),
             _ => failure,
@@ -121,34 +120,34 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// Runs a command to its exit status. A reader of our output that went away is no failure.
+/// Runs a command and returns its exit status. A closed standard output is not a failure.
 pub(crate) fn run<P, F>(program: P) -> ExitCode
 where
     P: FnOnce(RealIo) -> F,
     F: Future<Output = Result<(), Failure>>,
 {
     exit(match real::run(program) {
-        Ok(done) => done,
+        Ok(result) => result,
         Err(error) => Err(error.into()),
     })
 }
 
-/// What a command ended with, as the status that the shell sees; a failure is told first.
-pub(crate) fn exit(done: Result<(), Failure>) -> ExitCode {
-    match done {
+/// Converts a command's result to an exit status, and reports a failure.
+pub(crate) fn exit(result: Result<(), Failure>) -> ExitCode {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            tell(&failure);
+            report(&failure);
             ExitCode::FAILURE
         }
     }
 }
 
-/// Says on standard error what went wrong.
-pub(crate) fn tell(failure: &Failure) {
+/// Prints a failure and its hint on standard error.
+pub(crate) fn report(failure: &Failure) {
     let mut stderr = io::stderr().lock();
-    // Nobody is left to be told if this fails.
-    let _ = writeln!(stderr, "ottla: {}", escape(&failure.what));
+    // If standard error is closed, there is nowhere left to report that.
+    let _ = writeln!(stderr, "ottla: {}", escape(&failure.message));
     for other in &failure.others {
         let _ = writeln!(stderr, "  {}", escape(other));
     }
@@ -158,7 +157,7 @@ pub(crate) fn tell(failure: &Failure) {
     }
 }
 
-/// How this program was called, so that the commands it names can be typed as they stand.
+/// The name that this program was invoked with, so that suggested commands can be pasted unchanged.
 pub(crate) fn program_name() -> String {
     let first = std::env::args_os().next();
     first.map_or("ottla".to_owned(), |name| {
@@ -166,37 +165,37 @@ pub(crate) fn program_name() -> String {
     })
 }
 
-/// An error about something that the command line named.
-pub(crate) fn named(what: &str, error: AdminError) -> Failure {
+/// Prefixes a broker's error message with the resource that the command line named.
+pub(crate) fn named(resource: &str, error: AdminError) -> Failure {
     match error {
         AdminError::Broker(mut error) => {
-            let said = error.message.unwrap_or_default();
-            let colon = if said.is_empty() { "" } else { ": " };
-            error.message = Some(format!("{what}{colon}{said}"));
+            let detail = error.message.unwrap_or_default();
+            let colon = if detail.is_empty() { "" } else { ": " };
+            error.message = Some(format!("{resource}{colon}{detail}"));
             error.into()
         }
         other => other.into(),
     }
 }
 
-/// Whether writing failed because nobody reads any more (`ottla consume ... | head`).
+/// Whether a write failed because the pipe was closed (`ottla consume ... | head`).
 pub(crate) fn is_broken_pipe(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::BrokenPipe
 }
 
-/// Whether nobody reads standard output any more. A program that waits for records would not find
-/// out by writing.
-pub(crate) fn reader_is_gone() -> bool {
+/// Whether the read end of standard output is closed. A command that is waiting for records writes
+/// nothing, so it would not get a broken pipe error.
+pub(crate) fn is_stdout_closed() -> bool {
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
     let stdout = io::stdout();
-    // Asked for nothing, the system tells of errors and hang-ups only.
+    // With no events requested, `poll` reports only errors and hang-ups.
     let mut fds = [PollFd::new(&stdout, PollFlags::empty())];
-    let at_once = Timespec {
+    let no_wait = Timespec {
         tv_sec: 0,
         tv_nsec: 0,
     };
-    let gone = PollFlags::ERR | PollFlags::HUP;
-    poll(&mut fds, Some(&at_once)).is_ok() && fds[0].revents().intersects(gone)
+    let closed = PollFlags::ERR | PollFlags::HUP;
+    poll(&mut fds, Some(&no_wait)).is_ok() && fds[0].revents().intersects(closed)
 }
 
 /// Writes one line to standard output. Only a newline at the end of `line` is a line ending.
@@ -214,7 +213,7 @@ pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
     }
 }
 
-/// Prints JSON for programs.
+/// Pretty-prints JSON to standard output.
 pub(crate) fn print_json(value: &serde_json::Value) -> Result<(), Failure> {
     print_bytes(escape_json(format!("{value:#}\n")).as_bytes())
 }
@@ -264,21 +263,22 @@ pub(crate) fn print_table(headings: &[&str], rows: &[Vec<String>]) -> Result<(),
     print_bytes(text.as_bytes())
 }
 
-/// A counter on standard error while it is a terminal, unless the terminal shows the records too:
-/// those that are read, or those that somebody types.
-pub(crate) fn progress(what: &'static str) -> indicatif::ProgressBar {
-    let shared = match what {
+/// A progress counter on standard error. It is hidden if standard error is not a terminal, or if
+/// the terminal also shows the records that are consumed or typed.
+pub(crate) fn progress(verb: &'static str) -> indicatif::ProgressBar {
+    let shared = match verb {
         "read" => io::stdout().is_terminal(),
         _ => io::stdin().is_terminal(),
     };
     if !io::stderr().is_terminal() || shared {
         return indicatif::ProgressBar::hidden();
     }
-    let bar = indicatif::ProgressBar::new_spinner().with_message(what);
+    let bar = indicatif::ProgressBar::new_spinner().with_message(verb);
     let style = "{spinner} {human_pos} records {msg} ({per_sec})";
     bar.set_style(
         indicatif::ProgressStyle::with_template(style).unwrap_or_else(|_| {
-            // The template is a constant that a run with a terminal shows to be right.
+            // Unreachable in practice: the template is a constant, and any run on a terminal
+            // exercises it.
             indicatif::ProgressStyle::default_spinner()
         }),
     );

@@ -26,41 +26,42 @@ pub(crate) struct TopicArgs {
 enum TopicCommand {
     /// Creates a topic.
     Create {
-        /// Its name.
+        /// The topic name.
         topic: String,
-        /// How many partitions; the broker's num.partitions if not given.
+        /// The number of partitions; defaults to the broker's num.partitions.
         #[arg(long, short)]
         partitions: Option<i32>,
-        /// How many replicas of each; the broker's default.replication.factor if not given.
+        /// The number of replicas per partition; defaults to the broker's
+        /// default.replication.factor.
         #[arg(long, short)]
         replication_factor: Option<i16>,
         /// A configuration entry, as key=value; may be repeated.
         #[arg(long, short, value_name = "KEY=VALUE")]
         config: Vec<String>,
-        /// It is no error if the topic is there already.
+        /// Succeed if the topic already exists.
         #[arg(long)]
         if_not_exists: bool,
     },
     /// Lists topics.
     List {
-        /// Kafka's own as well.
+        /// Include internal topics.
         #[arg(long)]
         internal: bool,
-        /// For programs.
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
     /// Shows a topic's partitions and the configuration that differs from the default.
     Describe {
-        /// Its name.
+        /// The topic name.
         topic: String,
-        /// For programs.
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
     /// Changes a topic's configuration or adds partitions.
     Alter {
-        /// Its name.
+        /// The topic name.
         topic: String,
         /// The new number of partitions; it can only grow.
         #[arg(long, short)]
@@ -68,19 +69,18 @@ enum TopicCommand {
         /// Sets an entry, as key=value; may be repeated.
         #[arg(long, short, value_name = "KEY=VALUE")]
         config: Vec<String>,
-        /// Takes an entry back to its default; may be repeated.
+        /// Resets an entry to its default; may be repeated.
         #[arg(long, value_name = "KEY")]
         delete_config: Vec<String>,
     },
     /// Deletes topics with all their records.
     Delete {
-        /// Their names.
+        /// The topic names.
         #[arg(required = true)]
         topics: Vec<String>,
     },
 }
 
-/// Runs the command.
 pub(crate) fn run(args: TopicArgs) -> ExitCode {
     tool::run(|io| async move {
         let admin = Admin::new(io, [&args.cluster.bootstrap_server])?;
@@ -125,8 +125,8 @@ pub(crate) fn run(args: TopicArgs) -> ExitCode {
 }
 
 fn key_value(entry: &str) -> Result<(&str, &str), Failure> {
-    let wrong = || Failure::new(format!("`{entry}` is not key=value"));
-    entry.split_once('=').ok_or_else(wrong)
+    let invalid = || Failure::new(format!("`{entry}` is not key=value"));
+    entry.split_once('=').ok_or_else(invalid)
 }
 
 fn named(topic: &str, error: ottla_client::admin::AdminError) -> Failure {
@@ -145,7 +145,7 @@ async fn create(admin: &Admin<RealIo>, new: NewTopic, if_not_exists: bool) -> Re
         )),
         Ok(_) => tool::print(&format!("created {name}\n")),
         Err(AdminError::Broker(e)) if if_not_exists && e.code == ErrorCode::TopicAlreadyExists => {
-            tool::print(&format!("{name} is there already\n"))
+            tool::print(&format!("{name} already exists\n"))
         }
         Err(error) => Err(named(&name, error)),
     }
@@ -189,11 +189,11 @@ async fn describe(admin: &Admin<RealIo>, name: &str, json: bool) -> Result<(), F
         .filter(|c| !matches!(c.source, ConfigSource::Default))
         .collect();
     let value = |c: &ConfigEntry| c.value.as_ref().map(Str::to_string);
-    // An older broker does not know them.
+    // Older brokers do not report eligible leader replicas (ELR).
     let eligible = admin.eligible_leaders(name).await.unwrap_or_default();
     let eligible = |index: i32| eligible.get(&index).map_or(&[][..], Vec::as_slice);
-    let behind = behind(admin, &topic).await?;
-    let behind = |index: i32| behind.iter().filter(move |(at, ..)| *at == index);
+    let lagging = lagging(admin, &topic).await?;
+    let lagging = |index: i32| lagging.iter().filter(move |(at, ..)| *at == index);
     if json {
         let partitions: Vec<_> = topic
             .partitions
@@ -202,7 +202,7 @@ async fn describe(admin: &Admin<RealIo>, name: &str, json: bool) -> Result<(), F
                 json!({"partition": p.index, "leader": p.leader, "leaderEpoch": p.leader_epoch,
                        "replicas": p.replicas, "isr": p.isr, "offline": p.offline,
                        "elr": eligible(p.index),
-                       "lag": behind(p.index).map(|(_, id, lag)| (id.to_string(), json!(lag)))
+                       "lag": lagging(p.index).map(|(_, id, lag)| (id.to_string(), json!(lag)))
                            .collect::<serde_json::Map<_, _>>()})
             })
             .collect();
@@ -224,28 +224,21 @@ async fn describe(admin: &Admin<RealIo>, name: &str, json: bool) -> Result<(), F
         .iter()
         .map(|p| {
             let leader = p.leader.map_or("none".to_owned(), |l| l.to_string());
-            let behind = behind(p.index).map(|(_, id, lag)| format!("{id} by {lag}"));
+            let lagging = lagging(p.index).map(|(_, id, lag)| format!("{id} by {lag}"));
             vec![
                 p.index.to_string(),
                 leader,
                 ids(&p.replicas),
                 ids(&p.isr),
                 ids(eligible(p.index)),
-                behind.collect::<Vec<_>>().join(", "),
+                lagging.collect::<Vec<_>>().join(", "),
             ]
         })
         .collect();
-    let headings = [
-        "PARTITION",
-        "LEADER",
-        "REPLICAS",
-        "IN SYNC",
-        "MAY LEAD TOO",
-        "BEHIND",
-    ];
-    // Where all is well there is nothing to say.
-    let is_said = |column: usize| rows.iter().any(|row| !row[column].is_empty());
-    let shown = (0..headings.len()).filter(|column| *column < 4 || is_said(*column));
+    let headings = ["PARTITION", "LEADER", "REPLICAS", "ISR", "ELR", "LAGGING"];
+    // Omit the last two columns when they are empty, as they are for a healthy topic.
+    let has_values = |column: usize| rows.iter().any(|row| !row[column].is_empty());
+    let shown = (0..headings.len()).filter(|column| *column < 4 || has_values(*column));
     let shown: Vec<usize> = shown.collect();
     let headings: Vec<&str> = shown.iter().map(|column| headings[*column]).collect();
     let rows = rows
@@ -254,23 +247,27 @@ async fn describe(admin: &Admin<RealIo>, name: &str, json: bool) -> Result<(), F
     tool::print_table(&headings, &rows.collect::<Vec<_>>())
 }
 
-/// The replicas that are there and not in sync: of which partition, whose, and how many settled records each lacks.
-async fn behind(admin: &Admin<RealIo>, topic: &Topic) -> Result<Vec<(i32, i32, i64)>, Failure> {
-    let late = topic.partitions.iter().flat_map(|p| {
-        let is_late = |id: &&i32| !p.isr.contains(id) && !p.offline.contains(id);
-        p.replicas.iter().filter(is_late).map(|id| (p.index, *id))
+/// The online replicas outside the ISR, as (partition, broker id, number of committed records
+/// missing).
+async fn lagging(admin: &Admin<RealIo>, topic: &Topic) -> Result<Vec<(i32, i32, i64)>, Failure> {
+    let out_of_sync = topic.partitions.iter().flat_map(|p| {
+        let is_out_of_sync = |id: &&i32| !p.isr.contains(id) && !p.offline.contains(id);
+        p.replicas
+            .iter()
+            .filter(is_out_of_sync)
+            .map(|id| (p.index, *id))
     });
-    let late: Vec<(i32, i32)> = late.collect();
-    let brokers: BTreeSet<i32> = late.iter().map(|(_, id)| *id).collect();
+    let out_of_sync: Vec<(i32, i32)> = out_of_sync.collect();
+    let brokers: BTreeSet<i32> = out_of_sync.iter().map(|(_, id)| *id).collect();
     let brokers: Vec<i32> = brokers.into_iter().collect();
-    let told = admin.describe_log_dirs(&brokers).await?;
+    let log_dirs = admin.describe_log_dirs(&brokers).await?;
     let lag = |(index, id): (i32, i32)| {
         let name = TopicPartition::new(topic.name.clone(), index);
-        let directories = told.get(&id)?.as_ref().ok()?;
+        let directories = log_dirs.get(&id)?.as_ref().ok()?;
         let lag = directories.iter().find_map(|one| one.replicas.get(&name));
         Some((index, id, lag?.offset_lag))
     };
-    Ok(late.into_iter().filter_map(lag).collect())
+    Ok(out_of_sync.into_iter().filter_map(lag).collect())
 }
 
 async fn alter(
@@ -292,7 +289,7 @@ async fn alter(
     );
     if alterations.is_empty() && partitions.is_none() {
         return Err(Failure::new("nothing to change")
-            .hint("give --partitions N, --config KEY=VALUE or --delete-config KEY"));
+            .hint("pass --partitions N, --config KEY=VALUE or --delete-config KEY"));
     }
     if !alterations.is_empty() {
         let resource = ConfigResource::topic(topic);

@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn every_partition_must_have_all_replicas_in_sync() {
-        let output = "many  id x  min.insync.replicas=2\nPARTITION  LEADER  REPLICAS  IN SYNC\n\
+        let output = "many  id x  min.insync.replicas=2\nPARTITION  LEADER  REPLICAS  ISR\n\
                      0          3       2,3,1     3,1,2\n1          1       3,1,2     ";
         let full_isr = |_: &str, isr_size| isr_size == 3;
         assert!(all_partitions(&format!("{output}3,1,2\n"), full_isr));
