@@ -1,13 +1,10 @@
-//! The program as a person uses it: the binary is started, its commands are run against it, and
-//! what they print is compared byte for byte.
+//! End-to-end tests of the command line. They start the binary, run its commands against it, and
+//! compare the output byte for byte.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test fails with the place of what went wrong"
-)]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 #![allow(
     clippy::disallowed_methods,
-    reason = "the program is watched from outside, through the real network"
+    reason = "these tests drive the binary over the real network"
 )]
 
 use std::{
@@ -21,20 +18,22 @@ use serde_json::Value;
 mod escaping;
 #[path = "cli/produce_input.rs"]
 mod produce_input;
+#[path = "cli/released_flags.rs"]
+mod released_flags;
 
 const OTTLA: &str = env!("CARGO_BIN_EXE_ottla");
 
-/// A broker on a port of its own; ended when dropped.
+/// A broker on an ephemeral port, which is killed on drop.
 struct Node {
     child: Child,
     address: String,
-    first_screen: Vec<String>,
-    _folder: tempfile::TempDir,
+    banner: Vec<String>,
+    _dir: tempfile::TempDir,
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // It may have ended by itself; then there is nothing to do.
+        // The broker may already have exited, so errors are ignored.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -45,33 +44,30 @@ fn start() -> Node {
 }
 
 fn start_with(adjust: impl FnOnce(&mut Command)) -> Node {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new(OTTLA);
     command
         .arg("server")
         .args(["--override", "listeners=PLAINTEXT://127.0.0.1:0"])
         .arg("--override")
-        .arg(format!("log.dirs={}", folder.path().display()))
+        .arg(format!("log.dirs={}", dir.path().display()))
         .stdout(Stdio::piped());
     adjust(&mut command);
     let mut child = command.spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let mut first_screen = Vec::new();
-    while first_screen
-        .last()
-        .is_none_or(|l: &String| !l.contains("Ctrl-C"))
-    {
-        first_screen.push(lines.next().expect("the broker starts").unwrap());
+    let mut banner = Vec::new();
+    while banner.last().is_none_or(|l: &String| !l.contains("Ctrl-C")) {
+        banner.push(lines.next().expect("the broker starts").unwrap());
     }
-    let address = first_screen
+    let address = banner
         .iter()
         .find_map(|l| l.trim().strip_prefix("listening"))
         .unwrap();
     Node {
         address: address.trim().to_owned(),
         child,
-        first_screen,
-        _folder: folder,
+        banner,
+        _dir: dir,
     }
 }
 
@@ -91,7 +87,7 @@ impl Node {
         self.command(line).output().unwrap()
     }
 
-    /// What a command prints that is to succeed.
+    /// Runs a command that must succeed, and returns its standard output.
     fn ok(&self, line: &str) -> String {
         let output = self.output(line);
         assert!(output.status.success(), "{line}: {output:?}");
@@ -103,7 +99,7 @@ impl Node {
         serde_json::from_str(&self.ok(line)).unwrap()
     }
 
-    /// What a command says that is to fail.
+    /// Runs a command that must fail, and returns its standard error.
     fn fails(&self, line: &str) -> String {
         let output = self.output(line);
         assert_eq!(output.status.code(), Some(1), "{line}: {output:?}");
@@ -128,13 +124,10 @@ impl Node {
 }
 
 #[test]
-fn the_commands_on_the_first_screen_work_as_they_stand() {
+fn commands_in_the_startup_banner_work_unchanged() {
     let node = start();
     let command_of = |name: &str| {
-        let line = node
-            .first_screen
-            .iter()
-            .find_map(|l| l.trim().strip_prefix(name));
+        let line = node.banner.iter().find_map(|l| l.trim().strip_prefix(name));
         line.unwrap().trim().to_owned()
     };
     let shell = |line: &str| Command::new("sh").args(["-c", line]).output().unwrap();
@@ -173,7 +166,7 @@ fn topics_are_created_listed_described_altered_and_deleted() {
 }
 
 #[test]
-fn what_is_produced_from_a_file_is_consumed_byte_for_byte() {
+fn produced_input_is_consumed_byte_for_byte() {
     let node = start();
     node.ok("topic create bytes --partitions 1");
     let input = b"a b  c\n\n  lead\ntab\there\n\xff\x00\xfe bin\r\nno newline";
@@ -181,7 +174,7 @@ fn what_is_produced_from_a_file_is_consumed_byte_for_byte() {
     let output = node.output("consume bytes --from-beginning --max-messages 6");
     assert!(output.status.success(), "{output:?}");
     assert_eq!(output.stdout, [&input[..], b"\n"].concat());
-    // The same by way of the ends, and from the middle.
+    // The same with --exit, and then from an explicit offset.
     let output = node.output("consume bytes --from-beginning --exit");
     assert_eq!(output.stdout, [&input[..], b"\n"].concat());
     let output = node.output("consume bytes --partition 0 --offset 4 --max-messages 1");
@@ -189,7 +182,7 @@ fn what_is_produced_from_a_file_is_consumed_byte_for_byte() {
 }
 
 #[test]
-fn keys_headers_and_json_show_what_a_record_holds() {
+fn consume_prints_keys_headers_and_json() {
     let node = start();
     node.ok("topic create keyed --partitions 1");
     node.produced(
@@ -209,17 +202,17 @@ fn keys_headers_and_json_show_what_a_record_holds() {
     assert_eq!(records[1]["offset"], 1);
     assert_eq!(records[1]["headers"][0][1], "1");
 
-    let refused = node.produce("produce keyed --key-separator :", b"a:b\nnone\nc:d\n");
-    assert_eq!(refused.status.code(), Some(1));
-    let said = String::from_utf8(refused.stderr).unwrap();
-    assert_eq!(said, "ottla: line 2 has no key separator\n");
-    // What was before it is written, what was behind it is not.
+    let rejected = node.produce("produce keyed --key-separator :", b"a:b\nnone\nc:d\n");
+    assert_eq!(rejected.status.code(), Some(1));
+    let printed = String::from_utf8(rejected.stderr).unwrap();
+    assert_eq!(printed, "ottla: line 2 has no key separator\n");
+    // The line before the invalid one is written, and the line after it is not.
     let text = node.ok("consume keyed --partition 0 --offset 2 --exit");
     assert_eq!(text, "b\n");
 }
 
 #[test]
-fn a_group_goes_on_where_it_was_and_its_offsets_can_be_moved() {
+fn group_resumes_at_its_committed_offset_and_can_be_reset() {
     let node = start();
     node.ok("topic create t --partitions 1");
     node.produced("produce t", b"0\n1\n2\n3\n4\n");
@@ -260,15 +253,15 @@ fn an_interrupted_group_member_commits_what_it_wrote_and_leaves() {
         .args(["-INT", &consume.id().to_string()])
         .status();
     assert!(interrupted.unwrap().success());
-    let mut said = String::new();
+    let mut printed = String::new();
     consume
         .stderr
         .take()
         .unwrap()
-        .read_to_string(&mut said)
+        .read_to_string(&mut printed)
         .unwrap();
     assert!(consume.wait().unwrap().success());
-    assert_eq!(said, "");
+    assert_eq!(printed, "");
     let described = node.json("group describe g --json");
     assert_eq!(described["partitions"][0]["committed"], 3);
     assert_eq!(described["members"], 0);
@@ -276,13 +269,13 @@ fn an_interrupted_group_member_commits_what_it_wrote_and_leaves() {
 }
 
 #[test]
-fn a_reader_that_goes_away_ends_a_command_without_a_word() {
+fn closed_stdout_ends_a_command_silently() {
     let node = start();
     node.ok("topic create t --partitions 1");
     node.produced("produce t", b"first\nsecond\n");
     let mut consume = node.command("consume t --from-beginning").spawn().unwrap();
     let mut first = String::new();
-    // Dropping the reader closes the pipe. No record comes after that to find it out with.
+    // Dropping the reader closes the pipe. No further record arrives, so no write can detect that.
     BufReader::new(consume.stdout.take().unwrap())
         .read_line(&mut first)
         .unwrap();
@@ -311,7 +304,7 @@ fn signal(name: &str, process: u32) {
 }
 
 #[test]
-fn further_signals_end_a_close_that_waits_for_a_broker_that_says_nothing() {
+fn repeated_signal_aborts_a_close_that_waits_for_an_unresponsive_broker() {
     let node = start();
     node.ok("topic create t --partitions 1");
     node.produced("produce t", b"0\n");
@@ -324,7 +317,7 @@ fn further_signals_end_a_close_that_waits_for_a_broker_that_says_nothing() {
     stdout.read_line(&mut line).unwrap();
     assert_eq!(line, "0\n");
     signal("-STOP", node.child.id());
-    // Those that come at first count as one.
+    // Signals in quick succession count as one, so keep sending.
     let status = loop {
         signal("-INT", consume.id());
         if let Some(status) = consume.try_wait().unwrap() {
@@ -335,7 +328,7 @@ fn further_signals_end_a_close_that_waits_for_a_broker_that_says_nothing() {
 }
 
 #[test]
-fn a_line_that_is_refused_is_told_while_standard_input_is_still_open() {
+fn rejected_line_is_reported_while_stdin_is_still_open() {
     let node = start();
     // A compacted topic rejects records without a key.
     let created = node.output("topic create t --partitions 1 --config cleanup.policy=compact");
@@ -348,16 +341,16 @@ fn a_line_that_is_refused_is_told_while_standard_input_is_still_open() {
     let mut input = produce.stdin.take().unwrap();
     input.write_all(&[b'x'; 500]).unwrap();
     input.write_all(b"\n").unwrap();
-    let mut said = String::new();
+    let mut printed = String::new();
     let mut stderr = produce.stderr.take().unwrap();
-    stderr.read_to_string(&mut said).unwrap();
+    stderr.read_to_string(&mut printed).unwrap();
     assert_eq!(produce.wait().unwrap().code(), Some(1));
-    assert!(said.contains("line 1 was not acknowledged"), "{said}");
+    assert!(printed.contains("line 1 was not acknowledged"), "{printed}");
     drop(input);
 }
 
 #[test]
-fn a_group_whose_reader_goes_away_commits_nothing_that_nobody_read() {
+fn consume_with_closed_stdout_does_not_commit_unread_records() {
     let node = start();
     node.ok("topic create t --partitions 1");
     let line = [&[b'x'; 99][..], b"\n"].concat();
@@ -366,7 +359,7 @@ fn a_group_whose_reader_goes_away_commits_nothing_that_nobody_read() {
         .command("consume t --group g --from-beginning")
         .spawn()
         .unwrap();
-    // The first poll is more than a pipe holds, so the program is in the middle of it.
+    // The first poll exceeds the pipe's capacity, so the command is still writing it.
     let mut first = [0; 100];
     consume
         .stdout
@@ -381,7 +374,7 @@ fn a_group_whose_reader_goes_away_commits_nothing_that_nobody_read() {
 }
 
 #[test]
-fn offsets_beyond_the_log_are_moved_to_its_ends_with_a_word() {
+fn reset_offsets_clamps_an_out_of_range_offset_with_a_warning() {
     let node = start();
     node.ok("topic create t --partitions 1");
     node.produced("produce t", b"0\n1\n");
@@ -391,18 +384,22 @@ fn offsets_beyond_the_log_are_moved_to_its_ends_with_a_word() {
         assert!(output.status.success(), "{output:?}");
         let table = String::from_utf8(output.stdout).unwrap();
         assert_eq!(table.split_whitespace().last(), Some(expected), "{table}");
-        let told = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(told.contains("offsets 0 to 2"), offset == "99", "{told}");
+        let warning = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(
+            warning.contains("(0 to 2); using 2"),
+            offset == "99",
+            "{warning}"
+        );
     }
 }
 
 #[test]
-fn errors_are_one_line_and_what_to_do_about_it() {
+fn errors_are_one_line_with_an_optional_hint() {
     let node = start();
     node.ok("topic create t --partitions 2");
-    let two_lines = |said: &str| {
-        assert!(said.starts_with("ottla: "), "{said}");
-        assert!(said.lines().count() <= 2, "{said}");
+    let two_lines = |printed: &str| {
+        assert!(printed.starts_with("ottla: "), "{printed}");
+        assert!(printed.lines().count() <= 2, "{printed}");
     };
     for (command, expected) in [
         ("topic describe nope", "topic nope"),
@@ -417,17 +414,17 @@ fn errors_are_one_line_and_what_to_do_about_it() {
         ("group delete nope", "group nope"),
         ("produce t --compression best", "use none, gzip"),
     ] {
-        let said = node.fails(command);
-        assert!(said.contains(expected), "{command}: {said}");
-        two_lines(&said);
+        let printed = node.fails(command);
+        assert!(printed.contains(expected), "{command}: {printed}");
+        two_lines(&printed);
     }
     let wrong = node.output("consume t --frobnicate");
     assert_eq!(wrong.status.code(), Some(2));
 }
 
 #[test]
-fn without_a_broker_every_command_says_so_and_what_to_do() {
-    // Nobody listens on a port that was just given back.
+fn every_command_reports_a_refused_connection_with_a_hint() {
+    // A port that was just released has no listener.
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = free.local_addr().unwrap().to_string();
     drop(free);
@@ -439,16 +436,19 @@ fn without_a_broker_every_command_says_so_and_what_to_do() {
             .output()
             .unwrap();
         assert_eq!(output.status.code(), Some(1), "{command}: {output:?}");
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert!(said.contains("connection refused"), "{command}: {said}");
-        assert!(said.contains(" server`"), "{command}: {said}");
+        let printed = String::from_utf8(output.stderr).unwrap();
+        assert!(
+            printed.contains("connection refused"),
+            "{command}: {printed}"
+        );
+        assert!(printed.contains(" server`"), "{command}: {printed}");
     }
 }
 
 #[test]
-fn directories_are_formatted_described_and_started_on() {
-    let folder = tempfile::tempdir().unwrap();
-    let at = |name: &str| folder.path().join(name).display().to_string();
+fn storage_formats_and_describes_directories_that_a_node_starts_on() {
+    let dir = tempfile::tempdir().unwrap();
+    let at = |name: &str| dir.path().join(name).display().to_string();
     let properties = |node_id: i32| {
         let file = at("server.properties");
         let text = format!(
@@ -475,24 +475,27 @@ fn directories_are_formatted_described_and_started_on() {
             text(output.stderr),
         )
     };
-    let (done, id, _) = run(&["random-uuid"]);
+    let (succeeded, id, _) = run(&["random-uuid"]);
     let id = id.trim();
-    assert!(done && id.len() == 22, "{id}");
+    assert!(succeeded && id.len() == 22, "{id}");
     let format = ["format", "-t", id, "-c", &file, "--standalone"];
-    let (done, said, _) = run(&format);
+    let (succeeded, printed, _) = run(&format);
     let line = |name| format!("Formatted {} for node 7 of cluster {id}.\n", at(name));
-    assert_eq!((done, said), (true, line("a") + &line("b")));
-    let (done, _, why) = run(&format);
-    assert!(!done && why.contains("is already formatted"), "{why}");
+    assert_eq!((succeeded, printed), (true, line("a") + &line("b")));
+    let (succeeded, _, error) = run(&format);
+    assert!(
+        !succeeded && error.contains("is already formatted"),
+        "{error}"
+    );
     let again = [&format[..], &["--ignore-formatted"]].concat();
     assert_eq!(
         run(&again).1,
         "All log directories are formatted already.\n"
     );
-    let (done, _, why) = run(&["format", "-t", "other", "-c", &file, "-g"]);
-    assert!(!done && why.contains(id), "{why}");
-    let (done, said, _) = run(&["info", "-c", &file]);
-    assert!(done && said.matches(id).count() == 2, "{said}");
+    let (succeeded, _, error) = run(&["format", "-t", "other", "-c", &file, "-g"]);
+    assert!(!succeeded && error.contains(id), "{error}");
+    let (succeeded, printed, _) = run(&["info", "-c", &file]);
+    assert!(succeeded && printed.matches(id).count() == 2, "{printed}");
 
     let mut node = Command::new(OTTLA);
     node.args(["server", &file]).stdout(Stdio::piped());
@@ -503,24 +506,24 @@ fn directories_are_formatted_described_and_started_on() {
         .any(|line| line.contains("Ctrl-C"));
     node.kill().unwrap();
     node.wait().unwrap();
-    assert!(started, "a node starts on them");
+    assert!(started, "the node starts on the formatted directories");
 
     std::fs::remove_dir_all(at("b")).unwrap();
-    let (done, _, why) = run(&["info", "-c", &file]);
-    assert!(!done && why.contains("is not formatted"), "{why}");
-    let (done, _, why) = run(&["info", "-c", &properties(8)]);
-    assert!(!done && why.contains("belongs to node 7"), "{why}");
+    let (succeeded, _, error) = run(&["info", "-c", &file]);
+    assert!(!succeeded && error.contains("is not formatted"), "{error}");
+    let (succeeded, _, error) = run(&["info", "-c", &properties(8)]);
+    assert!(!succeeded && error.contains("belongs to node 7"), "{error}");
 }
 
 #[test]
-fn a_cluster_cannot_begin_with_features_that_there_are_not() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("server.properties");
-    let data = folder.path().join("data");
+fn storage_format_rejects_invalid_features() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("server.properties");
+    let data = dir.path().join("data");
     std::fs::write(&file, format!("log.dirs={}\n", data.display())).unwrap();
-    for (words, why) in [
-        ("-r 3.2", "no release 3.2"),
-        ("-r 4.0 -f metadata.version=20", "say the same thing"),
+    for (words, error) in [
+        ("-r 3.2", "unknown release 3.2"),
+        ("-r 4.0 -f metadata.version=20", "cannot be combined"),
         ("-f nope=1", "no feature nope"),
         ("-f group.version=7", "levels 0 to 1"),
         (
@@ -535,10 +538,10 @@ fn a_cluster_cannot_begin_with_features_that_there_are_not() {
             .args(["storage", "format", "-t", "id", "-c"])
             .arg(&file);
         let output = command.args(words.split(' ')).output().unwrap();
-        let said = String::from_utf8(output.stderr).unwrap();
+        let printed = String::from_utf8(output.stderr).unwrap();
         assert!(
-            !output.status.success() && said.contains(why),
-            "{words}: {said}"
+            !output.status.success() && printed.contains(error),
+            "{words}: {printed}"
         );
         assert!(!data.exists(), "{words}: nothing is written");
     }
@@ -547,16 +550,28 @@ fn a_cluster_cannot_begin_with_features_that_there_are_not() {
 #[test]
 fn a_cluster_is_described_with_its_nodes_and_its_leader() {
     let node = start();
-    let said = node.ok("cluster describe");
-    let lines: Vec<_> = said.lines().collect();
-    assert!(lines[0].contains("led by node 1, epoch 1"), "{said}");
-    assert!(lines[1].starts_with("NODE") && lines.len() == 3, "{said}");
+    let printed = node.ok("cluster describe");
+    let lines: Vec<_> = printed.lines().collect();
+    assert!(
+        lines[0].contains("quorum leader: node 1, epoch 1"),
+        "{printed}"
+    );
+    assert!(
+        lines[1].starts_with("NODE") && lines.len() == 3,
+        "{printed}"
+    );
     let words: Vec<_> = lines[2].split_whitespace().collect();
     assert_eq!(
         words,
         ["1", "broker,", "controller", &node.address, "-", "0"]
     );
-    let told = node.json("cluster describe --json");
-    assert_eq!(told["quorum"]["replicas"][0]["votes"], true);
-    assert_eq!(told["brokers"][0]["id"], 1);
+    let described = node.json("cluster describe --json");
+    assert_eq!(described["quorum"]["replicas"][0]["votes"], true);
+    assert_eq!(described["brokers"][0]["id"], 1);
+}
+
+#[test]
+fn released_flags_are_accepted() {
+    let released = include_str!("fixtures/released/flags.txt");
+    released_flags::assert_flags_exist(env!("CARGO_BIN_EXE_ottla"), released);
 }

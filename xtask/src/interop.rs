@@ -130,7 +130,7 @@ fn kills(binary: &Path, tally: &mut Tally) {
         ("process", "kills_under_load_lose_and_duplicate_nothing"),
         (
             "privileged",
-            "full_disk_refuses_produce_serves_reads_and_goes_on_when_there_is_room",
+            "full_disk_rejects_produce_serves_fetches_and_recovers_when_space_is_freed",
         ),
     ];
     for (target, name) in checks {

@@ -1,9 +1,6 @@
 //! The client's consumer and producer against a broker on loopback.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test fails with the place of what went wrong"
-)]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,13 +22,13 @@ use ottla_io::{
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn with_broker<F: Future<Output = ()>>(test: impl FnOnce(RealIo, String) -> F) {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let settings = [
         "listeners=PLAINTEXT://127.0.0.1:0".to_owned(),
-        format!("log.dirs={}", folder.path().display()),
+        format!("log.dirs={}", dir.path().display()),
         "group.initial.rebalance.delay.ms=0".to_owned(),
     ];
     let settings = BrokerSettings::new(&BrokerConfig::single_node(&settings).unwrap());
@@ -44,7 +41,7 @@ fn with_broker<F: Future<Output = ()>>(test: impl FnOnce(RealIo, String) -> F) {
     .unwrap();
 }
 
-fn consumer(io: &RealIo, address: &str) -> Consumer<RealIo> {
+fn new_consumer(io: &RealIo, address: &str) -> Consumer<RealIo> {
     let mut config = ConsumerConfig {
         group_id: Some("g".into()),
         assignors: vec![Assignor::CooperativeSticky],
@@ -75,18 +72,18 @@ async fn next(io: &RealIo, consumer: &mut Consumer<RealIo>) -> String {
 }
 
 async fn next_record(io: &RealIo, consumer: &mut Consumer<RealIo>) -> ConsumerRecord {
-    let deadline = io.now().monotonic.after(PATIENCE);
+    let deadline = io.now().monotonic.after(TIMEOUT);
     while io.now().monotonic < deadline {
         let records = consumer.poll(Duration::from_millis(100)).await.unwrap();
         if let Some(record) = records.into_iter().next() {
             return record;
         }
     }
-    panic!("no record comes");
+    panic!("timed out waiting for a record");
 }
 
 #[test]
-fn a_group_reads_a_topic_that_was_not_there_when_it_was_divided_long_before_its_metadata_is_old() {
+fn group_consumes_a_topic_created_after_its_rebalance_before_metadata_max_age() {
     with_broker(|io, address| async move {
         let mut config = ConsumerConfig {
             group_id: Some("early".into()),
@@ -94,7 +91,7 @@ fn a_group_reads_a_topic_that_was_not_there_when_it_was_divided_long_before_its_
             ..ConsumerConfig::default()
         };
         config.client.allow_auto_create_topics = false;
-        assert!(config.client.metadata_max_age > PATIENCE * 2);
+        assert!(config.client.metadata_max_age > TIMEOUT * 2);
         let mut consumer = Consumer::new(io.clone(), [&address], config).unwrap();
         consumer.subscribe(["later"]).unwrap();
         while consumer
@@ -111,7 +108,7 @@ fn a_group_reads_a_topic_that_was_not_there_when_it_was_divided_long_before_its_
 }
 
 #[test]
-fn a_connection_without_an_answer_in_time_is_reset_so_that_nothing_of_it_comes_late() {
+fn timed_out_connection_is_reset_so_that_no_request_arrives_late() {
     real::run(|io| async move {
         let any = "127.0.0.1:0".parse().unwrap();
         let listener = io.net().listen(any).await.unwrap();
@@ -127,10 +124,10 @@ fn a_connection_without_an_answer_in_time_is_reset_so_that_nothing_of_it_comes_l
         });
         let (mut silent, _) = listener.accept().await.unwrap();
         let mut request = Vec::new();
-        let end = io.timeout(PATIENCE, silent.read_to_end(&mut request)).await;
+        let end = io.timeout(TIMEOUT, silent.read_to_end(&mut request)).await;
         let end = end.expect("the connection ends").unwrap_err();
         assert_eq!(end.kind(), ErrorKind::ConnectionReset);
-        assert!(!request.is_empty(), "the client had asked for versions");
+        assert!(!request.is_empty(), "the client sent ApiVersions");
         sending.abort();
     })
     .unwrap();
@@ -142,11 +139,11 @@ fn closing_a_consumer_that_was_assigned_a_partition_commits_for_its_group() {
         create(&io, &address, NewTopic::new("t", 1, 1)).await;
         produce(&io, &address, "t").await;
         let partition = TopicPartition::new("t", 0);
-        let mut reader = consumer(&io, &address);
-        reader.assign([partition.clone()]);
-        next(&io, &mut reader).await;
-        reader.close().await.unwrap();
-        let other = consumer(&io, &address);
+        let mut consumer = new_consumer(&io, &address);
+        consumer.assign([partition.clone()]);
+        next(&io, &mut consumer).await;
+        consumer.close().await.unwrap();
+        let other = new_consumer(&io, &address);
         let committed = other
             .committed(std::slice::from_ref(&partition))
             .await
@@ -157,39 +154,39 @@ fn closing_a_consumer_that_was_assigned_a_partition_commits_for_its_group() {
 }
 
 #[test]
-fn a_cooperative_member_that_subscribes_again_after_it_unsubscribed_reads_on() {
+fn cooperative_member_resumes_consuming_after_resubscribing() {
     with_broker(|io, address| async move {
         create(&io, &address, NewTopic::new("t", 1, 1)).await;
         produce(&io, &address, "t").await;
-        let mut reader = consumer(&io, &address);
-        reader.subscribe(["t"]).unwrap();
-        next(&io, &mut reader).await;
-        reader.unsubscribe();
-        reader.subscribe(["t"]).unwrap();
+        let mut consumer = new_consumer(&io, &address);
+        consumer.subscribe(["t"]).unwrap();
+        next(&io, &mut consumer).await;
+        consumer.unsubscribe();
+        consumer.subscribe(["t"]).unwrap();
         produce(&io, &address, "t").await;
-        next(&io, &mut reader).await;
-        reader.close().await.unwrap();
+        next(&io, &mut consumer).await;
+        consumer.close().await.unwrap();
     });
 }
 
 #[test]
-fn topics_that_fit_are_read_also_if_they_are_made_later() {
+fn pattern_subscription_includes_topics_created_later() {
     with_broker(|io, address| async move {
         for topic in ["a1", "b1"] {
             create(&io, &address, NewTopic::new(topic, 1, 1)).await;
             produce(&io, &address, topic).await;
         }
-        let mut reader = consumer(&io, &address);
-        reader
+        let mut consumer = new_consumer(&io, &address);
+        consumer
             .subscribe_matching(|topic| topic.starts_with('a'))
             .unwrap();
-        assert_eq!(next(&io, &mut reader).await, "a1");
+        assert_eq!(next(&io, &mut consumer).await, "a1");
         create(&io, &address, NewTopic::new("a2", 1, 1)).await;
         produce(&io, &address, "a2").await;
-        assert_eq!(next(&io, &mut reader).await, "a2");
-        let topics: BTreeSet<_> = reader.assignment().into_iter().map(|p| p.topic).collect();
+        assert_eq!(next(&io, &mut consumer).await, "a2");
+        let topics: BTreeSet<_> = consumer.assignment().into_iter().map(|p| p.topic).collect();
         assert_eq!(topics, ["a1".into(), "a2".into()].into());
-        reader.close().await.unwrap();
+        consumer.close().await.unwrap();
     });
 }
 
@@ -217,7 +214,7 @@ fn a_batch_that_is_too_large_for_its_topic_is_split_and_keeps_its_order() {
 }
 
 #[test]
-fn a_partition_that_is_not_there_keeps_no_other_from_being_read() {
+fn missing_partition_does_not_block_other_assigned_partitions() {
     with_broker(|io, address| async move {
         create(&io, &address, NewTopic::new("t", 1, 1)).await;
         produce(&io, &address, "t").await;
@@ -226,40 +223,43 @@ fn a_partition_that_is_not_there_keeps_no_other_from_being_read() {
             ..ConsumerConfig::default()
         };
         config.client.allow_auto_create_topics = false;
-        config.client.api_timeout = PATIENCE * 10;
-        let mut reader = Consumer::new(io.clone(), [&address], config).unwrap();
-        reader.assign(["missing", "t"].map(|topic| TopicPartition::new(topic, 0)));
-        assert_eq!(next(&io, &mut reader).await, "t");
-        reader.close().await.unwrap();
+        config.client.api_timeout = TIMEOUT * 10;
+        let mut consumer = Consumer::new(io.clone(), [&address], config).unwrap();
+        consumer.assign(["missing", "t"].map(|topic| TopicPartition::new(topic, 0)));
+        assert_eq!(next(&io, &mut consumer).await, "t");
+        consumer.close().await.unwrap();
     });
 }
 
 #[test]
-fn reading_from_a_time_after_the_last_record_begins_at_the_end() {
+fn seek_to_a_timestamp_after_the_last_record_positions_at_the_end() {
     with_broker(|io, address| async move {
         create(&io, &address, NewTopic::new("t", 1, 1)).await;
         produce(&io, &address, "t").await;
         let partition = TopicPartition::new("t", 0);
-        let mut reader = consumer(&io, &address);
-        reader.assign([partition.clone()]);
+        let mut consumer = new_consumer(&io, &address);
+        consumer.assign([partition.clone()]);
         let late = OffsetSpec::AtTimestamp(i64::MAX);
-        reader.seek_to(&partition, late).unwrap();
-        while reader.position(&partition).unwrap().is_none() {
-            assert_eq!(reader.poll(Duration::from_millis(10)).await, Ok(Vec::new()));
+        consumer.seek_to(&partition, late).unwrap();
+        while consumer.position(&partition).unwrap().is_none() {
+            assert_eq!(
+                consumer.poll(Duration::from_millis(10)).await,
+                Ok(Vec::new())
+            );
         }
-        assert_eq!(reader.position(&partition), Ok(Some(1)));
-        reader.close().await.unwrap();
+        assert_eq!(consumer.position(&partition), Ok(Some(1)));
+        consumer.close().await.unwrap();
     });
 }
 
 #[test]
-fn a_topic_made_anew_is_read_from_its_first_record() {
+fn recreated_topic_is_consumed_from_its_first_record() {
     with_broker(|io, address| async move {
         create(&io, &address, NewTopic::new("t", 1, 1)).await;
         produce(&io, &address, "t").await;
-        let mut reader = consumer(&io, &address);
-        reader.assign([TopicPartition::new("t", 0)]);
-        assert_eq!(next_record(&io, &mut reader).await.offset, 0);
+        let mut consumer = new_consumer(&io, &address);
+        consumer.assign([TopicPartition::new("t", 0)]);
+        assert_eq!(next_record(&io, &mut consumer).await.offset, 0);
         let admin = Admin::new(io.clone(), [&address]).unwrap();
         admin.delete_topic("t").await.unwrap();
         admin.close().await;
@@ -267,56 +267,58 @@ fn a_topic_made_anew_is_read_from_its_first_record() {
         for _ in 0..2 {
             produce(&io, &address, "t").await;
         }
-        assert_eq!(next_record(&io, &mut reader).await.offset, 0);
-        reader.close().await.unwrap();
+        assert_eq!(next_record(&io, &mut consumer).await.offset, 0);
+        consumer.close().await.unwrap();
     });
 }
 
 #[test]
-fn a_commit_for_a_topic_that_is_gone_fails_soon_and_the_others_are_made() {
+fn commit_for_a_missing_topic_fails_promptly_and_other_offsets_are_committed() {
     with_broker(|io, address| async move {
         create(&io, &address, NewTopic::new("t", 1, 1)).await;
         let mut config = ConsumerConfig {
             group_id: Some("g".into()),
             ..ConsumerConfig::default()
         };
-        config.client.api_timeout = PATIENCE * 10;
-        let reader = Consumer::new(io.clone(), [&address], config).unwrap();
-        let [gone, there] = ["gone", "t"].map(|topic| TopicPartition::new(topic, 0));
-        let offsets = [gone, there.clone()].map(|p| (p, OffsetAndMetadata::new(1)));
-        let commit = reader.commit_offsets(offsets.into());
-        let committed = io.timeout(PATIENCE, commit).await;
-        committed.expect("it ends").unwrap_err();
-        let committed = reader.committed(std::slice::from_ref(&there)).await;
-        let expected = BTreeMap::from([(there, OffsetAndMetadata::new(1))]);
+        config.client.api_timeout = TIMEOUT * 10;
+        let consumer = Consumer::new(io.clone(), [&address], config).unwrap();
+        let [missing, existing] = ["gone", "t"].map(|topic| TopicPartition::new(topic, 0));
+        let offsets = [missing, existing.clone()].map(|p| (p, OffsetAndMetadata::new(1)));
+        let commit = consumer.commit_offsets(offsets.into());
+        let committed = io.timeout(TIMEOUT, commit).await;
+        committed
+            .expect("the commit completes in time")
+            .unwrap_err();
+        let committed = consumer.committed(std::slice::from_ref(&existing)).await;
+        let expected = BTreeMap::from([(existing, OffsetAndMetadata::new(1))]);
         assert_eq!(committed, Ok(expected));
-        reader.close().await.unwrap();
+        consumer.close().await.unwrap();
     });
 }
 
 #[test]
-fn what_is_assigned_by_hand_outlasts_the_group_that_was_left_and_ends_with_the_next() {
+fn manual_assignment_survives_leaving_the_group_and_is_cleared_by_subscribe() {
     with_broker(|io, address| async move {
         create(&io, &address, NewTopic::new("t", 1, 1)).await;
         produce(&io, &address, "t").await;
-        let mut reader = consumer(&io, &address);
-        reader.subscribe(["t"]).unwrap();
-        next(&io, &mut reader).await;
-        reader.unsubscribe();
+        let mut consumer = new_consumer(&io, &address);
+        consumer.subscribe(["t"]).unwrap();
+        next(&io, &mut consumer).await;
+        consumer.unsubscribe();
         let partition = TopicPartition::new("t", 0);
-        reader.assign([partition.clone()]);
-        while reader.group_metadata().unwrap().generation >= 0 {
-            reader.poll(Duration::from_millis(10)).await.unwrap();
+        consumer.assign([partition.clone()]);
+        while consumer.group_metadata().unwrap().generation >= 0 {
+            consumer.poll(Duration::from_millis(10)).await.unwrap();
         }
-        assert_eq!(reader.assignment(), [partition].into());
-        reader.subscribe(["t"]).unwrap();
-        assert_eq!(reader.assignment(), BTreeSet::new());
-        reader.close().await.unwrap();
+        assert_eq!(consumer.assignment(), [partition].into());
+        consumer.subscribe(["t"]).unwrap();
+        assert_eq!(consumer.assignment(), BTreeSet::new());
+        consumer.close().await.unwrap();
     });
 }
 
 #[test]
-fn a_topic_that_was_deleted_does_not_come_back_when_another_is_asked_for() {
+fn metadata_request_for_another_topic_does_not_recreate_a_deleted_topic() {
     with_broker(|io, address| async move {
         for topic in ["t", "u"] {
             create(&io, &address, NewTopic::new(topic, 1, 1)).await;
@@ -335,29 +337,29 @@ fn a_topic_that_was_deleted_does_not_come_back_when_another_is_asked_for() {
 }
 
 #[test]
-fn a_producer_with_nothing_to_send_closes_though_no_broker_answers() {
+fn idle_producer_closes_while_the_broker_is_unresponsive() {
     real::run(|io| async move {
         let any = "127.0.0.1:0".parse().unwrap();
         let listener = io.net().listen(any).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let client = ClientConfig {
-            connect_timeout: PATIENCE * 10,
+            connect_timeout: TIMEOUT * 10,
             metadata_max_age: Duration::ZERO,
             ..ClientConfig::default()
         };
         let producer = Producer::builder(io.clone(), [&address]).client(client);
         let producer = producer.build().unwrap();
-        // It asks for metadata.
+        // The producer connects to refresh its metadata.
         let (mut silent, _) = listener.accept().await.unwrap();
         silent.read_u32().await.unwrap();
-        let closed = io.timeout(PATIENCE, producer.close()).await;
-        closed.expect("there is nothing to wait for");
+        let closed = io.timeout(TIMEOUT, producer.close()).await;
+        closed.expect("close returns without waiting for the broker");
     })
     .unwrap();
 }
 
-/// Passes one frame on.
-async fn pass(from: &mut (impl AsyncReadExt + Unpin), to: &mut (impl AsyncWriteExt + Unpin)) {
+/// Forwards one frame.
+async fn forward(from: &mut (impl AsyncReadExt + Unpin), to: &mut (impl AsyncWriteExt + Unpin)) {
     let length = from.read_u32().await.unwrap();
     let mut frame = vec![0; length as usize];
     from.read_exact(&mut frame).await.unwrap();
@@ -366,29 +368,29 @@ async fn pass(from: &mut (impl AsyncReadExt + Unpin), to: &mut (impl AsyncWriteE
 }
 
 #[test]
-fn a_connection_that_fell_silent_is_replaced_though_nobody_waits_long_enough_to_notice() {
+fn unresponsive_connection_is_replaced_even_if_callers_cancel_before_the_timeout() {
     with_broker(|io, address| async move {
         create(&io, &address, NewTopic::new("t", 1, 1)).await;
         let any = "127.0.0.1:0".parse().unwrap();
         let listener = io.net().listen(any).await.unwrap();
         let mut config = ConsumerConfig::default();
         config.client.request_timeout = Duration::from_millis(500);
-        let through = listener.local_addr().unwrap().to_string();
-        let reader = Consumer::new(io.clone(), [through], config).unwrap();
-        let asked = io.spawn("ask", {
+        let proxy = listener.local_addr().unwrap().to_string();
+        let consumer = Consumer::new(io.clone(), [proxy], config).unwrap();
+        let lookup = io.spawn("lookup", {
             let io = io.clone();
             async move {
                 let short = Duration::from_millis(200);
-                while io.timeout(short, reader.partitions("t")).await.is_none() {}
+                while io.timeout(short, consumer.partitions("t")).await.is_none() {}
             }
         });
-        // The first connection goes as far as the versions.
+        // The first connection completes ApiVersions and then stops responding.
         let (mut silent, _) = listener.accept().await.unwrap();
         let mut broker = io.net().connect(address.parse().unwrap()).await.unwrap();
-        pass(&mut silent, &mut broker).await;
-        pass(&mut broker, &mut silent).await;
-        let second = io.timeout(PATIENCE, listener.accept()).await;
+        forward(&mut silent, &mut broker).await;
+        forward(&mut broker, &mut silent).await;
+        let second = io.timeout(TIMEOUT, listener.accept()).await;
         second.expect("another connection").unwrap();
-        asked.abort();
+        lookup.abort();
     });
 }

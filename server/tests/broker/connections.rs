@@ -1,8 +1,5 @@
-//! A broker on loopback and what strange, slow and pipelining clients get from it.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test fails with the place of what went wrong"
-)]
+//! Connection handling for malformed, slow and pipelining clients, against a broker on loopback.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{future::Future, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
@@ -26,45 +23,45 @@ use ottla_wire::{
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) struct World {
+pub(super) struct TestBroker {
     pub(super) io: RealIo,
     running: RunningBroker<RealIo>,
     pub(super) address: SocketAddr,
 }
 
-fn settings(folder: &Path, overrides: &[&str]) -> BrokerSettings {
+fn settings(dir: &Path, overrides: &[&str]) -> BrokerSettings {
     let mut all = vec![
         "listeners=PLAINTEXT://127.0.0.1:0".to_owned(),
-        format!("log.dirs={}", folder.display()),
+        format!("log.dirs={}", dir.display()),
     ];
     all.extend(overrides.iter().map(|&text| text.to_owned()));
     BrokerSettings::new(&BrokerConfig::single_node(&all).unwrap())
 }
 
-/// Runs `test` against a broker of its own, and shuts the broker down.
-pub(super) fn with_broker<F>(overrides: &[&str], test: impl FnOnce(World) -> F)
+/// Runs `test` against a new broker, and shuts the broker down.
+pub(super) fn with_broker<F>(overrides: &[&str], test: impl FnOnce(TestBroker) -> F)
 where
-    F: Future<Output = World>,
+    F: Future<Output = TestBroker>,
 {
-    let folder = tempfile::tempdir().unwrap();
-    let settings = settings(folder.path(), overrides);
+    let dir = tempfile::tempdir().unwrap();
+    let settings = settings(dir.path(), overrides);
     real::run(|io| async move {
         let running = Broker::start(io.clone(), settings).await.unwrap();
         let address = running.addresses()[0];
-        let world = test(World {
+        let env = test(TestBroker {
             io,
             running,
             address,
         })
         .await;
-        world.running.shutdown().await;
+        env.running.shutdown().await;
     })
     .unwrap();
 }
 
-impl World {
+impl TestBroker {
     pub(super) fn broker(&self) -> &Arc<Broker<RealIo>> {
         self.running.broker()
     }
@@ -79,15 +76,15 @@ impl World {
         F::Output: Send,
     {
         self.io
-            .timeout(PATIENCE, future)
+            .timeout(TIMEOUT, future)
             .await
             .expect("done in time")
     }
 
-    /// The connection is closed, and nothing more came over it.
+    /// Asserts that the broker closes the connection without sending more bytes.
     pub(super) async fn closes(&self, stream: &mut RealStream) {
         let mut rest = Vec::new();
-        // A reset is a close as well: bytes that we did not read make the kernel send one.
+        // A reset also counts as a close: the kernel sends one if the broker left bytes unread.
         let _ = self.within(stream.read_to_end(&mut rest)).await;
         assert!(rest.is_empty(), "{rest:?}");
     }
@@ -99,8 +96,8 @@ impl World {
         frame.into()
     }
 
-    /// The broker still serves others.
-    async fn serves(&self) {
+    /// Asserts that the broker responds on a new connection.
+    async fn assert_serves(&self) {
         let mut stream = self.connect().await;
         let request = frame(ApiKey::ApiVersions, 4, 1, &api_versions());
         stream.write_all(&request).await.unwrap();
@@ -152,9 +149,9 @@ pub(super) fn decode<M: Message>(api: ApiKey, version: i16, frame: Bytes) -> (i3
 }
 
 #[test]
-fn bytes_that_are_no_frame_close_that_connection_only() {
-    with_broker(&[], |world| async move {
-        let strange: [&[u8]; 7] = [
+fn invalid_frame_closes_only_its_connection() {
+    with_broker(&[], |env| async move {
+        let invalid: [&[u8]; 7] = [
             b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
             &[0x16, 0x03, 0x01, 0x02, 0x00, 0x01, 0x00],
             &[0xff, 0xff, 0xff, 0xff],
@@ -163,101 +160,101 @@ fn bytes_that_are_no_frame_close_that_connection_only() {
             &[0, 0, 0, 3, 1, 2, 3],
             &[0xde, 0xad, 0xbe, 0xef, 0xde, 0xad, 0xbe, 0xef],
         ];
-        for bytes in strange {
-            let mut stream = world.connect().await;
+        for bytes in invalid {
+            let mut stream = env.connect().await;
             stream.write_all(bytes).await.unwrap();
-            world.closes(&mut stream).await;
+            env.closes(&mut stream).await;
         }
-        world.serves().await;
-        world
+        env.assert_serves().await;
+        env
     });
 }
 
 #[test]
-fn half_a_frame_and_then_the_end_closes_without_an_answer() {
-    with_broker(&[], |world| async move {
+fn partial_frame_then_eof_closes_without_a_response() {
+    with_broker(&[], |env| async move {
         let whole = frame(ApiKey::ApiVersions, 4, 1, &api_versions());
-        for cut in [1, 4, 9, whole.len() - 1] {
-            let mut stream = world.connect().await;
-            stream.write_all(&whole[..cut]).await.unwrap();
+        for len in [1, 4, 9, whole.len() - 1] {
+            let mut stream = env.connect().await;
+            stream.write_all(&whole[..len]).await.unwrap();
             stream.shutdown().await.unwrap();
-            world.closes(&mut stream).await;
+            env.closes(&mut stream).await;
         }
-        world.serves().await;
-        world
+        env.assert_serves().await;
+        env
     });
 }
 
 #[test]
-fn frame_that_arrives_byte_by_byte_is_answered() {
-    with_broker(&[], |world| async move {
-        let mut stream = world.connect().await;
+fn frame_that_arrives_byte_by_byte_gets_a_response() {
+    with_broker(&[], |env| async move {
+        let mut stream = env.connect().await;
         for byte in frame(ApiKey::ApiVersions, 3, 77, &api_versions()) {
             stream.write_all(&[byte]).await.unwrap();
         }
         let (correlation_id, _): (i32, ApiVersionsResponse) =
-            decode(ApiKey::ApiVersions, 3, world.response(&mut stream).await);
+            decode(ApiKey::ApiVersions, 3, env.response(&mut stream).await);
         assert_eq!(correlation_id, 77);
-        world
+        env
     });
 }
 
 #[test]
-fn unknown_version_of_api_versions_gets_a_v0_answer_and_others_a_close() {
-    with_broker(&[], |world| async move {
+fn unsupported_version_gets_a_v0_response_for_api_versions_and_otherwise_a_close() {
+    with_broker(&[], |env| async move {
         let mut request = frame(ApiKey::ApiVersions, 4, 5, &api_versions());
         request[6..8].copy_from_slice(&99_i16.to_be_bytes());
-        let mut stream = world.connect().await;
+        let mut stream = env.connect().await;
         stream.write_all(&request).await.unwrap();
         let (correlation_id, response): (i32, ApiVersionsResponse) =
-            decode(ApiKey::ApiVersions, 0, world.response(&mut stream).await);
+            decode(ApiKey::ApiVersions, 0, env.response(&mut stream).await);
         assert_eq!(correlation_id, 5);
         assert_eq!(response.error_code, ErrorCode::UnsupportedVersion as i16);
         assert_eq!(response.api_keys.len(), 1);
-        // The connection goes on, as the client tries again on it.
+        // The connection stays open, because the client retries on it.
         stream
             .write_all(&frame(ApiKey::ApiVersions, 0, 6, &api_versions()))
             .await
             .unwrap();
         let (correlation_id, _): (i32, ApiVersionsResponse) =
-            decode(ApiKey::ApiVersions, 0, world.response(&mut stream).await);
+            decode(ApiKey::ApiVersions, 0, env.response(&mut stream).await);
         assert_eq!(correlation_id, 6);
 
         for (key, version) in [(3_i16, 99_i16), (-1, 0), (9999, 0), (4, 0)] {
             let mut request = frame(ApiKey::Metadata, 12, 7, &MetadataRequest::default());
             request[4..6].copy_from_slice(&key.to_be_bytes());
             request[6..8].copy_from_slice(&version.to_be_bytes());
-            let mut stream = world.connect().await;
+            let mut stream = env.connect().await;
             stream.write_all(&request).await.unwrap();
-            world.closes(&mut stream).await;
+            env.closes(&mut stream).await;
         }
-        world.serves().await;
-        world
+        env.assert_serves().await;
+        env
     });
 }
 
 #[test]
-fn body_that_lies_about_its_lengths_closes_that_connection_only() {
-    with_broker(&[], |world| async move {
-        // Metadata v1 with two thousand million topics.
+fn body_with_a_false_array_length_closes_only_its_connection() {
+    with_broker(&[], |env| async move {
+        // Metadata v1 that declares two billion topics.
         let request = [
             &[0, 0, 0, 14][..],
             &[0, 3, 0, 1, 0, 0, 0, 9, 0xff, 0xff],
             &[0x7f, 0xff, 0xff, 0xff],
         ]
         .concat();
-        let mut stream = world.connect().await;
+        let mut stream = env.connect().await;
         stream.write_all(&request).await.unwrap();
-        world.closes(&mut stream).await;
-        world.serves().await;
-        world
+        env.closes(&mut stream).await;
+        env.assert_serves().await;
+        env
     });
 }
 
 #[test]
-fn pipelined_requests_are_answered_in_order() {
-    with_broker(&[], |world| async move {
-        let mut stream = world.connect().await;
+fn pipelined_requests_get_responses_in_order() {
+    with_broker(&[], |env| async move {
+        let mut stream = env.connect().await;
         let mut all = Vec::new();
         for id in 0..500 {
             match id % 2 {
@@ -268,49 +265,49 @@ fn pipelined_requests_are_answered_in_order() {
         stream.write_all(&all).await.unwrap();
         stream.shutdown().await.unwrap();
         for id in 0..500 {
-            let response = world.response(&mut stream).await;
+            let response = env.response(&mut stream).await;
             let got = match id % 2 {
                 0 => decode::<ApiVersionsResponse>(ApiKey::ApiVersions, 4, response).0,
                 _ => decode::<MetadataResponse>(ApiKey::Metadata, 12, response).0,
             };
             assert_eq!(got, id);
         }
-        world.closes(&mut stream).await;
-        world
+        env.closes(&mut stream).await;
+        env
     });
 }
 
 #[test]
-fn client_that_does_not_read_is_not_read_and_others_are_served() {
-    with_broker(&[], |world| async move {
-        let mut stream = world.connect().await;
+fn client_that_reads_no_responses_gets_backpressure_and_others_are_served() {
+    with_broker(&[], |env| async move {
+        let mut stream = env.connect().await;
         let many: Vec<u8> = (0..200)
             .flat_map(|id| frame(ApiKey::ApiVersions, 4, id, &api_versions()))
             .collect();
         let mut sent = 0_u64;
-        // Until neither its requests nor their answers find room any more.
-        while world
+        // Send until the request and response buffers are full.
+        while env
             .io
             .timeout(Duration::from_millis(500), stream.write_all(&many))
             .await
             .is_some()
         {
             sent += many.len() as u64;
-            assert!(sent < 1 << 30, "the broker takes requests without end");
+            assert!(sent < 1 << 30, "the broker applies no backpressure");
         }
-        let taken = world.running.broker().metrics.connections.bytes_in.get();
+        let bytes_read = env.running.broker().metrics.connections.bytes_in.get();
         assert!(
-            taken < 256 << 20,
-            "{taken} bytes were read of a client that does not read"
+            bytes_read < 256 << 20,
+            "{bytes_read} bytes were read from a client that reads no responses"
         );
-        world.serves().await;
-        world
+        env.assert_serves().await;
+        env
     });
 }
 
 #[test]
-fn request_behind_as_many_bytes_as_are_taken_at_once_waits_for_them() {
-    with_broker(&[], |world| async move {
+fn request_waits_while_earlier_requests_fill_the_connections_byte_limit() {
+    with_broker(&[], |env| async move {
         let create = |name: &str| CreateTopicsRequest {
             topics: vec![CreatableTopic {
                 name: name.into(),
@@ -321,10 +318,10 @@ fn request_behind_as_many_bytes_as_are_taken_at_once_waits_for_them() {
             timeout_ms: 20_000,
             ..Default::default()
         };
-        let mut stream = world.connect().await;
+        let mut stream = env.connect().await;
         let first = frame(ApiKey::CreateTopics, 7, 1, &create("quiet"));
         stream.write_all(&first).await.unwrap();
-        world.response(&mut stream).await;
+        env.response(&mut stream).await;
         let fetch = FetchRequest {
             max_wait_ms: 1_000,
             min_bytes: 1,
@@ -337,7 +334,7 @@ fn request_behind_as_many_bytes_as_are_taken_at_once_waits_for_them() {
                 }],
                 ..Default::default()
             }],
-            // So that it is large.
+            // Padding that brings the request to the connection's limit.
             unknown_tagged_fields: vec![RawTaggedField {
                 tag: 99,
                 data: vec![1; REQUEST_BYTES_PER_CONNECTION_MAX].into(),
@@ -348,109 +345,110 @@ fn request_behind_as_many_bytes_as_are_taken_at_once_waits_for_them() {
         let mut both = frame(ApiKey::Fetch, 12, 2, &fetch);
         both.extend(frame(ApiKey::CreateTopics, 7, 3, &create("later")));
         stream.write_all(&both).await.unwrap();
-        let mut other = world.connect().await;
-        let mut asked = 0;
+        let mut other = env.connect().await;
+        let mut polls = 0;
         let mut fetched = Box::pin(stream.read_u32());
-        // Nothing of the fetch is there to be read while it waits.
-        let answered = loop {
+        // No byte of the Fetch response is readable while the fetch waits.
+        let response_len = loop {
             let request = MetadataRequest {
                 topics: None,
                 ..Default::default()
             };
             let all = frame(ApiKey::Metadata, 12, 4, &request);
             other.write_all(&all).await.unwrap();
-            let response = world.response(&mut other).await;
+            let response = env.response(&mut other).await;
             let (_, metadata): (i32, MetadataResponse) = decode(ApiKey::Metadata, 12, response);
             let is_later = |topic: &MetadataResponseTopic| topic.name.as_deref() == Some("later");
             let created = metadata.topics.iter().any(is_later);
-            let answer = world.io.timeout(Duration::from_millis(20), &mut fetched);
-            match answer.await {
+            let next = env.io.timeout(Duration::from_millis(20), &mut fetched);
+            match next.await {
                 Some(len) => break len.unwrap(),
                 None => assert!(!created, "created while the fetch before it waited"),
             }
-            asked += 1;
+            polls += 1;
         };
         drop(fetched);
-        assert!(asked > 0, "the fetch did not wait");
-        let mut fetched = vec![0; answered as usize];
+        assert!(polls > 0, "the fetch did not wait");
+        let mut fetched = vec![0; response_len as usize];
         stream.read_exact(&mut fetched).await.unwrap();
-        let created = world.response(&mut stream).await;
+        let created = env.response(&mut stream).await;
         let (id, _): (i32, CreateTopicsResponse) = decode(ApiKey::CreateTopics, 7, created);
         assert_eq!(id, 3);
-        world
+        env
     });
 }
 
 #[test]
-fn connections_over_the_bound_of_an_address_are_closed() {
-    with_broker(&["max.connections.per.ip=2"], |world| async move {
-        let one = world.connect().await;
-        let _other = world.connect().await;
-        let mut third = world.connect().await;
-        world.closes(&mut third).await;
+fn connections_over_max_connections_per_ip_are_closed() {
+    with_broker(&["max.connections.per.ip=2"], |env| async move {
+        let one = env.connect().await;
+        let _other = env.connect().await;
+        let mut third = env.connect().await;
+        env.closes(&mut third).await;
         drop(one);
-        // Its place is free again once the broker has seen the end.
+        // The connection slot is released once the broker has seen the close.
         let again = async {
             loop {
-                let mut stream = world.connect().await;
+                let mut stream = env.connect().await;
                 let request = frame(ApiKey::ApiVersions, 0, 1, &api_versions());
                 if stream.write_all(&request).await.is_ok() && stream.read_u32().await.is_ok() {
                     break;
                 }
             }
         };
-        world.within(again).await;
-        world
+        env.within(again).await;
+        env
     });
 }
 
 #[test]
-fn connection_over_max_connections_waits_for_a_place() {
-    with_broker(&["max.connections=1"], |world| async move {
-        let first = world.connect().await;
-        let mut second = world.connect().await;
+fn connection_over_max_connections_waits_for_a_slot() {
+    with_broker(&["max.connections=1"], |env| async move {
+        let first = env.connect().await;
+        let mut second = env.connect().await;
         second
             .write_all(&frame(ApiKey::ApiVersions, 4, 1, &api_versions()))
             .await
             .unwrap();
-        let waiting = world
+        let waiting = env
             .io
             .timeout(Duration::from_millis(200), second.read_u32())
             .await;
         assert!(waiting.is_none());
         drop(first);
-        world.response(&mut second).await;
-        world
+        env.response(&mut second).await;
+        env
     });
 }
 
 #[test]
-fn connections_beyond_the_rate_that_is_set_wait_for_their_time() {
-    with_broker(&["max.connection.creation.rate=1"], |world| async move {
-        let start = world.io.now().monotonic;
-        // One that is within the rate, one of the second to come, and one that has to wait for that.
+fn connections_over_the_creation_rate_are_throttled() {
+    with_broker(&["max.connection.creation.rate=1"], |env| async move {
+        let start = env.io.now().monotonic;
+        // The first connection is within the rate, the second uses the next second's quota, and the
+        // third must wait.
         for _ in 0..3 {
-            world.serves().await;
+            env.assert_serves().await;
         }
-        let taken = world.io.now().monotonic.since(start);
-        assert!(taken >= Duration::from_secs(1), "{taken:?}");
-        world
+        let elapsed = env.io.now().monotonic.since(start);
+        assert!(elapsed >= Duration::from_secs(1), "{elapsed:?}");
+        env
     });
 }
 
 #[test]
 fn idle_connection_is_closed() {
-    with_broker(&["connections.max.idle.ms=200"], |world| async move {
-        let mut stream = world.connect().await;
-        world.closes(&mut stream).await;
-        world
+    with_broker(&["connections.max.idle.ms=200"], |env| async move {
+        let mut stream = env.connect().await;
+        env.closes(&mut stream).await;
+        env
     });
 }
 
 #[test]
-fn shutdown_closes_connections_and_lets_the_directory_go() {
-    let folder = tempfile::tempdir().unwrap();
-    let settings = settings(folder.path(), &[]);
+fn shutdown_closes_connections_and_releases_the_log_dir() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = settings(dir.path(), &[]);
     real::run(|io| async move {
         for _ in 0..2 {
             let running = Broker::start(io.clone(), settings.clone()).await.unwrap();
@@ -469,60 +467,57 @@ fn shutdown_closes_connections_and_lets_the_directory_go() {
 }
 
 #[test]
-fn port_that_is_taken_is_told() {
-    with_broker(&[], |world| async move {
-        let folder = tempfile::tempdir().unwrap();
-        let listeners = format!("listeners=PLAINTEXT://{}", world.address);
-        let settings = settings(folder.path(), &[&listeners]);
-        let refused = Broker::start(world.io.clone(), settings.clone())
+fn start_reports_a_port_in_use() {
+    with_broker(&[], |env| async move {
+        let dir = tempfile::tempdir().unwrap();
+        let listeners = format!("listeners=PLAINTEXT://{}", env.address);
+        let settings = settings(dir.path(), &[&listeners]);
+        let error = Broker::start(env.io.clone(), settings.clone())
             .await
             .err()
             .unwrap();
-        assert!(matches!(refused, StartError::Listen { .. }));
-        let told = refused.to_string();
+        assert!(matches!(error, StartError::Listen { .. }));
+        let message = error.to_string();
         let expected = format!(
             "listener PLAINTEXT: {} is taken by another process",
-            world.address
+            env.address
         );
-        assert_eq!(told, expected);
-        // It let the directory go.
-        let refused = Broker::start(world.io.clone(), settings)
-            .await
-            .err()
-            .unwrap();
-        assert!(matches!(refused, StartError::Listen { .. }));
-        world
+        assert_eq!(message, expected);
+        // The first attempt released the log directory lock.
+        let error = Broker::start(env.io.clone(), settings).await.err().unwrap();
+        assert!(matches!(error, StartError::Listen { .. }));
+        env
     });
 }
 
 #[test]
-fn directory_in_use_or_of_another_cluster_is_told() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().to_owned();
+fn start_reports_a_log_dir_that_is_locked_or_of_another_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().to_owned();
     real::run(|io| async move {
         let running = Broker::start(io.clone(), settings(&path, &[]))
             .await
             .unwrap();
-        let refused = Broker::start(io.clone(), settings(&path, &[]))
+        let error = Broker::start(io.clone(), settings(&path, &[]))
             .await
             .err()
             .unwrap();
-        let told = refused.to_string();
+        let message = error.to_string();
         assert!(
-            told.contains("in use by another process") && !told.contains('\n'),
-            "{told}"
+            message.contains("in use by another process") && !message.contains('\n'),
+            "{message}"
         );
         running.shutdown().await;
 
         let other = settings(&path, &["ottla.cluster.id=AAAAAAAAAAAAAAAAAAAAAA"]);
-        let told = Broker::start(io.clone(), other)
+        let message = Broker::start(io.clone(), other)
             .await
             .err()
             .unwrap()
             .to_string();
         assert!(
-            told.contains("belongs to cluster") && !told.contains('\n'),
-            "{told}"
+            message.contains("belongs to cluster") && !message.contains('\n'),
+            "{message}"
         );
     })
     .unwrap();

@@ -1,13 +1,11 @@
-//! Consumers of ours in one group, against a broker on loopback: they divide the partitions, and
-//! when one dies without a word the others take its part over and miss nothing.
+//! A group of Ottla's consumers against a broker on loopback. The members share the partitions.
+//! When one crashes without leaving the group, the others take over its partitions and miss no
+//! record.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test fails with the place of what went wrong"
-)]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 #![allow(
     clippy::disallowed_methods,
-    reason = "a member that dies without a word needs a runtime of its own"
+    reason = "a member that crashes without leaving the group needs its own runtime"
 )]
 
 use std::{
@@ -34,20 +32,20 @@ use ottla_wire::messages::{
 };
 use tokio::{io::AsyncWriteExt, sync::oneshot};
 
-use super::connections::{self, World, decode, frame};
+use super::connections::{self, TestBroker, decode, frame};
 
 const TOPIC: &str = "shared";
 const PARTITIONS: i32 = 6;
 const GROUP: &str = "readers";
-const PATIENCE: Duration = Duration::from_secs(60);
-/// One round of polls is no longer than this.
-const ROUND: Duration = Duration::from_millis(50);
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout of each poll.
+const POLL_TIMEOUT: Duration = Duration::from_millis(50);
 
 fn config(assignor: Assignor) -> ConsumerConfig {
     ConsumerConfig {
         group_id: Some(GROUP.into()),
         assignors: vec![assignor],
-        // The shortest that the broker takes.
+        // The minimum that the broker accepts.
         session_timeout: Duration::from_secs(6),
         heartbeat_interval: Duration::from_millis(500),
         auto_offset_reset: AutoOffsetReset::Earliest,
@@ -55,24 +53,24 @@ fn config(assignor: Assignor) -> ConsumerConfig {
     }
 }
 
-/// What a member has read, by the numbers in the records.
-type Read = BTreeMap<u32, usize>;
+/// How many times each record number was consumed.
+type ConsumedCounts = BTreeMap<u32, usize>;
 
-async fn poll(consumer: &mut Consumer<RealIo>, read: &mut Read) {
-    for record in consumer.poll(ROUND).await.unwrap() {
+async fn poll(consumer: &mut Consumer<RealIo>, read: &mut ConsumedCounts) {
+    for record in consumer.poll(POLL_TIMEOUT).await.unwrap() {
         let number = u32::from_be_bytes(record.value.unwrap()[..].try_into().unwrap());
         *read.entry(number).or_default() += 1;
     }
 }
 
-/// Polls all until `done`.
+/// Polls every member until `done` returns true.
 async fn poll_until(
     io: &RealIo,
     members: &mut [Consumer<RealIo>],
-    read: &mut Read,
-    mut done: impl FnMut(&[Consumer<RealIo>], &Read) -> bool,
+    read: &mut ConsumedCounts,
+    mut done: impl FnMut(&[Consumer<RealIo>], &ConsumedCounts) -> bool,
 ) {
-    let deadline = io.now().monotonic.after(PATIENCE);
+    let deadline = io.now().monotonic.after(TIMEOUT);
     while !done(members, read) {
         assert!(io.now().monotonic < deadline, "{members:?}");
         for member in &mut *members {
@@ -81,11 +79,11 @@ async fn poll_until(
     }
 }
 
-fn shares(members: &[Consumer<RealIo>]) -> Vec<usize> {
+fn assignment_sizes(members: &[Consumer<RealIo>]) -> Vec<usize> {
     members.iter().map(|m| m.assignment().len()).collect()
 }
 
-/// Puts the next hundred numbers in every partition.
+/// Produces 100 numbered records to each partition. Returns the next unused number.
 async fn produce(io: &RealIo, address: &str, from: u32) -> u32 {
     let producer = Producer::builder(io.clone(), [address]).build().unwrap();
     let end = from + 100 * PARTITIONS as u32;
@@ -99,38 +97,38 @@ async fn produce(io: &RealIo, address: &str, from: u32) -> u32 {
     end
 }
 
-/// A member with a runtime of its own, which ends without leaving the group.
-struct Mortal {
+/// A member on its own runtime, which can stop without leaving the group.
+struct CrashingMember {
     assigned: mpsc::Receiver<usize>,
-    die: oneshot::Sender<()>,
-    thread: thread::JoinHandle<Read>,
+    crash: oneshot::Sender<()>,
+    thread: thread::JoinHandle<ConsumedCounts>,
 }
 
-fn mortal(address: String, assignor: Assignor) -> Mortal {
-    let (tell, assigned) = mpsc::channel();
-    let (die, mut dies) = oneshot::channel();
+fn spawn_crashing_member(address: String, assignor: Assignor) -> CrashingMember {
+    let (assigned_sender, assigned) = mpsc::channel();
+    let (crash, mut crash_signal) = oneshot::channel();
     let live = move |io: RealIo| async move {
         let mut consumer = Consumer::new(io, [&address], config(assignor)).unwrap();
         consumer.subscribe([TOPIC]).unwrap();
-        let mut read = Read::new();
-        while dies.try_recv().is_err() {
+        let mut read = ConsumedCounts::new();
+        while crash_signal.try_recv().is_err() {
             poll(&mut consumer, &mut read).await;
-            // Nobody listens any more once the test failed.
-            let _ = tell.send(consumer.assignment().len());
+            // The receiver is gone if the test has failed.
+            let _ = assigned_sender.send(consumer.assignment().len());
         }
-        // Dropped, it would say goodbye.
+        // Dropping the consumer would send LeaveGroup.
         std::mem::forget(consumer);
         read
     };
     let thread = thread::spawn(move || real::run(live).unwrap());
-    Mortal {
+    CrashingMember {
         assigned,
-        die,
+        crash,
         thread,
     }
 }
 
-async fn three_members_of_which_one_dies(io: RealIo, address: String, assignor: Assignor) {
+async fn crash_one_of_three_members(io: RealIo, address: String, assignor: Assignor) {
     let admin = Admin::new(io.clone(), [&address]).unwrap();
     let topic = NewTopic::new(TOPIC, PARTITIONS, 1);
     admin.create_topic(topic).await.unwrap();
@@ -142,22 +140,25 @@ async fn three_members_of_which_one_dies(io: RealIo, address: String, assignor: 
         member.subscribe([TOPIC]).unwrap();
         members.push(member);
     }
-    let mut read = Read::new();
-    poll_until(&io, &mut members, &mut read, |m, _| shares(m) == [3, 3]).await;
-    let third = mortal(address.clone(), assignor);
+    let mut read = ConsumedCounts::new();
+    poll_until(&io, &mut members, &mut read, |m, _| {
+        assignment_sizes(m) == [3, 3]
+    })
+    .await;
+    let third = spawn_crashing_member(address.clone(), assignor);
     let mut thirds = 0;
     poll_until(&io, &mut members, &mut read, |m, _| {
         thirds = third.assigned.try_iter().last().unwrap_or(thirds);
-        shares(m) == [2, 2] && thirds == 2
+        assignment_sizes(m) == [2, 2] && thirds == 2
     })
     .await;
     let before: Vec<BTreeSet<TopicPartition>> = members.iter().map(Consumer::assignment).collect();
 
-    third.die.send(()).unwrap();
+    third.crash.send(()).unwrap();
     let thirds_read = third.thread.join().unwrap();
     let end = produce(&io, &address, first_end).await;
     poll_until(&io, &mut members, &mut read, |m, read| {
-        shares(m) == [3, 3] && (first_end..end).all(|n| read.contains_key(&n))
+        assignment_sizes(m) == [3, 3] && (first_end..end).all(|n| read.contains_key(&n))
     })
     .await;
     let missing = (0..end).find(|n| !read.contains_key(n) && !thirds_read.contains_key(n));
@@ -168,7 +169,8 @@ async fn three_members_of_which_one_dies(io: RealIo, address: String, assignor: 
         for (before, after) in before.iter().zip(&after) {
             assert!(before.is_subset(after), "{before:?} {after:?}");
         }
-        // Nobody died between a poll and its commit but the third, so nobody else repeats.
+        // Only the third member crashed between a poll and its commit, so the others see no
+        // duplicates.
         let twice = read.iter().find(|(_, times)| **times > 1);
         assert_eq!(twice, None);
     }
@@ -193,33 +195,33 @@ async fn three_members_of_which_one_dies(io: RealIo, address: String, assignor: 
 }
 
 fn with_broker(assignor: Assignor) {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let settings = [
         "listeners=PLAINTEXT://127.0.0.1:0".to_owned(),
-        format!("log.dirs={}", folder.path().display()),
+        format!("log.dirs={}", dir.path().display()),
         "group.initial.rebalance.delay.ms=0".to_owned(),
     ];
     let settings = BrokerSettings::new(&BrokerConfig::single_node(&settings).unwrap());
     real::run(|io| async move {
         let running = Broker::start(io.clone(), settings).await.unwrap();
         let address = running.addresses()[0].to_string();
-        three_members_of_which_one_dies(io, address, assignor).await;
+        crash_one_of_three_members(io, address, assignor).await;
         running.shutdown().await;
     })
     .unwrap();
 }
 
 #[test]
-fn the_part_of_a_dead_member_is_taken_over_with_the_range_assignor() {
+fn range_assignor_reassigns_a_dead_members_partitions() {
     with_broker(Assignor::Range);
 }
 
 #[test]
-fn the_part_of_a_dead_member_is_taken_over_and_nothing_else_moves_with_cooperative_sticky() {
+fn cooperative_sticky_reassigns_only_a_dead_members_partitions() {
     with_broker(Assignor::CooperativeSticky);
 }
 
-/// A commit of one partition.
+/// An OffsetCommit request for partition 0.
 fn commit(by: &GroupMetadata, offset: i64) -> OffsetCommitRequest {
     let partition = OffsetCommitRequestPartition {
         committed_offset: offset,
@@ -238,20 +240,25 @@ fn commit(by: &GroupMetadata, offset: i64) -> OffsetCommitRequest {
     }
 }
 
-async fn commits(world: &World, stream: &mut RealStream, by: &GroupMetadata, offset: i64) -> i16 {
+async fn send_commit(
+    env: &TestBroker,
+    stream: &mut RealStream,
+    by: &GroupMetadata,
+    offset: i64,
+) -> i16 {
     let request = frame(ApiKey::OffsetCommit, 8, 1, &commit(by, offset));
     stream.write_all(&request).await.unwrap();
-    let answer = world.response(stream).await;
-    let (_, answer): (_, OffsetCommitResponse) = decode(ApiKey::OffsetCommit, 8, answer);
-    answer.topics[0].partitions[0].error_code
+    let response = env.response(stream).await;
+    let (_, response): (_, OffsetCommitResponse) = decode(ApiKey::OffsetCommit, 8, response);
+    response.topics[0].partitions[0].error_code
 }
 
 #[test]
-fn a_members_commit_that_the_network_held_up_ends_its_connection_and_one_who_lives_asks_again() {
-    let at_once = "group.initial.rebalance.delay.ms=0";
-    connections::with_broker(&[at_once], |world| async move {
-        let address = world.address.to_string();
-        let admin = Admin::new(world.io.clone(), [&address]).unwrap();
+fn delayed_commit_on_an_old_connection_closes_it_and_a_retry_succeeds() {
+    let no_delay = "group.initial.rebalance.delay.ms=0";
+    connections::with_broker(&[no_delay], |env| async move {
+        let address = env.address.to_string();
+        let admin = Admin::new(env.io.clone(), [&address]).unwrap();
         admin
             .create_topic(NewTopic::new(TOPIC, 1, 1))
             .await
@@ -260,22 +267,22 @@ fn a_members_commit_that_the_network_held_up_ends_its_connection_and_one_who_liv
             auto_commit: false,
             ..config(Assignor::Range)
         };
-        let mut member = Consumer::new(world.io.clone(), [&address], own).unwrap();
+        let mut member = Consumer::new(env.io.clone(), [&address], own).unwrap();
         member.subscribe([TOPIC]).unwrap();
         while member.assignment().is_empty() {
-            member.poll(ROUND).await.unwrap();
+            member.poll(POLL_TIMEOUT).await.unwrap();
         }
         let me = member.group_metadata().unwrap();
-        let mut left = world.connect().await;
-        assert_eq!(commits(&world, &mut left, &me, 3).await, 0);
-        let mut next = world.connect().await;
-        assert_eq!(commits(&world, &mut next, &me, 7).await, 0);
-        let held_up = frame(ApiKey::OffsetCommit, 8, 2, &commit(&me, 5));
-        left.write_all(&held_up).await.unwrap();
-        world.closes(&mut left).await;
-        let mut again = world.connect().await;
-        assert_eq!(commits(&world, &mut again, &me, 5).await, 0);
+        let mut old = env.connect().await;
+        assert_eq!(send_commit(&env, &mut old, &me, 3).await, 0);
+        let mut next = env.connect().await;
+        assert_eq!(send_commit(&env, &mut next, &me, 7).await, 0);
+        let delayed = frame(ApiKey::OffsetCommit, 8, 2, &commit(&me, 5));
+        old.write_all(&delayed).await.unwrap();
+        env.closes(&mut old).await;
+        let mut again = env.connect().await;
+        assert_eq!(send_commit(&env, &mut again, &me, 5).await, 0);
         member.close().await.unwrap();
-        world
+        env
     });
 }

@@ -1,9 +1,6 @@
 //! A broker on loopback with several log directories.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test fails with the place of what went wrong"
-)]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::time::Duration;
 
@@ -19,7 +16,7 @@ use ottla_io::{
 };
 use ottla_wire::ErrorCode;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn produce(io: &RealIo, address: &str, records: usize) {
     let producer = Producer::builder(io.clone(), [address]).build().unwrap();
@@ -32,9 +29,9 @@ pub(super) async fn produce(io: &RealIo, address: &str, records: usize) {
 }
 
 #[test]
-fn a_partition_goes_to_the_log_directory_that_is_asked_for_and_keeps_its_records() {
-    let folder = tempfile::tempdir().unwrap();
-    let paths = ["one", "two"].map(|name| folder.path().join(name).display().to_string());
+fn alter_replica_log_dirs_moves_a_partition_and_keeps_its_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let paths = ["one", "two"].map(|name| dir.path().join(name).display().to_string());
     let settings = [
         "listeners=PLAINTEXT://127.0.0.1:0".to_owned(),
         format!("log.dirs={}", paths.join(",")),
@@ -48,28 +45,30 @@ fn a_partition_goes_to_the_log_directory_that_is_asked_for_and_keeps_its_records
         admin.create_topic(topic).await.unwrap();
         produce(&io, &address, 10).await;
         let partition = TopicPartition::new("orders", 0);
-        // In which directories it is, and whether it is only on its way there.
-        let places = async || {
-            let answers = admin.describe_log_dirs(&[1]).await.unwrap();
-            let dirs = answers.into_values().flatten().flatten();
-            let places = dirs.filter_map(|dir| {
+        // The log directories that hold the partition, and whether each copy is a future replica.
+        let locations = async || {
+            let results = admin.describe_log_dirs(&[1]).await.unwrap();
+            let dirs = results.into_values().flatten().flatten();
+            let locations = dirs.filter_map(|dir| {
                 let replica = dir.replicas.get(&partition)?;
                 Some((dir.path.to_string(), replica.is_future))
             });
-            places.collect::<Vec<_>>()
+            locations.collect::<Vec<_>>()
         };
-        let own = places().await;
-        let (from, _) = &own[0];
+        let initial = locations().await;
+        let (from, _) = &initial[0];
         let to = paths.iter().find(|path| *path != from).unwrap();
-        let wanted = [partition.clone()];
-        let refused = admin.alter_replica_log_dirs(1, "/nowhere", &wanted).await;
-        let refused = refused.unwrap().remove(&partition).unwrap();
-        assert_eq!(refused.unwrap_err().code, ErrorCode::LogDirNotFound);
-        let begun = admin.alter_replica_log_dirs(1, to, &wanted).await;
-        assert_eq!(begun.unwrap().remove(&partition), Some(Ok(())));
-        let deadline = io.now().monotonic.after(PATIENCE);
-        while places().await != [(to.clone(), false)] {
-            assert!(io.now().monotonic < deadline, "{:?}", places().await);
+        let partitions = [partition.clone()];
+        let rejected = admin
+            .alter_replica_log_dirs(1, "/nowhere", &partitions)
+            .await;
+        let rejected = rejected.unwrap().remove(&partition).unwrap();
+        assert_eq!(rejected.unwrap_err().code, ErrorCode::LogDirNotFound);
+        let accepted = admin.alter_replica_log_dirs(1, to, &partitions).await;
+        assert_eq!(accepted.unwrap().remove(&partition), Some(Ok(())));
+        let deadline = io.now().monotonic.after(TIMEOUT);
+        while locations().await != [(to.clone(), false)] {
+            assert!(io.now().monotonic < deadline, "{:?}", locations().await);
         }
         produce(&io, &address, 1).await;
         let latest = [(partition.clone(), OffsetSpec::Latest)].into();

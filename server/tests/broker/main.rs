@@ -1,12 +1,13 @@
-//! A broker on loopback, in the test's own process, and what clients get from it.
+//! Tests of an in-process broker on loopback.
 //!
-//! One program for all: each would hold the whole broker once more, and take a minute to build.
+//! They share one test binary, because each binary links the whole broker and takes a minute to
+//! build.
 
-mod answers;
 mod clients;
 mod connections;
 mod groups;
 mod log_dirs;
 mod metrics;
 mod records;
+mod responses;
 mod validation;

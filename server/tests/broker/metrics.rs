@@ -1,21 +1,21 @@
-//! What a broker tells Prometheus of its partitions.
+//! The partition metrics that a broker exports to Prometheus.
 
 use ottla_client::admin::{Admin, NewTopic};
 
 use super::{connections::with_broker, log_dirs::produce};
 
 #[test]
-fn metrics_show_how_the_partitions_and_logs_of_a_broker_stand() {
-    with_broker(&[], |world| async move {
-        let address = world.address.to_string();
-        let admin = Admin::new(world.io.clone(), [&address]).unwrap();
+fn metrics_report_partition_counts_and_log_offsets() {
+    with_broker(&[], |env| async move {
+        let address = env.address.to_string();
+        let admin = Admin::new(env.io.clone(), [&address]).unwrap();
         admin
             .create_topic(NewTopic::new("orders", 1, 1))
             .await
             .unwrap();
-        produce(&world.io, &address, 10).await;
+        produce(&env.io, &address, 10).await;
         admin.close().await;
-        let text = world.broker().metrics.to_text().unwrap();
+        let text = env.broker().metrics.to_text().unwrap();
         for line in [
             "ottla_partitions 1",
             "ottla_partitions_led 1",
@@ -32,6 +32,9 @@ fn metrics_show_how_the_partitions_and_logs_of_a_broker_stand() {
                 "{line} is not in\n{text}"
             );
         }
-        world
+        for released in include_str!("../fixtures/released/metrics.txt").lines() {
+            assert!(text.contains(&format!("# TYPE {released}\n")), "{released}");
+        }
+        env
     });
 }

@@ -1,8 +1,5 @@
-//! Batches as some clients make them.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test fails with the place of what went wrong"
-)]
+//! Unusual batches and requests that some clients send.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use bytes::Bytes;
 use ottla_client::admin::{Admin, NewTopic};
@@ -21,12 +18,12 @@ use tokio::io::AsyncWriteExt;
 
 use super::connections::{decode, frame, with_broker};
 
-/// Where a batch has its checksum, and what that is of.
+/// The byte offsets of a batch's CRC and of the range that the CRC covers.
 const CRC: usize = 17;
-const SUMMED: usize = 21;
+const CRC_RANGE_START: usize = 21;
 
-/// What is found at `timestamp` of the topic's one partition: -3 stands for the largest there is.
-fn listing(topic: &str, timestamp: i64) -> ListOffsetsRequest {
+/// A ListOffsets request for partition 0. The timestamp -3 is MAX_TIMESTAMP.
+fn list_offsets_request(topic: &str, timestamp: i64) -> ListOffsetsRequest {
     ListOffsetsRequest {
         replica_id: -1,
         topics: vec![ListOffsetsTopic {
@@ -42,8 +39,8 @@ fn listing(topic: &str, timestamp: i64) -> ListOffsetsRequest {
     }
 }
 
-/// As Sarama made all of them before 1.45.1.
-fn without_largest_timestamp(codec: Compression, times: [i64; 2]) -> Bytes {
+/// A batch with `max_timestamp` -1, as Sarama before 1.45.1 always sent.
+fn without_max_timestamp(codec: Compression, times: [i64; 2]) -> Bytes {
     let mut batch = BatchBuilder::new();
     for time in times {
         batch.push(time, None, Some(b"value")).unwrap();
@@ -56,12 +53,12 @@ fn without_largest_timestamp(codec: Compression, times: [i64; 2]) -> Bytes {
     let mut head = [0; HEADER_LEN];
     header.write(&mut head);
     bytes[..HEADER_LEN].copy_from_slice(&head);
-    let crc = crc32c(&bytes[SUMMED..]);
-    bytes[CRC..SUMMED].copy_from_slice(&crc.to_be_bytes());
+    let crc = crc32c(&bytes[CRC_RANGE_START..]);
+    bytes[CRC..CRC_RANGE_START].copy_from_slice(&crc.to_be_bytes());
     bytes.into()
 }
 
-pub(super) fn producing(topic: &str, records: Bytes) -> ProduceRequest {
+pub(super) fn produce_request_for(topic: &str, records: Bytes) -> ProduceRequest {
     ProduceRequest {
         acks: -1,
         timeout_ms: 20_000,
@@ -84,102 +81,105 @@ pub(super) fn plain() -> Bytes {
 }
 
 #[test]
-fn a_write_is_acknowledged_though_what_comes_behind_it_is_no_frame() {
-    with_broker(&[], |world| async move {
-        let admin = Admin::new(world.io.clone(), [world.address.to_string()]).unwrap();
+fn produce_followed_by_an_invalid_frame_is_still_acknowledged() {
+    with_broker(&[], |env| async move {
+        let admin = Admin::new(env.io.clone(), [env.address.to_string()]).unwrap();
         admin.create_topic(NewTopic::new("t", 1, 1)).await.unwrap();
-        let mut stream = world.connect().await;
-        let mut bytes = frame(ApiKey::Produce, 9, 1, &producing("t", plain())).to_vec();
+        let mut stream = env.connect().await;
+        let mut bytes = frame(ApiKey::Produce, 9, 1, &produce_request_for("t", plain())).to_vec();
         bytes.extend(i32::MAX.to_be_bytes());
         stream.write_all(&bytes).await.unwrap();
-        let response = world.response(&mut stream).await;
+        let response = env.response(&mut stream).await;
         let (_, response): (_, ProduceResponse) = decode(ApiKey::Produce, 9, response);
         assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
-        world.closes(&mut stream).await;
+        env.closes(&mut stream).await;
         admin.close().await;
-        world
+        env
     });
 }
 
 #[test]
-fn a_partition_that_is_named_twice_is_refused_and_nothing_is_written() {
-    with_broker(&[], |world| async move {
-        let admin = Admin::new(world.io.clone(), [world.address.to_string()]).unwrap();
+fn duplicate_partition_in_a_request_is_rejected_and_nothing_is_appended() {
+    with_broker(&[], |env| async move {
+        let admin = Admin::new(env.io.clone(), [env.address.to_string()]).unwrap();
         admin.create_topic(NewTopic::new("t", 1, 1)).await.unwrap();
-        let mut stream = world.connect().await;
-        let mut produce = producing("t", plain());
+        let mut stream = env.connect().await;
+        let mut produce = produce_request_for("t", plain());
         produce.topic_data.push(produce.topic_data[0].clone());
         let request = frame(ApiKey::Produce, 9, 1, &produce);
         stream.write_all(&request).await.unwrap();
-        let response = world.response(&mut stream).await;
+        let response = env.response(&mut stream).await;
         let (_, response): (_, ProduceResponse) = decode(ApiKey::Produce, 9, response);
         let invalid = ErrorCode::InvalidRequest as i16;
         for topic in &response.responses {
             assert_eq!(topic.partition_responses[0].error_code, invalid);
         }
-        let mut listed = listing("t", -1);
+        let mut listed = list_offsets_request("t", -1);
         listed.topics.push(listed.topics[0].clone());
-        for (request, expected) in [(&listed, (invalid, -1)), (&listing("t", -1), (0, 0))] {
+        for (request, expected) in [
+            (&listed, (invalid, -1)),
+            (&list_offsets_request("t", -1), (0, 0)),
+        ] {
             let request = frame(ApiKey::ListOffsets, 7, 2, request);
             stream.write_all(&request).await.unwrap();
-            let response = world.response(&mut stream).await;
+            let response = env.response(&mut stream).await;
             let (_, response): (_, ListOffsetsResponse) = decode(ApiKey::ListOffsets, 7, response);
-            let told = &response.topics[0].partitions[0];
-            assert_eq!((told.error_code, told.offset), expected);
+            let result = &response.topics[0].partitions[0];
+            assert_eq!((result.error_code, result.offset), expected);
         }
         admin.close().await;
-        world
+        env
     });
 }
 
 #[test]
-fn a_fetch_for_another_cluster_is_refused() {
-    with_broker(&[], |world| async move {
-        let mut stream = world.connect().await;
+fn fetch_with_another_cluster_id_is_rejected() {
+    with_broker(&[], |env| async move {
+        let mut stream = env.connect().await;
         let request = FetchRequest {
             cluster_id: Some("another".into()),
             ..Default::default()
         };
         let request = frame(ApiKey::Fetch, 12, 1, &request);
         stream.write_all(&request).await.unwrap();
-        let response = world.response(&mut stream).await;
+        let response = env.response(&mut stream).await;
         let (_, response): (_, FetchResponse) = decode(ApiKey::Fetch, 12, response);
         assert_eq!(response.error_code, ErrorCode::InconsistentClusterId as i16);
-        world
+        env
     });
 }
 
 #[test]
-fn a_batch_that_comes_too_large_is_refused_though_the_topic_would_compress_it() {
-    with_broker(&[], |world| async move {
-        let admin = Admin::new(world.io.clone(), [world.address.to_string()]).unwrap();
+fn oversized_batch_is_rejected_even_if_the_topic_would_compress_it() {
+    with_broker(&[], |env| async move {
+        let admin = Admin::new(env.io.clone(), [env.address.to_string()]).unwrap();
         let mut new = NewTopic::new("small", 1, 1);
         let config = [("compression.type", "zstd"), ("max.message.bytes", "1000")];
         new.configs
             .extend(config.map(|(key, value)| (key.into(), Some(value.into()))));
         admin.create_topic(new).await.unwrap();
-        let mut stream = world.connect().await;
+        let mut stream = env.connect().await;
         for (len, expected) in [(900, ErrorCode::None), (1_000, ErrorCode::MessageTooLarge)] {
             let mut batch = BatchBuilder::new();
             batch.push(0, None, Some(&vec![0; len])).unwrap();
-            let produce = producing("small", batch.build());
+            let produce = produce_request_for("small", batch.build());
             let request = frame(ApiKey::Produce, 9, 1, &produce);
             stream.write_all(&request).await.unwrap();
-            let response = world.response(&mut stream).await;
+            let response = env.response(&mut stream).await;
             let (_, response): (_, ProduceResponse) = decode(ApiKey::Produce, 9, response);
-            let told = &response.responses[0].partition_responses[0];
-            assert_eq!(told.error_code, expected as i16, "{len} bytes");
+            let result = &response.responses[0].partition_responses[0];
+            assert_eq!(result.error_code, expected as i16, "{len} bytes");
         }
         admin.close().await;
-        world
+        env
     });
 }
 
 #[test]
-fn records_are_found_by_time_though_their_batch_leaves_its_largest_timestamp_out() {
-    with_broker(&[], |world| async move {
-        let admin = Admin::new(world.io.clone(), [world.address.to_string()]).unwrap();
-        let mut stream = world.connect().await;
+fn list_offsets_by_time_finds_records_in_a_batch_without_max_timestamp() {
+    with_broker(&[], |env| async move {
+        let admin = Admin::new(env.io.clone(), [env.address.to_string()]).unwrap();
+        let mut stream = env.connect().await;
         for (codec, config) in [
             (Compression::None, "producer"),
             (Compression::Gzip, "producer"),
@@ -191,35 +191,40 @@ fn records_are_found_by_time_though_their_batch_leaves_its_largest_timestamp_out
             new.configs
                 .insert("compression.type".into(), Some(config.into()));
             admin.create_topic(new).await.unwrap();
-            let produce = producing(&topic, without_largest_timestamp(codec, [1_000, 5_000]));
+            let produce = produce_request_for(&topic, without_max_timestamp(codec, [1_000, 5_000]));
             let request = frame(ApiKey::Produce, 9, 1, &produce);
             stream.write_all(&request).await.unwrap();
-            let response = world.response(&mut stream).await;
+            let response = env.response(&mut stream).await;
             let (_, response): (_, ProduceResponse) = decode(ApiKey::Produce, 9, response);
             assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
             for (timestamp, found) in [(-3, (5_000, 1)), (2_000, (5_000, 1)), (500, (1_000, 0))] {
-                let request = frame(ApiKey::ListOffsets, 7, 2, &listing(&topic, timestamp));
+                let request = frame(
+                    ApiKey::ListOffsets,
+                    7,
+                    2,
+                    &list_offsets_request(&topic, timestamp),
+                );
                 stream.write_all(&request).await.unwrap();
-                let response = world.response(&mut stream).await;
+                let response = env.response(&mut stream).await;
                 let (_, response): (_, ListOffsetsResponse) =
                     decode(ApiKey::ListOffsets, 7, response);
-                let told = &response.topics[0].partitions[0];
+                let result = &response.topics[0].partitions[0];
                 assert_eq!(
-                    (told.timestamp, told.offset),
+                    (result.timestamp, result.offset),
                     found,
                     "{topic} at {timestamp}"
                 );
             }
         }
         admin.close().await;
-        world
+        env
     });
 }
 
 #[test]
-fn a_batch_of_more_records_without_keys_than_are_told_of_is_refused_from_a_compacted_topic() {
-    with_broker(&[], |world| async move {
-        let admin = Admin::new(world.io.clone(), [world.address.to_string()]).unwrap();
+fn compacted_topic_rejects_keyless_records_and_caps_the_record_errors() {
+    with_broker(&[], |env| async move {
+        let admin = Admin::new(env.io.clone(), [env.address.to_string()]).unwrap();
         let mut new = NewTopic::new("compacted", 1, 1);
         new.configs
             .insert("cleanup.policy".into(), Some("compact".into()));
@@ -228,16 +233,16 @@ fn a_batch_of_more_records_without_keys_than_are_told_of_is_refused_from_a_compa
         for _ in 0..=RECORD_ERRORS_MAX {
             batch.push(0, None, Some(b"value")).unwrap();
         }
-        let mut stream = world.connect().await;
-        let produce = producing("compacted", batch.build());
+        let mut stream = env.connect().await;
+        let produce = produce_request_for("compacted", batch.build());
         let request = frame(ApiKey::Produce, 9, 1, &produce);
         stream.write_all(&request).await.unwrap();
-        let response = world.response(&mut stream).await;
+        let response = env.response(&mut stream).await;
         let (_, response): (_, ProduceResponse) = decode(ApiKey::Produce, 9, response);
-        let told = &response.responses[0].partition_responses[0];
-        assert_eq!(told.error_code, ErrorCode::InvalidRecord as i16);
-        assert_eq!(told.record_errors.len(), RECORD_ERRORS_MAX);
+        let result = &response.responses[0].partition_responses[0];
+        assert_eq!(result.error_code, ErrorCode::InvalidRecord as i16);
+        assert_eq!(result.record_errors.len(), RECORD_ERRORS_MAX);
         admin.close().await;
-        world
+        env
     });
 }

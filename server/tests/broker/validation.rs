@@ -14,26 +14,33 @@ use ottla_wire::{
 use tokio::io::AsyncWriteExt;
 
 use super::{
-    connections::{World, decode, frame, with_broker},
-    records::{plain, producing},
+    connections::{TestBroker, decode, frame, with_broker},
+    records::{plain, produce_request_for},
 };
 
 /// Creates a topic, and sends each batch in a request of its own before it reads any response.
 async fn pipeline(
-    world: &World,
+    env: &TestBroker,
     topic: NewTopic,
     batches: &[Bytes],
 ) -> Vec<PartitionProduceResponse> {
-    let admin = Admin::new(world.io.clone(), [world.address.to_string()]).unwrap();
+    let admin = Admin::new(env.io.clone(), [env.address.to_string()]).unwrap();
     admin.create_topic(topic).await.unwrap();
     admin.close().await;
-    let request = |batch: &Bytes| frame(ApiKey::Produce, 9, 1, &producing("t", batch.clone()));
+    let request = |batch: &Bytes| {
+        frame(
+            ApiKey::Produce,
+            9,
+            1,
+            &produce_request_for("t", batch.clone()),
+        )
+    };
     let requests: Vec<u8> = batches.iter().flat_map(request).collect();
-    let mut stream = world.connect().await;
+    let mut stream = env.connect().await;
     stream.write_all(&requests).await.unwrap();
     let mut responses = Vec::new();
     for _ in batches {
-        let response = world.response(&mut stream).await;
+        let response = env.response(&mut stream).await;
         let (_, mut response): (_, ProduceResponse) = decode(ApiKey::Produce, 9, response);
         responses.push(response.responses[0].partition_responses.remove(0));
     }
@@ -67,31 +74,31 @@ fn zeros(mebibytes: usize) -> Bytes {
 
 #[test]
 fn small_batches_do_not_overtake_large_ones_on_one_connection() {
-    with_broker(&[], |world| async move {
+    with_broker(&[], |env| async move {
         let batches = [zeros(40), plain(), zeros(2), plain(), zeros(1), plain()];
-        let responses = pipeline(&world, NewTopic::new("t", 1, 1), &batches).await;
+        let responses = pipeline(&env, NewTopic::new("t", 1, 1), &batches).await;
         let offsets: Vec<i64> = responses.iter().map(|one| one.base_offset).collect();
         assert_eq!(offsets, [0, 1, 2, 3, 4, 5]);
-        world
+        env
     });
 }
 
 #[test]
 fn batch_beyond_the_decompressed_limit_is_too_large_and_the_error_names_the_limit() {
-    with_broker(&[], |world| async move {
+    with_broker(&[], |env| async move {
         let batches = [zeros(BATCH_DECOMPRESSED_BYTES_MAX >> 20), plain()];
-        let responses = pipeline(&world, NewTopic::new("t", 1, 1), &batches).await;
+        let responses = pipeline(&env, NewTopic::new("t", 1, 1), &batches).await;
         assert_eq!(responses[0].error_code, ErrorCode::MessageTooLarge as i16);
         let message = responses[0].error_message.as_deref().unwrap();
         assert!(message.contains("268435456"), "{message}");
         assert_eq!(responses[1].base_offset, 0);
-        world
+        env
     });
 }
 
 #[test]
 fn truncated_batch_is_rejected_in_every_codec_and_takes_no_offset() {
-    with_broker(&[], |world| async move {
+    with_broker(&[], |env| async move {
         let [_, codecs @ ..] = Compression::ALL;
         let truncated = codecs.map(|codec| {
             let half = |records: &[u8]| {
@@ -100,29 +107,29 @@ fn truncated_batch_is_rejected_in_every_codec_and_takes_no_offset() {
             builder(&[0; 3]).build_with(codec, half).unwrap()
         });
         let batches = [&truncated[..], &[plain()]].concat();
-        let mut responses = pipeline(&world, NewTopic::new("t", 1, 1), &batches).await;
+        let mut responses = pipeline(&env, NewTopic::new("t", 1, 1), &batches).await;
         assert_eq!(responses.pop().unwrap().base_offset, 0);
         for response in responses {
             assert_eq!(response.error_code, ErrorCode::InvalidRecord as i16);
         }
-        world
+        env
     });
 }
 
 #[test]
 fn timestamp_limits_apply_to_every_record_in_every_codec() {
-    with_broker(&[], |world| async move {
-        let (now, day) = (world.io.now().wall.0, 86_400_000);
+    with_broker(&[], |env| async move {
+        let (now, day) = (env.io.now().wall.0, 86_400_000);
         let topic = NewTopic::new("t", 1, 1).config("message.timestamp.before.max.ms", "3600000");
         let batches = Compression::ALL.map(|codec| {
             let batch = builder(&[now, now - day, now, -2]);
             batch.build_compressed(codec, None).unwrap()
         });
-        for response in pipeline(&world, topic, &batches).await {
+        for response in pipeline(&env, topic, &batches).await {
             assert_eq!(response.error_code, ErrorCode::InvalidTimestamp as i16);
             let named = response.record_errors.iter().map(|error| error.batch_index);
             assert_eq!(named.collect::<Vec<_>>(), [1, 3]);
         }
-        world
+        env
     });
 }

@@ -1,7 +1,8 @@
-//! A disk that fills up under the broker, and has room again.
+//! The broker's disk fills up, and space is freed again.
 //!
-//! The disk is a small tmpfs in a mount namespace of a process that does nothing else, so that the disk outlives the broker
-//! and nothing is left behind however the test ends; we reach it through `/proc/PID/root`.
+//! The disk is a small tmpfs in the mount namespace of an idle helper process. It therefore
+//! outlives the broker, and is cleaned up however the test ends. The test accesses it through
+//! `/proc/PID/root`.
 
 use std::{
     collections::BTreeMap,
@@ -37,22 +38,22 @@ const TOPIC: &str = "full";
 const DISK: &str = "size=48m";
 const NEEDS_ROOT: &str = "mounting a file system needs root and unshare";
 
-/// Mounts a small disk, says so, and holds it until its standard input ends, as it does when we do.
+/// Mounts a small disk, prints a line, and keeps the mount until standard input closes, which
+/// happens when the test exits.
 const HOLD_SMALL_DISK: &str = r#"mount -t "$1" -o "$2" none "$3" && echo && exec cat"#;
 
-/// What each directory keeps in reserve unless it is told otherwise.
+/// The default of `ottla.reserve.bytes`, for each log directory.
 const RESERVE_BYTES: u64 = 8 << 20;
 
-/// A small disk that brokers can be started on.
 struct SmallDisk {
     holder: Child,
     mounted: PathBuf,
 }
 
 impl SmallDisk {
-    /// None if this process may not mount one.
-    fn mount(folder: &Path, kind: &str) -> Option<Self> {
-        let mounted = folder.join("disk");
+    /// Returns `None` if this process lacks permission to mount.
+    fn mount(dir: &Path, kind: &str) -> Option<Self> {
+        let mounted = dir.join("disk");
         fs::create_dir(&mounted).unwrap();
         let mut command = Command::new("unshare");
         command.args(["--mount", "--propagation", "private"]);
@@ -61,8 +62,8 @@ impl SmallDisk {
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut holder = command.spawn().ok()?;
         let mut line = String::new();
-        let mut said = BufReader::new(holder.stdout.take().unwrap());
-        if said.read_line(&mut line).unwrap() == 0 {
+        let mut stdout = BufReader::new(holder.stdout.take().unwrap());
+        if stdout.read_line(&mut line).unwrap() == 0 {
             holder.wait().unwrap();
             return None;
         }
@@ -78,14 +79,14 @@ impl SmallDisk {
         Process::of(command.spawn().unwrap(), &self.mounted, port)
     }
 
-    /// A file on it, as we see it.
+    /// The path of a file on the disk, from outside the mount namespace.
     fn path(&self, name: &str) -> PathBuf {
         let root = format!("/proc/{}/root{}", self.holder.id(), self.mounted.display());
         Path::new(&root).join(name)
     }
 
-    /// Waits until a broker that was just started has its reserve.
-    async fn has_reserve(&self, io: &RealIo) {
+    /// Waits until a newly started broker has allocated its reserve file.
+    async fn wait_for_reserve(&self, io: &RealIo) {
         let reserve = self.path("data/ottla-reserve");
         while fs::metadata(&reserve).map_or(0, |file| file.len()) < RESERVE_BYTES {
             io.sleep(Duration::from_millis(10)).await;
@@ -105,8 +106,8 @@ pub(crate) fn can_mount() -> bool {
 }
 
 pub(crate) fn file_system_that_reports_no_size_accepts_writes() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = SmallDisk::mount(folder.path(), "ramfs").expect(NEEDS_ROOT);
+    let dir = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(dir.path(), "ramfs").expect(NEEDS_ROOT);
     let broker = disk.start(free_port());
     real::run(|io| async move {
         let admin = Admin::new(io.clone(), [broker.address()]).unwrap();
@@ -140,10 +141,10 @@ fn fill(ballast: &Path) {
     }
 }
 
-fn producer(io: &RealIo, address: &str, patience: Duration) -> Producer<RealIo> {
+fn producer(io: &RealIo, address: &str, delivery_timeout: Duration) -> Producer<RealIo> {
     let config = ProducerConfig {
         idempotent: false,
-        delivery_timeout: patience,
+        delivery_timeout: delivery_timeout,
         ..ProducerConfig::default()
     };
     Producer::builder(io.clone(), [address])
@@ -152,19 +153,19 @@ fn producer(io: &RealIo, address: &str, patience: Duration) -> Producer<RealIo> 
         .unwrap()
 }
 
-/// The last refusal of a broker that made a send fail.
-fn refusal(failure: &SendFailure) -> Option<ErrorCode> {
+/// The last broker error code of a failed send.
+fn last_error_code(failure: &SendFailure) -> Option<ErrorCode> {
     match failure {
         SendFailure::Broker(error) => Some(error.code),
-        SendFailure::TimedOut { last: Some(last) } => refusal(last),
+        SendFailure::TimedOut { last: Some(last) } => last_error_code(last),
         _ => None,
     }
 }
 
-/// Fills the last page of the metadata log, which may have room: topics are created until one is
-/// refused, then producers are until one is. Gives the topics that were acknowledged; there is no room
-/// for their folders.
-async fn metadata_is_refused(admin: &Admin<RealIo>, port: u16, round: usize) -> Vec<String> {
+/// Uses up the last page of the metadata log: creates topics until one is rejected, then allocates
+/// producer ids until one is rejected. Returns the acknowledged topics, whose partition directories
+/// do not fit on the disk.
+async fn fill_metadata_log(admin: &Admin<RealIo>, port: u16, round: usize) -> Vec<String> {
     let mut acknowledged = Vec::new();
     for number in 0.. {
         let name = format!("unopened-{round}-{number}");
@@ -178,13 +179,13 @@ async fn metadata_is_refused(admin: &Admin<RealIo>, port: u16, round: usize) -> 
         }
     }
     let mut raw = Raw::connect(port);
-    // A block of a thousand ids may be at hand.
-    let refused = loop {
+    // The broker may still hold a block of 1,000 producer ids.
+    let rejected = loop {
         if let Err(code) = init_producer_id(&mut raw) {
             break code;
         }
     };
-    assert_eq!(refused, ErrorCode::CoordinatorLoadInProgress);
+    assert_eq!(rejected, ErrorCode::CoordinatorLoadInProgress);
     acknowledged
 }
 
@@ -196,9 +197,9 @@ fn init_producer_id(raw: &mut Raw) -> Result<i64, ErrorCode> {
         producer_epoch: -1,
         ..Default::default()
     };
-    let answer = raw.call(4, &request);
-    match ErrorCode::from(answer.error_code) {
-        ErrorCode::None => Ok(answer.producer_id),
+    let response = raw.call(4, &request);
+    match ErrorCode::from(response.error_code) {
+        ErrorCode::None => Ok(response.producer_id),
         code => Err(code),
     }
 }
@@ -220,9 +221,9 @@ async fn read(io: &RealIo, address: &str, count: usize) -> Vec<bytes::Bytes> {
     values
 }
 
-pub(crate) fn full_disk_refuses_produce_serves_reads_and_goes_on_when_there_is_room() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = SmallDisk::mount(folder.path(), "tmpfs").expect(NEEDS_ROOT);
+pub(crate) fn full_disk_rejects_produce_serves_fetches_and_recovers_when_space_is_freed() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(dir.path(), "tmpfs").expect(NEEDS_ROOT);
     let broker = disk.start(free_port());
     let (ballast, rest) = (disk.path("ballast"), disk.path("ballast-of-the-rest"));
     real::run(|io| async move {
@@ -232,9 +233,9 @@ pub(crate) fn full_disk_refuses_produce_serves_reads_and_goes_on_when_there_is_r
             .create_topic(NewTopic::new(TOPIC, 1, 1))
             .await
             .unwrap();
-        // A refusal is to be seen, not tried again for two minutes.
+        // A short delivery timeout surfaces the error instead of retrying for two minutes.
         let sender = producer(&io, &address, Duration::from_secs(2));
-        let patient = producer(&io, &address, Duration::from_secs(120));
+        let retrying = producer(&io, &address, Duration::from_secs(120));
         let mut acknowledged = Vec::new();
         for round in 0..3 {
             for number in 0..100 {
@@ -246,38 +247,38 @@ pub(crate) fn full_disk_refuses_produce_serves_reads_and_goes_on_when_there_is_r
                 acknowledged.push(value);
             }
             fill(&ballast);
-            let refused = loop {
+            let rejected = loop {
                 let value = format!("{round}/more/{}", "v".repeat(1000));
                 match sender
                     .send(Record::to(TOPIC).partition(0).value(value.clone()))
                     .await
                 {
-                    // The last page had room.
+                    // The last page still had free space.
                     Ok(_) => acknowledged.push(value),
                     Err(error) => break error,
                 }
             };
             assert_eq!(
-                refusal(&refused.reason),
+                last_error_code(&rejected.reason),
                 Some(ErrorCode::KafkaStorageError),
-                "{refused:?}"
+                "{rejected:?}"
             );
-            // The metadata log's last page may have room, as the topic's had.
+            // The last page of the metadata log may also have free space.
             fill(&rest);
-            let unopened = metadata_is_refused(&admin, broker.port, round).await;
+            let unopened = fill_metadata_log(&admin, broker.port, round).await;
             assert_eq!(
                 read(&io, &address, acknowledged.len()).await.len(),
                 acknowledged.len()
             );
             fs::remove_file(&ballast).unwrap();
             fs::remove_file(&rest).unwrap();
-            // What was refused works now, and what was acknowledged is made good.
+            // Rejected operations now succeed, and the acknowledged topics become usable.
             let topic = NewTopic::new(format!("refused-{round}"), 1, 1);
             admin.create_topic(topic).await.unwrap();
             assert!(init_producer_id(&mut Raw::connect(broker.port)).is_ok());
             for topic in unopened {
                 let record = Record::to(topic.as_str()).partition(0).value("late");
-                patient.send(record).await.unwrap();
+                retrying.send(record).await.unwrap();
             }
         }
         let value = "the last one".to_owned();
@@ -286,16 +287,17 @@ pub(crate) fn full_disk_refuses_produce_serves_reads_and_goes_on_when_there_is_r
             .await
             .unwrap();
         acknowledged.push(value);
-        // What was refused may not be there: nobody but us wrote, and the offsets are ours.
+        // Rejected records must be absent. This test is the only producer, so the log must match
+        // exactly.
         assert_eq!(read(&io, &address, acknowledged.len()).await, acknowledged);
         assert!(broker.terminate().success());
     })
     .unwrap();
 }
 
-pub(crate) fn broker_killed_on_a_full_disk_starts_there_and_deletes_topics() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = SmallDisk::mount(folder.path(), "tmpfs").expect(NEEDS_ROOT);
+pub(crate) fn broker_killed_on_a_full_disk_restarts_and_deletes_topics() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(dir.path(), "tmpfs").expect(NEEDS_ROOT);
     let port = free_port();
     let mut broker = disk.start(port);
     real::run(|io| async move {
@@ -310,23 +312,23 @@ pub(crate) fn broker_killed_on_a_full_disk_starts_there_and_deletes_topics() {
         for _ in 0..2 {
             sender.send(record(TOPIC)).await.unwrap();
         }
-        disk.has_reserve(&io).await;
+        disk.wait_for_reserve(&io).await;
         fill(&disk.path("ballast"));
         let first = (TopicPartition::new(TOPIC, 0), 1);
         let deleted = admin.delete_records(&BTreeMap::from([first])).await;
         assert!(deleted.values().all(|outcome| outcome.is_ok()), "{deleted:?}");
-        // The second start finds the room that the first one has made.
+        // The second start finds the space that the first one freed.
         for _ in 0..2 {
             broker.kill();
             broker = disk.start(port);
-            let refused = sender.send(record(TOPIC)).await.unwrap_err();
-            let code = refusal(&refused.reason);
-            assert_eq!(code, Some(ErrorCode::KafkaStorageError), "{refused:?}");
+            let rejected = sender.send(record(TOPIC)).await.unwrap_err();
+            let code = last_error_code(&rejected.reason);
+            assert_eq!(code, Some(ErrorCode::KafkaStorageError), "{rejected:?}");
             assert_eq!(read(&io, &address, 1).await, ["value"]);
         }
         admin.delete_topic(TOPIC).await.unwrap();
-        let refused = admin.create_topic(NewTopic::new("next", 1, 1)).await;
-        assert!(matches!(refused, Err(AdminError::Broker(error)) if error.code == ErrorCode::KafkaStorageError));
+        let rejected = admin.create_topic(NewTopic::new("next", 1, 1)).await;
+        assert!(matches!(rejected, Err(AdminError::Broker(error)) if error.code == ErrorCode::KafkaStorageError));
         fs::remove_file(disk.path("ballast")).unwrap();
         admin
             .create_topic(NewTopic::new("next", 1, 1))

@@ -7,7 +7,7 @@
     clippy::unwrap_used,
     clippy::print_stdout,
     clippy::disallowed_methods,
-    reason = "a test fails where something went wrong, and looks at real files, time and sockets"
+    reason = "a panic fails the test, and these tests use real files, clocks and sockets"
 )]
 
 #[path = "../process/broker.rs"]
@@ -42,15 +42,15 @@ fn main() -> ExitCode {
     let trials = vec![
         trial!(
             runs_on_ext4,
-            power_loss::losses_of_power_under_load_on_ext4_lose_and_duplicate_nothing
+            power_loss::power_loss_under_load_on_ext4_loses_and_duplicates_nothing
         ),
         trial!(
             runs_in_memory,
-            full_disk::full_disk_refuses_produce_serves_reads_and_goes_on_when_there_is_room
+            full_disk::full_disk_rejects_produce_serves_fetches_and_recovers_when_space_is_freed
         ),
         trial!(
             runs_in_memory,
-            full_disk::broker_killed_on_a_full_disk_starts_there_and_deletes_topics
+            full_disk::broker_killed_on_a_full_disk_restarts_and_deletes_topics
         ),
         trial!(
             runs_in_memory,

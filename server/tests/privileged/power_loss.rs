@@ -1,12 +1,14 @@
-//! Real losses of power: an ext4 that is told to forget what it has not written (`EXT4_IOC_SHUTDOWN`).
+//! Power loss on a real ext4 file system, using `EXT4_IOC_SHUTDOWN` to discard unwritten data.
 //!
-//! The simulator says what a loss of power may leave; this asks a file system. It lies in a file, is
-//! mounted in a namespace of its own that goes with the test however that ends, and is shut down
-//! without flushing its journal: what was neither synced nor written back by chance is gone, names
-//! included, and the next mount replays the journal. The broker is stopped just before: an `fdatasync`
-//! that the shutdown meets may return success for bytes that are lost (the conversion of unwritten
-//! extents fails, and ext4 tells nobody during a shutdown), where a real loss of power leaves nobody to
-//! be told.
+//! The simulator models what a power loss can leave on disk; this test uses a real file system. The
+//! file system is an image file, mounted in a private namespace that is cleaned up however the test
+//! ends. It is shut down without flushing its journal. Data and directory entries that were neither
+//! synced nor written back are lost, and the next mount replays the journal.
+//!
+//! The broker is paused just before the shutdown. An `fdatasync` that races with the shutdown may
+//! report success for lost bytes: the conversion of unwritten extents fails, and ext4 does not
+//! report errors during a shutdown. After a real power loss, no process survives to see that
+//! result.
 
 use std::{
     fs,
@@ -19,16 +21,16 @@ use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 
 use crate::{
     broker::{Process, arguments, binary, piped},
-    kills::{Ground, OVERRIDES, strike_under_load},
+    kills::{CrashModel, OVERRIDES, crash_under_load},
 };
 
 /// `EXT4_IOC_SHUTDOWN` (`linux/fs/ext4/ext4.h`), the same as XFS's `XFS_IOC_GOINGDOWN`.
 const SHUTDOWN: Opcode = opcode::read::<u32>(b'X', 125);
-/// `EXT4_GOING_FLAGS_NOLOGFLUSH`: what the journal holds in memory is lost as well.
-const WITHOUT_ITS_JOURNAL: u32 = 2;
+/// `EXT4_GOING_FLAGS_NOLOGFLUSH`: also discards the journal's in-memory contents.
+const NO_LOG_FLUSH: u32 = 2;
 const IMAGE_BYTES: u64 = 512 << 20;
 
-/// A file system in a file, mounted in a namespace that ends with this.
+/// An ext4 image, mounted in a namespace that is destroyed on drop.
 pub(crate) struct Disk {
     /// Holds the namespace until its standard input is closed.
     holder: Child,
@@ -37,9 +39,9 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Makes one in `folder`; `None` if this process may not.
-    fn make(folder: &Path) -> Option<Self> {
-        let (image, mounted) = (folder.join("image"), folder.join("disk"));
+    /// Creates and mounts an image in `dir`. Returns `None` if this process lacks permission.
+    fn create(dir: &Path) -> Option<Self> {
+        let (image, mounted) = (dir.join("image"), dir.join("disk"));
         fs::create_dir(&mounted).unwrap();
         fs::File::create(&image)
             .unwrap()
@@ -60,17 +62,17 @@ impl Disk {
             .spawn()
             .ok()?;
         let mut line = String::new();
-        let mut told = BufReader::new(holder.stdout.take()?);
+        let mut stdout = BufReader::new(holder.stdout.take()?);
         let disk = Self {
             holder,
             image,
             mounted,
         };
-        told.read_line(&mut line).ok()?;
+        stdout.read_line(&mut line).ok()?;
         (line == "ready\n" && disk.mount()).then_some(disk)
     }
 
-    /// A command that runs where the disk is mounted.
+    /// A command that runs in the disk's mount namespace.
     fn inside(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["--target", &self.holder.id().to_string(), "--mount"]);
@@ -87,23 +89,23 @@ impl Disk {
         )
     }
 
-    /// From now on nothing reaches the disk, and nothing that had not is there later.
+    /// Blocks all further writes and discards data that has not reached the disk.
     pub(crate) fn lose_power(&self) {
         let root = format!("/proc/{}/root{}", self.holder.id(), self.mounted.display());
         let root = fs::File::open(root).unwrap();
         // SAFETY: the opcode takes a pointer to a `u32` that it only reads.
-        let asked = unsafe { ioctl(&root, Setter::<SHUTDOWN, u32>::new(WITHOUT_ITS_JOURNAL)) };
-        asked.unwrap();
+        let result = unsafe { ioctl(&root, Setter::<SHUTDOWN, u32>::new(NO_LOG_FLUSH)) };
+        result.unwrap();
     }
 
-    /// The power is back; nobody may have anything open there.
-    pub(crate) fn come_back(&self) {
+    /// Remounts the disk. No process may have a file open on it.
+    pub(crate) fn restore_power(&self) {
         assert!(succeeds(self.inside("umount").arg(&self.mounted)));
         assert!(self.mount());
     }
 }
 
-impl Ground for Disk {
+impl CrashModel for Disk {
     fn command(&self, data: &Path, port: u16) -> Command {
         let mut command = self.inside(binary());
         command.args(arguments(data, port, OVERRIDES));
@@ -111,11 +113,11 @@ impl Ground for Disk {
         command
     }
 
-    fn strike(&self, broker: Process) {
+    fn crash(&self, broker: Process) {
         broker.freeze();
         self.lose_power();
         broker.kill();
-        self.come_back();
+        self.restore_power();
     }
 }
 
@@ -132,12 +134,12 @@ fn succeeds(command: &mut Command) -> bool {
 }
 
 pub(crate) fn can_mount() -> bool {
-    Disk::make(tempfile::tempdir().unwrap().path()).is_some()
+    Disk::create(tempfile::tempdir().unwrap().path()).is_some()
 }
 
-pub(crate) fn losses_of_power_under_load_on_ext4_lose_and_duplicate_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = Disk::make(folder.path());
+pub(crate) fn power_loss_under_load_on_ext4_loses_and_duplicates_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = Disk::create(dir.path());
     let disk = disk.expect("mounting ext4 needs root, unshare, mkfs.ext4 and a loop device");
-    strike_under_load(&disk, &disk.mounted.join("data"));
+    crash_under_load(&disk, &disk.mounted.join("data"));
 }

@@ -1,4 +1,4 @@
-//! What strangers, broken clients and attackers send, and what they get.
+//! The broker's responses to other protocols, malformed requests and oversized requests.
 
 use std::{fs, time::Instant};
 
@@ -25,11 +25,11 @@ use crate::{
     raw::{Raw, frame},
 };
 
-/// An old version of Produce that every broker has: topics are named, strings are plain.
+/// An old Produce version that every broker supports. It uses topic names and non-compact strings.
 const PRODUCE: i16 = 3;
 
-fn started(folder: &tempfile::TempDir, overrides: &[&str]) -> Process {
-    Process::start(&folder.path().join("data"), free_port(), overrides)
+fn start_broker(dir: &tempfile::TempDir, overrides: &[&str]) -> Process {
+    Process::start(&dir.path().join("data"), free_port(), overrides)
 }
 
 /// Runs `work` with an admin client of the broker.
@@ -38,8 +38,8 @@ fn with_admin<F: Future>(broker: &Process, work: impl FnOnce(Admin<RealIo>) -> F
     real::run(|io| work(Admin::new(io, [address]).unwrap())).unwrap()
 }
 
-/// An ordinary client gets its answer.
-fn serves(broker: &Process) {
+/// Asserts that the broker responds to a well-formed request.
+fn assert_serves(broker: &Process) {
     let response = Raw::connect(broker.port).call(4, &api_versions());
     assert_eq!(response.error_code, 0);
 }
@@ -60,10 +60,10 @@ fn warnings(errors: &str) -> Vec<&str> {
 }
 
 #[test]
-fn strange_bytes_close_their_connections_with_one_warning_a_minute() {
-    let folder = tempfile::tempdir().unwrap();
-    let broker = started(&folder, &[]);
-    let began = Instant::now();
+fn invalid_frames_close_the_connection_and_log_one_warning_per_minute() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start_broker(&dir, &[]);
+    let start = Instant::now();
     let garbage: Vec<u8> = (0..4096_u32)
         .map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8)
         .collect();
@@ -73,14 +73,14 @@ fn strange_bytes_close_their_connections_with_one_warning_a_minute() {
         &[0x27, 0x0f, 0, 0, 0, 0, 0, 1, 0xff, 0xff],
     ]
     .concat();
-    // Metadata v1 with two thousand million topics.
-    let lying = [
+    // Metadata v1 that declares two billion topics.
+    let huge_array = [
         &[0, 0, 0, 14][..],
         &[0, 3, 0, 1, 0, 0, 0, 9, 0xff, 0xff],
         &[0x7f, 0xff, 0xff, 0xff],
     ]
     .concat();
-    let strange: [&[u8]; 9] = [
+    let invalid: [&[u8]; 9] = [
         b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n",
         &[
             0x16, 0x03, 0x01, 0x02, 0x00, 0x01, 0x00, 0x01, 0xfc, 0x03, 0x03,
@@ -90,20 +90,21 @@ fn strange_bytes_close_their_connections_with_one_warning_a_minute() {
         &garbage,
         &unknown_api,
         &frame(ApiKey::Metadata, 12, 99, &MetadataRequest::default()),
-        &lying,
+        &huge_array,
         &whole[..whole.len() - 1],
     ];
-    for bytes in strange {
+    for bytes in invalid {
         let mut raw = Raw::connect(broker.port);
         raw.send(bytes);
         raw.end();
         raw.wait_for_close();
-        serves(&broker);
+        assert_serves(&broker);
     }
     let errors = broker.errors();
     let warnings = warnings(&errors);
-    // One in the first minute, whatever came; a slow machine may get to the next minute.
-    let minutes = usize::try_from(began.elapsed().as_secs() / 60).unwrap();
+    // One warning in the first minute, whatever the input. A slow machine may reach the next
+    // minute.
+    let minutes = usize::try_from(start.elapsed().as_secs() / 60).unwrap();
     assert!((1..=1 + minutes).contains(&warnings.len()), "{warnings:#?}");
     assert!(
         warnings[0].contains("127.0.0.1") && warnings[0].contains("HTTP"),
@@ -113,9 +114,9 @@ fn strange_bytes_close_their_connections_with_one_warning_a_minute() {
 }
 
 #[test]
-fn api_versions_of_an_unknown_version_is_answered_as_v0() {
-    let folder = tempfile::tempdir().unwrap();
-    let broker = started(&folder, &[]);
+fn unsupported_api_versions_version_gets_a_v0_response() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start_broker(&dir, &[]);
     let mut raw = Raw::connect(broker.port);
     assert!(raw.send(&frame(ApiKey::ApiVersions, 4, 99, &api_versions())));
     let response = raw.response::<ApiVersionsRequest>(0);
@@ -124,7 +125,7 @@ fn api_versions_of_an_unknown_version_is_answered_as_v0() {
         panic!("{response:?}")
     };
     assert_eq!(only.api_key, ApiKey::ApiVersions.code());
-    // On the same connection the client tries again.
+    // The client retries on the same connection.
     assert_eq!(raw.call(only.max_version, &api_versions()).error_code, 0);
 }
 
@@ -136,8 +137,8 @@ fn batch(values: &[&[u8]]) -> Vec<u8> {
     builder.build().to_vec()
 }
 
-/// The batch with other bytes at `at`, its checksum made good.
-fn with(mut batch: Vec<u8>, at: usize, bytes: &[u8]) -> Vec<u8> {
+/// Overwrites the batch at `at`, and recomputes its CRC.
+fn patched(mut batch: Vec<u8>, at: usize, bytes: &[u8]) -> Vec<u8> {
     batch[at..at + bytes.len()].copy_from_slice(bytes);
     let crc = crc32c(&batch[21..]);
     batch[17..21].copy_from_slice(&crc.to_be_bytes());
@@ -166,14 +167,14 @@ fn produce(raw: &mut Raw, version: i16, topic: &str, records: Vec<u8>) -> ErrorC
 }
 
 #[test]
-fn bad_batches_are_refused_with_their_codes_and_nothing_is_written() {
+fn invalid_batches_get_their_error_codes_and_nothing_is_appended() {
     use ErrorCode::{
         CorruptMessage, InvalidRecord, InvalidTimestamp, MessageTooLarge,
         UnsupportedCompressionType, UnsupportedForMessageFormat,
     };
 
-    let folder = tempfile::tempdir().unwrap();
-    let broker = started(&folder, &[]);
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start_broker(&dir, &[]);
     with_admin(&broker, |admin| async move {
         admin
             .create_topic(NewTopic::new("bad", 1, 1))
@@ -185,9 +186,9 @@ fn bad_batches_are_refused_with_their_codes_and_nothing_is_written() {
     wrong_crc[17] ^= 1;
     let mut flipped = good.clone();
     *flipped.last_mut().unwrap() ^= 1;
-    let too_short_length = with(good.clone(), 8, &20_i32.to_be_bytes());
-    let mut longer_than_there = good.clone();
-    longer_than_there[8..12].copy_from_slice(&(good.len() as i32).to_be_bytes());
+    let too_short_length = patched(good.clone(), 8, &20_i32.to_be_bytes());
+    let mut too_long_length = good.clone();
+    too_long_length[8..12].copy_from_slice(&(good.len() as i32).to_be_bytes());
     let mut negative_length = good.clone();
     negative_length[8..12].copy_from_slice(&(-1_i32).to_be_bytes());
     let cases = [
@@ -195,47 +196,43 @@ fn bad_batches_are_refused_with_their_codes_and_nothing_is_written() {
         ("flipped bit in a record", flipped, CorruptMessage),
         (
             "magic 1",
-            with(good.clone(), 16, &[1]),
+            patched(good.clone(), 16, &[1]),
             UnsupportedForMessageFormat,
         ),
         (
             "more records than offsets",
-            with(good.clone(), 57, &9_i32.to_be_bytes()),
+            patched(good.clone(), 57, &9_i32.to_be_bytes()),
             InvalidRecord,
         ),
         (
             "fewer records than offsets",
-            with(good.clone(), 57, &1_i32.to_be_bytes()),
+            patched(good.clone(), 57, &1_i32.to_be_bytes()),
             InvalidRecord,
         ),
         (
             "no records",
-            with(good.clone(), 57, &0_i32.to_be_bytes()),
+            patched(good.clone(), 57, &0_i32.to_be_bytes()),
             InvalidRecord,
         ),
         (
             "negative count",
-            with(good.clone(), 57, &(-3_i32).to_be_bytes()),
+            patched(good.clone(), 57, &(-3_i32).to_be_bytes()),
             InvalidRecord,
         ),
         (
             "negative last delta",
-            with(good.clone(), 23, &(-2_i32).to_be_bytes()),
+            patched(good.clone(), 23, &(-2_i32).to_be_bytes()),
             InvalidRecord,
         ),
         (
             "a control batch",
-            with(good.clone(), 21, &0x20_i16.to_be_bytes()),
+            patched(good.clone(), 21, &0x20_i16.to_be_bytes()),
             InvalidRecord,
         ),
         ("length below a header", too_short_length, CorruptMessage),
-        (
-            "length beyond the request",
-            longer_than_there,
-            CorruptMessage,
-        ),
+        ("length beyond the request", too_long_length, CorruptMessage),
         ("negative length", negative_length, CorruptMessage),
-        ("cut off", good[..40].to_vec(), CorruptMessage),
+        ("truncated", good[..40].to_vec(), CorruptMessage),
         (
             "two batches",
             [good.clone(), good.clone()].concat(),
@@ -243,14 +240,14 @@ fn bad_batches_are_refused_with_their_codes_and_nothing_is_written() {
         ),
         ("nothing", Vec::new(), InvalidRecord),
         (
-            "an offset of its own",
-            with(good.clone(), 0, &7_i64.to_be_bytes()),
+            "non-zero base offset",
+            patched(good.clone(), 0, &7_i64.to_be_bytes()),
             InvalidRecord,
         ),
         (
-            "five records announced, three there",
-            with(
-                with(good.clone(), 23, &4_i32.to_be_bytes()),
+            "five records declared, three present",
+            patched(
+                patched(good.clone(), 23, &4_i32.to_be_bytes()),
                 57,
                 &5_i32.to_be_bytes(),
             ),
@@ -258,17 +255,21 @@ fn bad_batches_are_refused_with_their_codes_and_nothing_is_written() {
         ),
         (
             "garbage for records",
-            with(good.clone(), 61, &[0xff; 10]),
+            patched(good.clone(), 61, &[0xff; 10]),
             InvalidRecord,
         ),
         (
             "the LogAppendTime flag without a timestamp",
-            with(with(good.clone(), 21, &8_i16.to_be_bytes()), 35, &[0xff; 8]),
+            patched(
+                patched(good.clone(), 21, &8_i16.to_be_bytes()),
+                35,
+                &[0xff; 8],
+            ),
             InvalidTimestamp,
         ),
         (
             "zstd before version 7",
-            with(good.clone(), 21, &4_i16.to_be_bytes()),
+            patched(good.clone(), 21, &4_i16.to_be_bytes()),
             UnsupportedCompressionType,
         ),
         (
@@ -279,10 +280,10 @@ fn bad_batches_are_refused_with_their_codes_and_nothing_is_written() {
     ];
     let mut raw = Raw::connect(broker.port);
     let mut wrong = Vec::new();
-    for (what, bytes, expected) in cases {
+    for (case, bytes, expected) in cases {
         let got = produce(&mut raw, PRODUCE, "bad", bytes);
         if got != expected {
-            wrong.push(format!("{what}: {got:?} instead of {expected:?}"));
+            wrong.push(format!("{case}: {got:?} instead of {expected:?}"));
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
@@ -310,11 +311,11 @@ fn bad_batches_are_refused_with_their_codes_and_nothing_is_written() {
 }
 
 #[test]
-fn bad_topic_names_are_refused_with_a_reason_and_touch_nothing_outside() {
-    let folder = tempfile::tempdir().unwrap();
-    let broker = started(&folder, &[]);
+fn invalid_topic_names_are_rejected_and_create_no_files_outside_the_log_dir() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start_broker(&dir, &[]);
     let listed = || {
-        let mut names: Vec<_> = fs::read_dir(folder.path())
+        let mut names: Vec<_> = fs::read_dir(dir.path())
             .unwrap()
             .map(|entry| entry.unwrap().file_name())
             .collect();
@@ -355,7 +356,7 @@ fn bad_topic_names_are_refused_with_a_reason_and_touch_nothing_outside() {
         }
         assert_eq!(admin.list_topics().await.unwrap().len(), 1);
     });
-    // Those who would have them created by asking for them get no more.
+    // Auto-creation through Metadata rejects the same names.
     for name in bad {
         let topic = ottla_wire::messages::metadata_request::MetadataRequestTopic {
             name: Some(name.into()),
@@ -374,9 +375,9 @@ fn bad_topic_names_are_refused_with_a_reason_and_touch_nothing_outside() {
 }
 
 #[test]
-fn a_change_that_the_metadata_log_cannot_hold_is_refused_and_the_broker_goes_on() {
-    let folder = tempfile::tempdir().unwrap();
-    let broker = started(&folder, &[]);
+fn change_too_large_for_the_metadata_log_is_rejected_and_the_broker_survives() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start_broker(&dir, &[]);
     let alter = |count: usize, bytes: usize| {
         let config = |number| AlterableConfig {
             name: format!("unknown.{number}").into(),
@@ -385,7 +386,7 @@ fn a_change_that_the_metadata_log_cannot_hold_is_refused_and_the_broker_goes_on(
         };
         let request = IncrementalAlterConfigsRequest {
             resources: vec![AlterConfigsResource {
-                // The default of all brokers.
+                // The cluster-wide broker default.
                 resource_type: 4,
                 configs: (0..count).map(config).collect(),
                 ..Default::default()
@@ -397,7 +398,7 @@ fn a_change_that_the_metadata_log_cannot_hold_is_refused_and_the_broker_goes_on(
     };
     assert_eq!(alter(600, 32_000), ErrorCode::PolicyViolation);
     assert_eq!(alter(1, 10), ErrorCode::None);
-    // Ten million partitions, asked for in a few bytes.
+    // A small request for ten million partitions.
     let topics: Vec<CreatableTopic> = (0..1000)
         .map(|number| CreatableTopic {
             name: format!("t{number}").into(),
@@ -415,14 +416,14 @@ fn a_change_that_the_metadata_log_cannot_hold_is_refused_and_the_broker_goes_on(
     let response = Raw::connect(broker.port).call(7, &request);
     let code = ErrorCode::from(response.topics[0].error_code);
     assert_eq!(code, ErrorCode::PolicyViolation);
-    serves(&broker);
+    assert_serves(&broker);
     assert!(broker.terminate().success());
 }
 
 #[test]
-fn a_topic_that_is_asked_for_twice_is_created_and_answered_once() {
-    let folder = tempfile::tempdir().unwrap();
-    let broker = started(&folder, &[]);
+fn duplicate_topic_in_metadata_request_is_created_and_returned_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start_broker(&dir, &[]);
     let topic = || MetadataRequestTopic {
         name: Some("twice".into()),
         ..Default::default()
@@ -439,38 +440,39 @@ fn a_topic_that_is_asked_for_twice_is_created_and_answered_once() {
 }
 
 #[test]
-fn many_large_frames_announced_hold_bounded_memory_and_others_are_served() {
+fn partial_large_frames_use_bounded_memory_and_do_not_block_other_clients() {
     const CONNECTIONS: usize = 300;
-    const ANNOUNCED: i32 = 90 << 20;
-    // More than what is read without leave, so that each asks for the memory that it announces.
+    const DECLARED: i32 = 90 << 20;
+    // More than the broker reads without a memory permit, so each connection requests its declared
+    // size.
     const SENT: usize = 40 << 10;
 
-    let folder = tempfile::tempdir().unwrap();
-    let broker = started(&folder, &[]);
-    serves(&broker);
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start_broker(&dir, &[]);
+    assert_serves(&broker);
     let before = broker.resident();
-    let mut begun = frame(
+    let mut partial = frame(
         ApiKey::Produce,
         PRODUCE,
         PRODUCE,
         &ProduceRequest::default(),
     );
-    begun[..4].copy_from_slice(&ANNOUNCED.to_be_bytes());
-    begun.resize(SENT, 0);
+    partial[..4].copy_from_slice(&DECLARED.to_be_bytes());
+    partial.resize(SENT, 0);
     let held: Vec<Raw> = (0..CONNECTIONS)
         .map(|_| {
             let mut raw = Raw::connect(broker.port);
-            assert!(raw.send(&begun));
+            assert!(raw.send(&partial));
             raw
         })
         .collect();
-    let began = Instant::now();
+    let start = Instant::now();
     for _ in 0..20 {
-        serves(&broker);
+        assert_serves(&broker);
     }
-    let took = began.elapsed();
+    let took = start.elapsed();
     let grown = broker.resident().saturating_sub(before);
-    // What was sent may be held, and fourfold at that; what was announced may not.
+    // The broker may hold up to four times the bytes sent, but not the declared sizes.
     let bound = CONNECTIONS * SENT * 4 + (64 << 20);
     assert!(
         grown < bound,
@@ -478,6 +480,6 @@ fn many_large_frames_announced_hold_bounded_memory_and_others_are_served() {
     );
     assert!(took.as_secs() < 10, "others waited {took:?}");
     drop(held);
-    serves(&broker);
+    assert_serves(&broker);
     assert!(broker.terminate().success());
 }

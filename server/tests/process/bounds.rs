@@ -1,4 +1,4 @@
-//! What clients that send or read only half cost, and whether others are served beside them.
+//! Clients that stall while sending or reading use bounded memory and do not block other clients.
 
 use std::time::Instant;
 
@@ -23,15 +23,15 @@ use crate::{
     raw::{Raw, frame},
 };
 
-/// Versions in which topics are named.
+/// Versions that use topic names instead of topic ids.
 const PRODUCE: i16 = 3;
 const FETCH: i16 = 11;
 
 const TOPIC: &str = "bounds";
 
 /// A broker with a topic of one partition.
-fn started(folder: &tempfile::TempDir) -> Process {
-    let broker = Process::start(&folder.path().join("data"), free_port(), &[]);
+fn start_broker(dir: &tempfile::TempDir) -> Process {
+    let broker = Process::start(&dir.path().join("data"), free_port(), &[]);
     let address = broker.address();
     real::run(|io| async move {
         let admin = Admin::new(io, [address]).unwrap();
@@ -92,29 +92,29 @@ fn records(response: &FetchResponse) -> Bytes {
 }
 
 #[test]
-fn moderate_frames_begun_and_left_do_not_keep_a_producer_waiting() {
+fn stalled_partial_frames_do_not_block_a_producer() {
     const CONNECTIONS: usize = 300;
-    const ANNOUNCED: i32 = 1 << 20;
+    const DECLARED: i32 = 1 << 20;
     const SENT: usize = 20 << 10;
 
-    let folder = tempfile::tempdir().unwrap();
-    let broker = started(&folder);
-    let mut begun = frame(
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start_broker(&dir);
+    let mut partial = frame(
         ApiKey::Produce,
         PRODUCE,
         PRODUCE,
         &ProduceRequest::default(),
     );
-    begun[..4].copy_from_slice(&ANNOUNCED.to_be_bytes());
-    begun.resize(SENT, 0);
+    partial[..4].copy_from_slice(&DECLARED.to_be_bytes());
+    partial.resize(SENT, 0);
     let held: Vec<Raw> = (0..CONNECTIONS)
         .map(|_| {
             let mut raw = Raw::connect(broker.port);
-            assert!(raw.send(&begun));
+            assert!(raw.send(&partial));
             raw
         })
         .collect();
-    let began = Instant::now();
+    let start = Instant::now();
     let mut producer = Raw::connect(broker.port);
     for _ in 0..20 {
         assert_eq!(
@@ -122,48 +122,51 @@ fn moderate_frames_begun_and_left_do_not_keep_a_producer_waiting() {
             ErrorCode::None
         );
     }
-    // Those who wait for them to be closed wait for half a minute.
-    let took = began.elapsed();
-    assert!(took.as_secs() < 20, "it waited {took:?}");
+    // A producer that had to wait for the stalled connections to close would take 30 s.
+    let took = start.elapsed();
+    assert!(took.as_secs() < 20, "the producer waited {took:?}");
     drop(held);
     assert!(broker.terminate().success());
 }
 
 #[test]
-fn readers_that_do_not_read_hold_bounded_memory_and_another_is_served() {
-    const READERS: usize = 30;
+fn stalled_consumers_use_bounded_memory_and_do_not_block_another_fetch() {
+    const CONSUMERS: usize = 30;
     const MEBIBYTES: usize = 48;
 
-    let folder = tempfile::tempdir().unwrap();
-    let broker = started(&folder);
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start_broker(&dir);
     let mut producer = Raw::connect(broker.port);
     for _ in 0..MEBIBYTES {
         let code = produce(&mut producer, 1_000_000, 1, 10_000);
         assert_eq!(code, ErrorCode::None);
     }
-    // What acks=all acknowledges last is shown, and all before it.
+    // Once an acks=all write is acknowledged, it and all earlier records are visible to consumers.
     assert_eq!(produce(&mut producer, 10, -1, 10_000), ErrorCode::None);
-    let asked = frame(ApiKey::Fetch, FETCH, FETCH, &fetch(50 << 20));
-    let mut readers: Vec<Raw> = (0..READERS)
+    let request = frame(ApiKey::Fetch, FETCH, FETCH, &fetch(50 << 20));
+    let mut consumers: Vec<Raw> = (0..CONSUMERS)
         .map(|_| {
             let mut raw = Raw::connect(broker.port);
-            assert!(raw.send(&asked));
+            assert!(raw.send(&request));
             raw
         })
         .collect();
-    let given: Vec<usize> = readers.iter_mut().map(Raw::begun).collect();
-    let all: usize = given.iter().sum();
-    assert!(all <= RESPONSE_BYTES_MAX + READERS * 1024, "{given:?}");
+    let response_sizes: Vec<usize> = consumers.iter_mut().map(Raw::read_response_len).collect();
+    let all: usize = response_sizes.iter().sum();
+    assert!(
+        all <= RESPONSE_BYTES_MAX + CONSUMERS * 1024,
+        "{response_sizes:?}"
+    );
     let response: FetchResponse = Raw::connect(broker.port).call(FETCH, &fetch(50 << 20));
     assert!(!records(&response).is_empty());
-    drop(readers);
+    drop(consumers);
     assert!(broker.terminate().success());
 }
 
 #[test]
-fn a_write_is_acknowledged_whatever_time_out_its_request_has() {
-    let folder = tempfile::tempdir().unwrap();
-    let broker = started(&folder);
+fn produce_with_zero_timeout_is_acknowledged() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start_broker(&dir);
     let mut raw = Raw::connect(broker.port);
     for acks in [1, -1] {
         for _ in 0..10 {
@@ -174,9 +177,9 @@ fn a_write_is_acknowledged_whatever_time_out_its_request_has() {
 }
 
 #[test]
-fn a_string_too_long_for_kafka_ends_its_connection_and_nothing_else() {
-    let folder = tempfile::tempdir().unwrap();
-    let broker = started(&folder);
+fn string_over_kafkas_length_limit_closes_only_its_connection() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start_broker(&dir);
     let request = JoinGroupRequest {
         group_id: "x".repeat(100).as_str().into(),
         session_timeout_ms: 10_000,
@@ -190,7 +193,7 @@ fn a_string_too_long_for_kafka_ends_its_connection_and_nothing_else() {
         .windows(name.len())
         .position(|bytes| bytes == name)
         .unwrap();
-    // The same with 40,000 bytes for a name.
+    // The same request with a group id of 40,000 bytes.
     let mut long = short[..at].to_vec();
     long.extend([0xc1, 0xb8, 0x02]);
     long.resize(long.len() + 40_000, b'x');

@@ -1,4 +1,4 @@
-//! A broker of the binary, in a process of its own, killed when it is dropped.
+//! Runs the broker binary as a child process.
 
 use std::{
     env, fs,
@@ -9,10 +9,10 @@ use std::{
     sync::atomic::{AtomicU16, Ordering},
 };
 
-/// A started broker.
+/// A broker process, which is killed on drop.
 pub(crate) struct Process {
     child: Child,
-    /// Kept, so that the broker may write to it.
+    /// Held open, so that the broker's writes to standard output succeed.
     stdout: BufReader<ChildStdout>,
     pub(crate) port: u16,
     pub(crate) data: PathBuf,
@@ -23,13 +23,13 @@ pub(crate) fn binary() -> PathBuf {
     env::var_os("OTTLA_BINARY").map_or_else(|| env!("CARGO_BIN_EXE_ottla").into(), PathBuf::from)
 }
 
-/// A port that nobody has, below those that the system gives to connecting clients: a client that
-/// tries again and again while the broker is down could else be given the broker's own.
+/// An unused port below the ephemeral range. Otherwise a client that reconnects while the broker is
+/// down could be assigned the broker's port as its source port.
 pub(crate) fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    let own = u16::try_from(std::process::id() % 997).unwrap() * 10;
+    let base = u16::try_from(std::process::id() % 997).unwrap() * 10;
     loop {
-        let port = 21_700 + (own + NEXT.fetch_add(1, Ordering::Relaxed)) % 10_000;
+        let port = 21_700 + (base + NEXT.fetch_add(1, Ordering::Relaxed)) % 10_000;
         if TcpListener::bind(("127.0.0.1", port)).is_ok() {
             return port;
         }
@@ -44,7 +44,7 @@ pub(crate) fn command(data: &Path, port: u16, overrides: &[&str]) -> Command {
     command
 }
 
-/// What the binary is called with.
+/// The command-line arguments of a broker.
 pub(crate) fn arguments(data: &Path, port: u16, overrides: &[&str]) -> Vec<String> {
     let mut all = vec![
         format!("listeners=PLAINTEXT://127.0.0.1:{port}"),
@@ -58,12 +58,12 @@ pub(crate) fn arguments(data: &Path, port: u16, overrides: &[&str]) -> Vec<Strin
     words
 }
 
-/// Where the broker's standard error goes.
+/// The file that receives the broker's standard error.
 pub(crate) fn errors_of(data: &Path) -> PathBuf {
     data.with_extension("err")
 }
 
-/// Standard output to us, standard error (appended) to [`errors_of`] the data directory.
+/// Pipes standard output to the test, and appends standard error to the [`errors_of`] file.
 pub(crate) fn piped(command: &mut Command, data: &Path) {
     let errors = fs::OpenOptions::new()
         .create(true)
@@ -79,12 +79,12 @@ pub(crate) fn piped(command: &mut Command, data: &Path) {
 }
 
 impl Process {
-    /// Starts it and waits until it says that it listens.
+    /// Starts a broker and waits for its `listening` line.
     pub(crate) fn start(data: &Path, port: u16, overrides: &[&str]) -> Self {
         Self::of(command(data, port, overrides).spawn().unwrap(), data, port)
     }
 
-    /// A broker that was started in another way.
+    /// Wraps a broker that the caller spawned, and waits for its `listening` line.
     pub(crate) fn of(child: Child, data: &Path, port: u16) -> Self {
         let mut starting = Self::unready(child, data, port);
         let mut line = String::new();
@@ -99,7 +99,7 @@ impl Process {
         starting
     }
 
-    /// One that is still starting.
+    /// Wraps a spawned broker without waiting for it to start.
     pub(crate) fn unready(mut child: Child, data: &Path, port: u16) -> Self {
         let stdout = BufReader::new(child.stdout.take().unwrap());
         let data = data.to_owned();
@@ -125,11 +125,11 @@ impl Process {
         self.child.wait().unwrap();
     }
 
-    /// SIGSTOP: none of its threads runs a line of it any more, though one may still be in a system
-    /// call that cannot be interrupted.
+    /// Sends SIGSTOP and waits until no thread runs user code. A thread may still be in an
+    /// uninterruptible system call.
     pub(crate) fn freeze(&self) {
         let pid = self.pid().to_string();
-        assert!(signalled(&["-STOP", &pid]));
+        assert!(send_signal(&["-STOP", &pid]));
         while self.threads().iter().any(|state| !"TD".contains(*state)) {
             std::thread::yield_now();
         }
@@ -145,23 +145,23 @@ impl Process {
         states.collect()
     }
 
-    /// SIGTERM, and the status with which it ends.
+    /// Sends SIGTERM and waits for the exit status.
     pub(crate) fn terminate(mut self) -> ExitStatus {
-        assert!(signalled(&[&self.pid().to_string()]));
+        assert!(send_signal(&[&self.pid().to_string()]));
         self.child.wait().unwrap()
     }
 
-    /// The status with which it ends by itself.
-    pub(crate) fn ended(mut self) -> ExitStatus {
+    /// Waits for the broker to exit by itself.
+    pub(crate) fn wait_for_exit(mut self) -> ExitStatus {
         self.child.wait().unwrap()
     }
 
-    /// Its lines on standard error up to now.
+    /// The broker's standard error so far.
     pub(crate) fn errors(&self) -> String {
         fs::read_to_string(errors_of(&self.data)).unwrap()
     }
 
-    /// Its resident memory in bytes.
+    /// Resident memory in bytes.
     pub(crate) fn resident(&self) -> usize {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
         let line = status
@@ -173,7 +173,7 @@ impl Process {
     }
 }
 
-fn signalled(arguments: &[&str]) -> bool {
+fn send_signal(arguments: &[&str]) -> bool {
     Command::new("kill")
         .args(arguments)
         .status()
@@ -188,9 +188,9 @@ impl Drop for Process {
     }
 }
 
-/// Runs a broker that is expected to refuse to start: its status and what it says.
-pub(crate) fn refused(data: &Path, overrides: &[&str]) -> (ExitStatus, String) {
-    // One that does start is ended, and has not said what is expected.
+/// Runs a broker that is expected to fail at start-up. Returns its exit status and standard error.
+pub(crate) fn failed_start(data: &Path, overrides: &[&str]) -> (ExitStatus, String) {
+    // If the broker does start, `timeout` stops it, and the caller's check of the message fails.
     let mut command = Command::new("timeout");
     command.arg("60").arg(binary());
     command.args(arguments(data, free_port(), overrides));
@@ -203,12 +203,12 @@ pub(crate) fn refused(data: &Path, overrides: &[&str]) -> (ExitStatus, String) {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let mut told = String::new();
+    let mut errors = String::new();
     child
         .stderr
         .take()
         .unwrap()
-        .read_to_string(&mut told)
+        .read_to_string(&mut errors)
         .unwrap();
-    (child.wait().unwrap(), told)
+    (child.wait().unwrap(), errors)
 }

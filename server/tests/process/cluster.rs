@@ -1,4 +1,4 @@
-//! Three brokers, each a controller as well: killed in turn under load, and told to hold other partitions.
+//! Three combined broker and controller nodes: kills under load, reassignment and quorum changes.
 
 use std::{path::Path, process::Command, time::Duration};
 
@@ -25,13 +25,13 @@ use ottla_wire::{
 
 use crate::{
     broker::{Process, binary, errors_of, free_port},
-    kills::{Draw, Load, TOPIC, kills_and_seed},
+    kills::{Load, Rng, TOPIC, kills_and_seed},
     raw::Raw,
 };
 
 pub(crate) const NODES: usize = 3;
 
-/// The ports of one node: for clients, and for the others.
+/// The ports of a node's client listener and controller listener.
 #[derive(Clone, Copy)]
 pub(crate) struct Ports {
     pub(crate) clients: u16,
@@ -47,7 +47,7 @@ impl Ports {
     }
 }
 
-/// The settings of one node beside its listener for clients.
+/// The configuration of node `index` in a static quorum.
 pub(crate) fn settings(all: &[Ports], index: usize) -> Vec<String> {
     let voter =
         |(index, ports): (usize, &Ports)| format!("{}@127.0.0.1:{}", index + 1, ports.controllers);
@@ -68,68 +68,65 @@ pub(crate) fn settings(all: &[Ports], index: usize) -> Vec<String> {
     ]
 }
 
-pub(crate) fn start(folder: &Path, all: &[Ports], index: usize) -> Process {
+pub(crate) fn start(dir: &Path, all: &[Ports], index: usize) -> Process {
     let settings = settings(all, index);
     let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
-    let data = folder.join(format!("node{}", index + 1));
+    let data = dir.join(format!("node{}", index + 1));
     Process::start(&data, all[index].clients, &settings)
 }
 
 #[test]
-fn of_three_brokers_one_is_killed_at_a_time_and_nothing_is_lost() {
-    let folder = tempfile::tempdir().unwrap();
+fn killing_one_of_three_brokers_at_a_time_loses_nothing() {
+    let dir = tempfile::tempdir().unwrap();
     let all: Vec<Ports> = (0..NODES).map(|_| Ports::free()).collect();
     let (kills, seed) = kills_and_seed();
     real::run(|io| async move {
-        let nodes = (0..NODES).map(|index| Some(start(folder.path(), &all, index)));
-        let run = kill_in_turn(&io, folder.path(), &all, nodes.collect(), kills, Draw(seed));
+        let nodes = (0..NODES).map(|index| Some(start(dir.path(), &all, index)));
+        let run = kill_in_turn(&io, dir.path(), &all, nodes.collect(), kills, Rng(seed));
         let within = Duration::from_secs(90 + 5 * kills);
-        // The brokers live as long as it does.
+        // Pin the future here, so that the brokers that it owns are still alive after a timeout.
         let mut run = std::pin::pin!(run);
         if io.timeout(within, run.as_mut()).await.is_none() {
-            panic!(
-                "the run does not end in time\n{}",
-                state(folder.path(), &all)
-            );
+            panic!("the run timed out\n{}", state(dir.path(), &all));
         }
     })
     .unwrap();
 }
 
-/// What each node says of the cluster and of the topic, and what it complained of last.
-fn state(folder: &Path, all: &[Ports]) -> String {
+/// Each node's description of the cluster and the topic, and its last log lines.
+fn state(dir: &Path, all: &[Ports]) -> String {
     let mut text = String::new();
     for (index, ports) in (1..).zip(all) {
         let address = format!("127.0.0.1:{}", ports.clients);
-        for what in [&["cluster", "describe"][..], &["topic", "describe", TOPIC]] {
+        for arguments in [&["cluster", "describe"][..], &["topic", "describe", TOPIC]] {
             let mut command = Command::new("timeout");
-            command.arg("5").arg(binary()).args(what);
-            let said = command
+            command.arg("5").arg(binary()).args(arguments);
+            let output = command
                 .args(["--bootstrap-server", &address])
                 .output()
                 .unwrap();
-            let said = [said.stdout, said.stderr].concat();
+            let output = [output.stdout, output.stderr].concat();
             text.push_str(&format!(
                 "node {index}: {}\n",
-                String::from_utf8_lossy(&said)
+                String::from_utf8_lossy(&output)
             ));
         }
-        let errors = errors_of(&folder.join(format!("node{index}")));
+        let errors = errors_of(&dir.join(format!("node{index}")));
         let errors = std::fs::read_to_string(errors).unwrap_or_default();
         let lines: Vec<&str> = errors.lines().collect();
         let last = &lines[lines.len().saturating_sub(30)..];
-        text.push_str(&format!("it complained of:\n{}\n", last.join("\n")));
+        text.push_str(&format!("last log lines:\n{}\n", last.join("\n")));
     }
     text
 }
 
 async fn kill_in_turn(
     io: &RealIo,
-    folder: &Path,
+    dir: &Path,
     all: &[Ports],
     mut nodes: Vec<Option<Process>>,
     kills: u64,
-    mut draw: Draw,
+    mut rng: Rng,
 ) {
     let addresses: Vec<String> = all
         .iter()
@@ -138,29 +135,30 @@ async fn kill_in_turn(
     let mut load = Load::start(io, addresses.join(","), 3).await;
     let admin = Admin::new(io.clone(), &addresses).unwrap();
     for _ in 0..kills {
-        for _ in 0..draw.below(500) {
+        for _ in 0..rng.below(500) {
             load.acknowledged.recv().await.unwrap();
         }
-        all_in_sync(io, &admin).await;
-        let index = usize::try_from(draw.below(NODES as u64)).unwrap();
+        wait_for_full_isr(io, &admin).await;
+        let index = usize::try_from(rng.below(NODES as u64)).unwrap();
         nodes[index].take().unwrap().kill();
-        // What was acknowledged before says nothing about those that are left.
+        // Earlier acknowledgements do not show that the surviving brokers make progress.
         while load.acknowledged.try_recv().is_ok() {}
-        for _ in 0..draw.below(500) {
+        for _ in 0..rng.below(500) {
             load.acknowledged.recv().await.unwrap();
         }
-        nodes[index] = Some(start(folder, all, index));
+        nodes[index] = Some(start(dir, all, index));
     }
-    load.end(io).await;
+    load.finish(io).await;
     for node in nodes.into_iter().flatten() {
         assert!(node.terminate().success());
     }
 }
 
-/// Waits until the last one that was killed has caught up: if a partition's only replica in sync ends, nobody else may lead it,
-/// and nothing is acknowledged until it is back. Acknowledgements do not say that much: those from before a kill may be told
-/// long after it.
-async fn all_in_sync(io: &RealIo, admin: &Admin<RealIo>) {
+/// Waits until the last killed broker has rejoined every ISR. If a partition's only ISR member is
+/// killed, no other replica may become leader, and nothing is acknowledged until it restarts.
+/// Acknowledgements cannot replace this check, because those from before a kill may arrive long
+/// after it.
+async fn wait_for_full_isr(io: &RealIo, admin: &Admin<RealIo>) {
     loop {
         let topic = admin.describe_topic(TOPIC).await;
         if topic.is_ok_and(|it| it.partitions.iter().all(|p| p.isr.len() == NODES)) {
@@ -170,8 +168,8 @@ async fn all_in_sync(io: &RealIo, admin: &Admin<RealIo>) {
     }
 }
 
-/// What a broker that does not lead a partition says of who does.
-async fn told(io: &RealIo, port: u16, topic_id: Uuid) -> (i32, Vec<(i32, i32)>) {
+/// The leader id and node endpoints in the Fetch response of a broker that is not the leader.
+async fn leader_hint(io: &RealIo, port: u16, topic_id: Uuid) -> (i32, Vec<(i32, i32)>) {
     let peer = Peer::new(
         io.clone(),
         "127.0.0.1",
@@ -192,8 +190,8 @@ async fn told(io: &RealIo, port: u16, topic_id: Uuid) -> (i32, Vec<(i32, i32)>) 
         }],
         ..Default::default()
     };
-    let answered = peer.call::<FetchRequest>(Duration::from_secs(5), |_| request);
-    let response = answered.await.unwrap().1;
+    let result = peer.call::<FetchRequest>(Duration::from_secs(5), |_| request);
+    let response = result.await.unwrap().1;
     let leader = &response.responses[0].partitions[0].current_leader;
     let nodes = response.node_endpoints.iter();
     (
@@ -203,11 +201,11 @@ async fn told(io: &RealIo, port: u16, topic_id: Uuid) -> (i32, Vec<(i32, i32)>) 
 }
 
 #[test]
-fn a_partition_moves_to_other_brokers_and_the_former_one_says_where_it_is() {
-    let folder = tempfile::tempdir().unwrap();
+fn removed_replica_returns_a_leader_hint_after_reassignment() {
+    let dir = tempfile::tempdir().unwrap();
     let all: Vec<Ports> = (0..NODES).map(|_| Ports::free()).collect();
     let nodes: Vec<Process> = (0..NODES)
-        .map(|index| start(folder.path(), &all, index))
+        .map(|index| start(dir.path(), &all, index))
         .collect();
     real::run(|io| async move {
         let bootstrap = format!("127.0.0.1:{}", all[0].clients);
@@ -217,19 +215,20 @@ fn a_partition_moves_to_other_brokers_and_the_former_one_says_where_it_is() {
         let id = admin.create_topic(topic).await.unwrap().id;
         let partition = TopicPartition::new("moves", 0);
         let moves = [(partition.clone(), Some(vec![3, 2]))].into();
-        let begun = admin.reassign_partitions(&moves).await.unwrap();
-        assert_eq!(begun[&partition], Ok(()));
+        let results = admin.reassign_partitions(&moves).await.unwrap();
+        assert_eq!(results[&partition], Ok(()));
         while !admin.list_reassignments().await.unwrap().is_empty() {
             io.sleep(Duration::from_millis(20)).await;
         }
-        // It is led by one that stays until somebody asks for another.
+        // A remaining replica stays leader until a preferred election is requested.
         admin
             .elect_leaders(ElectionType::Preferred, None)
             .await
             .unwrap();
         let port = i32::from(all[2].clients);
-        // The other one answers by itself: it holds a replica.
-        while told(&io, all[0].clients, id).await != (3, vec![(3, port)]) {
+        // Query the removed broker. The follower would serve the fetch itself, because it has a
+        // replica.
+        while leader_hint(&io, all[0].clients, id).await != (3, vec![(3, port)]) {
             io.sleep(Duration::from_millis(20)).await;
         }
     })
@@ -238,18 +237,18 @@ fn a_partition_moves_to_other_brokers_and_the_former_one_says_where_it_is() {
 }
 
 #[test]
-fn while_no_controller_answers_a_client_hears_soon_that_its_topic_is_not_there() {
-    let folder = tempfile::tempdir().unwrap();
+fn auto_creation_fails_promptly_while_the_controllers_are_unresponsive() {
+    let dir = tempfile::tempdir().unwrap();
     let all: Vec<Ports> = (0..NODES).map(|_| Ports::free()).collect();
     let nodes: Vec<Process> = (0..NODES)
-        .map(|index| start(folder.path(), &all, index))
+        .map(|index| start(dir.path(), &all, index))
         .collect();
     real::run(|io| async move {
         let bootstrap = format!("127.0.0.1:{}", all[0].clients);
         let admin = Admin::new(io.clone(), [&bootstrap]).unwrap();
         let created = admin.create_topic(NewTopic::new("old", 1, 1)).await;
         created.unwrap();
-        // What is asked of them is not refused: it has no answer.
+        // Requests to paused nodes are not rejected; they get no response.
         nodes[1..].iter().for_each(Process::freeze);
         let within = Duration::from_secs(5);
         let peer = Peer::new(io, "127.0.0.1", all[0].clients, "test", within);
@@ -261,24 +260,24 @@ fn while_no_controller_answers_a_client_hears_soon_that_its_topic_is_not_there()
             allow_auto_topic_creation: true,
             ..Default::default()
         };
-        let answered = peer.call::<MetadataRequest>(within, |_| request).await;
+        let result = peer.call::<MetadataRequest>(within, |_| request).await;
         let unknown = ErrorCode::UnknownTopicOrPartition as i16;
-        assert_eq!(answered.unwrap().1.topics[0].error_code, unknown);
+        assert_eq!(result.unwrap().1.topics[0].error_code, unknown);
         let request = FindCoordinatorRequest {
             coordinator_keys: vec!["one".into(), "two".into()],
             ..Default::default()
         };
-        let answered = peer
+        let result = peer
             .call::<FindCoordinatorRequest>(within, |_| request)
             .await;
         let missing = ErrorCode::CoordinatorNotAvailable as i16;
-        let found = answered.unwrap().1.coordinators;
+        let found = result.unwrap().1.coordinators;
         assert!(found.iter().all(|found| found.error_code == missing));
     })
     .unwrap();
 }
 
-/// The settings of a node whose quorum is named in the metadata log, and which joins it by itself.
+/// The configuration of a node that auto-joins a dynamic quorum.
 pub(crate) fn joining(all: &[Ports], index: usize) -> Vec<String> {
     let mut settings = settings(all, index);
     settings.retain(|line| !line.starts_with("controller.quorum.voters"));
@@ -305,19 +304,19 @@ fn describe_quorum() -> DescribeQuorumRequest {
     }
 }
 
-/// Who leads the quorum, and which replicas vote.
+/// The quorum's leader id, and the id and directory id of each voter.
 pub(crate) async fn quorum(peer: &Peer<RealIo>) -> Option<(i32, Vec<(i32, Uuid)>)> {
     let request = describe_quorum();
-    let answered = peer.call::<DescribeQuorumRequest>(Duration::from_secs(5), |_| request);
-    let response = answered.await.ok()?.1;
+    let result = peer.call::<DescribeQuorumRequest>(Duration::from_secs(5), |_| request);
+    let response = result.await.ok()?.1;
     let partition = response.topics.first()?.partitions.first()?;
     let voters = partition.current_voters.iter();
     let voters = voters.map(|voter| (voter.replica_id, voter.replica_directory_id));
     Some((partition.leader_id, voters.collect()))
 }
 
-/// Fetches the metadata log as a replica does that looks for the quorum's leader.
-async fn look_for_leader(peer: &Peer<RealIo>, (replica_id, directory_id): (i32, Uuid)) {
+/// Fetches the metadata log like a replica that is discovering the quorum leader.
+async fn send_discovery_fetch(peer: &Peer<RealIo>, (replica_id, directory_id): (i32, Uuid)) {
     let partition = FetchPartition {
         current_leader_epoch: -1,
         last_fetched_epoch: -1,
@@ -340,14 +339,14 @@ async fn look_for_leader(peer: &Peer<RealIo>, (replica_id, directory_id): (i32, 
         }],
         ..Default::default()
     };
-    let answered = peer.call::<FetchRequest>(Duration::from_secs(5), |_| request);
-    let partition = &answered.await.unwrap().1.responses[0].partitions[0];
+    let result = peer.call::<FetchRequest>(Duration::from_secs(5), |_| request);
+    let partition = &result.await.unwrap().1.responses[0].partitions[0];
     assert_eq!(partition.error_code, 0);
 }
 
-/// Has a voter added that never comes, and meanwhile asks who votes: both over a broker that does not lead the quorum, each
-/// over a connection of its own.
-async fn describe_while_one_is_added(io: &RealIo, adding: &Peer<RealIo>, asking: &Peer<RealIo>) {
+/// Adds an unreachable voter, and describes the quorum while that request is pending. Both requests
+/// go through a broker that is not the quorum leader, on separate connections.
+async fn describe_during_add_voter(io: &RealIo, adding: &Peer<RealIo>, describing: &Peer<RealIo>) {
     let request = AddRaftVoterRequest {
         cluster_id: None,
         timeout_ms: 3000,
@@ -363,21 +362,21 @@ async fn describe_while_one_is_added(io: &RealIo, adding: &Peer<RealIo>, asking:
     };
     let added = adding.call::<AddRaftVoterRequest>(Duration::from_secs(60), |_| request);
     let described = async {
-        while quorum(asking).await.is_some() {
+        while quorum(describing).await.is_some() {
             io.sleep(Duration::from_millis(50)).await;
         }
     };
     let added = tokio::select! {
         biased;
         added = added => added.unwrap().1,
-        () = described => panic!("the quorum is not described while a voter is waited for"),
+        () = described => panic!("DescribeQuorum failed while AddRaftVoter was pending"),
     };
-    let in_vain = ErrorCode::RequestTimedOut;
-    assert_eq!(ErrorCode::from(added.error_code), in_vain);
+    let timed_out = ErrorCode::RequestTimedOut;
+    assert_eq!(ErrorCode::from(added.error_code), timed_out);
 }
 
-/// Waits until all nodes vote and another one leads than `not`.
-pub(crate) async fn all_vote(
+/// Waits until all nodes are voters and the leader differs from `not`.
+pub(crate) async fn wait_for_all_voters(
     io: &RealIo,
     peer: &Peer<RealIo>,
     not: i32,
@@ -392,10 +391,10 @@ pub(crate) async fn all_vote(
     }
 }
 
-/// Starts nodes that join the quorum of the first.
-pub(crate) fn start_joining(folder: &Path, all: &[Ports]) -> Vec<Process> {
-    let data = |index: usize| folder.join(format!("node{}", index + 1));
-    let file = folder.join("first.properties");
+/// Formats the first node as a standalone controller, and starts all nodes with auto-join.
+pub(crate) fn start_joining(dir: &Path, all: &[Ports]) -> Vec<Process> {
+    let data = |index: usize| dir.join(format!("node{}", index + 1));
+    let file = dir.join("first.properties");
     let mut first = joining(all, 0);
     first.push(format!("log.dirs={}", data(0).display()));
     std::fs::write(&file, first.join("\n")).unwrap();
@@ -421,24 +420,29 @@ pub(crate) fn start_joining(folder: &Path, all: &[Ports]) -> Vec<Process> {
 }
 
 #[test]
-fn controllers_join_one_that_is_there_and_its_removal_leaves_another_in_the_lead() {
-    let folder = tempfile::tempdir().unwrap();
+fn controllers_auto_join_and_removing_the_leader_elects_another() {
+    let dir = tempfile::tempdir().unwrap();
     let all: Vec<Ports> = (0..NODES).map(|_| Ports::free()).collect();
-    let nodes = start_joining(folder.path(), &all);
+    let nodes = start_joining(dir.path(), &all);
     real::run(|io| async move {
         let timeout = Duration::from_secs(5);
         let open = |port| Peer::new(io.clone(), "127.0.0.1", port, "test", timeout);
         let peer = open(all[1].clients);
         let run = async {
-            let (leader, voters) = all_vote(&io, &peer, -1).await;
+            let (leader, voters) = wait_for_all_voters(&io, &peer, -1).await;
             let (voter_id, voter_directory_id) =
                 *voters.iter().find(|(id, _)| *id == leader).unwrap();
-            // It may have asked itself who leads, and have become that before it answered: it is one replica all the same.
-            let itself = &all[usize::try_from(leader - 1).unwrap()];
-            look_for_leader(&open(itself.controllers), (leader, voter_directory_id)).await;
+            // A node may send a discovery fetch to itself and become leader before handling it. It
+            // must still count as one replica.
+            let leader_ports = &all[usize::try_from(leader - 1).unwrap()];
+            send_discovery_fetch(
+                &open(leader_ports.controllers),
+                (leader, voter_directory_id),
+            )
+            .await;
             assert_eq!(quorum(&peer).await, Some((leader, voters)));
             let follower = all[usize::try_from(leader).unwrap() % NODES].clients;
-            describe_while_one_is_added(&io, &open(follower), &open(follower)).await;
+            describe_during_add_voter(&io, &open(follower), &open(follower)).await;
             let request = RemoveRaftVoterRequest {
                 cluster_id: None,
                 voter_id,
@@ -447,25 +451,25 @@ fn controllers_join_one_that_is_there_and_its_removal_leaves_another_in_the_lead
             };
             let removed = peer.call::<RemoveRaftVoterRequest>(Duration::from_secs(5), |_| request);
             assert_eq!(removed.await.unwrap().1.error_code, 0);
-            // It follows the next one, and joins again.
-            all_vote(&io, &peer, leader).await;
+            // The removed node follows the new leader and joins again.
+            wait_for_all_voters(&io, &peer, leader).await;
         };
         let ended = io.timeout(Duration::from_secs(60), run).await;
-        ended.expect("all nodes vote in the end");
+        ended.expect("all nodes become voters");
     })
     .unwrap();
     drop(nodes);
 }
 
 #[test]
-fn every_broker_gives_old_clients_the_controllers_answers_as_they_know_them() {
-    let folder = tempfile::tempdir().unwrap();
+fn every_broker_returns_forwarded_responses_in_an_old_clients_version() {
+    let dir = tempfile::tempdir().unwrap();
     let all: Vec<Ports> = (0..NODES).map(|_| Ports::free()).collect();
     let nodes: Vec<Process> = (0..NODES)
-        .map(|index| start(folder.path(), &all, index))
+        .map(|index| start(dir.path(), &all, index))
         .collect();
     let request = describe_quorum();
-    // It has that level, whichever nodes have registered by now.
+    // The feature already has this level, so the update succeeds whichever nodes have registered.
     let update = FeatureUpdateKey {
         feature: "group.version".into(),
         max_version_level: 1,
@@ -477,12 +481,12 @@ fn every_broker_gives_old_clients_the_controllers_answers_as_they_know_them() {
         ..Default::default()
     };
     for ports in &all {
-        // They know no directories.
+        // Version 1 has no directory ids.
         let described = Raw::connect(ports.clients).call(1, &request);
         assert_eq!(described.error_code, 0);
         let partition = &described.topics[0].partitions[0];
         assert_eq!(partition.current_voters.len(), NODES);
-        // They want to hear of each feature.
+        // Version 1 expects a result for each feature.
         let updated = Raw::connect(ports.clients).call(1, &update);
         assert_eq!((updated.error_code, updated.results.len()), (0, 1));
     }

@@ -1,4 +1,5 @@
-//! Data directories that a broker must refuse, and what a clean stop leaves in one.
+//! Log directories that a broker must reject or take offline, and their state after a clean
+//! shutdown.
 
 use std::{
     fs,
@@ -26,26 +27,26 @@ use ottla_wire::{
 };
 
 use crate::{
-    broker::{Process, free_port, refused},
+    broker::{Process, failed_start, free_port},
     raw::Raw,
 };
 
-/// One line that says `what`, and no success.
-fn one_line_says(refusal: (std::process::ExitStatus, String), what: &str) {
-    let (status, told) = refusal;
-    assert!(!status.success(), "{told}");
-    assert_eq!(told.lines().count(), 1, "{told}");
-    assert!(told.contains(what), "{told}");
+/// Asserts that start-up failed with one line that contains `expected`.
+fn assert_one_line_error(failure: (std::process::ExitStatus, String), expected: &str) {
+    let (status, errors) = failure;
+    assert!(!status.success(), "{errors}");
+    assert_eq!(errors.lines().count(), 1, "{errors}");
+    assert!(errors.contains(expected), "{errors}");
 }
 
 #[test]
-fn directory_in_use_is_refused_with_one_line_and_its_user_goes_on() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+fn locked_log_dir_fails_startup_with_one_line_and_its_owner_keeps_running() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
     let broker = Process::start(&data, free_port(), &[]);
-    one_line_says(refused(&data, &[]), "in use by another process");
+    assert_one_line_error(failed_start(&data, &[]), "in use by another process");
     assert!(broker.terminate().success());
-    // The lock went with its holder.
+    // The lock is released when its holder exits.
     assert!(
         Process::start(&data, free_port(), &[])
             .terminate()
@@ -54,52 +55,55 @@ fn directory_in_use_is_refused_with_one_line_and_its_user_goes_on() {
 }
 
 #[test]
-fn directory_of_another_cluster_is_refused_with_one_line() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+fn log_dir_of_another_cluster_fails_startup_with_one_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
     assert!(
         Process::start(&data, free_port(), &[])
             .terminate()
             .success()
     );
     let before = fs::read(data.join("meta.properties")).unwrap();
-    one_line_says(
-        refused(&data, &["ottla.cluster.id=AAAAAAAAAAAAAAAAAAAAAA"]),
+    assert_one_line_error(
+        failed_start(&data, &["ottla.cluster.id=AAAAAAAAAAAAAAAAAAAAAA"]),
         "belongs to cluster",
     );
     assert_eq!(fs::read(data.join("meta.properties")).unwrap(), before);
 }
 
 #[test]
-fn directory_of_another_node_is_refused_with_one_line() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+fn log_dir_of_another_node_fails_startup_with_one_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
     assert!(
         Process::start(&data, free_port(), &[])
             .terminate()
             .success()
     );
-    one_line_says(refused(&data, &["node.id=7"]), "node");
+    assert_one_line_error(failed_start(&data, &["node.id=7"]), "node");
 }
 
 #[test]
-fn directory_that_cannot_be_made_is_refused_with_one_line() {
-    // A path below a file cannot be made even by root, who may write everywhere.
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("file");
+fn log_dir_that_cannot_be_created_fails_startup_with_one_line() {
+    // Even root cannot create a directory below a regular file.
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("file");
     fs::write(&file, "not a directory").unwrap();
     let data = file.join("data");
-    one_line_says(refused(&data, &[]), &data.display().to_string());
+    assert_one_line_error(failed_start(&data, &[]), &data.display().to_string());
     assert_eq!(fs::read_to_string(&file).unwrap(), "not a directory");
 }
 
 #[test]
-fn port_in_use_is_refused_with_one_line_and_leaves_the_directory_free() {
-    let folder = tempfile::tempdir().unwrap();
-    let broker = Process::start(&folder.path().join("one"), free_port(), &[]);
+fn port_in_use_fails_startup_with_one_line_and_releases_the_log_dir() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Process::start(&dir.path().join("one"), free_port(), &[]);
     let listeners = format!("listeners=PLAINTEXT://127.0.0.1:{}", broker.port);
-    let data = folder.path().join("other");
-    one_line_says(refused(&data, &[&listeners]), "taken by another process");
+    let data = dir.path().join("other");
+    assert_one_line_error(
+        failed_start(&data, &[&listeners]),
+        "taken by another process",
+    );
     assert!(
         Process::start(&data, free_port(), &[])
             .terminate()
@@ -108,9 +112,9 @@ fn port_in_use_is_refused_with_one_line_and_leaves_the_directory_free() {
 }
 
 #[test]
-fn sigterm_under_load_ends_with_success_a_clean_mark_and_all_that_was_acknowledged() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+fn sigterm_under_load_shuts_down_cleanly_and_keeps_acknowledged_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
     let broker = Process::start(&data, free_port(), &[]);
     let (address, port) = (broker.address(), broker.port);
     real::run(|io| async move {
@@ -138,7 +142,7 @@ fn sigterm_under_load_ends_with_success_a_clean_mark_and_all_that_was_acknowledg
         for _ in 0..100 {
             count.recv().await.unwrap();
         }
-        // The producer does not stop for it.
+        // The producer keeps sending during the shutdown.
         assert!(broker.terminate().success());
         assert!(data.join(".kafka_cleanshutdown").exists());
         let broker = Process::start(&data, port, &[]);
@@ -161,8 +165,8 @@ fn sigterm_under_load_ends_with_success_a_clean_mark_and_all_that_was_acknowledg
     .unwrap();
 }
 
-/// Each partition of the topic `old`, with its error and whether it is shown with a leader; the
-/// same whichever way it is asked for.
+/// Each partition of the topic `old`, with its error code and whether it has a leader. Asserts that
+/// Metadata and DescribeTopicPartitions agree.
 fn leaders_of_old(port: u16) -> Vec<(i32, i16, bool)> {
     let mut raw = Raw::connect(port);
     let topic = MetadataRequestTopic {
@@ -193,9 +197,9 @@ fn leaders_of_old(port: u16) -> Vec<(i32, i16, bool)> {
     shown
 }
 
-/// How long a consumer that would wait for long is kept from asking again for that partition of
-/// `old`, which is lost.
-fn held_up(port: u16, partition: i32) -> Duration {
+/// How long the broker delays its error response to a long-polling fetch of an offline partition of
+/// `old`.
+fn fetch_error_delay(port: u16, partition: i32) -> Duration {
     let partition = FetchPartition {
         partition,
         partition_max_bytes: 1 << 20,
@@ -213,17 +217,17 @@ fn held_up(port: u16, partition: i32) -> Duration {
         ..Default::default()
     };
     let mut raw = Raw::connect(port);
-    let asked = Instant::now();
+    let start = Instant::now();
     let fetched = raw.call(12, &request);
     let code = fetched.responses[0].partitions[0].error_code;
     assert_eq!(code, ErrorCode::KafkaStorageError as i16);
-    asked.elapsed()
+    start.elapsed()
 }
 
 #[test]
-fn broker_with_a_log_directory_that_cannot_be_read_at_its_start_serves_what_is_in_the_other() {
-    let folder = tempfile::tempdir().unwrap();
-    let [one, two, away] = &["one", "two", "away"].map(|name| folder.path().join(name));
+fn unreadable_log_dir_at_startup_goes_offline_and_the_other_is_served() {
+    let dir = tempfile::tempdir().unwrap();
+    let [one, two, away] = &["one", "two", "away"].map(|name| dir.path().join(name));
     let both = format!("log.dirs={},{}", one.display(), two.display());
     let start = |port| Process::start(one, port, &[&both]);
     let broker = start(free_port());
@@ -237,24 +241,24 @@ fn broker_with_a_log_directory_that_cannot_be_read_at_its_start_serves_what_is_i
             let record = Record::to("old").partition(partition).value("kept");
             producer.send(record).await.unwrap();
         }
-        // Who asks for what is lost asks again and again.
+        // Requests for an offline partition are retried until the API timeout, so shorten it.
         let config = ClientConfig {
             api_timeout: Duration::from_secs(5),
             ..ClientConfig::default()
         };
         let client = Client::new(io.clone(), [&address], config).unwrap();
-        let impatient = Admin::with_client(client);
+        let short_timeout_admin = Admin::with_client(client);
         let ends = async |name| {
             let latest = |partition| (TopicPartition::new(name, partition), OffsetSpec::Latest);
-            let asked = [latest(0), latest(1)].into();
-            let ends = impatient.list_offsets(&asked, IsolationLevel::ReadUncommitted);
+            let specs = [latest(0), latest(1)].into();
+            let ends = short_timeout_admin.list_offsets(&specs, IsolationLevel::ReadUncommitted);
             let ends = ends.await.into_values();
             let mut ends: Vec<_> = ends.map(|end| end.ok().map(|end| end.offset)).collect();
             ends.sort_unstable();
             ends
         };
-        let is_here = |folder: &std::path::Path, name: &str| {
-            let held = |partition| folder.join(format!("{name}-{partition}")).exists();
+        let is_here = |dir: &std::path::Path, name: &str| {
+            let held = |partition| dir.join(format!("{name}-{partition}")).exists();
             [held(0), held(1)]
         };
         let in_one = is_here(one, "old");
@@ -262,7 +266,7 @@ fn broker_with_a_log_directory_that_cannot_be_read_at_its_start_serves_what_is_i
         assert_eq!(leaders_of_old(port), [(0, 0, true), (1, 0, true)]);
         assert!(broker.terminate().success());
 
-        // What is a file cannot be read as a directory, by root neither.
+        // Even root cannot read a regular file as a directory.
         fs::rename(two, away).unwrap();
         fs::write(two, "a broken disk").unwrap();
         let broker = start(port);
@@ -275,8 +279,8 @@ fn broker_with_a_log_directory_that_cannot_be_read_at_its_start_serves_what_is_i
         };
         let expected = [shown(0, in_one[0]), shown(1, in_one[1])];
         assert_eq!(leaders_of_old(port), expected);
-        let lost = i32::from(in_one[0]);
-        assert!(held_up(port, lost) >= Duration::from_millis(100));
+        let offline = i32::from(in_one[0]);
+        assert!(fetch_error_delay(port, offline) >= Duration::from_millis(100));
         create("new").await.unwrap();
         assert_eq!(ends("new").await, [Some(0), Some(0)]);
         assert_eq!(is_here(one, "new"), [true, true]);

@@ -14,7 +14,7 @@ use ottla_wire::messages::{
 };
 
 use crate::{
-    broker::{Process, binary, free_port, refused},
+    broker::{Process, binary, failed_start, free_port},
     raw::{Raw, frame},
 };
 
@@ -69,11 +69,11 @@ fn served(port: u16) -> Option<TcpStream> {
 
 #[test]
 fn limits_that_lock_clients_out_are_rejected_in_the_file_and_in_both_requests() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
     let keys = [PER_IP, "max.connections", "max.connection.creation.rate"];
     for key in keys {
-        let (status, errors) = refused(&data, &[&format!("{key}=0")]);
+        let (status, errors) = failed_start(&data, &[&format!("{key}=0")]);
         assert!(!status.success() && errors.contains(key), "{errors}");
     }
     let broker = Process::start(&data, free_port(), &[]);
@@ -104,8 +104,8 @@ fn limits_that_lock_clients_out_are_rejected_in_the_file_and_in_both_requests() 
 
 #[test]
 fn a_host_name_in_the_overrides_is_honoured_and_the_last_one_cannot_be_removed() {
-    let folder = tempfile::tempdir().unwrap();
-    let broker = Process::start(&folder.path().join("data"), free_port(), &[]);
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Process::start(&dir.path().join("data"), free_port(), &[]);
     let mut raw = Raw::connect(broker.port);
     let allow_list = [(PER_IP, Some("0")), (OVERRIDES, Some("localhost:2"))];
     assert_eq!(alter(&mut raw, "", &allow_list), 0);
@@ -118,8 +118,8 @@ fn a_host_name_in_the_overrides_is_honoured_and_the_last_one_cannot_be_removed()
 
 #[test]
 fn a_node_with_a_stored_limit_that_locks_clients_out_starts_and_deletes_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let (data, port) = (folder.path().join("data"), free_port());
+    let dir = tempfile::tempdir().unwrap();
+    let (data, port) = (dir.path().join("data"), free_port());
     let broker = Process::start(&data, port, &[&format!("{OVERRIDES}=127.0.0.1:9")]);
     assert_eq!(
         alter(&mut Raw::connect(port), "", &[(PER_IP, Some("0"))]),
@@ -133,8 +133,8 @@ fn a_node_with_a_stored_limit_that_locks_clients_out_starts_and_deletes_it() {
 
 #[test]
 fn topic_values_are_described_as_by_kafka_and_those_without_effect_get_a_warning() {
-    let folder = tempfile::tempdir().unwrap();
-    let broker = Process::start(&folder.path().join("data"), free_port(), &[]);
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Process::start(&dir.path().join("data"), free_port(), &[]);
     let topic_command = |arguments: &str| {
         let mut command = Command::new(binary());
         command.args(["topic", "--bootstrap-server", &broker.address()]);

@@ -1,10 +1,14 @@
-//! SIGKILL, or a loss of power, in the middle of load, again and again.
+//! Repeated SIGKILL or power loss under load.
 //!
-//! Idempotent producers write numbered records to a few partitions while a member of a group reads
-//! and commits. The broker goes down after a drawn number of acknowledgements (now and then while it
-//! is still starting), and is started on the same data and port. In the end every acknowledged record is
-//! there once, in its producer's order; every other one at most once; what the reader saw is what
-//! lies there; no committed offset went back; and topics are made and deleted as acknowledged.
+//! Idempotent producers write numbered records to a few partitions while a group member consumes
+//! and commits. The broker crashes after a random number of acknowledgements, sometimes during
+//! start-up, and restarts with the same log directory and port. The test checks that:
+//!
+//! - every acknowledged record is in the log exactly once, in its producer's order;
+//! - every other record is in the log at most once;
+//! - every consumed record matches the log;
+//! - no committed offset has decreased;
+//! - acknowledged topic creations and deletions persist.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -37,33 +41,33 @@ pub(crate) const TOPIC: &str = "killed";
 const GROUP: &str = "readers";
 const PARTITIONS: i32 = 4;
 const PRODUCERS: u64 = 3;
-/// Records of one producer without an answer.
+/// The most unacknowledged records per producer.
 const WINDOW: usize = 200;
-/// Kills of an ordinary run.
+/// The default number of kills.
 const KILLS: u64 = 8;
 
-/// A killed broker's members are to be back soon.
+/// Lets the group rebalance immediately after a restart.
 pub(crate) const OVERRIDES: &[&str] = &["group.initial.rebalance.delay.ms=0"];
 
-/// What one producer was told of the records that it sent.
+/// The records that one producer sent, and their acknowledgements.
 #[derive(Default)]
-pub(crate) struct Told {
+pub(crate) struct ProducerHistory {
     sent: u64,
-    /// Of each acknowledged record: its number, its partition and its offset (-1 if not told).
+    /// The number, partition and offset (-1 if unknown) of each acknowledged record.
     acknowledged: Vec<(u64, i32, i64)>,
 }
 
-/// What the reader saw and committed.
+/// The records that the consumer read, and the offsets that it committed.
 #[derive(Default)]
-pub(crate) struct Read {
+pub(crate) struct ConsumerHistory {
     seen: BTreeMap<(i32, i64), Bytes>,
     committed: BTreeMap<i32, i64>,
 }
 
 /// SplitMix64.
-pub(crate) struct Draw(pub(crate) u64);
+pub(crate) struct Rng(pub(crate) u64);
 
-impl Draw {
+impl Rng {
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -90,14 +94,14 @@ fn client(id: String) -> ClientConfig {
     }
 }
 
-/// Sends numbered records until told to stop; each acknowledgement is counted on `acknowledged`.
+/// Sends numbered records until `stop` is set. Signals each acknowledgement on `acknowledged`.
 async fn produce(
     io: RealIo,
     address: String,
     name: u64,
     stop: Arc<AtomicBool>,
     acknowledged: mpsc::UnboundedSender<()>,
-) -> Told {
+) -> ProducerHistory {
     let config = ProducerConfig {
         client: client(format!("producer-{name}")),
         linger: Duration::from_millis(1),
@@ -108,12 +112,12 @@ async fn produce(
         .config(config)
         .build()
         .unwrap();
-    let mut told = Told::default();
+    let mut history = ProducerHistory::default();
     let mut window: VecDeque<(u64, Delivery)> = VecDeque::new();
     loop {
         let stopping = stop.load(Ordering::Relaxed);
         if !stopping && window.len() < WINDOW {
-            let number = told.sent;
+            let number = history.sent;
             let partition = i32::try_from(number % PARTITIONS.unsigned_abs() as u64).unwrap();
             let record = Record::to(TOPIC)
                 .partition(partition)
@@ -121,7 +125,7 @@ async fn produce(
             match producer.queue(record).await {
                 Ok(delivery) => {
                     window.push_back((number, delivery));
-                    told.sent += 1;
+                    history.sent += 1;
                     continue;
                 }
                 Err(error) => assert!(!error.may_be_written, "{error}"),
@@ -133,27 +137,28 @@ async fn produce(
             }
             continue;
         };
-        // A record that is not acknowledged may be there once or not at all.
+        // An unacknowledged record may be in the log once or not at all.
         if let Ok(at) = delivery.await {
-            told.acknowledged
+            history
+                .acknowledged
                 .push((number, at.partition.partition, at.offset));
             let _ = acknowledged.send(());
         }
     }
     producer.close().await;
-    told
+    history
 }
 
-/// Reads and commits as the member of a group until told to stop; each commit is counted on `commits`.
+/// Consumes and commits as a group member until `stop` is set. Signals each commit on `commits`.
 async fn consume(
     io: RealIo,
     address: String,
     stop: Arc<AtomicBool>,
-    read: Arc<Mutex<Read>>,
+    consumed: Arc<Mutex<ConsumerHistory>>,
     commits: mpsc::UnboundedSender<()>,
 ) {
     let config = ConsumerConfig {
-        client: client("reader".to_owned()),
+        client: client("consumer".to_owned()),
         group_id: Some(GROUP.into()),
         auto_commit: false,
         auto_offset_reset: AutoOffsetReset::Earliest,
@@ -165,24 +170,29 @@ async fn consume(
     let mut consumer = Consumer::new(io, [address], config).unwrap();
     consumer.subscribe([TOPIC]).unwrap();
     while !stop.load(Ordering::Relaxed) {
-        // What fails while the broker is down is tried again.
+        // Retry polls that fail while the broker is down.
         let Ok(records) = consumer.poll(Duration::from_millis(50)).await else {
             continue;
         };
         let mut next = BTreeMap::new();
         for record in records {
             let value = record.value.unwrap();
-            let place = (record.partition, record.offset);
+            let position = (record.partition, record.offset);
             next.insert(record.partition, record.offset + 1);
-            if let Some(before) = read.lock().unwrap().seen.insert(place, value.clone()) {
-                assert_eq!(before, value, "the record at {place:?} has changed");
+            if let Some(before) = consumed
+                .lock()
+                .unwrap()
+                .seen
+                .insert(position, value.clone())
+            {
+                assert_eq!(before, value, "the record at {position:?} has changed");
             }
         }
         if !next.is_empty() && consumer.commit().await.is_ok() {
-            let committed = &mut read.lock().unwrap().committed;
+            let committed = &mut consumed.lock().unwrap().committed;
             for (partition, offset) in next {
-                let most = committed.entry(partition).or_default();
-                *most = offset.max(*most);
+                let highest = committed.entry(partition).or_default();
+                *highest = offset.max(*highest);
             }
             let _ = commits.send(());
         }
@@ -190,15 +200,15 @@ async fn consume(
     let _ = consumer.close().await;
 }
 
-/// No committed offset is behind one that was acknowledged, or seen here before.
-async fn commits_are_kept(
+/// Asserts that no committed offset is below one that was acknowledged or observed earlier.
+async fn assert_commits_persist(
     admin: &Admin<RealIo>,
-    read: &Mutex<Read>,
+    consumed: &Mutex<ConsumerHistory>,
     seen: &mut BTreeMap<i32, i64>,
 ) {
-    for (partition, offset) in read.lock().unwrap().committed.clone() {
-        let most = seen.entry(partition).or_default();
-        *most = offset.max(*most);
+    for (partition, offset) in consumed.lock().unwrap().committed.clone() {
+        let highest = seen.entry(partition).or_default();
+        *highest = offset.max(*highest);
     }
     let now = admin.list_group_offsets(GROUP, None).await.unwrap();
     for (partition, least) in seen {
@@ -212,7 +222,7 @@ async fn commits_are_kept(
     }
 }
 
-/// All records of the topic, by partition, in order; the offsets have no gap.
+/// All records of the topic, by partition, in order. Asserts that the offsets have no gaps.
 async fn all_records(io: &RealIo, address: &str) -> BTreeMap<i32, Vec<Bytes>> {
     let config = ConsumerConfig {
         auto_commit: false,
@@ -244,10 +254,10 @@ async fn all_records(io: &RealIo, address: &str) -> BTreeMap<i32, Vec<Bytes>> {
     all
 }
 
-/// Compares what lies in the log with what was promised.
-fn check(all: &BTreeMap<i32, Vec<Bytes>>, told: &[Told], read: &Read) {
-    // Where each record lies; strictly rising numbers are both the order and the uniqueness.
-    let mut places: BTreeMap<(u64, u64), (i32, i64)> = BTreeMap::new();
+/// Checks the log against the acknowledged and the consumed records.
+fn check(all: &BTreeMap<i32, Vec<Bytes>>, history: &[ProducerHistory], consumed: &ConsumerHistory) {
+    // The position of each record. Strictly increasing numbers prove both order and uniqueness.
+    let mut positions: BTreeMap<(u64, u64), (i32, i64)> = BTreeMap::new();
     for (partition, records) in all {
         let mut last: BTreeMap<u64, u64> = BTreeMap::new();
         for (offset, value) in (0..).zip(records) {
@@ -257,44 +267,44 @@ fn check(all: &BTreeMap<i32, Vec<Bytes>>, told: &[Told], read: &Read) {
             let before = last.insert(producer, number);
             assert!(
                 before.is_none_or(|before| before < number),
-                "{TOPIC}-{partition} at {offset}: producer {producer}'s record {number} is behind {before:?}"
+                "{TOPIC}-{partition} at {offset}: producer {producer}'s record {number} comes after {before:?}"
             );
-            places.insert((producer, number), (*partition, offset));
+            positions.insert((producer, number), (*partition, offset));
         }
     }
-    for (producer, told) in (0..).zip(told) {
-        for (number, partition, offset) in &told.acknowledged {
-            let (at_partition, at_offset) = places.get(&(producer, *number)).unwrap_or_else(|| {
+    for (producer, history) in (0..).zip(history) {
+        for (number, partition, offset) in &history.acknowledged {
+            let (at_partition, at_offset) = positions.get(&(producer, *number)).unwrap_or_else(|| {
                 panic!("producer {producer}'s acknowledged record {number} ({TOPIC}-{partition} at {offset}) is lost")
             });
             assert_eq!(partition, at_partition);
             assert!(
                 *offset == -1 || offset == at_offset,
-                "told {offset}, lies at {at_offset}"
+                "acknowledged at offset {offset}, but stored at {at_offset}"
             );
         }
     }
-    for ((partition, offset), value) in &read.seen {
-        let there = all[partition].get(usize::try_from(*offset).unwrap());
+    for ((partition, offset), value) in &consumed.seen {
+        let actual = all[partition].get(usize::try_from(*offset).unwrap());
         assert_eq!(
-            there,
+            actual,
             Some(value),
-            "what was read of {TOPIC}-{partition} at {offset} is not there"
+            "the record consumed from {TOPIC}-{partition} at {offset} is not in the log"
         );
     }
 }
 
-/// Makes a topic and deletes the one that was made before it: what is acknowledged stays so.
+/// Creates a topic and deletes the previous one. `topics` tracks the acknowledged state.
 async fn change_topics(admin: &Admin<RealIo>, kill: u64, topics: &mut BTreeSet<Str>) {
     if let Some(before) = topics
         .iter()
-        .find(|name| name.starts_with("made-"))
+        .find(|name| name.starts_with("created-"))
         .cloned()
     {
         admin.delete_topic(before.clone()).await.unwrap();
         topics.remove(&before);
     }
-    let name = Str::from(format!("made-{kill}").as_str());
+    let name = Str::from(format!("created-{kill}").as_str());
     admin
         .create_topic(NewTopic::new(name.clone(), 2, 1))
         .await
@@ -302,8 +312,8 @@ async fn change_topics(admin: &Admin<RealIo>, kill: u64, topics: &mut BTreeSet<S
     topics.insert(name);
 }
 
-/// Where the broker runs and how it goes down. By default it is killed, and its disk stays.
-pub(crate) trait Ground: Sync {
+/// How the broker is started and crashed. The default is SIGKILL, which loses no written data.
+pub(crate) trait CrashModel: Sync {
     fn command(&self, data: &Path, port: u16) -> Command {
         command(data, port, OVERRIDES)
     }
@@ -312,60 +322,61 @@ pub(crate) trait Ground: Sync {
         Process::of(self.command(data, port).spawn().unwrap(), data, port)
     }
 
-    fn strike(&self, broker: Process) {
+    fn crash(&self, broker: Process) {
         broker.kill();
     }
 }
 
-struct PlainDisk;
+struct Sigkill;
 
-impl Ground for PlainDisk {}
+impl CrashModel for Sigkill {}
 
-/// Kills while the producers and the reader are at work; gives the last broker.
-async fn kill_again_and_again(
+/// Crashes and restarts the broker `kills` times under load. Returns the last broker process.
+async fn crash_repeatedly(
     io: &RealIo,
-    ground: &dyn Ground,
+    model: &dyn CrashModel,
     mut broker: Process,
     kills: u64,
-    draw: &mut Draw,
+    rng: &mut Rng,
     acknowledged: &mut mpsc::UnboundedReceiver<()>,
-    read: &Mutex<Read>,
+    consumed: &Mutex<ConsumerHistory>,
 ) -> Process {
     let (data, port) = (broker.data.clone(), broker.port);
     let admin = Admin::new(io.clone(), [broker.address()]).unwrap();
     let mut commits = BTreeMap::new();
     let mut topics: BTreeSet<Str> = BTreeSet::from([TOPIC.into(), "__consumer_offsets".into()]);
     for kill in 0..kills {
-        // Often soon, sometimes late, and sometimes at once.
-        let bound = [1, 50, 500, 3_000][usize::try_from(draw.below(4)).unwrap()];
-        for _ in 0..draw.below(bound) {
+        // Vary the time to the next crash, from immediate to thousands of records.
+        let bound = [1, 50, 500, 3_000][usize::try_from(rng.below(4)).unwrap()];
+        for _ in 0..rng.below(bound) {
             acknowledged.recv().await.unwrap();
         }
-        if draw.below(2) == 0 {
+        if rng.below(2) == 0 {
             change_topics(&admin, kill, &mut topics).await;
         }
 
-        ground.strike(broker);
-        if draw.below(4) == 0 {
-            // In the middle of recovery, too. This is a point in time to fail at, not one to wait for.
-            let starting = ground.command(&data, port).spawn().unwrap();
-            io.sleep(Duration::from_micros(draw.below(150_000))).await;
+        model.crash(broker);
+        if rng.below(4) == 0 {
+            // Also crash during recovery. The sleep picks the crash time; it does not wait for a
+            // condition.
+            let starting = model.command(&data, port).spawn().unwrap();
+            io.sleep(Duration::from_micros(rng.below(150_000))).await;
 
-            ground.strike(Process::unready(starting, &data, port));
+            model.crash(Process::unready(starting, &data, port));
         }
-        broker = ground.start(&data, port);
-        // Acknowledgements from before the kill say nothing about the load on this broker.
+        broker = model.start(&data, port);
+        // Acknowledgements from before the crash do not show progress on the new process.
         while acknowledged.try_recv().is_ok() {}
         if kill % 4 == 3 {
-            commits_are_kept(&admin, read, &mut commits).await;
+            assert_commits_persist(&admin, consumed, &mut commits).await;
         }
     }
-    commits_are_kept(&admin, read, &mut commits).await;
-    let there = admin.list_topics().await.unwrap();
-    let there: BTreeSet<Str> = there.into_iter().map(|topic| topic.name).collect();
+    assert_commits_persist(&admin, consumed, &mut commits).await;
+    let actual = admin.list_topics().await.unwrap();
+    let actual: BTreeSet<Str> = actual.into_iter().map(|topic| topic.name).collect();
     assert_eq!(
-        there, topics,
-        "the topics are not those that were acknowledged"
+        actual, topics,
+        "the topics differ from the acknowledged creations and deletions"
     );
     admin.close().await;
     broker
@@ -373,11 +384,11 @@ async fn kill_again_and_again(
 
 #[test]
 fn kills_under_load_lose_and_duplicate_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    strike_under_load(&PlainDisk, &folder.path().join("data"));
+    let dir = tempfile::tempdir().unwrap();
+    crash_under_load(&Sigkill, &dir.path().join("data"));
 }
 
-/// How often to kill, and when. Shown when the test fails.
+/// The number of kills and the random seed. Both are printed, to reproduce a failure.
 pub(crate) fn kills_and_seed() -> (u64, u64) {
     let kills = number_from("OTTLA_KILLS").unwrap_or(KILLS);
     let seed = number_from("OTTLA_SEED").unwrap_or_else(|| {
@@ -388,49 +399,49 @@ pub(crate) fn kills_and_seed() -> (u64, u64) {
     (kills, seed)
 }
 
-/// As often as wanted, with what is promised checked in the end.
-pub(crate) fn strike_under_load(ground: &dyn Ground, data: &Path) {
+/// Runs the whole test: load, the configured number of crashes, and the final checks.
+pub(crate) fn crash_under_load(model: &dyn CrashModel, data: &Path) {
     let (kills, seed) = kills_and_seed();
-    let broker = ground.start(data, free_port());
+    let broker = model.start(data, free_port());
     let within = Duration::from_secs(60 + 2 * kills);
     real::run(|io| async move {
-        let run = run(io.clone(), ground, broker, kills, Draw(seed));
-        io.timeout(within, run).await.expect("the run ends in time");
+        let run = run(io.clone(), model, broker, kills, Rng(seed));
+        io.timeout(within, run).await.expect("the run timed out");
     })
     .unwrap();
 }
 
-async fn run(io: RealIo, ground: &dyn Ground, broker: Process, kills: u64, mut draw: Draw) {
+async fn run(io: RealIo, model: &dyn CrashModel, broker: Process, kills: u64, mut rng: Rng) {
     let mut load = Load::start(&io, broker.address(), 1).await;
-    let broker = kill_again_and_again(
+    let broker = crash_repeatedly(
         &io,
-        ground,
+        model,
         broker,
         kills,
-        &mut draw,
+        &mut rng,
         &mut load.acknowledged,
-        &load.read,
+        &load.consumed,
     )
     .await;
-    load.end(&io).await;
+    load.finish(&io).await;
     assert!(broker.terminate().success());
 }
 
-/// Producers and a reader at work on a topic of their own.
+/// Producers and a consumer running on a dedicated topic.
 pub(crate) struct Load {
     address: String,
     stop: Arc<AtomicBool>,
-    reader_stop: Arc<AtomicBool>,
-    read: Arc<Mutex<Read>>,
-    producers: Vec<Task<Told>>,
-    /// Gets a word for each acknowledged record.
+    consumer_stop: Arc<AtomicBool>,
+    consumed: Arc<Mutex<ConsumerHistory>>,
+    producers: Vec<Task<ProducerHistory>>,
+    /// Receives one message for each acknowledged record.
     pub(crate) acknowledged: mpsc::UnboundedReceiver<()>,
-    reading: Task<()>,
+    consumer_task: Task<()>,
     commits: mpsc::UnboundedReceiver<()>,
 }
 
 impl Load {
-    /// Makes the topic with so many replicas, and begins; the reader has committed something when this returns.
+    /// Creates the topic and starts the clients. Returns after the consumer's first commit.
     pub(crate) async fn start(io: &RealIo, address: String, replicas: i16) -> Self {
         let admin = Admin::new(io.clone(), [&address]).unwrap();
         let topic = NewTopic::new(TOPIC, PARTITIONS, replicas);
@@ -438,8 +449,8 @@ impl Load {
         admin.close().await;
 
         let (counted, acknowledged) = mpsc::unbounded_channel();
-        let (stop, reader_stop) = (Arc::default(), Arc::default());
-        let read = Arc::new(Mutex::new(Read::default()));
+        let (stop, consumer_stop) = (Arc::default(), Arc::default());
+        let consumed = Arc::new(Mutex::new(ConsumerHistory::default()));
         let producers = (0..PRODUCERS).map(|name| {
             let (stop, counted) = (Arc::clone(&stop), counted.clone());
             let work = produce(io.clone(), address.clone(), name, stop, counted);
@@ -447,47 +458,50 @@ impl Load {
         });
         let producers = producers.collect();
         let (committed, mut commits) = mpsc::unbounded_channel();
-        let (stopped, shared) = (Arc::clone(&reader_stop), Arc::clone(&read));
-        let reading = consume(io.clone(), address.clone(), stopped, shared, committed);
-        let reading = io.spawn("reader", reading);
+        let (stopped, shared) = (Arc::clone(&consumer_stop), Arc::clone(&consumed));
+        let consumer_task = consume(io.clone(), address.clone(), stopped, shared, committed);
+        let consumer_task = io.spawn("consumer", consumer_task);
         commits.recv().await.unwrap();
         Self {
             address,
             stop,
-            reader_stop,
-            read,
+            consumer_stop,
+            consumed,
             producers,
             acknowledged,
-            reading,
+            consumer_task,
             commits,
         }
     }
 
-    /// Ends it after a last stretch that nobody disturbs, and checks what was promised.
-    pub(crate) async fn end(mut self, io: &RealIo) {
+    /// Runs a final period without faults, stops the clients and checks the log.
+    pub(crate) async fn finish(mut self, io: &RealIo) {
         for _ in 0..500 {
             self.acknowledged.recv().await.unwrap();
         }
-        // The reader has found its group again, too.
+        // Wait for a new commit, which shows that the consumer has rejoined its group.
         while self.commits.try_recv().is_ok() {}
         self.commits.recv().await.unwrap();
         self.stop.store(true, Ordering::Relaxed);
-        let mut told = Vec::new();
+        let mut history = Vec::new();
         for producer in self.producers {
-            told.push(producer.await.unwrap());
+            history.push(producer.await.unwrap());
         }
-        self.reader_stop.store(true, Ordering::Relaxed);
-        self.reading.await.unwrap();
+        self.consumer_stop.store(true, Ordering::Relaxed);
+        self.consumer_task.await.unwrap();
 
-        let sent: u64 = told.iter().map(|told| told.sent).sum();
-        let acknowledged: usize = told.iter().map(|told| told.acknowledged.len()).sum();
+        let sent: u64 = history.iter().map(|history| history.sent).sum();
+        let acknowledged: usize = history
+            .iter()
+            .map(|history| history.acknowledged.len())
+            .sum();
         let all = all_records(io, &self.address).await;
-        let read = self.read.lock().unwrap();
+        let consumed = self.consumed.lock().unwrap();
         println!(
-            "{sent} sent, {acknowledged} acknowledged, {} read and seen again",
-            read.seen.len()
+            "{sent} sent, {acknowledged} acknowledged, {} consumed",
+            consumed.seen.len()
         );
-        check(&all, &told, &read);
-        assert!(!read.committed.is_empty());
+        check(&all, &history, &consumed);
+        assert!(!consumed.committed.is_empty());
     }
 }

@@ -26,8 +26,8 @@ use crate::{
 
 const INVALID: i16 = ErrorCode::InvalidRequest as i16;
 
-fn start(folder: &tempfile::TempDir) -> (Process, Raw) {
-    let broker = Process::start(&folder.path().join("data"), free_port(), &[]);
+fn start(dir: &tempfile::TempDir) -> (Process, Raw) {
+    let broker = Process::start(&dir.path().join("data"), free_port(), &[]);
     let raw = Raw::connect(broker.port);
     (broker, raw)
 }
@@ -54,8 +54,8 @@ fn describe_producers(name: &str, partitions: usize) -> DescribeProducersRequest
 
 #[test]
 fn a_request_within_the_limit_is_processed_and_one_above_it_names_the_limit() {
-    let folder = tempfile::tempdir().unwrap();
-    let (broker, mut raw) = start(&folder);
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut raw) = start(&dir);
     let groups = raw.call(6, &describe_groups(50_000)).groups;
     assert_eq!(groups.len(), 50_000);
     assert!(
@@ -78,8 +78,8 @@ fn a_request_within_the_limit_is_processed_and_one_above_it_names_the_limit() {
 
 #[test]
 fn lists_that_multiply_the_work_have_lower_limits() {
-    let folder = tempfile::tempdir().unwrap();
-    let (_broker, mut raw) = start(&folder);
+    let dir = tempfile::tempdir().unwrap();
+    let (_broker, mut raw) = start(&dir);
     for (name_len, code) in [
         (249, ErrorCode::UnknownTopicOrPartition as i16),
         (32_000, INVALID),
@@ -126,8 +126,8 @@ fn lists_that_multiply_the_work_have_lower_limits() {
 
 #[test]
 fn a_request_too_large_to_reject_closes_the_connection_after_earlier_responses() {
-    let folder = tempfile::tempdir().unwrap();
-    let (broker, mut raw) = start(&folder);
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, mut raw) = start(&dir);
     let mut frames = frame(ApiKey::ApiVersions, 0, 0, &ApiVersionsRequest::default());
     let request = describe_producers("t", REJECTED_ENTRIES_MAX);
     frames.extend(frame(ApiKey::DescribeProducers, 0, 0, &request));
@@ -143,8 +143,8 @@ fn a_request_too_large_to_reject_closes_the_connection_after_earlier_responses()
 
 #[test]
 fn pipelined_produce_requests_keep_their_order_around_a_large_one() {
-    let folder = tempfile::tempdir().unwrap();
-    let (_broker, mut raw) = start(&folder);
+    let dir = tempfile::tempdir().unwrap();
+    let (_broker, mut raw) = start(&dir);
     let name = Str::from("ordered");
     let create = CreateTopicsRequest {
         topics: vec![CreatableTopic {

@@ -1,15 +1,19 @@
-//! The broker as a process of its own, and three of them: killed under load, told to stop, given bad input, started on
-//! directories that it must refuse. The tests that mount file systems are in `../privileged`.
+//! Tests of broker processes, alone and in clusters: kills under load, shutdown, bad input and
+//! invalid log directories. The tests that mount file systems are in `../privileged`.
 //!
-//! What the simulator checks on seeds, these tests check on a real kernel. `OTTLA_BINARY` names
-//! another binary than the one that was built with the tests (`cargo xtask interop` gives the release
-//! build), `OTTLA_KILLS` how often the broker is killed, `OTTLA_SEED` the seed of a run to repeat.
+//! These tests check on a real kernel the properties that the simulator checks with seeds.
+//! Environment variables:
+//!
+//! - `OTTLA_BINARY`: the binary to test instead of the one built with the tests
+//!   (`cargo xtask interop` passes the release build).
+//! - `OTTLA_KILLS`: how many times to kill the broker.
+//! - `OTTLA_SEED`: the seed of a run to reproduce.
 
 #![allow(
     clippy::unwrap_used,
     clippy::print_stdout,
     clippy::disallowed_methods,
-    reason = "a test fails where something went wrong, and looks at real files, time and sockets"
+    reason = "a panic fails the test, and these tests use real files, clocks and sockets"
 )]
 
 mod bad_input;
@@ -22,7 +26,7 @@ mod dynamic_configs;
 mod kills;
 mod large_requests;
 mod membership;
+mod misconfigured_nodes;
 mod raw;
-mod strangers;
 mod upgrade;
 mod voters;

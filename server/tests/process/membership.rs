@@ -12,8 +12,8 @@ use ottla_wire::{
 use crate::{
     broker::{Process, free_port},
     cluster::{Ports, settings},
+    misconfigured_nodes::{TIMEOUT, wait_for_log},
     raw::Raw,
-    strangers::{PATIENCE, says},
 };
 
 fn start(data: &Path, voter: Ports, port: u16, more: &[&str]) -> Process {
@@ -24,7 +24,7 @@ fn start(data: &Path, voter: Ports, port: u16, more: &[&str]) -> Process {
 }
 
 /// A broker without the controller role.
-fn start_broker(folder: &Path, voter: Ports, id: i32, advertised_port: Option<u16>) -> Process {
+fn start_broker(dir: &Path, voter: Ports, id: i32, advertised_port: Option<u16>) -> Process {
     let port = free_port();
     let advertised_port = advertised_port.unwrap_or(port);
     let more = [
@@ -33,7 +33,7 @@ fn start_broker(folder: &Path, voter: Ports, id: i32, advertised_port: Option<u1
         &format!("listeners=PLAINTEXT://127.0.0.1:{port}"),
         &format!("advertised.listeners=PLAINTEXT://127.0.0.1:{advertised_port}"),
     ];
-    start(&folder.join(format!("node{id}")), voter, port, &more)
+    start(&dir.join(format!("node{id}")), voter, port, &more)
 }
 
 fn find_coordinator(broker: &Process) -> ErrorCode {
@@ -49,22 +49,22 @@ fn find_coordinator(broker: &Process) -> ErrorCode {
 
 #[test]
 fn offsets_topic_waits_for_its_configured_replication_factor() {
-    let (folder, voter) = (tempfile::tempdir().unwrap(), Ports::free());
+    let (dir, voter) = (tempfile::tempdir().unwrap(), Ports::free());
     let more = [
         "offsets.topic.replication.factor=2",
         "offsets.topic.num.partitions=1",
     ];
-    let first = start(&folder.path().join("node1"), voter, voter.clients, &more);
+    let first = start(&dir.path().join("node1"), voter, voter.clients, &more);
     let replicas = real::run(|io| async move {
         assert_eq!(find_coordinator(&first), ErrorCode::CoordinatorNotAvailable);
-        says(&io, &first, "offsets.topic.replication.factor").await;
-        let _second = start_broker(folder.path(), voter, 2, None);
+        wait_for_log(&io, &first, "offsets.topic.replication.factor").await;
+        let _second = start_broker(dir.path(), voter, 2, None);
         let created = async {
             while find_coordinator(&first) != ErrorCode::None {
                 io.sleep(Duration::from_millis(50)).await;
             }
         };
-        io.timeout(PATIENCE, created).await.unwrap();
+        io.timeout(TIMEOUT, created).await.unwrap();
         let admin = Admin::new(io.clone(), [first.address()]).unwrap();
         let topic = admin.describe_topic("__consumer_offsets").await.unwrap();
         topic.partitions[0].replicas.len()
@@ -74,7 +74,7 @@ fn offsets_topic_waits_for_its_configured_replication_factor() {
 
 #[test]
 fn refused_connection_fences_only_a_broker_that_was_reachable() {
-    let (folder, voter) = (tempfile::tempdir().unwrap(), Ports::free());
+    let (dir, voter) = (tempfile::tempdir().unwrap(), Ports::free());
     // No session expires during the test, so only a probe can fence a broker.
     let listeners = format!("listeners=CONTROLLER://127.0.0.1:{}", voter.controllers);
     let more = [
@@ -82,13 +82,13 @@ fn refused_connection_fences_only_a_broker_that_was_reachable() {
         "process.roles=controller",
         &listeners,
     ];
-    let controller = start(&folder.path().join("node1"), voter, voter.clients, &more);
-    let observer = start_broker(folder.path(), voter, 4, None);
-    let unreachable = start_broker(folder.path(), voter, 2, Some(free_port()));
+    let controller = start(&dir.path().join("node1"), voter, voter.clients, &more);
+    let observer = start_broker(dir.path(), voter, 4, None);
+    let unreachable = start_broker(dir.path(), voter, 2, Some(free_port()));
     // The test listens at the address of broker 3, to see the controller's probe arrive and close.
     let listener = TcpListener::bind(("127.0.0.1", free_port())).unwrap();
     let port = listener.local_addr().unwrap().port();
-    let reachable = start_broker(folder.path(), voter, 3, Some(port));
+    let reachable = start_broker(dir.path(), voter, 3, Some(port));
     assert_eq!(listener.accept().unwrap().0.read(&mut [0]).unwrap(), 0);
     drop(listener);
     let alive = |expected: &'static [i32]| {
@@ -106,7 +106,7 @@ fn refused_connection_fences_only_a_broker_that_was_reachable() {
                     io.sleep(Duration::from_millis(50)).await;
                 }
             };
-            io.timeout(PATIENCE, listed).await.is_some()
+            io.timeout(TIMEOUT, listed).await.is_some()
         })
     };
     assert!(alive(&[2, 3, 4]).unwrap());
@@ -114,5 +114,5 @@ fn refused_connection_fences_only_a_broker_that_was_reachable() {
     unreachable.kill();
     reachable.kill();
     assert!(alive(&[2, 4]).unwrap(), "{}", controller.errors());
-    assert_eq!(controller.errors().matches("fenced").count(), 1);
+    assert_eq!(controller.errors().matches("fencing the broker").count(), 1);
 }

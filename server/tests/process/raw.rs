@@ -1,4 +1,4 @@
-//! A client that may send anything.
+//! A blocking client that can send arbitrary bytes.
 
 use std::{
     io::{Read, Write},
@@ -12,56 +12,56 @@ use ottla_wire::{
     messages::{ApiKey, RequestHeader, ResponseHeader},
 };
 
-/// Longer than anything here takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Longer than any request takes on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A connection.
+/// A TCP connection to a broker.
 pub(crate) struct Raw(TcpStream);
 
 impl Raw {
     pub(crate) fn connect(port: u16) -> Self {
         let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        stream.set_write_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.set_write_timeout(Some(TIMEOUT)).unwrap();
         Self(stream)
     }
 
-    /// Sends bytes; whether the other end took them.
+    /// Returns whether all bytes were written.
     pub(crate) fn send(&mut self, bytes: &[u8]) -> bool {
         self.0.write_all(bytes).is_ok()
     }
 
-    /// Says that no more comes.
+    /// Shuts down the write side.
     pub(crate) fn end(&mut self) {
         let _ = self.0.shutdown(Shutdown::Write);
     }
 
-    /// Waits until the other end has closed the connection, without a word.
+    /// Waits until the broker closes the connection, and asserts that it sent nothing.
     pub(crate) fn wait_for_close(mut self) {
         let mut rest = Vec::new();
         if let Err(error) = self.0.read_to_end(&mut rest) {
-            // Bytes that it did not read make its kernel reset the connection.
+            // The broker's kernel resets the connection if unread bytes remain.
             assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
         }
         assert!(rest.is_empty(), "{rest:?}");
     }
 
-    /// Sends a request in a version and gives the response.
+    /// Sends a request and reads its response.
     pub(crate) fn call<R: ApiRequest>(&mut self, version: i16, request: &R) -> R::Response {
         assert!(self.send(&frame(R::KEY, version, version, request)));
         self.response::<R>(version)
     }
 
-    /// The length of the next response, of which nothing more is read.
-    pub(crate) fn begun(&mut self) -> usize {
+    /// Reads only the length prefix of the next response.
+    pub(crate) fn read_response_len(&mut self) -> usize {
         let mut len = [0; 4];
         self.0.read_exact(&mut len).unwrap();
         u32::from_be_bytes(len) as usize
     }
 
-    /// The next response, read as that to `R` in a version.
+    /// Reads and decodes the next response.
     pub(crate) fn response<R: ApiRequest>(&mut self, version: i16) -> R::Response {
-        let mut body = vec![0; self.begun()];
+        let mut body = vec![0; self.read_response_len()];
         self.0.read_exact(&mut body).unwrap();
         let mut decoder = Decoder::new(Bytes::from(body));
         ResponseHeader::decode(&mut decoder, R::KEY.response_header_version(version)).unwrap();
@@ -71,7 +71,7 @@ impl Raw {
     }
 }
 
-/// A request in the form of version `form`, that says it is of version `version`.
+/// Encodes a request in version `form`, with a header that declares `version`.
 pub(crate) fn frame<M: Message>(api: ApiKey, form: i16, version: i16, body: &M) -> Vec<u8> {
     let header = RequestHeader {
         request_api_key: api.code(),

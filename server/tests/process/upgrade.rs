@@ -27,8 +27,8 @@ use ottla_wire::{
 use crate::{
     broker::Process,
     cluster::{Ports, settings},
+    misconfigured_nodes::TIMEOUT,
     raw::Raw,
-    strangers::PATIENCE,
 };
 
 /// The topic whose batches no consumer can decode.
@@ -44,15 +44,15 @@ const OVERRIDES: [&str; 5] = [
 ];
 
 fn fixture(name: &str) -> PathBuf {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/format-1");
-    folder.join(name)
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/format-1");
+    dir.join(name)
 }
 
-fn copy_fixture(folder: &Path) -> PathBuf {
+fn copy_fixture(dir: &Path) -> PathBuf {
     let mut copy = Command::new("cp");
-    copy.arg("-r").arg(fixture("data")).arg(folder);
+    copy.arg("-r").arg(fixture("data")).arg(dir);
     assert!(copy.status().unwrap().success());
-    folder.join("data")
+    dir.join("data")
 }
 
 fn start(data: &Path, voter: Ports, port: u16, more: &[&str]) -> Process {
@@ -193,7 +193,7 @@ fn contents(broker: &Process) -> String {
         }
         text
     };
-    let text = real::run(|io| async move { io.timeout(PATIENCE, read(io.clone())).await });
+    let text = real::run(|io| async move { io.timeout(TIMEOUT, read(io.clone())).await });
     text.unwrap().expect("the broker serves every partition")
 }
 
@@ -201,8 +201,8 @@ fn contents(broker: &Process) -> String {
 fn format_1_directory_opens_whole_after_a_clean_shutdown_and_after_a_crash() {
     let expected = fs::read_to_string(fixture("contents.txt")).unwrap();
     for is_clean in [true, false] {
-        let (folder, ports) = (tempfile::tempdir().unwrap(), Ports::free());
-        let data = copy_fixture(folder.path());
+        let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::free());
+        let data = copy_fixture(dir.path());
         if !is_clean {
             // Without these, recovery reads every segment.
             fs::remove_file(data.join(".kafka_cleanshutdown")).unwrap();
@@ -218,12 +218,12 @@ fn format_1_directory_opens_whole_after_a_clean_shutdown_and_after_a_crash() {
 
 #[test]
 fn stored_batches_that_the_validator_rejects_still_replicate() {
-    let (folder, ports) = (tempfile::tempdir().unwrap(), Ports::free());
-    let leader = start(&copy_fixture(folder.path()), ports, ports.clients, &[]);
+    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::free());
+    let leader = start(&copy_fixture(dir.path()), ports, ports.clients, &[]);
     let port = Ports::free().clients;
     let listeners = format!("listeners=PLAINTEXT://127.0.0.1:{port}");
     let more = ["node.id=2", "process.roles=broker", &listeners];
-    let follower = start(&folder.path().join("follower"), ports, port, &more);
+    let follower = start(&dir.path().join("follower"), ports, port, &more);
     let replicated = real::run(|io| async move {
         let admin = Admin::new(io.clone(), [leader.address()]).unwrap();
         let moves = BTreeMap::from([(TopicPartition::new(UNVALIDATED, 0), Some(vec![1, 2]))]);
@@ -239,7 +239,7 @@ fn stored_batches_that_the_validator_rejects_still_replicate() {
                 io.sleep(Duration::from_millis(100)).await;
             }
         };
-        io.timeout(PATIENCE, in_sync).await
+        io.timeout(TIMEOUT, in_sync).await
     });
     assert!(replicated.unwrap().is_some());
     let segment = "unvalidated-0/00000000000000000000.log";

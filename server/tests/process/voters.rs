@@ -1,4 +1,4 @@
-//! Who votes in a quorum that is named in its log, and who does not.
+//! Voter set changes in a dynamic quorum (KIP-853).
 
 use std::{path::Path, time::Duration};
 
@@ -18,33 +18,35 @@ use ottla_wire::{
 
 use crate::{
     broker::{Process, command},
-    cluster::{NODES, Ports, all_vote, joining, quorum, start, start_joining},
-    strangers::{PATIENCE, says},
+    cluster::{NODES, Ports, joining, quorum, start, start_joining, wait_for_all_voters},
+    misconfigured_nodes::{TIMEOUT, wait_for_log},
 };
 
 fn open(io: &RealIo, port: u16) -> Peer<RealIo> {
-    Peer::new(io.clone(), "127.0.0.1", port, "test", PATIENCE)
+    Peer::new(io.clone(), "127.0.0.1", port, "test", TIMEOUT)
 }
 
-/// Starts one node more, with these settings in place of some of its own.
-fn start_another(folder: &Path, all: &[Ports], index: usize, other: &[String]) -> Process {
+/// Starts an additional node, with the overrides in `other`.
+fn start_another(dir: &Path, all: &[Ports], index: usize, other: &[String]) -> Process {
     let mut settings = joining(all, index);
     settings.extend_from_slice(other);
     let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
-    let (data, port) = (folder.join("another"), all[index].clients);
+    let (data, port) = (dir.join("another"), all[index].clients);
     let child = command(&data, port, &settings).spawn().unwrap();
     Process::unready(child, &data, port)
 }
 
 #[test]
-fn a_controller_with_the_id_of_one_that_is_there_does_not_take_its_vote() {
-    let folder = tempfile::tempdir().unwrap();
+fn controller_with_a_duplicate_id_does_not_replace_the_live_voter() {
+    let dir = tempfile::tempdir().unwrap();
     let all: Vec<Ports> = (0..NODES).map(|_| Ports::free()).collect();
-    let nodes = start_joining(folder.path(), &all);
+    let nodes = start_joining(dir.path(), &all);
     real::run(|io| async move {
         let peer = open(&io, all[0].clients);
-        let all_vote = io.timeout(PATIENCE, all_vote(&io, &peer, -1)).await;
-        let (leader, voters) = all_vote.unwrap();
+        let joined = io
+            .timeout(TIMEOUT, wait_for_all_voters(&io, &peer, -1))
+            .await;
+        let (leader, voters) = joined.unwrap();
         let taken = (0..NODES).find(|index| index + 1 != leader as usize);
         let Ports {
             clients,
@@ -53,8 +55,8 @@ fn a_controller_with_the_id_of_one_that_is_there_does_not_take_its_vote() {
         let elsewhere = format!(
             "listeners=PLAINTEXT://127.0.0.1:{clients},CONTROLLER://127.0.0.1:{controllers}"
         );
-        let twin = start_another(folder.path(), &all, taken.unwrap(), &[elsewhere]);
-        says(&io, &twin, "another controller with this node.id").await;
+        let duplicate = start_another(dir.path(), &all, taken.unwrap(), &[elsewhere]);
+        wait_for_log(&io, &duplicate, "another controller with this node.id").await;
         assert_eq!(quorum(&peer).await.unwrap().1, voters);
     })
     .unwrap();
@@ -62,16 +64,18 @@ fn a_controller_with_the_id_of_one_that_is_there_does_not_take_its_vote() {
 }
 
 #[test]
-fn a_voter_that_moves_is_heard_by_the_leader_of_the_epoch_that_it_names_alone() {
-    let folder = tempfile::tempdir().unwrap();
+fn update_raft_voter_with_a_wrong_leader_epoch_is_rejected() {
+    let dir = tempfile::tempdir().unwrap();
     let all: Vec<Ports> = (0..NODES).map(|_| Ports::free()).collect();
-    let nodes = start_joining(folder.path(), &all);
+    let nodes = start_joining(dir.path(), &all);
     real::run(|io| async move {
         let peer = open(&io, all[0].clients);
-        let all_vote = io.timeout(PATIENCE, all_vote(&io, &peer, -1)).await;
-        let (leader, voters) = all_vote.unwrap();
+        let joined = io
+            .timeout(TIMEOUT, wait_for_all_voters(&io, &peer, -1))
+            .await;
+        let (leader, voters) = joined.unwrap();
         let controller = open(&io, all[leader as usize - 1].controllers);
-        let mut told = Vec::new();
+        let mut codes = Vec::new();
         for current_leader_epoch in [0, 1_000_000] {
             let (voter_id, voter_directory_id) = voters[0];
             let request = UpdateRaftVoterRequest {
@@ -87,25 +91,27 @@ fn a_voter_that_moves_is_heard_by_the_leader_of_the_epoch_that_it_names_alone() 
                 }],
                 ..Default::default()
             };
-            let answered = controller.call::<UpdateRaftVoterRequest>(PATIENCE, |_| request);
-            told.push(ErrorCode::from(answered.await.unwrap().1.error_code));
+            let result = controller.call::<UpdateRaftVoterRequest>(TIMEOUT, |_| request);
+            codes.push(ErrorCode::from(result.await.unwrap().1.error_code));
         }
         let expected = [ErrorCode::FencedLeaderEpoch, ErrorCode::UnknownLeaderEpoch];
-        assert_eq!(told, expected);
+        assert_eq!(codes, expected);
     })
     .unwrap();
     drop(nodes);
 }
 
 #[test]
-fn who_adds_a_voter_hears_at_once_that_a_controller_does_not_lead_or_leads_no_more() {
-    let folder = tempfile::tempdir().unwrap();
+fn add_raft_voter_fails_promptly_on_a_follower_and_when_the_leader_resigns() {
+    let dir = tempfile::tempdir().unwrap();
     let all: Vec<Ports> = (0..NODES).map(|_| Ports::free()).collect();
-    let nodes = start_joining(folder.path(), &all);
+    let nodes = start_joining(dir.path(), &all);
     real::run(|io| async move {
         let peer = open(&io, all[0].clients);
-        let all_vote = io.timeout(PATIENCE, all_vote(&io, &peer, -1)).await;
-        let leader = all_vote.unwrap().0 as usize - 1;
+        let joined = io
+            .timeout(TIMEOUT, wait_for_all_voters(&io, &peer, -1))
+            .await;
+        let leader = joined.unwrap().0 as usize - 1;
         let add = async |index: usize| {
             let request = AddRaftVoterRequest {
                 cluster_id: None,
@@ -121,12 +127,12 @@ fn who_adds_a_voter_hears_at_once_that_a_controller_does_not_lead_or_leads_no_mo
                 ..Default::default()
             };
             let controller = open(&io, all[index].controllers);
-            let answered = controller.call::<AddRaftVoterRequest>(PATIENCE, |_| request);
-            ErrorCode::from(answered.await.unwrap().1.error_code)
+            let result = controller.call::<AddRaftVoterRequest>(TIMEOUT, |_| request);
+            ErrorCode::from(result.await.unwrap().1.error_code)
         };
         let other = (leader + 1) % NODES;
         assert_eq!(add(other).await, ErrorCode::NotLeaderOrFollower);
-        // Nobody follows it any more: it resigns while it waits.
+        // With its followers paused, the leader resigns while the request is pending.
         let others = nodes
             .iter()
             .enumerate()
@@ -138,29 +144,32 @@ fn who_adds_a_voter_hears_at_once_that_a_controller_does_not_lead_or_leads_no_mo
 }
 
 #[test]
-fn a_controller_that_cannot_be_reached_where_it_says_does_not_vote() {
-    let folder = tempfile::tempdir().unwrap();
+fn controller_unreachable_at_its_advertised_address_is_not_added_as_a_voter() {
+    let dir = tempfile::tempdir().unwrap();
     let all: Vec<Ports> = (0..=NODES).map(|_| Ports::free()).collect();
-    let nodes = start_joining(folder.path(), &all);
+    let nodes = start_joining(dir.path(), &all);
     real::run(|io| async move {
         let peer = open(&io, all[0].clients);
-        let all_vote = io.timeout(PATIENCE, all_vote(&io, &peer, -1)).await;
-        let (_, voters) = all_vote.unwrap();
+        let joined = io
+            .timeout(TIMEOUT, wait_for_all_voters(&io, &peer, -1))
+            .await;
+        let (_, voters) = joined.unwrap();
         let clients = all[NODES].clients;
-        // Nothing listens there.
+        // Nothing listens on the advertised controller port.
         let wrong = format!(
             "advertised.listeners=PLAINTEXT://127.0.0.1:{clients},CONTROLLER://127.0.0.1:1"
         );
-        let lost = start_another(folder.path(), &all, NODES, &[wrong]);
-        says(&io, &lost, "does not answer where").await;
+        let unreachable = start_another(dir.path(), &all, NODES, &[wrong]);
+        wait_for_log(&io, &unreachable, "does not answer where").await;
         assert_eq!(quorum(&peer).await.unwrap().1, voters);
     })
     .unwrap();
     drop(nodes);
 }
 
-/// Has the voters stand in the metadata log, once all are there.
-async fn write_voters_down(io: &RealIo, peer: &Peer<RealIo>) {
+/// Upgrades to `kraft.version` 1, which stores the voter set in the log. Retries until all nodes
+/// are up.
+async fn upgrade_kraft_version(io: &RealIo, peer: &Peer<RealIo>) {
     loop {
         let update = FeatureUpdateKey {
             feature: "kraft.version".into(),
@@ -172,37 +181,37 @@ async fn write_voters_down(io: &RealIo, peer: &Peer<RealIo>) {
             feature_updates: vec![update],
             ..Default::default()
         };
-        let answered = peer.call::<UpdateFeaturesRequest>(PATIENCE, |_| request);
-        let answer = answered.await.unwrap().1;
-        match ErrorCode::from(answer.error_code) {
+        let result = peer.call::<UpdateFeaturesRequest>(TIMEOUT, |_| request);
+        let response = result.await.unwrap().1;
+        match ErrorCode::from(response.error_code) {
             ErrorCode::None => return,
             ErrorCode::InvalidUpdateVersion => io.sleep(Duration::from_millis(50)).await,
-            _ => panic!("{answer:?}"),
+            _ => panic!("{response:?}"),
         }
     }
 }
 
 #[test]
-fn configured_voters_move_into_the_log_where_kills_leave_them_and_one_can_be_removed() {
-    let folder = tempfile::tempdir().unwrap();
+fn static_quorum_upgrades_to_dynamic_survives_kills_and_allows_voter_removal() {
+    let dir = tempfile::tempdir().unwrap();
     let all: Vec<Ports> = (0..NODES).map(|_| Ports::free()).collect();
     real::run(|io| async move {
-        let start = |index| start(folder.path(), &all, index);
+        let start = |index| start(dir.path(), &all, index);
         let mut nodes: Vec<Process> = (0..NODES).map(start).collect();
         let peer = open(&io, all[0].clients);
         let run = async {
-            write_voters_down(&io, &peer).await;
-            let (_, voters) = all_vote(&io, &peer, -1).await;
+            upgrade_kraft_version(&io, &peer).await;
+            let (_, voters) = wait_for_all_voters(&io, &peer, -1).await;
             assert!(
                 voters.iter().all(|(_, directory)| !directory.is_zero()),
                 "{voters:?}"
             );
             for index in 0..NODES {
-                // The first of them has been there for longest.
+                // The first entry is always the oldest process.
                 nodes.remove(0).kill();
                 nodes.push(start(index));
             }
-            assert_eq!(all_vote(&io, &peer, -1).await.1, voters);
+            assert_eq!(wait_for_all_voters(&io, &peer, -1).await.1, voters);
             let (voter_id, voter_directory_id) = voters[2];
             let request = RemoveRaftVoterRequest {
                 cluster_id: None,
@@ -210,11 +219,11 @@ fn configured_voters_move_into_the_log_where_kills_leave_them_and_one_can_be_rem
                 voter_directory_id,
                 ..Default::default()
             };
-            let removed = peer.call::<RemoveRaftVoterRequest>(PATIENCE, |_| request);
+            let removed = peer.call::<RemoveRaftVoterRequest>(TIMEOUT, |_| request);
             assert_eq!(removed.await.unwrap().1.error_code, 0);
         };
-        let ended = io.timeout(2 * PATIENCE, run).await;
-        ended.expect("the voters are in the log, and one goes");
+        let ended = io.timeout(2 * TIMEOUT, run).await;
+        ended.expect("the upgrade and the voter removal finish in time");
     })
     .unwrap();
 }

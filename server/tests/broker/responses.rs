@@ -1,8 +1,6 @@
-//! What is answered when something is not as a client expects, and what is held meanwhile.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test fails with the place of what went wrong"
-)]
+//! Responses to unusual requests and in unusual broker states, and the memory that a pending
+//! request holds.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::sync::{Arc, OnceLock};
 
@@ -38,30 +36,30 @@ use ottla_wire::{
 use tokio::{io::AsyncWriteExt, sync::oneshot};
 
 use super::{
-    connections::{World, decode, frame, with_broker},
-    records::{plain, producing},
+    connections::{TestBroker, decode, frame, with_broker},
+    records::{plain, produce_request_for},
 };
 
-async fn ask<Q: ApiRequest>(
-    world: &World,
+async fn call<Q: ApiRequest>(
+    env: &TestBroker,
     stream: &mut RealStream,
     version: i16,
     request: &Q,
 ) -> Q::Response {
-    ask_with::<Q>(world, stream, version, frame(Q::KEY, version, 1, request)).await
+    call_raw::<Q>(env, stream, version, frame(Q::KEY, version, 1, request)).await
 }
 
-async fn ask_with<Q: ApiRequest>(
-    world: &World,
+async fn call_raw<Q: ApiRequest>(
+    env: &TestBroker,
     stream: &mut RealStream,
     version: i16,
     request: Vec<u8>,
 ) -> Q::Response {
     stream.write_all(&request).await.unwrap();
-    decode(Q::KEY, version, world.response(stream).await).1
+    decode(Q::KEY, version, env.response(stream).await).1
 }
 
-/// The frame of a request, with other bytes where it first says `text`.
+/// Encodes a request, and overwrites the first occurrence of `text` with `bytes`.
 fn garbled<Q: ApiRequest>(version: i16, request: &Q, text: &[u8], bytes: &[u8]) -> Vec<u8> {
     let mut frame = frame(Q::KEY, version, 1, request);
     let at = frame.windows(text.len()).position(|it| it == text).unwrap();
@@ -69,30 +67,30 @@ fn garbled<Q: ApiRequest>(version: i16, request: &Q, text: &[u8], bytes: &[u8]) 
     frame
 }
 
-async fn create(world: &World, topic: &'static str) {
-    let admin = Admin::new(world.io.clone(), [world.address.to_string()]).unwrap();
+async fn create(env: &TestBroker, topic: &'static str) {
+    let admin = Admin::new(env.io.clone(), [env.address.to_string()]).unwrap();
     let created = admin.create_topic(NewTopic::new(topic, 1, 1)).await;
     created.unwrap();
     admin.close().await;
 }
 
-/// A frame that tells when nothing of it is held any more.
-struct Watched {
+/// A frame that closes a channel when its last reference is dropped.
+struct TrackedFrame {
     frame: Vec<u8>,
     _held: oneshot::Sender<()>,
 }
 
-impl AsRef<[u8]> for Watched {
+impl AsRef<[u8]> for TrackedFrame {
     fn as_ref(&self) -> &[u8] {
         &self.frame
     }
 }
 
 #[test]
-fn a_write_that_is_made_and_waits_for_a_follower_holds_nothing_of_its_frame() {
-    with_broker(&[], |world| async move {
-        create(&world, "t").await;
-        let broker = world.broker();
+fn appended_produce_releases_its_frame_while_it_waits_for_a_follower() {
+    with_broker(&[], |env| async move {
+        create(&env, "t").await;
+        let broker = env.broker();
         let follower_never_fetches = Leadership::Here {
             epoch: 1,
             version: 1,
@@ -107,82 +105,87 @@ fn a_write_that_is_made_and_waits_for_a_follower_holds_nothing_of_its_frame() {
             listener: "PLAINTEXT".into(),
             is_for_controllers: false,
             broker_id: OnceLock::new(),
-            peer: world.address,
-            local: world.address,
+            peer: env.address,
+            local: env.address,
             client_software: OnceLock::new(),
             fetch_answered: Default::default(),
         };
-        let (held, mut gone) = oneshot::channel();
-        let frame = Bytes::from_owner(Watched {
-            frame: frame(ApiKey::Produce, 9, 1, &producing("t", plain()))[4..].to_vec(),
+        let (held, mut released) = oneshot::channel();
+        let frame = Bytes::from_owner(TrackedFrame {
+            frame: frame(ApiKey::Produce, 9, 1, &produce_request_for("t", plain()))[4..].to_vec(),
             _held: held,
         });
         let request = dispatch::read_header(frame, &Arc::new(info)).unwrap();
-        let mut answering = dispatch::answer(broker, request);
+        let mut pending = dispatch::answer(broker, request);
         tokio::select! {
             biased;
-            answer = &mut answering => panic!("nobody has followed: {answer:?}"),
-            _ = &mut gone => {}
+            reply = &mut pending => panic!("completed without a follower fetch: {reply:?}"),
+            _ = &mut released => {}
         }
-        drop(answering);
-        world
+        drop(pending);
+        env
     });
 }
 
 #[test]
-fn a_write_that_failed_in_silence_closes_the_connection_behind_the_answers_before_it() {
-    with_broker(&[], |world| async move {
-        create(&world, "t").await;
-        let mut stream = world.connect().await;
-        let mut bytes = frame(ApiKey::Produce, 9, 1, &producing("t", plain()));
-        let mut silent = producing("missing", plain());
-        silent.acks = 0;
-        bytes.extend(frame(ApiKey::Produce, 9, 2, &silent));
-        bytes.extend(frame(ApiKey::Produce, 9, 3, &producing("t", plain())));
+fn failed_acks_0_produce_closes_the_connection_after_earlier_responses() {
+    with_broker(&[], |env| async move {
+        create(&env, "t").await;
+        let mut stream = env.connect().await;
+        let mut bytes = frame(ApiKey::Produce, 9, 1, &produce_request_for("t", plain()));
+        let mut unacknowledged = produce_request_for("missing", plain());
+        unacknowledged.acks = 0;
+        bytes.extend(frame(ApiKey::Produce, 9, 2, &unacknowledged));
+        bytes.extend(frame(
+            ApiKey::Produce,
+            9,
+            3,
+            &produce_request_for("t", plain()),
+        ));
         stream.write_all(&bytes).await.unwrap();
-        let response = world.response(&mut stream).await;
+        let response = env.response(&mut stream).await;
         let (first, response) =
             decode::<<ProduceRequest as ApiRequest>::Response>(ApiKey::Produce, 9, response);
         assert_eq!(first, 1);
         assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
-        world.closes(&mut stream).await;
-        world
+        env.closes(&mut stream).await;
+        env
     });
 }
 
 #[test]
-fn a_partition_that_is_not_open_yet_is_looked_for_elsewhere() {
-    with_broker(&[], |world| async move {
-        create(&world, "t").await;
+fn produce_to_an_unopened_partition_returns_not_leader() {
+    with_broker(&[], |env| async move {
+        create(&env, "t").await;
         let name = TopicPartition::new("t", 0);
-        assert!(world.broker().storage.delete(&name).await.unwrap());
-        let mut stream = world.connect().await;
-        let response = ask(&world, &mut stream, 9, &producing("t", plain())).await;
+        assert!(env.broker().storage.delete(&name).await.unwrap());
+        let mut stream = env.connect().await;
+        let response = call(&env, &mut stream, 9, &produce_request_for("t", plain())).await;
         let code = response.responses[0].partition_responses[0].error_code;
         assert_eq!(code, ErrorCode::NotLeaderOrFollower as i16);
-        world
+        env
     });
 }
 
 #[test]
-fn a_topic_that_is_asked_for_by_its_id_is_not_the_one_that_had_its_name_before() {
-    with_broker(&[], |world| async move {
-        create(&world, "t").await;
-        let (broker, name) = (world.broker(), TopicPartition::new("t", 0));
-        // The metadata has the new topic, and the partitions of this node have yet to follow it.
+fn request_by_topic_id_does_not_match_an_older_topic_of_the_same_name() {
+    with_broker(&[], |env| async move {
+        create(&env, "t").await;
+        let (broker, name) = (env.broker(), TopicPartition::new("t", 0));
+        // The metadata image has the new topic, but the local partitions do not reflect it yet.
         assert!(broker.storage.delete(&name).await.unwrap());
         let (former, config) = (Uuid::from_parts(7, 7), PartitionConfig::default());
-        let made = broker.storage.create(name, former, config, 0);
-        made.await.unwrap();
+        let created = broker.storage.create(name, former, config, 0);
+        created.await.unwrap();
         let new = broker.metadata.image().topic_id("t").unwrap();
-        let mut stream = world.connect().await;
+        let mut stream = env.connect().await;
         for (topic_id, expected) in [
             (new, ErrorCode::NotLeaderOrFollower),
             (former, ErrorCode::None),
         ] {
-            let mut produce = producing("", plain());
+            let mut produce = produce_request_for("", plain());
             produce.topic_data[0].topic_id = topic_id;
-            let produced = ask(&world, &mut stream, 13, &produce).await;
+            let produced = call(&env, &mut stream, 13, &produce).await;
             let code = produced.responses[0].partition_responses[0].error_code;
             assert_eq!(ErrorCode::from(code), expected);
             let partition = FetchPartition {
@@ -199,26 +202,27 @@ fn a_topic_that_is_asked_for_by_its_id_is_not_the_one_that_had_its_name_before()
                 session_epoch: -1,
                 ..Default::default()
             };
-            let fetched = ask(&world, &mut stream, 13, &fetch).await;
+            let fetched = call(&env, &mut stream, 13, &fetch).await;
             let code = fetched.responses[0].partitions[0].error_code;
             assert_eq!(ErrorCode::from(code), expected);
         }
-        world
+        env
     });
 }
 
 #[test]
-fn a_topic_that_was_made_anew_is_not_answered_for_by_a_partition_of_the_former_one() {
-    with_broker(&[], |world| async move {
-        create(&world, "t").await;
-        let topic_id = world.broker().metadata.image().topic("t").unwrap().id;
-        let (storage, name) = (&world.broker().storage, TopicPartition::new("t", 0));
+fn recreated_topic_is_not_served_from_the_old_topics_partition() {
+    with_broker(&[], |env| async move {
+        create(&env, "t").await;
+        let topic_id = env.broker().metadata.image().topic("t").unwrap().id;
+        let (storage, name) = (&env.broker().storage, TopicPartition::new("t", 0));
         let config = storage.get(&name).unwrap().config();
-        // As on a broker that has just heard of both, and has still to delete the former topic's folders.
+        // Simulates a broker that has just seen the deletion and the re-creation, and has not yet
+        // deleted the old topic's partition directories.
         let former = storage.create(name, Uuid::from_parts(7, 7), config, 0);
         former.await.unwrap();
-        let mut stream = world.connect().await;
-        let mut produce = producing("t", plain());
+        let mut stream = env.connect().await;
+        let mut produce = produce_request_for("t", plain());
         produce.topic_data[0].topic_id = topic_id;
         let fetch = FetchRequest {
             topics: vec![FetchTopic {
@@ -230,51 +234,51 @@ fn a_topic_that_was_made_anew_is_not_answered_for_by_a_partition_of_the_former_o
             session_epoch: -1,
             ..Default::default()
         };
-        // By its name, and by its id.
+        // Version 12 uses the topic name, and version 13 the topic id.
         for version in [12, 13] {
-            let produced = ask(&world, &mut stream, version, &produce).await;
-            let fetched = ask(&world, &mut stream, version, &fetch).await;
+            let produced = call(&env, &mut stream, version, &produce).await;
+            let fetched = call(&env, &mut stream, version, &fetch).await;
             let codes = [
                 produced.responses[0].partition_responses[0].error_code,
                 fetched.responses[0].partitions[0].error_code,
             ];
             assert_eq!(codes, [ErrorCode::NotLeaderOrFollower as i16; 2]);
         }
-        world
+        env
     });
 }
 
 #[test]
-fn acls_are_answered_as_at_a_kafka_without_an_authorizer() {
-    with_broker(&[], |world| async move {
-        let mut stream = world.connect().await;
+fn acl_requests_return_security_disabled() {
+    with_broker(&[], |env| async move {
+        let mut stream = env.connect().await;
         let disabled = ErrorCode::SecurityDisabled as i16;
-        let described = ask(&world, &mut stream, 3, &DescribeAclsRequest::default()).await;
+        let described = call(&env, &mut stream, 3, &DescribeAclsRequest::default()).await;
         assert_eq!(described.error_code, disabled);
         let create = CreateAclsRequest {
             creations: vec![Default::default(); 2],
             ..Default::default()
         };
-        let created = ask(&world, &mut stream, 3, &create).await.results;
+        let created = call(&env, &mut stream, 3, &create).await.results;
         let codes: Vec<i16> = created.iter().map(|it| it.error_code).collect();
         assert_eq!(codes, [disabled; 2]);
         let delete = DeleteAclsRequest {
             filters: vec![Default::default(); 2],
             ..Default::default()
         };
-        let deleted = ask(&world, &mut stream, 3, &delete).await.filter_results;
+        let deleted = call(&env, &mut stream, 3, &delete).await.filter_results;
         let codes: Vec<i16> = deleted.iter().map(|it| it.error_code).collect();
         assert_eq!(codes, [disabled; 2]);
-        world
+        env
     });
 }
 
 #[test]
-fn quotas_and_credentials_are_described_and_not_changed() {
-    with_broker(&[], |world| async move {
-        let mut stream = world.connect().await;
-        let described = ask(
-            &world,
+fn quotas_and_credentials_can_be_described_but_not_altered() {
+    with_broker(&[], |env| async move {
+        let mut stream = env.connect().await;
+        let described = call(
+            &env,
             &mut stream,
             1,
             &DescribeClientQuotasRequest::default(),
@@ -282,14 +286,14 @@ fn quotas_and_credentials_are_described_and_not_changed() {
         .await;
         assert_eq!(described.entries, Some(Vec::new()));
         let request = DescribeUserScramCredentialsRequest::default();
-        let described = ask(&world, &mut stream, 0, &request).await;
+        let described = call(&env, &mut stream, 0, &request).await;
         assert_eq!(described.results, Vec::new());
         let unsupported = ErrorCode::UnsupportedVersion as i16;
         let alter = AlterClientQuotasRequest {
             entries: vec![Default::default(); 2],
             ..Default::default()
         };
-        let altered = ask(&world, &mut stream, 1, &alter).await.entries;
+        let altered = call(&env, &mut stream, 1, &alter).await.entries;
         let codes: Vec<i16> = altered.iter().map(|it| it.error_code).collect();
         assert_eq!(codes, [unsupported; 2]);
         let deletion = |name: &str| ScramCredentialDeletion {
@@ -300,25 +304,25 @@ fn quotas_and_credentials_are_described_and_not_changed() {
             deletions: vec![deletion("bob"), deletion("ann"), deletion("bob")],
             ..Default::default()
         };
-        let altered = ask(&world, &mut stream, 0, &alter).await.results;
+        let altered = call(&env, &mut stream, 0, &alter).await.results;
         let users: Vec<_> = altered
             .iter()
             .map(|it| (&*it.user, it.error_code))
             .collect();
         assert_eq!(users, [("ann", unsupported), ("bob", unsupported)]);
-        world
+        env
     });
 }
 
 #[test]
-fn there_are_no_transactions_and_nobody_who_coordinates_them() {
-    with_broker(&[], |world| async move {
-        let mut stream = world.connect().await;
+fn transaction_requests_find_no_transactions_and_no_coordinator() {
+    with_broker(&[], |env| async move {
+        let mut stream = env.connect().await;
         let list = ListTransactionsRequest {
             state_filters: vec!["Ongoing".into(), "Lost".into()],
             ..Default::default()
         };
-        let listed = ask(&world, &mut stream, 2, &list).await;
+        let listed = call(&env, &mut stream, 2, &list).await;
         assert_eq!((listed.error_code, listed.transaction_states.len()), (0, 0));
         assert_eq!(listed.unknown_state_filters, ["Lost"]);
         let not_found = ErrorCode::TransactionalIdNotFound as i16;
@@ -326,37 +330,37 @@ fn there_are_no_transactions_and_nobody_who_coordinates_them() {
             transactional_ids: vec!["payments".into()],
             ..Default::default()
         };
-        let described = ask(&world, &mut stream, 0, &describe).await;
+        let described = call(&env, &mut stream, 0, &describe).await;
         assert_eq!(described.transaction_states[0].error_code, not_found);
         let find = FindCoordinatorRequest {
             key_type: 1,
             coordinator_keys: vec!["payments".into()],
             ..Default::default()
         };
-        // Not one that Kafka's producer asks again after.
-        let found = &ask(&world, &mut stream, 6, &find).await.coordinators[0];
+        // Kafka's producer does not retry this error.
+        let found = &call(&env, &mut stream, 6, &find).await.coordinators[0];
         assert_eq!(found.error_code, not_found);
-        let words = found.error_message.as_deref().unwrap_or_default();
-        assert!(words.contains("no transactions"), "{words}");
-        world
+        let message = found.error_message.as_deref().unwrap_or_default();
+        assert!(message.contains("no transactions"), "{message}");
+        env
     });
 }
 
 #[test]
-fn a_rate_at_which_replicas_are_copied_is_shown_as_it_was_set() {
+fn replication_throttle_rate_is_described_as_set() {
     const RATE: &str = "leader.replication.throttled.rate";
     /// `ConfigType` of a long.
     const LONG: i8 = 5;
-    with_broker(&[], |world| async move {
-        let id = world.broker().metadata.node_id();
-        let admin = Admin::new(world.io.clone(), [world.address.to_string()]).unwrap();
+    with_broker(&[], |env| async move {
+        let id = env.broker().metadata.node_id();
+        let admin = Admin::new(env.io.clone(), [env.address.to_string()]).unwrap();
         let (broker, rate) = (
             ConfigResource::broker(id),
             ConfigAlteration::set(RATE, "1000000"),
         );
         admin.alter_configs(&broker, &[rate], false).await.unwrap();
         admin.close().await;
-        let mut stream = world.connect().await;
+        let mut stream = env.connect().await;
         let request = DescribeConfigsRequest {
             resources: vec![DescribeConfigsResource {
                 resource_type: 4,
@@ -366,25 +370,25 @@ fn a_rate_at_which_replicas_are_copied_is_shown_as_it_was_set() {
             }],
             ..Default::default()
         };
-        let described = ask(&world, &mut stream, 4, &request).await;
+        let described = call(&env, &mut stream, 4, &request).await;
         let config = &described.results[0].configs[0];
         assert_eq!(config.value.as_deref(), Some("1000000"));
         assert_eq!((config.is_sensitive, config.config_type), (false, LONG));
-        world
+        env
     });
 }
 
 #[test]
-fn clients_whose_names_and_notes_are_no_utf8_are_served() {
-    with_broker(&[], |world| async move {
-        create(&world, "t").await;
-        let admin = Admin::new(world.io.clone(), [world.address.to_string()]).unwrap();
-        // The group has a coordinator from now on.
+fn invalid_utf8_in_client_id_and_commit_metadata_is_accepted() {
+    with_broker(&[], |env| async move {
+        create(&env, "t").await;
+        let admin = Admin::new(env.io.clone(), [env.address.to_string()]).unwrap();
+        // This creates the offsets topic, so that the group has a coordinator.
         admin.list_group_offsets("g", None).await.unwrap();
         admin.close().await;
-        let mut stream = world.connect().await;
+        let mut stream = env.connect().await;
         let hello = garbled(0, &ApiVersionsRequest::default(), b"test", b"M\xfcll");
-        let served = ask_with::<ApiVersionsRequest>(&world, &mut stream, 0, hello).await;
+        let served = call_raw::<ApiVersionsRequest>(&env, &mut stream, 0, hello).await;
         assert_eq!(served.error_code, 0);
         for version in [2, 8] {
             let partition = OffsetCommitRequestPartition {
@@ -403,31 +407,31 @@ fn clients_whose_names_and_notes_are_no_utf8_are_served() {
             };
             let request = garbled(version, &request, b"#\0A", &[0xff]);
             let committed =
-                ask_with::<OffsetCommitRequest>(&world, &mut stream, version, request).await;
+                call_raw::<OffsetCommitRequest>(&env, &mut stream, version, request).await;
             assert_eq!(committed.topics[0].partitions[0].error_code, 0);
             let all = OffsetFetchRequest {
                 group_id: "g".into(),
                 topics: None,
                 ..Default::default()
             };
-            let fetched = ask(&world, &mut stream, 7, &all).await;
-            let kept = &fetched.topics[0].partitions[0];
-            assert_eq!(kept.committed_offset, i64::from(version));
-            assert_eq!(kept.metadata.as_deref(), Some("\u{fffd}\0A"));
+            let fetched = call(&env, &mut stream, 7, &all).await;
+            let stored = &fetched.topics[0].partitions[0];
+            assert_eq!(stored.committed_offset, i64::from(version));
+            assert_eq!(stored.metadata.as_deref(), Some("\u{fffd}\0A"));
         }
-        world
+        env
     });
 }
 
 #[test]
-fn a_group_that_a_request_names_again_and_again_is_answered_once() {
-    with_broker(&[], |world| async move {
-        let mut stream = world.connect().await;
+fn duplicate_group_in_a_request_is_returned_once() {
+    with_broker(&[], |env| async move {
+        let mut stream = env.connect().await;
         let describe = DescribeGroupsRequest {
             groups: vec!["g".into(); 1000],
             ..Default::default()
         };
-        let described = ask(&world, &mut stream, 5, &describe).await;
+        let described = call(&env, &mut stream, 5, &describe).await;
         assert_eq!(described.groups.len(), 1);
         let group = OffsetFetchRequestGroup {
             group_id: "g".into(),
@@ -438,17 +442,17 @@ fn a_group_that_a_request_names_again_and_again_is_answered_once() {
             groups: vec![group; 1000],
             ..Default::default()
         };
-        let fetched = ask(&world, &mut stream, 8, &fetch).await;
+        let fetched = call(&env, &mut stream, 8, &fetch).await;
         assert_eq!(fetched.groups.len(), 1);
-        world
+        env
     });
 }
 
 #[test]
-fn a_topic_that_is_asked_for_by_its_id_under_many_names_is_described_once() {
-    with_broker(&[], |world| async move {
-        create(&world, "t").await;
-        let topic_id = world.broker().metadata.image().topic("t").unwrap().id;
+fn topic_id_requested_under_many_names_is_described_once() {
+    with_broker(&[], |env| async move {
+        create(&env, "t").await;
+        let topic_id = env.broker().metadata.image().topic("t").unwrap().id;
         let topic = |number: i32| MetadataRequestTopic {
             topic_id,
             name: Some(number.to_string().into()),
@@ -458,23 +462,23 @@ fn a_topic_that_is_asked_for_by_its_id_under_many_names_is_described_once() {
             topics: Some((0..1000).map(topic).collect()),
             ..Default::default()
         };
-        let mut stream = world.connect().await;
-        let described = ask(&world, &mut stream, 12, &request).await;
+        let mut stream = env.connect().await;
+        let described = call(&env, &mut stream, 12, &request).await;
         assert_eq!(described.topics.len(), 1);
         assert_eq!(described.topics[0].partitions.len(), 1);
-        world
+        env
     });
 }
 
 #[test]
-fn groups_that_are_deleted_together_share_the_appends_to_their_log() {
-    with_broker(&["offsets.topic.num.partitions=1"], |world| async move {
-        create(&world, "t").await;
-        let admin = Admin::new(world.io.clone(), [world.address.to_string()]).unwrap();
-        // The groups have a coordinator from now on.
+fn delete_groups_batches_its_appends_to_the_offsets_topic() {
+    with_broker(&["offsets.topic.num.partitions=1"], |env| async move {
+        create(&env, "t").await;
+        let admin = Admin::new(env.io.clone(), [env.address.to_string()]).unwrap();
+        // This creates the offsets topic, so that the groups have a coordinator.
         admin.list_group_offsets("g", None).await.unwrap();
         admin.close().await;
-        let mut stream = world.connect().await;
+        let mut stream = env.connect().await;
         let groups: Vec<Str> = (0..50).map(|n| format!("g{n}").into()).collect();
         for group_id in &groups {
             let request = OffsetCommitRequest {
@@ -486,34 +490,34 @@ fn groups_that_are_deleted_together_share_the_appends_to_their_log() {
                 }],
                 ..Default::default()
             };
-            let committed = ask(&world, &mut stream, 8, &request).await;
+            let committed = call(&env, &mut stream, 8, &request).await;
             assert_eq!(committed.topics[0].partitions[0].error_code, 0);
         }
         let name = TopicPartition::new("__consumer_offsets", 0);
-        let log = world.broker().storage.get(&name).unwrap();
+        let log = env.broker().storage.get(&name).unwrap();
         let before = log.log_end();
         let request = DeleteGroupsRequest {
             groups_names: groups,
             ..Default::default()
         };
-        let deleted = ask(&world, &mut stream, 2, &request).await;
+        let deleted = call(&env, &mut stream, 2, &request).await;
         assert_eq!(deleted.results.len(), 50);
         assert!(deleted.results.iter().all(|it| it.error_code == 0));
         let written = log.read_from(before, 1 << 20, Isolation::LogEnd).await;
         let appends = batches(written.unwrap()).count();
         assert!(appends < 25, "{appends} appends for 50 groups");
-        world
+        env
     });
 }
 
 #[test]
-fn a_partition_that_an_offset_fetch_names_again_and_again_is_answered_once() {
-    with_broker(&[], |world| async move {
-        let admin = Admin::new(world.io.clone(), [world.address.to_string()]).unwrap();
-        // The group has a coordinator from now on.
+fn duplicate_partition_in_offset_fetch_is_returned_once() {
+    with_broker(&[], |env| async move {
+        let admin = Admin::new(env.io.clone(), [env.address.to_string()]).unwrap();
+        // This creates the offsets topic, so that the group has a coordinator.
         admin.list_group_offsets("g", None).await.unwrap();
         admin.close().await;
-        let mut stream = world.connect().await;
+        let mut stream = env.connect().await;
         let topic = OffsetFetchRequestTopics {
             name: "t".into(),
             partition_indexes: vec![0; 1000],
@@ -528,28 +532,34 @@ fn a_partition_that_an_offset_fetch_names_again_and_again_is_answered_once() {
             groups: vec![group],
             ..Default::default()
         };
-        let fetched = ask(&world, &mut stream, 8, &fetch).await;
+        let fetched = call(&env, &mut stream, 8, &fetch).await;
         let topics = &fetched.groups[0].topics;
         assert_eq!((topics.len(), topics[0].partitions.len()), (1, 1));
-        world
+        env
     });
 }
 
 #[test]
-fn a_fetch_that_wants_more_than_it_can_be_given_at_once_is_given_what_is_there() {
-    with_broker(&[], |world| async move {
-        let admin = Admin::new(world.io.clone(), [world.address.to_string()]).unwrap();
+fn fetch_with_unreachable_min_bytes_returns_without_waiting() {
+    with_broker(&[], |env| async move {
+        let admin = Admin::new(env.io.clone(), [env.address.to_string()]).unwrap();
         let mut new = NewTopic::new("t", 1, 1);
         let smallest = Some((1 << 20).to_string().into());
         new.configs.insert("segment.bytes".into(), smallest);
         admin.create_topic(new).await.unwrap();
         admin.close().await;
-        let mut stream = world.connect().await;
-        // Each fills a segment.
+        let mut stream = env.connect().await;
+        // Each batch fills a segment.
         for _ in 0..3 {
             let mut batch = BatchBuilder::new();
             batch.push(0, None, Some(&vec![0; 700_000])).unwrap();
-            let produced = ask(&world, &mut stream, 9, &producing("t", batch.build())).await;
+            let produced = call(
+                &env,
+                &mut stream,
+                9,
+                &produce_request_for("t", batch.build()),
+            )
+            .await;
             assert_eq!(produced.responses[0].partition_responses[0].error_code, 0);
         }
         let in_a_full_segment = (0, i32::MAX, 1_000);
@@ -561,7 +571,7 @@ fn a_fetch_that_wants_more_than_it_can_be_given_at_once_is_given_what_is_there()
                 ..Default::default()
             };
             let fetch = FetchRequest {
-                // Longer than this test has patience.
+                // Longer than the test's timeout.
                 max_wait_ms: 300_000,
                 min_bytes: 10 << 20,
                 max_bytes,
@@ -573,18 +583,18 @@ fn a_fetch_that_wants_more_than_it_can_be_given_at_once_is_given_what_is_there()
                 session_epoch: -1,
                 ..Default::default()
             };
-            let fetched = ask(&world, &mut stream, 12, &fetch).await;
+            let fetched = call(&env, &mut stream, 12, &fetch).await;
             let records = fetched.responses[0].partitions[0].records.as_ref();
             assert!(records.is_some_and(|records| records.len() > 700_000));
         }
-        world
+        env
     });
 }
 
 #[test]
-fn an_election_that_is_refused_is_refused_for_each_partition() {
-    with_broker(&[], |world| async move {
-        let mut stream = world.connect().await;
+fn rejected_elect_leaders_returns_an_error_for_each_partition() {
+    with_broker(&[], |env| async move {
+        let mut stream = env.connect().await;
         let request = ElectLeadersRequest {
             election_type: 9,
             topic_partitions: Some(vec![TopicPartitions {
@@ -594,30 +604,30 @@ fn an_election_that_is_refused_is_refused_for_each_partition() {
             }]),
             ..Default::default()
         };
-        let refused = ask(&world, &mut stream, 2, &request).await;
+        let rejected = call(&env, &mut stream, 2, &request).await;
         let invalid = ErrorCode::InvalidRequest as i16;
-        assert_eq!(refused.error_code, invalid);
-        let topics = refused.replica_election_results.iter();
+        assert_eq!(rejected.error_code, invalid);
+        let topics = rejected.replica_election_results.iter();
         let partitions = topics.flat_map(|topic| &topic.partition_result);
         let codes: Vec<_> = partitions
             .map(|it| (it.partition_id, it.error_code))
             .collect();
         assert_eq!(codes, [(0, invalid), (1, invalid)]);
-        world
+        env
     });
 }
 
 #[test]
-fn a_transaction_that_was_left_open_hides_nothing_once_its_marker_is_written() {
-    with_broker(&[], |world| async move {
-        create(&world, "t").await;
+fn marker_for_a_hanging_transaction_advances_the_last_stable_offset() {
+    with_broker(&[], |env| async move {
+        create(&env, "t").await;
         let name = TopicPartition::new("t", 0);
-        let partition = world.broker().storage.get(&name).unwrap();
+        let partition = env.broker().storage.get(&name).unwrap();
         let mut batch = BatchBuilder::new().producer(7, 2, 0).transactional(true);
         batch.push(0, None, Some(b"value")).unwrap();
         let written = partition.append(batch.build(), Acks::All, Origin::Client);
         written.await.unwrap();
-        let mut stream = world.connect().await;
+        let mut stream = env.connect().await;
         for (producer_epoch, index, expected, last_stable) in [
             (1, 0, ErrorCode::InvalidProducerEpoch, 0),
             (2, 9, ErrorCode::UnknownTopicOrPartition, 0),
@@ -638,11 +648,11 @@ fn a_transaction_that_was_left_open_hides_nothing_once_its_marker_is_written() {
                 markers: vec![marker],
                 ..Default::default()
             };
-            let ended = ask(&world, &mut stream, 1, &request).await;
-            let told = &ended.markers[0].topics[0].partitions[0];
-            assert_eq!(ErrorCode::from(told.error_code), expected);
+            let ended = call(&env, &mut stream, 1, &request).await;
+            let result = &ended.markers[0].topics[0].partitions[0];
+            assert_eq!(ErrorCode::from(result.error_code), expected);
             assert_eq!(partition.offsets().last_stable, last_stable);
         }
-        world
+        env
     });
 }
