@@ -1,5 +1,5 @@
-//! The same mailer without the bug: it commits an order once its mail is sent, so whatever dies, it
-//! is sent. `cargo sim example commits_after_sending --seeds 100` finds nothing.
+//! The mailer without the bug: it commits an order's offset after sending the mail, so no crash
+//! loses a mail. `cargo sim example commits_after_sending --seeds 100` finds no failure.
 
 #[cfg(madsim)]
 mod mailer;

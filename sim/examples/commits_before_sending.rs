@@ -1,5 +1,5 @@
-//! A mailer with a bug: it commits an order before its mail is sent, so one that dies in between
-//! never sends it. `cargo sim example commits_before_sending --seeds 100` finds a seed.
+//! A mailer with a bug: it commits an order's offset before sending the mail, so a crash in between
+//! loses the mail. `cargo sim example commits_before_sending --seeds 100` finds a failing seed.
 
 #[cfg(madsim)]
 mod mailer;

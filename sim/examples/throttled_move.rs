@@ -1,5 +1,5 @@
-//! A partition moves to another broker, once as fast as that goes and once at the rate that it is given (KIP-73), kept by its
-//! leader or by the new replica. `cargo sim example throttled_move --seeds 20`.
+//! Reassigns a partition twice: unthrottled, and then with a replication throttle (KIP-73) on
+//! either the leader or the new replica. Run it with `cargo sim example throttled_move --seeds 20`.
 
 #[cfg(madsim)]
 fn main() -> std::process::ExitCode {
@@ -23,20 +23,20 @@ mod world {
         producer::{Producer, Record},
     };
     use ottla_io::Clock;
-    use ottla_sim::app::{Outcome, Place, Simulation};
+    use ottla_sim::app::{Outcome, ProcessContext, Simulation};
 
     const TOPIC: &str = "moved";
 
-    /// What the partition holds, and what may be copied of it in a second.
+    /// The partition's size. `RATE` is the throttle in bytes per second.
     const BYTES: usize = 8 << 20;
     const RATE: usize = 512 << 10;
 
     const RECORD_BYTES: usize = 64 << 10;
 
-    /// How long both moves took.
+    /// The duration of each reassignment.
     #[derive(Clone, Copy, Debug)]
-    struct Took {
-        freely: Duration,
+    struct Durations {
+        unthrottled: Duration,
         throttled: Duration,
     }
 
@@ -46,45 +46,56 @@ mod world {
         } else {
             "follower"
         };
-        let took = Arc::new(Mutex::new(None));
-        let kept = Arc::clone(&took);
+        let durations = Arc::new(Mutex::new(None));
+        let shared = Arc::clone(&durations);
         Simulation::new()
             .brokers(3)
             .duration(Duration::from_secs(60))
-            .process("operator", move |at| {
-                let kept = Arc::clone(&kept);
+            .process("operator", move |context| {
+                let shared = Arc::clone(&shared);
                 async move {
-                    let found = operate(at, side).await.map_err(|error| error.to_string());
-                    *kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(found);
+                    let found = operate(context, side)
+                        .await
+                        .map_err(|error| error.to_string());
+                    *shared.lock().unwrap_or_else(PoisonError::into_inner) = Some(found);
                 }
             })
             .run(seed, move || {
-                let took = took.lock().unwrap_or_else(PoisonError::into_inner);
-                judge(took.clone().ok_or("nothing came of it")??)
+                let durations = durations.lock().unwrap_or_else(PoisonError::into_inner);
+                check(durations.clone().ok_or("the operator did not finish")??)
             })
     }
 
-    /// A move is to take as long as its rate says, but for what one answer may bring ahead of its time.
-    fn judge(took: Took) -> Result<(), String> {
-        let due = Duration::from_secs((BYTES / RATE) as u64);
-        let is_kept = (due * 3 / 4..due * 5 / 4).contains(&took.throttled);
-        let is_free = took.freely < due / 4;
-        match is_kept && is_free {
+    /// The throttled reassignment must take as long as its rate implies. The tolerance allows for
+    /// one fetch response that arrives ahead of the quota.
+    fn check(durations: Durations) -> Result<(), String> {
+        let expected = Duration::from_secs((BYTES / RATE) as u64);
+        let is_throttled = (expected * 3 / 4..expected * 5 / 4).contains(&durations.throttled);
+        let is_fast = durations.unthrottled < expected / 4;
+        match is_throttled && is_fast {
             true => Ok(()),
-            false => Err(format!("{took:?}, and {due:?} was due")),
+            false => Err(format!(
+                "the reassignment took {:.1} s unthrottled and {:.1} s throttled; the throttle implies {} s",
+                durations.unthrottled.as_secs_f64(),
+                durations.throttled.as_secs_f64(),
+                expected.as_secs()
+            )),
         }
     }
 
-    async fn operate(at: Place, side: &str) -> Result<Took, Box<dyn Error + Send + Sync>> {
-        let admin = Admin::new(at.io.clone(), [&at.bootstrap])?;
+    async fn operate(
+        context: ProcessContext,
+        side: &str,
+    ) -> Result<Durations, Box<dyn Error + Send + Sync>> {
+        let admin = Admin::new(context.io.clone(), [&context.bootstrap])?;
         admin.create_topic(NewTopic::new(TOPIC, 1, 1)).await?;
-        let producer = Producer::builder(at.io.clone(), [&at.bootstrap]).build()?;
+        let producer = Producer::builder(context.io.clone(), [&context.bootstrap]).build()?;
         for _ in 0..BYTES / RECORD_BYTES {
             let record = Record::to(TOPIC).value(vec![b'x'; RECORD_BYTES]);
             producer.send(record).await?;
         }
         producer.close().await;
-        let freely = moved(&at, &admin).await?;
+        let unthrottled = reassign(&context, &admin).await?;
 
         let all = [ConfigAlteration::set(
             format!("{side}.replication.throttled.replicas"),
@@ -98,28 +109,31 @@ mod world {
             let broker = ConfigResource::broker(broker);
             admin.alter_configs(&broker, &rate, false).await?;
         }
-        let throttled = moved(&at, &admin).await?;
+        let throttled = reassign(&context, &admin).await?;
         admin.close().await;
-        Ok(Took { freely, throttled })
+        Ok(Durations {
+            unthrottled,
+            throttled,
+        })
     }
 
-    /// Moves the partition to the next broker, and waits until it is there.
-    async fn moved(
-        at: &Place,
+    /// Reassigns the partition to the next broker and returns the time until completion.
+    async fn reassign(
+        context: &ProcessContext,
         admin: &Admin<ottla_sim::app::SimIo>,
     ) -> Result<Duration, Box<dyn Error + Send + Sync>> {
         let topic = admin.describe_topic(TOPIC).await?;
         let from = topic.partitions[0].replicas[0];
         let name = TopicPartition::new(TOPIC, 0);
         let to = Some(vec![from % 3 + 1]);
-        let begun = at.io.now().monotonic;
-        let answers = admin.reassign_partitions(&[(name, to)].into()).await?;
-        for (_, answer) in answers {
-            answer?;
+        let start = context.io.now().monotonic;
+        let results = admin.reassign_partitions(&[(name, to)].into()).await?;
+        for (_, result) in results {
+            result?;
         }
         while !admin.list_reassignments().await?.is_empty() {
-            at.io.sleep(Duration::from_millis(50)).await;
+            context.io.sleep(Duration::from_millis(50)).await;
         }
-        Ok(at.io.now().monotonic.since(begun))
+        Ok(context.io.now().monotonic.since(start))
     }
 }

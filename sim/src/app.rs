@@ -1,20 +1,23 @@
-//! An application of yours in the simulated world.
+//! Runs your own application in the simulator.
 //!
-//! A [`Simulation`] is a broker, topics, faults, and processes that you write against
-//! `ottla-client` and the traits of `ottla-io`, as you would for production. Each process has a node of
-//! its own, is killed and loses power like any other, and is started again. What must hold is yours
-//! to say: keep what the outside world saw (payments made, mails sent) in a value that the processes
-//! share, and judge it at the end.
+//! A [`Simulation`] consists of a broker, topics, faults and your processes. You write the
+//! processes against `ottla-client` and the traits of `ottla-io`, as for production. Each process
+//! has its own node, and is killed, loses power and restarts like any other. You define the
+//! invariant: record external effects (payments made, mails sent) in a value that the processes
+//! share, and check it at the end.
 //!
 //! ```ignore
 //! fn simulation(seed: u64) -> Outcome {
 //!     let paid = Arc::new(Mutex::new(BTreeSet::new()));
-//!     let book = Arc::clone(&paid);
+//!     let ledger = Arc::clone(&paid);
 //!     Simulation::new()
 //!         .topic("orders", 2)
-//!         .process("cashier", move |at| cashier(at, Arc::clone(&book)))
+//!         .process("cashier", move |context| cashier(context, Arc::clone(&ledger)))
 //!         .chaos(&[FaultKind::Kill, FaultKind::PowerLoss], Duration::from_secs(2))
-//!         .run(seed, move || if paid.lock().unwrap().len() == 10 { Ok(()) } else { Err("...".into()) })
+//!         .run(seed, move || match paid.lock().unwrap().len() {
+//!             10 => Ok(()),
+//!             count => Err(format!("{count} of 10 orders were paid")),
+//!         })
 //! }
 //!
 //! fn main() -> ExitCode {
@@ -22,11 +25,11 @@
 //! }
 //! ```
 //!
-//! One seed is one process (docs/adr/0006): [`main`] gives `--seed N` for one and `--seeds N` for
-//! many, each in a process of its own, and prints the first that fails. What they must have met to say
-//! anything is a [`Mark`]. In the repository such a program is an example of this crate:
-//! `cargo sim example NAME --seeds 100`. Whoever depends on the crate builds with
-//! `RUSTFLAGS="--cfg madsim"` and its feature `world`.
+//! Each seed needs its own OS process (docs/adr/0006). [`main`] accepts `--seed N` for one seed and
+//! `--seeds N` for many, and prints the first seed that fails. A [`CoverageMark`] names a situation
+//! that the seeds must reach for the test to be meaningful. In this repository, such a program is
+//! an example of this crate: `cargo sim example NAME --seeds 100`. A dependent crate builds with
+//! `RUSTFLAGS="--cfg madsim"` and the `world` feature.
 
 mod command;
 mod marks;
@@ -36,6 +39,8 @@ use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 use futures_util::future::{BoxFuture, FutureExt};
 use tokio::sync::watch;
 
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::app::*;
 use crate::{
     check::Violation,
     run,
@@ -43,44 +48,44 @@ use crate::{
 };
 pub use crate::{io::SimIo, run::Outcome, scenario::FaultKind};
 pub use command::main;
-pub use marks::Mark;
+pub use marks::CoverageMark;
 
-/// What a process of an application runs.
-pub(crate) type Main = Arc<dyn Fn(Place) -> BoxFuture<'static, ()> + Send + Sync>;
+/// The entry point of an application process.
+pub(crate) type Main = Arc<dyn Fn(ProcessContext) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// How long processes have for what is left once the faults are over.
-const SETTLE: Duration = Duration::from_secs(60);
+/// The time that processes get to finish their work after faults stop.
+const DRAIN_TIME: Duration = Duration::from_secs(60);
 
-/// Where a process runs.
+/// The environment of an application process.
 #[derive(Debug)]
-pub struct Place {
+pub struct ProcessContext {
     /// Clock, disk, network, tasks and randomness.
     pub io: SimIo,
-    /// Where the broker is, for a client's `bootstrap.servers`.
+    /// The value for a client's `bootstrap.servers`.
     pub bootstrap: String,
-    pub(crate) settling: watch::Receiver<bool>,
+    pub(crate) draining: watch::Receiver<bool>,
     pub(crate) over: watch::Receiver<bool>,
 }
 
-impl Place {
-    /// Whether the faults are over: nothing new is to be begun, what is there is to be done.
+impl ProcessContext {
+    /// Whether faults have stopped. The process should finish pending work and start nothing new.
     #[must_use]
-    pub fn is_settling(&self) -> bool {
-        *self.settling.borrow()
+    pub fn is_draining(&self) -> bool {
+        *self.draining.borrow()
     }
 
-    /// Whether the process is to end. It may end before, too.
+    /// Whether the process must exit now. It may also exit earlier.
     #[must_use]
-    pub fn is_over(&self) -> bool {
+    pub fn should_stop(&self) -> bool {
         *self.over.borrow()
     }
 }
 
-/// A run to be: a broker, topics, processes and faults.
+/// Builds a run from a broker, topics, processes and faults.
 pub struct Simulation {
     scenario: Scenario,
     processes: BTreeMap<String, Main>,
-    marks: &'static [&'static Mark],
+    marks: &'static [&'static CoverageMark],
 }
 
 impl std::fmt::Debug for Simulation {
@@ -98,7 +103,7 @@ impl Default for Simulation {
 }
 
 impl Simulation {
-    /// A broker without topics, for 20 virtual seconds, without faults.
+    /// Creates a simulation of one broker for 20 virtual seconds, without topics or faults.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -120,7 +125,7 @@ impl Simulation {
         }
     }
 
-    /// A topic, made before the processes start.
+    /// Adds a topic, which is created before the processes start.
     #[must_use]
     pub fn topic(mut self, name: &str, partitions: i32) -> Self {
         self.scenario.topics.push(Topic {
@@ -132,14 +137,14 @@ impl Simulation {
         self
     }
 
-    /// A cluster of so many brokers, each of them a controller as well.
+    /// Sets the number of brokers. Each is also a controller.
     #[must_use]
     pub fn brokers(mut self, brokers: u32) -> Self {
         self.scenario.cluster.brokers = brokers;
         self
     }
 
-    /// A setting of the broker, by Kafka's name.
+    /// Sets a broker configuration key, by its Kafka name.
     #[must_use]
     pub fn broker_config(mut self, key: &str, value: &str) -> Self {
         let config = &mut self.scenario.cluster.config;
@@ -147,30 +152,30 @@ impl Simulation {
         self
     }
 
-    /// A process on a node of its own, which has this name. It begins again after each of its faults.
+    /// Adds a process on its own node called `name`. The process restarts after each crash.
     #[must_use]
     pub fn process<F>(
         mut self,
         name: &str,
-        main: impl Fn(Place) -> F + Send + Sync + 'static,
+        main: impl Fn(ProcessContext) -> F + Send + Sync + 'static,
     ) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
     {
         self.scenario.applications.push(name.to_owned());
-        let main: Main = Arc::new(move |place| main(place).boxed());
+        let main: Main = Arc::new(move |context| main(context).boxed());
         self.processes.insert(name.to_owned(), main);
         self
     }
 
-    /// How long faults come and go; processes have a virtual minute more for what is left then.
+    /// Sets the length of the fault phase. Processes then get one more virtual minute to finish.
     #[must_use]
     pub fn duration(mut self, duration: Duration) -> Self {
         self.scenario.workload.duration = Span(duration);
         self
     }
 
-    /// Faults of these kinds, one about every `every`, on the broker and on the processes' nodes.
+    /// Injects random faults of these kinds on broker and process nodes, about one per `every`.
     #[must_use]
     pub fn chaos(mut self, kinds: &[FaultKind], every: Duration) -> Self {
         self.scenario.chaos = Some(Chaos {
@@ -180,7 +185,7 @@ impl Simulation {
         self
     }
 
-    /// A fault at a given time, of a process's node or a broker's.
+    /// Schedules a fault on the node of a process or a broker.
     #[must_use]
     pub fn fault(mut self, at: Duration, fault: FaultKind, node: &str, lasts: Duration) -> Self {
         self.scenario.faults.push(Fault {
@@ -193,16 +198,16 @@ impl Simulation {
         self
     }
 
-    /// What seeds must have brought about: [`main`] fails if none of enough seeds has reached one of them.
+    /// Sets the coverage marks. [`main`] fails if enough seeds ran and none reached one of them.
     #[must_use]
-    pub fn marks(mut self, marks: &'static [&'static Mark]) -> Self {
+    pub fn marks(mut self, marks: &'static [&'static CoverageMark]) -> Self {
         self.marks = marks;
         self
     }
 
-    /// Runs it with a seed, and judges at the end: the error is what does not hold.
+    /// Runs the simulation with `seed`, then calls `check`, whose error describes a violation.
     ///
-    /// To be called once in a process; [`main`] sees to that.
+    /// Call this at most once per OS process. [`main`] ensures that.
     #[must_use]
     pub fn run(self, seed: u64, check: impl FnOnce() -> Result<(), String>) -> Outcome {
         let mut outcome = run::run_with(&self.scenario, self.processes, seed, false);
@@ -214,7 +219,7 @@ impl Simulation {
         outcome
     }
 
-    pub(crate) const fn settle() -> Duration {
-        SETTLE
+    pub(crate) const fn drain_time() -> Duration {
+        DRAIN_TIME
     }
 }

@@ -1,7 +1,8 @@
-//! Who makes an event happen: a task of a process, or a fault of the scenario.
+//! The cause of an event: a task of a process, or a fault of the scenario.
 //!
-//! Each task and each fault has a number of its own, in the order in which they begin. It is hashed with
-//! every event, so two histories part where another task does the same thing, not only where it shows.
+//! Tasks and faults are numbered in start order. The number is hashed with every event, so two
+//! histories diverge as soon as a different task performs the same action, even before that has a
+//! visible effect.
 
 use std::{
     cell::Cell,
@@ -10,20 +11,20 @@ use std::{
 };
 
 thread_local! {
-    // A run has a thread of its own.
+    // Each run has its own thread.
     static CURRENT: Cell<CauseId> = const { Cell::new(CauseId::WORLD) };
 }
 
-/// The number of a cause in its run.
+/// Identifies a task or fault within a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CauseId(pub u32);
 
 impl CauseId {
-    /// The run itself: it sets the stage and reads at the end.
+    /// The harness, which sets up the run and performs the final read.
     pub const WORLD: Self = Self(0);
 }
 
-/// Who acts now.
+/// The cause of the future that is being polled.
 #[must_use]
 pub fn current() -> CauseId {
     CURRENT.get()
@@ -45,10 +46,10 @@ impl<F: Future> Caused<F> {
     }
 }
 
-/// Gives the turn back however it ends.
-struct Turn(CauseId);
+/// Restores the previous cause on drop, even after a panic.
+struct CauseGuard(CauseId);
 
-impl Drop for Turn {
+impl Drop for CauseGuard {
     fn drop(&mut self) {
         CURRENT.set(self.0);
     }
@@ -58,7 +59,7 @@ impl<F: Future> Future for Caused<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
-        let _turn = Turn(CURRENT.replace(self.cause));
+        let _guard = CauseGuard(CURRENT.replace(self.cause));
         self.future.as_mut().poll(context)
     }
 }
@@ -70,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cause_holds_while_its_future_is_polled_and_the_outer_one_comes_back() {
+    fn cause_is_set_during_a_poll_and_the_outer_cause_is_restored() {
         let inner = Caused::new(CauseId(2), async { current() });
         let outer = Caused::new(CauseId(1), async { (inner.await, current()) });
         assert_eq!(outer.now_or_never(), Some((CauseId(2), CauseId(1))));

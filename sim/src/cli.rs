@@ -1,16 +1,17 @@
 //! The command line: run, fuzz, replay, shrink, marks, check, list.
 //!
-//! Exit status: 0 for passed, 1 for failed, 2 for misuse.
+//! Exit status: 0 if passed, 1 if failed, 2 for a usage error.
 
 #![expect(
     clippy::print_stdout,
-    reason = "the command line talks on standard output"
+    reason = "the command line prints to standard output"
 )]
 
-mod cause;
 mod check;
 mod child;
 mod counts;
+mod determinism;
+mod failure_group;
 mod fuzz;
 mod junit;
 mod list;
@@ -24,7 +25,6 @@ mod seed;
 mod shrink;
 mod source;
 mod totals;
-mod twice;
 mod verdicts;
 
 use std::{
@@ -37,7 +37,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEn
 use clap_complete::Shell;
 use ottla_client::text::{escape, escaped_args};
 
-/// Runs the broker and its clients in a simulated world: one seed, one history.
+/// Runs the broker and its clients in a deterministic simulation: one seed, one history.
 #[derive(Debug, Parser)]
 #[command(name = "ottla-sim", version)]
 struct Cli {
@@ -49,28 +49,28 @@ struct Cli {
 enum Command {
     /// Runs a scenario file.
     Run(run::Arguments),
-    /// Runs scenarios drawn from seeds, each in a fresh process.
+    /// Runs randomly generated scenarios, one per seed, each in a new process.
     Fuzz(fuzz::Arguments),
-    /// Runs again what a seed or a file says, and prints every event.
+    /// Repeats the run of a seed or scenario file and prints every event.
     Replay(replay::Arguments),
-    /// Makes of a failure the smallest scenario that still breaks the same invariant.
+    /// Reduces a failure to the smallest scenario that violates the same invariant.
     Shrink(shrink::Arguments),
-    /// Adds up the reports of several fuzz runs and names the marks that none reached.
+    /// Merges the reports of several fuzz runs and lists the unreached coverage marks.
     Marks(marks::Arguments),
-    /// Judges a history that clients of real brokers wrote, or `replay --history`.
+    /// Checks a history from clients of real brokers or from `replay --history`.
     Check(check::Arguments),
     /// Lists the scenarios, each with its first line.
     List(list::Arguments),
-    /// Runs one seed and prints what came of it as JSON: what fuzz and shrink start.
+    /// Runs one seed and prints its report as JSON. Used by fuzz and shrink.
     #[command(hide = true)]
     Seed(seed::Arguments),
-    /// Counts what the broker asks of its disk and prints it as JSON: what `cargo xtask counts` starts.
+    /// Counts the broker's disk operations and prints them as JSON. Used by `cargo xtask counts`.
     #[command(hide = true)]
     Counts,
-    /// Writes manual pages and completion scripts: what `cargo xtask dist` packs.
+    /// Writes manual pages and completion scripts. Used by `cargo xtask dist`.
     #[command(hide = true)]
     HelpFiles {
-        /// Where to.
+        /// The output directory.
         folder: PathBuf,
     },
 }
@@ -83,56 +83,56 @@ fn help_files(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The variable in which `cargo sim` says that it is what people typed.
-const CALLED: &str = "OTTLA_SIM_CALLED";
+/// The environment variable in which `cargo sim` passes the command name that the user typed.
+const COMMAND_NAME_VAR: &str = "OTTLA_SIM_CALLED";
 
-/// What `cargo sim` does itself.
-const CARGOS: &str = "\
+/// Help for the subcommands that `cargo sim` implements itself.
+const CARGO_SIM_HELP: &str = "\
 With `cargo sim` also:
   test [ARGUMENT...]          The simulator's own tests
   clippy                      Its lints
-  example NAME [ARGUMENT...]  An application of sim/examples in the simulated world";
+  example NAME [ARGUMENT...]  Simulates an application from sim/examples";
 
-/// What people type to get here.
-fn called() -> String {
-    std::env::var(CALLED).unwrap_or_else(|_| "ottla-sim".into())
+/// The command name that the user typed, for help texts and hints.
+fn command_name() -> String {
+    std::env::var(COMMAND_NAME_VAR).unwrap_or_else(|_| "ottla-sim".into())
 }
 
-/// Text that may span lines and may quote a scenario or a history, with each line escaped.
+/// Escapes each line of a text that may quote a scenario or a history.
 fn printable(text: impl std::fmt::Display) -> String {
     let text = text.to_string();
     text.split('\n').map(escape).collect::<Vec<_>>().join("\n")
 }
 
-/// What a shell makes of a program that nobody listens to any more (128 and the number of SIGPIPE).
-const NOBODY_LISTENS: i32 = 141;
+/// The shell's exit status for a process killed by SIGPIPE (128 + 13).
+const EXIT_SIGPIPE: i32 = 141;
 
-/// Whoever reads standard output may have had enough (`cargo sim list | head`): that is no panic to tell of.
-fn end_with_the_reader() {
-    let tell = std::panic::take_hook();
+/// Exits without a panic message when stdout is closed, as in `cargo sim list | head`.
+fn exit_on_closed_stdout() {
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        let words = panic.payload_as_str().unwrap_or_default();
-        if words.starts_with("failed printing to stdout") {
-            std::process::exit(NOBODY_LISTENS);
+        let message = panic.payload_as_str().unwrap_or_default();
+        if message.starts_with("failed printing to stdout") {
+            std::process::exit(EXIT_SIGPIPE);
         }
-        tell(panic);
+        default_hook(panic);
     }));
 }
 
-/// Runs the command line and gives the exit status: 0 for passed, 1 for failed, 2 for misuse.
+/// Runs the command line. The exit status is 0 if passed, 1 if failed and 2 for a usage error.
 #[must_use]
 pub fn main() -> ExitCode {
-    end_with_the_reader();
-    let mut command = Cli::command().bin_name(called());
-    if std::env::var_os(CALLED).is_some() {
-        command = command.after_help(CARGOS);
+    exit_on_closed_stdout();
+    let mut command = Cli::command().bin_name(command_name());
+    if std::env::var_os(COMMAND_NAME_VAR).is_some() {
+        command = command.after_help(CARGO_SIM_HELP);
     }
-    let words = command.clone().try_get_matches().unwrap_or_else(|error| {
+    let matches = command.clone().try_get_matches().unwrap_or_else(|error| {
         let escaped = command.try_get_matches_from(escaped_args());
         escaped.err().unwrap_or(error).exit()
     });
-    let cli = Cli::from_arg_matches(&words).unwrap_or_else(|error| error.exit());
-    let done = match cli.command {
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let result = match cli.command {
         Command::Run(arguments) => run::run(&arguments),
         Command::Fuzz(arguments) => fuzz::fuzz(&arguments),
         Command::Replay(arguments) => replay::replay(&arguments),
@@ -145,20 +145,20 @@ pub fn main() -> ExitCode {
         Command::HelpFiles { folder } => {
             let written = help_files(&folder);
             written
-                .map_err(|error| Misuse::of(folder.display(), error))
+                .map_err(|error| UsageError::of(folder.display(), error))
                 .map(|()| Status::Passed)
         }
     };
-    match done {
+    match result {
         Ok(status) => ExitCode::from(status as u8),
-        Err(Misuse(text)) => {
+        Err(UsageError(text)) => {
             eprintln!("{}", escape(&text));
             ExitCode::from(2)
         }
     }
 }
 
-/// What a command found.
+/// The result of a command, as its exit status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Status {
     Passed = 0,
@@ -174,14 +174,14 @@ impl Status {
     }
 }
 
-/// What was asked for cannot be done, in one line that says what to do.
+/// The command cannot run as given. The message is one line and says how to fix that.
 #[derive(Debug)]
-struct Misuse(String);
+struct UsageError(String);
 
-impl Misuse {
-    fn of(place: impl std::fmt::Display, error: impl std::fmt::Display) -> Self {
-        Self(format!("{place}: {error}"))
+impl UsageError {
+    fn of(context: impl std::fmt::Display, error: impl std::fmt::Display) -> Self {
+        Self(format!("{context}: {error}"))
     }
 }
 
-type Done = Result<Status, Misuse>;
+type CommandResult = Result<Status, UsageError>;

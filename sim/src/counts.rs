@@ -16,7 +16,7 @@ use serde::Serialize;
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::counts::*;
 use crate::{
-    event::{TopicPartition, What},
+    event::{EventKind, TopicPartition},
     io::SimIo,
     scenario::Cluster,
     server::Server,
@@ -200,7 +200,7 @@ impl Bench {
     }
 
     fn event_count(&self) -> usize {
-        self.world.recorder().lock().kept().len()
+        self.world.recorder().lock().events().len()
     }
 
     /// Returns the broker's disk I/O since event number `from`, and whether it opened a log
@@ -209,14 +209,14 @@ impl Bench {
         let recording = self.world.recorder().lock();
         let broker = self.server.node().id();
         let (mut cost, mut rolled) = (IoCost::default(), false);
-        for event in recording.kept()[from..]
+        for event in recording.events()[from..]
             .iter()
             .filter(|event| event.node == broker)
         {
             cost.bytes += match &event.what {
-                What::DiskWrite { len, .. } | What::DiskRead { len, .. } => *len,
-                What::DiskSync { .. } | What::DiskTruncate { .. } => 0,
-                What::DiskName { path, operation } => {
+                EventKind::DiskWrite { len, .. } | EventKind::DiskRead { len, .. } => *len,
+                EventKind::DiskSync { .. } | EventKind::DiskTruncate { .. } => 0,
+                EventKind::DiskName { path, operation } => {
                     let is_log = Path::new(path).extension().is_some_and(|it| it == "log");
                     rolled |= *operation == "open" && is_log;
                     0

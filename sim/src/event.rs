@@ -1,14 +1,14 @@
-//! Everything that happens in the world, and the one recorder that it all goes to.
+//! The events of a simulation, and the recorder that receives them.
 //!
-//! Each event carries its virtual time, its node and its cause. All are hashed, so that two runs of one seed
-//! can be compared by one number; those that say what the workload did or saw are kept for the
-//! checkers; all are kept where a timeline is wanted. Checkers read nothing else: what is not an
-//! event did not happen. Nothing here may hold a wall time, a pointer or the order of a random map.
+//! Each event carries its virtual time, node and cause. All events are hashed, so one number
+//! compares two runs of a seed. Workload events are retained for the checkers, which read nothing
+//! else. All events are retained if a timeline is requested. An event must not depend on wall-clock
+//! time, a pointer or the iteration order of a randomly seeded map.
 
-mod aside;
+mod annotation;
 mod indexed;
 mod line;
-mod promised;
+mod quorum_state;
 mod replica;
 mod stored;
 mod work;
@@ -21,199 +21,203 @@ use std::{
 };
 
 pub use self::{
-    aside::{Aside, Left, Survival},
-    indexed::{Indexed, PlacedBatch},
+    annotation::{Annotation, Persisted, WriteOutcome},
+    indexed::{BatchPosition, IndexedSegment},
     line::{Line, LineError, read_lines, write_lines},
-    replica::{Replica, parting},
-    stored::{Stored, StoredBatch},
-    work::{Contents, Promise, RecordId, TopicPartition, Work},
+    replica::{Replica, first_divergence},
+    stored::{PartitionFiles, StoredBatch},
+    work::{Contents, DeliveryGuarantee, RecordId, TopicPartition, WorkloadEvent},
 };
-pub(crate) use self::{promised::controller_known, stored::batches};
+pub(crate) use self::{quorum_state::controller_known, stored::batches};
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::event::*;
 use crate::{
     cause::{self, CauseId, Caused},
     clock::SimClock,
     hash::EventHash,
 };
 
-/// A node of the world: a broker, a client, or the world itself.
+/// Identifies a simulated node: a broker, a client or the harness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u16);
 
 impl NodeId {
-    /// The world itself: who injects faults.
+    /// The harness, which injects faults.
     pub const WORLD: Self = Self(0);
 }
 
-/// What happened to a process, a disk or a connection.
+/// An occurrence in a process, a disk, a connection or the workload.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum What {
-    /// The run began. Standard maps iterate by a seed that must follow from the run's.
+pub enum EventKind {
+    /// The run started. Records that the iteration order of standard hash maps derives from the
+    /// run's seed.
     RunStarted {
-        /// What a standard hasher makes of nothing.
+        /// The output of a standard hasher for empty input.
         hash: u64,
     },
-    /// A process began; its node has had so many before it.
+    /// A process started. The value counts the earlier processes on its node.
     ProcessStarted(u32),
-    /// The broker of the process serves.
+    /// The broker in the process is serving requests.
     ProcessReady,
-    /// The process ended by itself, with this error.
+    /// The process exited with this error.
     ProcessFailed(String),
-    /// A graceful stop was asked for.
+    /// A clean shutdown was requested.
     ProcessStopping,
-    /// The process ended as asked.
+    /// The clean shutdown completed.
     ProcessStopped,
-    /// The process was killed; the page cache stays.
+    /// The process was killed. The page cache survives.
     ProcessKilled,
-    /// The node lost power; of the unsynced operations this many were kept, lost and torn.
+    /// The node lost power. The fields count its unsynced operations.
     PowerLost {
         /// Operations that had reached the device.
         kept: u32,
-        /// Operations that had not.
+        /// Operations that had not reached the device.
         lost: u32,
-        /// Writes of which some sectors had.
+        /// Writes of which only some sectors had reached the device.
         torn: u32,
     },
-    /// A fault other than those of processes.
+    /// A fault that is not a process fault, with its description.
     Fault(String),
-    /// A name of the disk changed or was looked up: the operation and the path.
+    /// A path was looked up, created, renamed or removed.
     DiskName {
-        /// What was done.
+        /// The operation's name, such as `open`.
         operation: &'static str,
-        /// To which path.
+        /// The path that it applied to.
         path: String,
     },
     /// Bytes were written to a file's page cache.
     DiskWrite {
-        /// The file.
+        /// The file's inode number.
         inode: u64,
-        /// Where.
+        /// The byte position in the file.
         at: u64,
-        /// How many.
+        /// The number of bytes written.
         len: u64,
-        /// Their digest.
+        /// A digest of the bytes.
         digest: u64,
     },
-    /// Bytes were read.
+    /// Bytes were read from a file.
     DiskRead {
-        /// The file.
+        /// The file's inode number.
         inode: u64,
-        /// Where.
+        /// The byte position in the file.
         at: u64,
-        /// How many there were.
+        /// The number of bytes returned.
         len: u64,
-        /// Their digest.
+        /// A digest of the bytes.
         digest: u64,
     },
-    /// A file was cut or extended.
+    /// A file was truncated or extended.
     DiskTruncate {
-        /// The file.
+        /// The file's inode number.
         inode: u64,
-        /// To which length.
+        /// The new length in bytes.
         len: u64,
     },
-    /// A sync begins: it covers what is written by now.
+    /// A sync started. It covers the bytes written so far.
     DiskSyncBegun {
-        /// The file.
+        /// The file's inode number.
         inode: u64,
-        /// Its length.
+        /// The file's length at the start of the sync.
         len: u64,
     },
     /// A file's bytes became durable.
     DiskSync {
-        /// The file.
+        /// The file's inode number.
         inode: u64,
-        /// Its durable length.
+        /// The durable length in bytes.
         len: u64,
     },
-    /// An operation failed.
+    /// A disk operation failed.
     DiskError {
-        /// What was tried.
+        /// The operation's name.
         operation: &'static str,
-        /// What came of it.
+        /// The error message.
         error: String,
     },
-    /// A connection was asked for.
+    /// A connection attempt to this address started.
     Connecting(SocketAddr),
-    /// A connection stands.
+    /// A connection was established.
     Connected {
-        /// Its number in this run.
+        /// The connection's ID, unique within the run.
         connection: u64,
     },
     /// A connection was refused or timed out.
     ConnectFailed(String),
-    /// Bytes were handed to a connection.
+    /// Bytes were written to a connection.
     Sent {
-        /// The connection.
+        /// The connection's ID.
         connection: u64,
-        /// How many.
+        /// The number of bytes.
         len: u64,
-        /// Their digest.
+        /// A digest of the bytes.
         digest: u64,
     },
-    /// Bytes were taken from a connection.
+    /// Bytes were read from a connection.
     Received {
-        /// The connection.
+        /// The connection's ID.
         connection: u64,
-        /// How many.
+        /// The number of bytes.
         len: u64,
     },
-    /// A half or all of a connection ended.
+    /// One or both directions of a connection ended.
     Ended {
-        /// The connection.
+        /// The connection's ID.
         connection: u64,
-        /// How: closed, reset, end of file seen.
+        /// The reason: a close, a reset or end of file.
         how: &'static str,
     },
-    /// What a workload did or saw.
-    Work(Work),
-    /// A checker found an invariant broken.
+    /// An action or observation of the workload.
+    Work(WorkloadEvent),
+    /// A checker found a violation.
     Violation(String),
 }
 
-/// An event.
+/// One entry of a run's history.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Event {
     /// Virtual nanoseconds since the run began.
     pub at: u64,
-    /// Where.
+    /// The node on which it occurred.
     pub node: NodeId,
-    /// Who made it happen.
+    /// The task or fault that caused it.
     pub cause: CauseId,
-    /// What.
-    pub what: What,
+    /// The event's type and data.
+    pub what: EventKind,
 }
 
-/// Room for the events of most runs. What is not used costs nothing; to grow costs a copy of all that there are.
-const KEPT_USUALLY: usize = 1 << 17;
+/// Enough capacity for most runs. Unused capacity costs nothing, whereas growing copies every
+/// event.
+const INITIAL_CAPACITY: usize = 1 << 17;
 
-/// Takes every event of a run. Clones share one recording.
+/// Records every event of a run. Clones share one recording.
 #[derive(Clone)]
 pub struct Recorder {
     clock: SimClock,
     state: Arc<Mutex<Recording>>,
 }
 
-/// What a run's events came to.
+/// The hash, counters and retained events of a run.
 #[derive(Default)]
 pub struct Recording {
     hash: EventHash,
     count: u64,
     last_at: u64,
     keep_all: bool,
-    kept: Vec<Event>,
-    asides: Vec<(usize, NodeId, Aside)>,
+    events: Vec<Event>,
+    annotations: Vec<(usize, NodeId, Annotation)>,
     names: Vec<Arc<str>>,
     causes: Vec<String>,
     faults: BTreeMap<&'static str, u64>,
 }
 
 impl Recorder {
-    /// A recorder on the running world's clock; with `keep_all` it keeps what a timeline needs.
+    /// Creates a recorder. With `keep_all`, it retains every event for a timeline.
     #[must_use]
     pub fn new(clock: SimClock, keep_all: bool) -> Self {
         let recording = Recording {
             keep_all,
-            kept: Vec::with_capacity(KEPT_USUALLY),
+            events: Vec::with_capacity(INITIAL_CAPACITY),
             names: vec!["world".into()],
             causes: vec!["the world".into()],
             ..Recording::default()
@@ -224,7 +228,7 @@ impl Recorder {
         }
     }
 
-    /// Names a new node.
+    /// Registers a node and returns its ID.
     #[must_use]
     pub fn add_node(&self, name: &str) -> NodeId {
         let mut state = self.lock();
@@ -232,7 +236,7 @@ impl Recorder {
         NodeId(u16::try_from(state.names.len() - 1).unwrap_or(u16::MAX))
     }
 
-    /// A future whose events all have this cause, which nothing had before.
+    /// Wraps a future so that all of its events have a new cause called `name`.
     pub fn caused<F: Future>(&self, name: String, future: F) -> Caused<F> {
         let mut state = self.lock();
         state.causes.push(name);
@@ -240,8 +244,8 @@ impl Recorder {
         Caused::new(CauseId(cause), future)
     }
 
-    /// Takes one event, now.
-    pub fn record(&self, node: NodeId, what: What) {
+    /// Records an event at the current virtual time.
+    pub fn record(&self, node: NodeId, what: EventKind) {
         let event = Event {
             at: self.clock.now(),
             node,
@@ -252,33 +256,33 @@ impl Recorder {
         state.hash.add(&event);
         state.count += 1;
         state.last_at = event.at;
-        if state.keep_all || matches!(event.what, What::Work(_) | What::Violation(_)) {
-            state.kept.push(event);
+        if state.keep_all || matches!(event.what, EventKind::Work(_) | EventKind::Violation(_)) {
+            state.events.push(event);
         }
     }
 
-    /// Takes what a workload did or saw.
-    pub fn work(&self, node: NodeId, work: Work) {
-        self.record(node, What::Work(work));
+    /// Records a workload event.
+    pub fn work(&self, node: NodeId, work: WorkloadEvent) {
+        self.record(node, EventKind::Work(work));
     }
 
-    /// Takes a fault, and counts it under `kind`.
-    pub fn fault(&self, node: NodeId, kind: &'static str, what: What) {
+    /// Records a fault and counts it under `kind`.
+    pub fn fault(&self, node: NodeId, kind: &'static str, what: EventKind) {
         *self.lock().faults.entry(kind).or_default() += 1;
         self.record(node, what);
     }
 
-    /// Keeps what `make` gives beside the event that comes next, where all events are kept. It is not
-    /// hashed.
-    pub fn aside(&self, node: NodeId, make: impl FnOnce() -> Aside) {
+    /// Attaches an annotation to the next event. `make` runs only if all events are retained.
+    /// Annotations are not hashed.
+    pub fn annotate(&self, node: NodeId, make: impl FnOnce() -> Annotation) {
         let mut state = self.lock();
         if state.keep_all {
-            let next = state.kept.len();
-            state.asides.push((next, node, make()));
+            let next = state.events.len();
+            state.annotations.push((next, node, make()));
         }
     }
 
-    /// What was recorded so far.
+    /// Gives access to the recording so far.
     pub fn lock(&self) -> MutexGuard<'_, Recording> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -303,63 +307,63 @@ impl Recording {
         self.hash
     }
 
-    /// When the last event was.
+    /// The time of the last event, in virtual nanoseconds.
     #[must_use]
     pub fn last_at(&self) -> u64 {
         self.last_at
     }
 
-    /// Whether every event is kept.
+    /// Whether every event is retained.
     #[must_use]
     pub fn keeps_all(&self) -> bool {
         self.keep_all
     }
 
-    /// How many events there were.
+    /// The number of events, including those not retained.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// The events that were kept, in order.
+    /// The retained events, in order.
     #[must_use]
-    pub fn kept(&self) -> &[Event] {
-        &self.kept
+    pub fn events(&self) -> &[Event] {
+        &self.events
     }
 
-    /// What is kept beside the events: the place in [`Self::kept`] of the event that it stands before,
-    /// the node, and what it is.
+    /// The annotations, each with its node and the index in [`Self::events`] of the event that
+    /// follows it.
     #[must_use]
-    pub fn asides(&self) -> &[(usize, NodeId, Aside)] {
-        &self.asides
+    pub fn annotations(&self) -> &[(usize, NodeId, Annotation)] {
+        &self.annotations
     }
 
-    /// What the workload did and saw, in order.
-    pub fn work(&self) -> impl Iterator<Item = &Work> {
+    /// The workload events, in order.
+    pub fn work(&self) -> impl Iterator<Item = &WorkloadEvent> {
         self.timed_work().map(|(_, work)| work)
     }
 
-    /// The same, each with its time.
-    pub fn timed_work(&self) -> impl Iterator<Item = (u64, &Work)> {
-        self.kept.iter().filter_map(|event| match &event.what {
-            What::Work(work) => Some((event.at, work)),
+    /// The workload events, each with its time in virtual nanoseconds.
+    pub fn timed_work(&self) -> impl Iterator<Item = (u64, &WorkloadEvent)> {
+        self.events.iter().filter_map(|event| match &event.what {
+            EventKind::Work(work) => Some((event.at, work)),
             _ => None,
         })
     }
 
-    /// How many faults there were of each kind.
+    /// The number of faults of each kind.
     #[must_use]
     pub fn faults(&self) -> &BTreeMap<&'static str, u64> {
         &self.faults
     }
 
-    /// A cause in words.
+    /// The name of a cause, or `?` if it is unknown.
     #[must_use]
     pub fn cause(&self, cause: CauseId) -> &str {
         self.causes.get(cause.0 as usize).map_or("?", |name| name)
     }
 
-    /// A node's name.
+    /// The name of a node, or `?` if it is unknown.
     #[must_use]
     pub fn name(&self, node: NodeId) -> &str {
         self.names.get(usize::from(node.0)).map_or("?", |name| name)

@@ -1,15 +1,14 @@
-//! Ottla's simulated world: the whole broker and its clients on one thread, on a disk and a network
-//! that fail, where one seed gives one history.
+//! Ottla's deterministic simulator. It runs the whole broker and its clients on one thread, with a
+//! faulty disk and network. One seed always gives the same history.
 //!
-//! madsim gives the executor, the clock and the seed; its file and TCP models are too kind
-//! (docs/adr/0006-simulated-world.md), so the disk (`disk`) and the network (`net`) are our own. `io` joins
-//! them to a backend of `ottla-io`, which the broker and the client take as they take the real one.
-//! `world` starts, kills and restarts nodes; `scenario` says what happens in a run;
-//! `workload` produces and consumes; every event goes to `event::Recorder`, and `check` judges
-//! what came of it.
+//! madsim provides the executor, the clock and the seed. Its file and TCP models inject too few
+//! faults (docs/adr/0006-simulated-world.md), so this crate has its own `disk` and `net`. `io`
+//! combines them into an `ottla-io` backend, which the broker and the client use like the real one.
+//! `world` starts, kills and restarts nodes. `scenario` describes a run, and `workload` produces
+//! and consumes. `event::Recorder` records every event, and `check` verifies the resulting history.
 //!
-//! madsim replaces parts of the C library by `--cfg madsim`, so the crate is built by `cargo sim`
-//! only (see xtask), with the `world` feature; without it there is nothing here.
+//! madsim replaces parts of the C library under `--cfg madsim`, so only `cargo sim` (see xtask)
+//! builds this crate, with the `world` feature. Without it, the crate is empty.
 
 #[cfg(all(feature = "world", not(madsim)))]
 compile_error!(
@@ -47,8 +46,6 @@ pub mod net;
 #[cfg(madsim)]
 pub mod outage;
 #[cfg(madsim)]
-pub mod picture;
-#[cfg(madsim)]
 pub mod process;
 #[cfg(madsim)]
 pub mod random;
@@ -63,8 +60,14 @@ pub mod shrink;
 #[cfg(madsim)]
 pub mod timeline;
 #[cfg(madsim)]
+pub mod trace_view;
+#[cfg(madsim)]
 pub mod wall;
 #[cfg(madsim)]
 pub mod workload;
 #[cfg(madsim)]
 pub mod world;
+
+#[cfg(madsim)]
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::trace_view::*;

@@ -1,6 +1,6 @@
 //! The `ottla-sim` binary.
 
-/// As in the broker: a tenth of a run's time went into the system's allocator and its page faults.
+/// The broker's allocator. The system allocator and its page faults cost a tenth of a run's time.
 #[cfg(madsim)]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -12,6 +12,6 @@ fn main() -> std::process::ExitCode {
 
 #[cfg(not(madsim))]
 fn main() -> std::process::ExitCode {
-    eprintln!("ottla-sim was built without its world; run it with: cargo sim --help");
+    eprintln!("ottla-sim was built without --cfg madsim; run it with: cargo sim --help");
     std::process::ExitCode::from(2)
 }

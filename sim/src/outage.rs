@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::event::{Promise, TopicPartition, Work};
+use crate::event::{DeliveryGuarantee, TopicPartition, WorkloadEvent};
 
 /// A period in which a partition had pending records and acknowledged none.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,17 +26,17 @@ struct PendingRecords {
 /// Producers with `acks=0` or `acks=1` are ignored. An outage that never ends is ignored too,
 /// because a separate checker reports it.
 #[must_use]
-pub fn longest<'a>(events: impl IntoIterator<Item = (u64, &'a Work)>) -> Option<Outage> {
+pub fn longest<'a>(events: impl IntoIterator<Item = (u64, &'a WorkloadEvent)>) -> Option<Outage> {
     let mut pending: BTreeMap<&TopicPartition, PendingRecords> = BTreeMap::new();
     let mut ignored = Vec::new();
     let mut longest: Option<Outage> = None;
     for (at, work) in events {
         match work {
-            Work::ProducerBegan {
+            WorkloadEvent::ProducerBegan {
                 producer,
-                promise: Promise::Written | Promise::Nothing,
+                promise: DeliveryGuarantee::Written | DeliveryGuarantee::Nothing,
             } => ignored.push(*producer),
-            Work::Sent {
+            WorkloadEvent::Sent {
                 record, partition, ..
             } if !ignored.contains(&record.producer) => {
                 let pending = pending.entry(partition).or_default();
@@ -45,13 +45,13 @@ pub fn longest<'a>(events: impl IntoIterator<Item = (u64, &'a Work)>) -> Option<
                 }
                 pending.records += 1;
             }
-            Work::GaveUp {
+            WorkloadEvent::GaveUp {
                 record, partition, ..
             } if !ignored.contains(&record.producer) => {
                 let pending = pending.entry(partition).or_default();
                 pending.records = pending.records.saturating_sub(1);
             }
-            Work::Acknowledged {
+            WorkloadEvent::Acknowledged {
                 record, partition, ..
             } if !ignored.contains(&record.producer) => {
                 let pending = pending.entry(partition).or_default();
@@ -89,23 +89,23 @@ mod tests {
         sequence: 0,
     };
 
-    fn sent(partition: i32) -> Work {
-        Work::Sent {
+    fn sent(partition: i32) -> WorkloadEvent {
+        WorkloadEvent::Sent {
             record: RECORD,
             partition: at(partition),
             timestamp: 0,
         }
     }
 
-    fn acknowledged(partition: i32) -> Work {
-        Work::Acknowledged {
+    fn acknowledged(partition: i32) -> WorkloadEvent {
+        WorkloadEvent::Acknowledged {
             record: RECORD,
             partition: at(partition),
             offset: None,
         }
     }
 
-    fn outage(events: &[(u64, Work)]) -> Option<(i32, u64, u128)> {
+    fn outage(events: &[(u64, WorkloadEvent)]) -> Option<(i32, u64, u128)> {
         let found = longest(events.iter().map(|(at, work)| (*at, work)))?;
         let lasted = found.lasted.as_nanos();
         Some((found.partition.partition, found.since, lasted))
@@ -138,9 +138,9 @@ mod tests {
 
     #[test]
     fn records_produced_with_acks_1_are_ignored() {
-        let promise = Promise::Written;
+        let promise = DeliveryGuarantee::Written;
         let producer = RECORD.producer;
-        let began = Work::ProducerBegan { producer, promise };
+        let began = WorkloadEvent::ProducerBegan { producer, promise };
         assert_eq!(
             outage(&[(0, began), (0, sent(0)), (5, acknowledged(0))]),
             None

@@ -33,9 +33,9 @@ pub use self::harness::Harness;
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::run::*;
 use crate::{
-    app::{Main, Mark},
+    app::{CoverageMark, Main},
     check::{self, History, Violation},
-    event::{NodeId, Recorder, Recording, What, Work},
+    event::{EventKind, NodeId, Recorder, Recording, WorkloadEvent},
     hash::EventHash,
     outage,
     scenario::{Scenario, Span},
@@ -65,7 +65,7 @@ pub struct Outcome {
     /// The hit count of each coverage mark.
     pub marks: BTreeMap<&'static str, u64>,
     /// The coverage marks defined by an application, with their hit counts.
-    pub own_marks: &'static [&'static Mark],
+    pub own_marks: &'static [&'static CoverageMark],
     /// The violated invariants and expectations. Empty if the run passed.
     pub violations: Vec<Violation>,
     /// One line of text per event. Empty unless all events were kept.
@@ -133,7 +133,7 @@ fn run_on_this_thread(
             let hash = std::hash::RandomState::new().hash_one(0);
             world
                 .recorder()
-                .record(NodeId::WORLD, What::RunStarted { hash });
+                .record(NodeId::WORLD, EventKind::RunStarted { hash });
             let harness = Harness::new(world, scenario.clone(), processes);
             harness.run().await;
         });
@@ -161,9 +161,10 @@ fn check_run(
     for mark in marks::NEVER.iter().filter(|mark| mark.count() > 0) {
         violations.push(Violation::new("run", mark.says));
     }
-    let count =
-        |select: fn(&Work) -> bool| recording.work().filter(|work| select(work)).count() as u64;
-    let acknowledged = count(|work| matches!(work, Work::Acknowledged { .. }));
+    let count = |select: fn(&WorkloadEvent) -> bool| {
+        recording.work().filter(|work| select(work)).count() as u64
+    };
+    let acknowledged = count(|work| matches!(work, WorkloadEvent::Acknowledged { .. }));
     if acknowledged < scenario.expect.acknowledged_min {
         let minimum = scenario.expect.acknowledged_min;
         let detail =
@@ -180,14 +181,14 @@ fn check_run(
         );
         violations.push(Violation::new("expect", detail));
     }
-    for event in recording.kept() {
-        if let What::Violation(detail) = &event.what {
+    for event in recording.events() {
+        if let EventKind::Violation(detail) = &event.what {
             violations.push(Violation::new("run", detail.as_str()));
         }
     }
     let lines = |kept: bool| match kept {
         true => recording
-            .kept()
+            .events()
             .iter()
             .map(|event| timeline::line(&recording, event))
             .collect(),
@@ -200,7 +201,7 @@ fn check_run(
         virtual_time: Duration::from_nanos(recording.last_at()),
         faults: recording.faults().clone(),
         acknowledged,
-        read: count(|work| matches!(work, Work::Read { .. })),
+        read: count(|work| matches!(work, WorkloadEvent::Read { .. })),
         outage: outage.map(|outage| outage.lasted).unwrap_or_default(),
         marks: coverage_counts(),
         own_marks: &[],
@@ -219,7 +220,7 @@ fn check_run(
 
 fn trace_entries(recording: &Recording) -> Vec<TraceEntry> {
     let mut hash = EventHash::default();
-    let events = recording.kept().iter().map(|event| {
+    let events = recording.events().iter().map(|event| {
         hash.add(event);
         let cause = recording.cause(event.cause);
         TraceEntry {

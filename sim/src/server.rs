@@ -24,7 +24,7 @@ use tokio::sync::Mutex as AsyncMutex;
 
 use self::observer::{ClusterObserver, ObservedNode};
 use crate::{
-    event::{What, Work},
+    event::{EventKind, WorkloadEvent},
     io::SimIo,
     scenario::{Cluster, Member},
     world::{Node, World},
@@ -273,8 +273,8 @@ impl Server {
                     Err(error) => Err(error.to_string()),
                 };
                 let (what, failure, running) = match outcome {
-                    Ok(running) => (What::ProcessReady, None, Some(running)),
-                    Err(error) => (What::ProcessFailed(error.clone()), Some(error), None),
+                    Ok(running) => (EventKind::ProcessReady, None, Some(running)),
+                    Err(error) => (EventKind::ProcessFailed(error.clone()), Some(error), None),
                 };
                 this.world.recorder().record(this.node.id(), what);
                 if let Some(reason) = &failure {
@@ -314,7 +314,7 @@ impl Server {
 
     /// Ends the process after a fatal error, as the real binary does.
     fn fail(&self, reason: String) {
-        let what = What::ProcessFailed(reason.clone());
+        let what = EventKind::ProcessFailed(reason.clone());
         self.world.recorder().record(self.node.id(), what);
         let Some(running) = self.with(|state| state.running.take()) else {
             // A shutdown is in progress, so let it continue.
@@ -335,7 +335,7 @@ impl Server {
         let name = self.node.name();
         let text = format!("{name} exited although its disk never failed: {reason}");
         let recorder = self.world.recorder();
-        recorder.record(self.node.id(), What::Violation(text));
+        recorder.record(self.node.id(), EventKind::Violation(text));
     }
 
     /// Adds configuration overrides, which apply from the next start.
@@ -361,7 +361,9 @@ impl Server {
     pub fn record_truncations(&self) {
         let truncations = marks::TORN_TAIL_CUT.count();
         if self.with(|state| std::mem::replace(&mut state.truncations, truncations)) < truncations {
-            self.world.recorder().work(self.node.id(), Work::LogCut);
+            self.world
+                .recorder()
+                .work(self.node.id(), WorkloadEvent::LogCut);
         }
     }
 
@@ -417,7 +419,7 @@ impl Server {
         self.observe_metadata();
         self.node.lose_power();
         let recorder = self.world.recorder();
-        recorder.work(self.node.id(), Work::UnsyncedLost);
+        recorder.work(self.node.id(), WorkloadEvent::UnsyncedLost);
         self.clear_process_state();
     }
 
@@ -432,12 +434,12 @@ impl Server {
         };
         self.world
             .recorder()
-            .fault(self.node.id(), "stop", What::ProcessStopping);
+            .fault(self.node.id(), "stop", EventKind::ProcessStopping);
         running.shutdown().await;
         if process.is_alive() {
             self.world
                 .recorder()
-                .record(self.node.id(), What::ProcessStopped);
+                .record(self.node.id(), EventKind::ProcessStopped);
             self.node.finish();
         }
     }

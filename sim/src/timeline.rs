@@ -1,10 +1,10 @@
-//! Events as lines of text: time, node, what happened.
+//! Formats events as lines of text.
 
 use std::fmt::{self, Write as _};
 
-use crate::event::{Event, Recording, What, Work};
+use crate::event::{DeliveryGuarantee, Event, EventKind, Recording, WorkloadEvent};
 
-/// One line an event: virtual seconds, the node's name, what happened.
+/// Formats an event as virtual seconds, node name and description.
 #[must_use]
 pub fn line(recording: &Recording, event: &Event) -> String {
     let mut line = String::new();
@@ -19,7 +19,7 @@ pub fn line(recording: &Recording, event: &Event) -> String {
     line
 }
 
-impl fmt::Display for What {
+impl fmt::Display for EventKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::RunStarted { hash } => write!(f, "run started ({hash:016x})"),
@@ -57,17 +57,24 @@ impl fmt::Display for What {
     }
 }
 
-impl fmt::Display for Work {
+impl fmt::Display for WorkloadEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::ProducerBegan { producer, promise } => {
-                write!(f, "producer {producer} begins ({promise:?})")
+                let mode = match promise {
+                    DeliveryGuarantee::Once => "idempotent",
+                    DeliveryGuarantee::Durable => "acks=all",
+                    DeliveryGuarantee::Written => "acks=1",
+                    DeliveryGuarantee::Nothing => "acks=0",
+                };
+                write!(f, "producer {producer} starts ({mode})")
             }
             Self::Retained { topic, ms, bytes } => {
-                write!(f, "{topic} keeps records for {ms:?} ms, {bytes:?} bytes")
+                let (ms, bytes) = (ms.unwrap_or(-1), bytes.unwrap_or(-1));
+                write!(f, "{topic} has retention.ms={ms}, retention.bytes={bytes}")
             }
             Self::ClocksWrong => write!(f, "a wall clock is wrong"),
-            Self::UnsyncedLost => write!(f, "what is not synced may be gone"),
+            Self::UnsyncedLost => write!(f, "unsynced data may be lost"),
             Self::DeletionAsked { partition, before } => {
                 write!(f, "delete the records of {partition} before {before}")
             }
@@ -76,7 +83,7 @@ impl fmt::Display for Work {
                 log_start,
             } => write!(f, "deleted: {partition} starts at {log_start}"),
             Self::TimeAsked { partition, time } => {
-                write!(f, "asks for the first of {partition} at or behind {time}")
+                write!(f, "requests the offset of {partition} for timestamp {time}")
             }
             Self::TimeFound {
                 partition,
@@ -86,15 +93,15 @@ impl fmt::Display for Work {
                 ..
             } => write!(
                 f,
-                "first of {partition} at or behind {time}: {offset} ({timestamp})"
+                "offset of {partition} for timestamp {time}: {offset} ({timestamp})"
             ),
-            Self::EndAsked { partition, .. } => write!(f, "asks for the end of {partition}"),
+            Self::EndAsked { partition, .. } => write!(f, "requests the end offset of {partition}"),
             Self::EndFound {
                 partition,
                 offset,
                 took,
                 ..
-            } => write!(f, "end of {partition}: {offset}, after {took} ms"),
+            } => write!(f, "end offset of {partition}: {offset}, after {took} ms"),
             Self::Sent {
                 record, partition, ..
             } => write!(f, "send {record} to {partition}"),
@@ -111,7 +118,7 @@ impl fmt::Display for Work {
                 partition,
                 error,
             } => {
-                write!(f, "gave up {record} to {partition}: {error}")
+                write!(f, "failed to send {record} to {partition}: {error}")
             }
             Self::Read {
                 consumer,
@@ -135,7 +142,7 @@ impl fmt::Display for Work {
                 )
             }
             Self::Named { consumer, instance } => {
-                write!(f, "consumer {consumer} comes as {instance}")
+                write!(f, "consumer {consumer} has group.instance.id {instance}")
             }
             Self::Assigned {
                 group,
@@ -143,7 +150,10 @@ impl fmt::Display for Work {
                 generation,
                 partitions,
             } => {
-                write!(f, "consumer {consumer} of {group} holds in {generation}:")?;
+                write!(
+                    f,
+                    "consumer {consumer} of {group} owns in generation {generation}:"
+                )?;
                 partitions.iter().try_for_each(|one| write!(f, " {one}"))
             }
             Self::Took {
@@ -151,7 +161,7 @@ impl fmt::Display for Work {
                 consumer,
                 partitions,
             } => {
-                write!(f, "consumer {consumer} of {group} is given:")?;
+                write!(f, "consumer {consumer} of {group} is assigned:")?;
                 partitions.iter().try_for_each(|one| write!(f, " {one}"))
             }
             Self::Gave {
@@ -160,7 +170,7 @@ impl fmt::Display for Work {
                 partitions,
                 lost,
             } => {
-                let how = if *lost { "has lost" } else { "lets go" };
+                let how = if *lost { "has lost" } else { "revokes" };
                 write!(f, "consumer {consumer} of {group} {how}:")?;
                 partitions.iter().try_for_each(|one| write!(f, " {one}"))
             }
@@ -186,7 +196,7 @@ impl fmt::Display for Work {
             }
             Self::FilesRead { partition, stored } => write!(
                 f,
-                "{partition} holds {} segments, {} batches of producers and {} snapshots",
+                "{partition} has {} segments, {} idempotent batches and {} snapshots",
                 stored.segments.len(),
                 stored.batches.len(),
                 stored.snapshots.len()
@@ -208,7 +218,7 @@ impl fmt::Display for Work {
                 counted,
             } => write!(
                 f,
-                "{partition} has {in_sync:?} in sync since its version {version}, and its leader waits for {counted:?}"
+                "{partition} has ISR {in_sync:?} at partition epoch {version}; the leader's maximal ISR is {counted:?}"
             ),
             Self::LeaderKnown {
                 partition,
@@ -217,17 +227,20 @@ impl fmt::Display for Work {
                 log_end,
                 ..
             } => {
-                write!(f, "{partition} is led by {leader} under epoch {epoch}")?;
+                write!(f, "{partition} has leader {leader} in epoch {epoch}")?;
                 match log_end {
                     Some(end) => write!(f, ", whose log ends at {end}"),
                     None => Ok(()),
                 }
             }
             Self::ControllerKnown { epoch, leader } => {
-                write!(f, "the controllers are led by {leader} under epoch {epoch}")
+                write!(
+                    f,
+                    "the metadata quorum has leader {leader} in epoch {epoch}"
+                )
             }
             Self::MetadataApplied { offset, digest } => {
-                write!(f, "goes by the metadata at {offset} ({digest:016x})")
+                write!(f, "applies the metadata batch at {offset} ({digest:016x})")
             }
             Self::Resumed {
                 group,
@@ -239,7 +252,7 @@ impl fmt::Display for Work {
                 "consumer {consumer} of {group} resumes {partition} at {offset}"
             ),
             Self::AgainStart { partition, offset } => {
-                write!(f, "again start of {partition}: {offset}")
+                write!(f, "re-read start of {partition}: {offset}")
             }
             Self::Final {
                 partition,
@@ -256,7 +269,7 @@ impl fmt::Display for Work {
             } => {
                 write!(
                     f,
-                    "consumer {consumer} asks what {group} has committed of {partition}"
+                    "consumer {consumer} fetches the committed offset of {group} for {partition}"
                 )
             }
             Self::CommitFound {
@@ -265,7 +278,7 @@ impl fmt::Display for Work {
                 partition,
                 offset,
             } => {
-                write!(f, "found committed for {group}: {partition} at {offset}")
+                write!(f, "committed offset of {group}: {partition} at {offset}")
             }
             Self::FinalEnd { partition, offset } => write!(f, "final end of {partition}: {offset}"),
             Self::Again {
@@ -273,15 +286,17 @@ impl fmt::Display for Work {
                 offset,
                 contents,
             } => {
-                write!(f, "again {partition} at {offset}: {contents}")
+                write!(f, "re-read {partition} at {offset}: {contents}")
             }
-            Self::AgainEnd { partition, offset } => write!(f, "again end of {partition}: {offset}"),
+            Self::AgainEnd { partition, offset } => {
+                write!(f, "re-read end of {partition}: {offset}")
+            }
             Self::Stuck(text) => write!(f, "STUCK {text}"),
             Self::Damaged { what } => write!(f, "DAMAGED {what}"),
-            Self::Quiet(true) => write!(f, "quiet times begin"),
-            Self::Quiet(false) => write!(f, "quiet times end"),
+            Self::Quiet(true) => write!(f, "quiet period starts"),
+            Self::Quiet(false) => write!(f, "quiet period ends"),
             Self::Answered { expected, got } => {
-                write!(f, "request {expected} was to be answered, {got} was")
+                write!(f, "response to request {got}, expected {expected}")
             }
             Self::Unwanted {
                 partition,
@@ -289,14 +304,17 @@ impl fmt::Display for Work {
                 got,
             } => write!(
                 f,
-                "{partition} was wanted from {wanted} on, what came first ends at {got}"
+                "fetch of {partition} at {wanted}: the first batch ends at {got}"
             ),
             Self::Overfull {
                 consumer,
                 wanted,
                 got,
-            } => write!(f, "consumer {consumer} wanted {wanted} bytes, got {got}"),
-            Self::NewsAsked { consumer } => write!(f, "consumer {consumer} asks for news"),
+            } => write!(
+                f,
+                "consumer {consumer} requested {wanted} bytes, received {got}"
+            ),
+            Self::NewsAsked { consumer } => write!(f, "consumer {consumer} fetches in its session"),
             Self::NewsKnown {
                 consumer,
                 partition,
@@ -305,12 +323,12 @@ impl fmt::Display for Work {
                 now: _,
             } => write!(
                 f,
-                "consumer {consumer} knows {partition} to begin at {log_start} and to be readable up to {high_watermark}"
+                "consumer {consumer} sees {partition} with log start offset {log_start} and high watermark {high_watermark}"
             ),
-            Self::LogCut => write!(f, "a recovery has cut a log"),
+            Self::LogCut => write!(f, "recovery truncated a log"),
             Self::DamageTold { partition, how } => match partition {
-                Some(partition) => write!(f, "damage in {partition} told of: {how}"),
-                None => write!(f, "damage told of: {how}"),
+                Some(partition) => write!(f, "damage in {partition} reported: {how}"),
+                None => write!(f, "damage reported: {how}"),
             },
         }
     }

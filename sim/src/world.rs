@@ -15,7 +15,7 @@ use madsim::{runtime::Handle, task::NodeId as MadsimNode};
 use crate::{
     clock::SimClock,
     disk::DiskDevice,
-    event::{NodeId, Recorder, What},
+    event::{EventKind, NodeId, Recorder},
     io::SimIo,
     net::Network,
     process::Process,
@@ -192,7 +192,7 @@ impl Node {
         }
         world
             .recorder
-            .record(self.inner.id, What::ProcessStarted(process.number()));
+            .record(self.inner.id, EventKind::ProcessStarted(process.number()));
         let handle = Handle::current();
         handle.restart(self.inner.madsim);
         let Some(tasks) = handle.get_node(self.inner.madsim) else {
@@ -218,7 +218,7 @@ impl Node {
             self.inner
                 .world
                 .recorder
-                .fault(self.inner.id, "kill", What::ProcessKilled);
+                .fault(self.inner.id, "kill", EventKind::ProcessKilled);
         }
         ended
     }
@@ -232,7 +232,7 @@ impl Node {
         world.network.power_lost(self.inner.id);
         let losses = self.inner.disk.power_lost();
         let (kept, lost, torn) = (losses.kept, losses.lost, losses.torn);
-        let what = What::PowerLost { kept, lost, torn };
+        let what = EventKind::PowerLost { kept, lost, torn };
         world.recorder.fault(self.inner.id, "power loss", what);
     }
 

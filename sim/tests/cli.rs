@@ -1,4 +1,4 @@
-//! The command line of the simulator, as CI and its users call it.
+//! Tests of the simulator's command line, as CI and users call it.
 
 #![cfg(madsim)]
 #![expect(clippy::unwrap_used, reason = "it is a test")]
@@ -9,8 +9,9 @@ use std::{
     process::{Command, Output},
 };
 
-/// Kafka's own policy loses what was acknowledged, which is a failure to be had without a bug. With so many
-/// losses of power it fails at every seed that was tried, whatever else a change of the broker changes.
+/// Kafka's default flush policy loses acknowledged records on power loss, which gives a failure
+/// without a bug. With this many power losses, every seed tried fails, so changes to the broker do
+/// not affect the tests.
 const LOSSY: &str = "\
 # Power losses under Kafka's own flush policy.
 seed = 5
@@ -28,15 +29,15 @@ kinds = [\"power-loss\", \"power-loss\", \"cut\"]
 every = \"500ms\"
 ";
 
-/// A folder of a test's own, which goes when the test passes.
-struct Folder(PathBuf);
+/// A temporary directory that is removed if the test passes.
+struct TestDir(PathBuf);
 
-impl Folder {
+impl TestDir {
     fn new(name: &str) -> Self {
-        let folder = format!("ottla-sim-cli-{name}-{}", std::process::id());
-        let folder = std::env::temp_dir().join(folder);
-        fs::create_dir_all(&folder).unwrap();
-        Self(folder)
+        let dir = format!("ottla-sim-cli-{name}-{}", std::process::id());
+        let dir = std::env::temp_dir().join(dir);
+        fs::create_dir_all(&dir).unwrap();
+        Self(dir)
     }
 
     fn file(&self, name: &str, text: &str) -> String {
@@ -52,7 +53,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TestDir {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             let _ = fs::remove_dir_all(&self.0);
@@ -60,10 +61,10 @@ impl Drop for Folder {
     }
 }
 
-fn sim(folder: &Folder, arguments: &[&str]) -> Output {
+fn sim(dir: &TestDir, arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_ottla-sim"))
         .args(arguments)
-        .current_dir(&folder.0)
+        .current_dir(&dir.0)
         .output()
         .unwrap()
 }
@@ -75,50 +76,56 @@ fn hash(text: &str) -> &str {
 }
 
 #[test]
-fn faults_that_chaos_drew_replay_the_same_history_when_they_are_written_out() {
-    let folder = Folder::new("explicit");
-    let out = folder.0.join("out.toml").display().to_string();
-    let file = folder.file("lossy.toml", LOSSY);
-    // Stopped before it has tried anything, shrink has only written the faults out.
-    let (status, text) = folder.sim(&["shrink", &file, "--out", &out, "--time", "0s"]);
+fn generated_faults_replay_the_same_history_when_written_explicitly() {
+    let dir = TestDir::new("explicit");
+    let out = dir.0.join("out.toml").display().to_string();
+    let file = dir.file("lossy.toml", LOSSY);
+    // With no time to try a candidate, shrink only writes the generated faults explicitly.
+    let (status, text) = dir.sim(&["shrink", &file, "--out", &out, "--time", "0s"]);
     assert_eq!(status, Some(0), "{text}");
-    let (drawn, written) = (folder.sim(&["run", &file]), folder.sim(&["run", &out]));
+    let (generated, written) = (dir.sim(&["run", &file]), dir.sim(&["run", &out]));
     assert!(!fs::read_to_string(&out).unwrap().contains("chaos"));
-    assert_eq!(hash(&drawn.1), hash(&written.1), "{}{}", drawn.1, written.1);
+    assert_eq!(
+        hash(&generated.1),
+        hash(&written.1),
+        "{}{}",
+        generated.1,
+        written.1
+    );
 }
 
 #[test]
-fn a_failure_is_shrunk_to_one_fault_and_again_from_its_verdicts_alone() {
-    let folder = Folder::new("shrink");
-    let file = folder.file("lossy.toml", LOSSY);
-    let words = ["shrink", &file, "--more-seeds", "1"];
-    let (status, first) = folder.sim(&words);
+fn shrink_reduces_to_one_fault_and_resumes_from_cached_verdicts() {
+    let dir = TestDir::new("shrink");
+    let file = dir.file("lossy.toml", LOSSY);
+    let arguments = ["shrink", &file, "--more-seeds", "1"];
+    let (status, first) = dir.sim(&arguments);
     assert_eq!(status, Some(0), "{first}");
-    let small = fs::read_to_string(folder.0.join("shrunk-5.toml")).unwrap();
+    let small = fs::read_to_string(dir.0.join("shrunk-5.toml")).unwrap();
     assert_eq!(small.matches("[[faults]]").count(), 1, "{small}");
-    let (status, again) = folder.sim(&["run", "shrunk-5.toml"]);
+    let (status, again) = dir.sim(&["run", "shrunk-5.toml"]);
     assert_eq!(status, Some(1), "{again}");
     assert!(again.contains("VIOLATION lost_write"), "{again}");
-    let (_, second) = folder.sim(&words);
+    let (_, second) = dir.sim(&arguments);
     assert!(second.contains(" in 0 runs"), "{second}");
     assert_eq!(
-        fs::read_to_string(folder.0.join("shrunk-5.toml")).unwrap(),
+        fs::read_to_string(dir.0.join("shrunk-5.toml")).unwrap(),
         small
     );
 }
 
 #[test]
-fn a_history_that_was_written_down_is_judged_as_its_run_was() {
-    let folder = Folder::new("history");
-    let file = folder.file("lossy.toml", LOSSY);
-    let (_, ran) = folder.sim(&["run", &file]);
-    let _ = folder.sim(&["replay", &file, "--history", "history"]);
-    let (status, checked) = folder.sim(&["check", "history"]);
+fn check_of_a_written_history_reports_the_violations_of_its_run() {
+    let dir = TestDir::new("history");
+    let file = dir.file("lossy.toml", LOSSY);
+    let (_, ran) = dir.sim(&["run", &file]);
+    let _ = dir.sim(&["replay", &file, "--history", "history"]);
+    let (status, checked) = dir.sim(&["check", "history"]);
     assert_eq!(status, Some(1), "{checked}");
-    // What the files of the disk say is not in it.
+    // The history lacks the contents of the disk, which the index and snapshot checks need.
     let violations = |text: &str| -> Vec<String> {
         let lines = text.lines().filter(|line| line.starts_with("VIOLATION"));
-        let lines = lines.filter(|line| !line.contains(" false_"));
+        let lines = lines.filter(|line| !line.contains(" invalid_"));
         lines.map(str::to_owned).collect()
     };
     assert!(!violations(&ran).is_empty(), "{ran}");
@@ -126,44 +133,48 @@ fn a_history_that_was_written_down_is_judged_as_its_run_was() {
 }
 
 #[test]
-fn two_processes_in_other_folders_and_environments_give_one_history() {
-    let folder = Folder::new("twice");
-    let (status, text) = folder.sim(&["replay", "--seed", "7", "--twice"]);
+fn history_is_independent_of_working_directory_and_environment() {
+    let dir = TestDir::new("twice");
+    let (status, text) = dir.sim(&["replay", "--seed", "7", "--twice"]);
     assert_eq!(status, Some(0), "{text}");
-    assert!(text.contains("the same both times"), "{text}");
+    assert!(text.contains("identical in both runs"), "{text}");
 }
 
 #[test]
-fn shards_run_all_seeds_between_them_and_their_reports_add_up() {
-    let folder = Folder::new("shards");
+fn shards_cover_all_seeds_and_their_reports_add_up() {
+    let dir = TestDir::new("shards");
     for shard in ["1", "2"] {
         let (shard, report) = (format!("{shard}/2"), format!("{shard}.json"));
-        let words = ["fuzz", "--seeds", "3", "--shard", &shard, "--twice", "2"];
+        let arguments = ["fuzz", "--seeds", "3", "--shard", &shard, "--twice", "2"];
         let files = ["--report", &report, "--junit", "results.xml"];
-        let (status, text) = folder.sim(&[&words[..], &files[..]].concat());
+        let (status, text) = dir.sim(&[&arguments[..], &files[..]].concat());
         assert_eq!(status, Some(0), "{text}");
     }
-    let junit = fs::read_to_string(folder.0.join("results.xml")).unwrap();
+    let junit = fs::read_to_string(dir.0.join("results.xml")).unwrap();
     assert!(junit.contains("seed 2\"") && junit.contains("tests=\"1\""));
-    let (status, text) = folder.sim(&["marks", "1.json", "2.json"]);
+    let (status, text) = dir.sim(&["marks", "1.json", "2.json"]);
     assert_eq!(status, Some(0), "{text}");
     assert!(text.contains("3 seeds in") && text.contains("3 passed, 0 failed"));
 }
 
 #[test]
-fn a_wrong_argument_or_file_is_misuse_and_gets_one_line() {
-    let folder = Folder::new("misuse");
-    let wrong = folder.file("wrong.toml", &LOSSY.replace("producers", "producer"));
-    let calm = folder.file("calm.toml", LOSSY.split("[chaos]").next().unwrap_or(""));
-    let report = folder.file("report.json", "{");
-    for (words, part) in [
+fn invalid_argument_or_file_exits_with_2_and_one_line() {
+    let dir = TestDir::new("misuse");
+    let wrong = dir.file("wrong.toml", &LOSSY.replace("producers", "producer"));
+    let no_faults = dir.file("calm.toml", LOSSY.split("[chaos]").next().unwrap_or(""));
+    let report = dir.file("report.json", "{");
+    for (arguments, part) in [
         (&["run", &wrong][..], "unknown field `producer`"),
         (&["run", "nothing.toml"], "nothing.toml: No such file"),
         (&["replay", &wrong, "--twice"], "unknown field"),
         (&["shrink", &wrong], "unknown field"),
         (
-            &["shrink", &calm, "--invariant", "double_owner"],
-            "does not break double_owner",
+            &["shrink", &no_faults, "--invariant", "double_owner"],
+            "does not violate double_owner",
+        ),
+        (
+            &["shrink", &no_faults, "--invariant", "parted_replica"],
+            "does not violate replica_divergence",
         ),
         (&["list", "--dir", "nowhere"], "nowhere: No such file"),
         (&["marks", &report], "not a report"),
@@ -173,9 +184,9 @@ fn a_wrong_argument_or_file_is_misuse_and_gets_one_line() {
             "no/where: No such file",
         ),
     ] {
-        let (status, text) = folder.sim(words);
-        assert_eq!(status, Some(2), "{words:?}: {text}");
-        assert!(text.contains(part), "{words:?}: {text}");
-        assert_eq!(text.lines().count(), 1, "{words:?}: {text}");
+        let (status, text) = dir.sim(arguments);
+        assert_eq!(status, Some(2), "{arguments:?}: {text}");
+        assert!(text.contains(part), "{arguments:?}: {text}");
+        assert_eq!(text.lines().count(), 1, "{arguments:?}: {text}");
     }
 }

@@ -17,7 +17,7 @@ use ottla_client::{
     },
 };
 use ottla_io::Clock;
-use ottla_sim::app::{Place, SimIo};
+use ottla_sim::app::{ProcessContext, SimIo};
 
 use crate::{
     marks, migration,
@@ -39,7 +39,7 @@ type TopicTable<S> = Table<SimIo, S, PlainManifests>;
 /// The maximum number of files in a range.
 pub(crate) const FILES: usize = 4;
 
-pub(crate) async fn load(at: Place, name: &'static str, world: World) {
+pub(crate) async fn load(at: ProcessContext, name: &'static str, world: World) {
     let ended = match (world.setting.local_store, name == LOADERS[0]) {
         (false, _) => {
             let store = RemoteStore::new(at.io.clone(), world.backend.clone());
@@ -59,7 +59,7 @@ pub(crate) async fn load(at: Place, name: &'static str, world: World) {
 }
 
 /// Loads until every record of the run is loaded. Returns false if the run ends first.
-async fn load_into(at: &Place, world: &World, store: &impl Store) -> bool {
+async fn load_into(at: &ProcessContext, world: &World, store: &impl Store) -> bool {
     let table = Table::new(
         at.io.clone(),
         store.clone(),
@@ -69,10 +69,10 @@ async fn load_into(at: &Place, world: &World, store: &impl Store) -> bool {
         LAKE,
     );
     migration::prepare(at, world, store).await;
-    while !at.is_over() {
+    while !at.should_stop() {
         migration::before_load(at, world, store).await;
         let started = at.io.now().monotonic;
-        let follow = world.setting.follow && !at.is_settling();
+        let follow = world.setting.follow && !at.is_draining();
         match load_once(at, world, store, &table, follow).await {
             Ok(()) => {
                 if update_table(at, world, &table).await && world.was_fault_free(started) {
@@ -85,14 +85,14 @@ async fn load_into(at: &Place, world: &World, store: &impl Store) -> bool {
             // A broker was unavailable for longer than the retry timeout.
             Err(_) => {}
         }
-        let rest = if at.is_settling() { 1_000 } else { 200 };
+        let rest = if at.is_draining() { 1_000 } else { 200 };
         at.io.sleep(Duration::from_millis(rest)).await;
     }
     false
 }
 
 /// Adds the loaded files to the table, if enabled. Returns false if that fails.
-async fn update_table(at: &Place, world: &World, table: &TopicTable<impl Store>) -> bool {
+async fn update_table(at: &ProcessContext, world: &World, table: &TopicTable<impl Store>) -> bool {
     if !world.setting.table {
         return true;
     }
@@ -106,7 +106,7 @@ async fn update_table(at: &Place, world: &World, table: &TopicTable<impl Store>)
 }
 
 async fn load_once<S: Store>(
-    at: &Place,
+    at: &ProcessContext,
     world: &World,
     store: &S,
     table: &TopicTable<S>,
@@ -119,7 +119,7 @@ async fn load_once<S: Store>(
         return load.await;
     }
     let stopping = async {
-        while !at.is_settling() {
+        while !at.is_draining() {
             at.io.sleep(Duration::from_millis(100)).await;
         }
         world.check_new_partition_detected(at);
@@ -140,7 +140,7 @@ async fn load_once<S: Store>(
     }
 }
 
-fn options(at: &Place, setting: &Setting, follow: bool) -> LoadOptions {
+fn options(at: &ProcessContext, setting: &Setting, follow: bool) -> LoadOptions {
     LoadOptions {
         bootstrap: vec![at.bootstrap.clone()],
         consumer: ConsumerConfig {
@@ -172,14 +172,14 @@ fn options(at: &Place, setting: &Setting, follow: bool) -> LoadOptions {
 }
 
 impl World {
-    fn report_violation(&self, at: &Place, violation: &str) {
+    fn report_violation(&self, at: &ProcessContext, violation: &str) {
         let mut stored = self.backend.at(at.io.now().monotonic);
         stored.report_violation(format!("a load failed permanently: {violation}"));
     }
 
     /// Follow mode must detect a new partition within a minute. The operator adds one early in the
     /// run.
-    fn check_new_partition_detected(&self, at: &Place) {
+    fn check_new_partition_detected(&self, at: &ProcessContext) {
         let new = PARTITIONS[0];
         let is_written = |history: &History| history.acknowledged.keys().any(|(of, _)| *of == new);
         if self.setting.is_followed_for_long() && is_written(&self.history()) {

@@ -1,12 +1,12 @@
 //! Coverage marks: situations that some seed must reach, or their handling is untested.
 
-use ottla_sim::app::Mark;
+use ottla_sim::app::CoverageMark;
 
 macro_rules! marks {
     ($($name:ident: $description:literal within $seeds:literal,)*) => {
-        $(pub(crate) static $name: Mark = Mark::new($description, $seeds);)*
+        $(pub(crate) static $name: CoverageMark = CoverageMark::new($description, $seeds);)*
 
-        pub(crate) static ALL: &[&Mark] = &[$(&$name),*];
+        pub(crate) static ALL: &[&CoverageMark] = &[$(&$name),*];
     };
 }
 

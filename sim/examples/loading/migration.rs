@@ -9,7 +9,7 @@ use ottla_client::{
     load::{ColumnHistory, Store},
 };
 use ottla_io::{Clock, Random};
-use ottla_sim::app::Place;
+use ottla_sim::app::ProcessContext;
 
 use crate::{
     loader::STORE_TIMEOUT,
@@ -31,15 +31,15 @@ fn columns_name(number: usize, extension: &str) -> String {
 }
 
 /// Creates the version 1 directory, once per seed and before any load.
-pub(crate) async fn prepare(at: &Place, world: &World, store: &impl Store) {
-    while world.setting.format_1 && !world.history().has_format_1 && !at.is_over() {
+pub(crate) async fn prepare(at: &ProcessContext, world: &World, store: &impl Store) {
+    while world.setting.format_1 && !world.history().has_format_1 && !at.should_stop() {
         if create(at, world, store).await.is_none() {
             at.io.sleep(Duration::from_millis(100)).await;
         }
     }
 }
 
-async fn create(at: &Place, world: &World, store: &impl Store) -> Option<()> {
+async fn create(at: &ProcessContext, world: &World, store: &impl Store) -> Option<()> {
     let client = Client::new(at.io.clone(), [&at.bootstrap], client("old-loader"));
     let admin = Admin::with_client(client.ok()?);
     let described = admin.describe_topic(TOPIC).await;
@@ -69,7 +69,7 @@ async fn create(at: &Place, world: &World, store: &impl Store) -> Option<()> {
 
 /// Before a load: checks that a reader finds the columns in any phase of the migration, and
 /// sometimes acts as a version 1 loader that is still running.
-pub(crate) async fn before_load(at: &Place, world: &World, store: &impl Store) {
+pub(crate) async fn before_load(at: &ProcessContext, world: &World, store: &impl Store) {
     if !world.history().has_format_1 {
         return;
     }
@@ -81,7 +81,7 @@ pub(crate) async fn before_load(at: &Place, world: &World, store: &impl Store) {
         stored.report_violation(format!("version 1 of the columns reads as {found:?}"));
     }
     let adds =
-        !world.setting.local_store && !at.is_settling() && at.io.random_u64().is_multiple_of(4);
+        !world.setting.local_store && !at.is_draining() && at.io.random_u64().is_multiple_of(4);
     if adds && !std::mem::replace(&mut world.history().has_late_columns, true) {
         let name = format!("{TOPIC}/{}", columns_name(COLUMNS.len(), "parquet"));
         let now = at.io.now().monotonic;

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use ottla_client::{Client, IsolationLevel, OffsetSpec, TopicPartition, admin::Admin};
 use ottla_io::{Clock, Random};
 use ottla_sim::{
-    app::{Place, SimIo},
+    app::{ProcessContext, SimIo},
     random::SimRandom,
 };
 
@@ -17,7 +17,7 @@ use crate::{
 /// Long enough for a group to start, and short compared with the one-minute metadata refresh.
 const CREATE_PARTITIONS_DELAY: Duration = Duration::from_secs(8);
 
-pub(crate) async fn operate(at: Place, world: World) {
+pub(crate) async fn operate(at: ProcessContext, world: World) {
     let connected = Client::new(at.io.clone(), [&at.bootstrap], client("operator"));
     let Ok(admin) = connected.map(Admin::with_client) else {
         return;
@@ -28,7 +28,7 @@ pub(crate) async fn operate(at: Place, world: World) {
         at.io.sleep(CREATE_PARTITIONS_DELAY).await;
     }
     let mut grows = true;
-    while !at.is_settling() {
+    while !at.is_draining() {
         match grows {
             true => add_partition(&admin).await,
             false => delete_records(&at, &admin, &world, &mut random).await,
@@ -53,7 +53,12 @@ async fn add_partition(admin: &Admin<SimIo>) {
 }
 
 /// Deletes records that are loaded, or with `skip_gaps` sometimes records that are not.
-async fn delete_records(at: &Place, admin: &Admin<SimIo>, world: &World, random: &mut SimRandom) {
+async fn delete_records(
+    at: &ProcessContext,
+    admin: &Admin<SimIo>,
+    world: &World,
+    random: &mut SimRandom,
+) {
     let index = random.index(PARTITIONS[1] as usize) as i32;
     let partition = TopicPartition::new(TOPIC, index);
     let loaded = world.backend.at(at.io.now().monotonic).loaded(index);

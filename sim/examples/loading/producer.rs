@@ -7,14 +7,14 @@ use ottla_client::{
     producer::{Producer, Record},
 };
 use ottla_io::{Clock, Random};
-use ottla_sim::app::Place;
+use ottla_sim::app::ProcessContext;
 
 use crate::world::{TOPIC, World, client};
 
 /// A run with fewer records proves nothing.
 const RECORDS_MIN: usize = 10;
 
-pub(crate) async fn write(at: Place, world: World) {
+pub(crate) async fn write(at: ProcessContext, world: World) {
     let config = ClientConfig {
         // New partitions must get records soon.
         metadata_max_age: Duration::from_secs(2),
@@ -25,7 +25,7 @@ pub(crate) async fn write(at: Place, world: World) {
         return;
     };
     let needs_more = || world.history().acknowledged.len() < RECORDS_MIN;
-    while !at.is_settling() || (needs_more() && !at.is_over()) {
+    while !at.is_draining() || (needs_more() && !at.should_stop()) {
         let value = at.io.random_u64();
         // Spread timestamps over hours, so that many files are open and every hour boundary is
         // crossed.

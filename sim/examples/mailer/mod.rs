@@ -1,5 +1,5 @@
-//! A shop that takes orders and a mailer that confirms each by mail, for the two examples: one mailer
-//! commits before it has sent, the other after.
+//! A shop that takes orders, and a mailer that confirms each order by mail. Two examples share this
+//! code: one commits offsets before sending, the other after.
 
 use std::{
     collections::BTreeSet,
@@ -13,11 +13,11 @@ use ottla_client::{
     producer::{Producer, Record},
 };
 use ottla_io::Clock;
-use ottla_sim::app::{FaultKind, Outcome, Place, SimIo, Simulation};
+use ottla_sim::app::{FaultKind, Outcome, ProcessContext, SimIo, Simulation};
 
-/// What the outside world has seen: it forgets nothing when a process dies.
+/// Effects on the outside world. They survive process crashes.
 #[derive(Clone, Default)]
-pub(crate) struct Book {
+pub(crate) struct Ledger {
     /// Orders that the shop has confirmed to its customers.
     taken: Arc<Mutex<BTreeSet<u64>>>,
     /// Orders whose mail was sent.
@@ -28,58 +28,60 @@ pub(crate) struct Book {
 #[expect(dead_code, reason = "each of the two examples uses one")]
 #[derive(Clone, Copy)]
 pub(crate) enum Commit {
-    /// Once it has the records.
+    /// Right after the poll.
     BeforeSending,
-    /// Once their mails are sent.
+    /// After the mails for the polled records are sent.
     AfterSending,
 }
 
 pub(crate) fn simulation(seed: u64, commit: Commit) -> Outcome {
-    let book = Book::default();
-    let (shop, mailer) = (book.clone(), book.clone());
+    let ledger = Ledger::default();
+    let (shop, mailer) = (ledger.clone(), ledger.clone());
     Simulation::new()
         .topic("orders", 2)
-        .process("shop", move |at| take_orders(at, shop.clone()))
-        .process("mailer", move |at| send_mails(at, mailer.clone(), commit))
+        .process("shop", move |context| take_orders(context, shop.clone()))
+        .process("mailer", move |context| {
+            send_mails(context, mailer.clone(), commit)
+        })
         .chaos(
             &[FaultKind::Kill, FaultKind::PowerLoss, FaultKind::Cut],
             Duration::from_secs(2),
         )
         .run(seed, move || {
-            let (taken, mailed) = (lock(&book.taken), lock(&book.mailed));
-            let without: Vec<&u64> = taken.difference(&mailed).collect();
-            match without.as_slice() {
+            let (taken, mailed) = (lock(&ledger.taken), lock(&ledger.mailed));
+            let unconfirmed: Vec<&u64> = taken.difference(&mailed).collect();
+            match unconfirmed.as_slice() {
                 [] => Ok(()),
                 [first, ..] => Err(format!(
                     "{} of {} orders were never confirmed by mail, the first is {first}",
-                    without.len(),
+                    unconfirmed.len(),
                     taken.len()
                 )),
             }
         })
 }
 
-/// The shop: an order is taken once the broker has acknowledged it.
-async fn take_orders(at: Place, book: Book) {
-    let producer = Producer::builder(at.io.clone(), [&at.bootstrap])
+/// The shop. An order counts as taken once the broker has acknowledged it.
+async fn take_orders(context: ProcessContext, ledger: Ledger) {
+    let producer = Producer::builder(context.io.clone(), [&context.bootstrap])
         .client(client("shop"))
         .build();
     let Ok(producer) = producer else { return };
-    while !at.is_settling() {
-        let order = at.io.now().monotonic.0;
+    while !context.is_draining() {
+        let order = context.io.now().monotonic.0;
         let sent = producer
             .send(Record::to("orders").value(order.to_be_bytes().to_vec()))
             .await;
         if sent.is_ok() {
-            lock(&book.taken).insert(order);
+            lock(&ledger.taken).insert(order);
         }
-        at.io.sleep(Duration::from_millis(20)).await;
+        context.io.sleep(Duration::from_millis(20)).await;
     }
     producer.close().await;
 }
 
-/// The mailer: reads orders as a group of one and sends a mail for each.
-async fn send_mails(at: Place, book: Book, commit: Commit) {
+/// The mailer. It consumes orders as the only member of its group and sends a mail for each.
+async fn send_mails(context: ProcessContext, ledger: Ledger, commit: Commit) {
     let config = ConsumerConfig {
         client: client("mailer"),
         group_id: Some("mailers".into()),
@@ -87,19 +89,20 @@ async fn send_mails(at: Place, book: Book, commit: Commit) {
         auto_offset_reset: AutoOffsetReset::Earliest,
         session_timeout: Duration::from_secs(3),
         heartbeat_interval: Duration::from_secs(1),
-        // Who waits to join when the broker loses its power hears of it after this only.
+        // If the broker loses power during a JoinGroup, the consumer notices only after this
+        // timeout.
         max_poll_interval: Duration::from_secs(5),
         ..ConsumerConfig::default()
     };
-    let Ok(mut consumer) = Consumer::new(at.io.clone(), [&at.bootstrap], config) else {
+    let Ok(mut consumer) = Consumer::new(context.io.clone(), [&context.bootstrap], config) else {
         return;
     };
     if consumer.subscribe(["orders"]).is_err() {
         return;
     }
-    while !at.is_over() {
+    while !context.should_stop() {
         let Ok(records) = consumer.poll(Duration::from_millis(200)).await else {
-            at.io.sleep(Duration::from_millis(200)).await;
+            context.io.sleep(Duration::from_millis(200)).await;
             continue;
         };
         if matches!(commit, Commit::BeforeSending) && consumer.commit().await.is_err() {
@@ -109,20 +112,20 @@ async fn send_mails(at: Place, book: Book, commit: Commit) {
             let Some(order) = record.value.as_deref().and_then(|v| v.try_into().ok()) else {
                 continue;
             };
-            send_mail(&at.io, &book, u64::from_be_bytes(order)).await;
+            send_mail(&context.io, &ledger, u64::from_be_bytes(order)).await;
         }
         if matches!(commit, Commit::AfterSending) {
-            // What cannot be committed is mailed again: twice is better than never.
+            // If the commit fails, the mails are sent again. A duplicate is better than a loss.
             let _ = consumer.commit().await;
         }
     }
     let _ = consumer.close().await;
 }
 
-/// It takes a while, in which anything may happen.
-async fn send_mail(io: &SimIo, book: &Book, order: u64) {
+/// Sending takes time, so a fault can interrupt it.
+async fn send_mail(io: &SimIo, ledger: &Ledger, order: u64) {
     io.sleep(Duration::from_millis(5)).await;
-    lock(&book.mailed).insert(order);
+    lock(&ledger.mailed).insert(order);
 }
 
 fn client(id: &str) -> ClientConfig {

@@ -13,22 +13,22 @@ use std::{
     thread,
 };
 
-use super::{Outcome, marks::Reached};
+use super::{Outcome, marks::MarkCount};
 use crate::log_capture;
 
-/// The command line of an application's simulation: `--seed N`, or `--seeds N [--from M]`.
+/// Runs the command line of an application's simulation: `--seed N`, or `--seeds N [--from M]`.
 #[expect(clippy::print_stdout, reason = "it is a command line")]
 pub fn main(simulation: impl FnOnce(u64) -> Outcome) -> ExitCode {
     let arguments: Vec<String> = env::args().skip(1).collect();
     let number = |name: &str| {
-        let at = arguments.iter().position(|word| word == name)?;
+        let at = arguments.iter().position(|argument| argument == name)?;
         arguments.get(at + 1)?.parse::<u64>().ok()
     };
     match (number("--seed"), number("--seeds")) {
         (Some(seed), None) => {
             log_capture::init("off");
             let outcome = simulation(seed);
-            print!("{}", told(&outcome));
+            print!("{}", format_outcome(&outcome));
             ExitCode::from(u8::from(!outcome.violations.is_empty()))
         }
         (None, Some(seeds)) => {
@@ -42,25 +42,28 @@ pub fn main(simulation: impl FnOnce(u64) -> Outcome) -> ExitCode {
     }
 }
 
-/// What came of many seeds.
+/// The combined results of many seeds.
 #[derive(Debug, Default)]
-struct Sum {
-    marks: Vec<Reached>,
-    /// The first seed that failed, and what it says.
-    failed: Option<(u64, Said)>,
+struct Totals {
+    marks: Vec<MarkCount>,
+    /// The lowest failed seed and its output.
+    failed: Option<(u64, ChildOutput)>,
 }
 
-/// What a process has printed.
 #[derive(Debug, Default)]
-struct Said {
+struct ChildOutput {
     output: String,
-    errors: String,
+    stderr: String,
 }
 
-impl Sum {
-    fn add(&mut self, reached: impl Iterator<Item = Reached>) {
+impl Totals {
+    fn add(&mut self, reached: impl Iterator<Item = MarkCount>) {
         for one in reached {
-            match self.marks.iter_mut().find(|mark| mark.says == one.says) {
+            match self
+                .marks
+                .iter_mut()
+                .find(|mark| mark.description == one.description)
+            {
                 Some(mark) => mark.count += one.count,
                 None => self.marks.push(one),
             }
@@ -71,10 +74,10 @@ impl Sum {
 #[expect(clippy::print_stdout, reason = "it is a command line")]
 fn run_many(seeds: Range<u64>) -> ExitCode {
     let count = seeds.end - seeds.start;
-    let Sum { marks, failed } = run_side_by_side(&seeds);
-    if let Some((seed, said)) = failed {
-        print!("{}", said.output);
-        eprint!("{}", said.errors);
+    let Totals { marks, failed } = run_in_parallel(&seeds);
+    if let Some((seed, child_output)) = failed {
+        print!("{}", child_output.output);
+        eprint!("{}", child_output.stderr);
         println!("again: --seed {seed}");
         println!("{} passed, 1 failed", seed - seeds.start);
         return ExitCode::FAILURE;
@@ -83,7 +86,7 @@ fn run_many(seeds: Range<u64>) -> ExitCode {
         println!("{mark}");
     }
     let missed = marks.iter().filter(|mark| mark.is_missed_by(count));
-    let missed: Vec<&str> = missed.map(|mark| mark.says.as_str()).collect();
+    let missed: Vec<&str> = missed.map(|mark| mark.description.as_str()).collect();
     if !missed.is_empty() {
         println!("NEVER REACHED: {}", missed.join("; "));
     }
@@ -91,25 +94,29 @@ fn run_many(seeds: Range<u64>) -> ExitCode {
     ExitCode::from(u8::from(!missed.is_empty()))
 }
 
-/// Runs seeds until one fails, as many at a time as there are processors.
-fn run_side_by_side(seeds: &Range<u64>) -> Sum {
+/// Runs seeds until one fails, with one process per CPU.
+fn run_in_parallel(seeds: &Range<u64>) -> Totals {
     let next = AtomicU64::new(seeds.start);
-    let sum = Mutex::new(Sum::default());
+    let totals = Mutex::new(Totals::default());
     let work = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= seeds.end {
                 return;
             }
-            let ended = run_apart(seed);
-            let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
-            match ended {
-                Ok(output) => sum.add(output.lines().filter_map(Reached::parse)),
-                Err(said) => {
-                    // Those before it are under way, and may fail as well.
+            let result = run_in_child(seed);
+            let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
+            match result {
+                Ok(output) => totals.add(output.lines().filter_map(MarkCount::parse)),
+                Err(child_output) => {
+                    // Lower seeds are still running and may fail too.
                     next.store(seeds.end, Ordering::Relaxed);
-                    if sum.failed.as_ref().is_none_or(|(first, _)| seed < *first) {
-                        sum.failed = Some((seed, said));
+                    if totals
+                        .failed
+                        .as_ref()
+                        .is_none_or(|(first, _)| seed < *first)
+                    {
+                        totals.failed = Some((seed, child_output));
                     }
                 }
             }
@@ -121,30 +128,30 @@ fn run_side_by_side(seeds: &Range<u64>) -> Sum {
             scope.spawn(work);
         }
     });
-    sum.into_inner().unwrap_or_else(PoisonError::into_inner)
+    totals.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Runs one seed in a process of its own. Gives what it prints; as an error if it fails.
-fn run_apart(seed: u64) -> Result<String, Said> {
+/// Runs one seed in a child process. Returns its stdout, or all of its output if it fails.
+fn run_in_child(seed: u64) -> Result<String, ChildOutput> {
     let child = env::current_exe().and_then(|program| {
         let mut child = Command::new(program);
         child.args(["--seed", &seed.to_string()]).output()
     });
-    let child = child.map_err(|error| Said {
-        errors: format!("{error}\n"),
-        ..Said::default()
+    let child = child.map_err(|error| ChildOutput {
+        stderr: format!("{error}\n"),
+        ..ChildOutput::default()
     })?;
     let output = String::from_utf8_lossy(&child.stdout).into_owned();
     match child.status.success() {
         true => Ok(output),
-        false => Err(Said {
+        false => Err(ChildOutput {
             output,
-            errors: String::from_utf8_lossy(&child.stderr).into_owned(),
+            stderr: String::from_utf8_lossy(&child.stderr).into_owned(),
         }),
     }
 }
 
-fn told(outcome: &Outcome) -> String {
+fn format_outcome(outcome: &Outcome) -> String {
     let mut text = String::new();
     let seconds = outcome.virtual_time.as_secs_f64();
     // Writing to a string cannot fail.

@@ -1,133 +1,137 @@
-//! Damage: what is left to be judged after faults that took away or changed what was durable.
+//! Decides which part of a history is checked after a fault has removed or corrupted durable data.
 //!
-//! A broker with one copy of everything cannot bring back what a disk has lost. What it can do is not
-//! to pass damage off as data. So the rule is: **damage that was told of is forgiven, damage that was
-//! not is judged in full.** It is told of by an error in answer to reads of a partition that does not go
-//! away, by a batch whose own checksum says that it is damaged, by a recovery that reports a cut in a log,
-//! by a broker that will not start, or by an empty disk, which is a new broker's.
+//! A broker with a single copy cannot restore data that its disk has lost, but it must not serve
+//! corruption as data. So **reported damage is exempt, and unreported damage is checked in full.**
+//! These count as reports: a persistent error on reads of a partition, a batch whose checksum
+//! fails, a log truncation that recovery reports, a broker that fails to start, and an empty disk,
+//! which makes the broker a new one.
 //!
-//! * While nothing was told, every invariant holds as ever: a log that is silently shorter or renumbered
-//!   shows as a lost write, a vanished read or an inconsistent offset.
-//! * What was told of a partition takes that partition out of account; what was told of no partition
-//!   in particular takes out all of them. Then nothing needs to come to an end either: a producer
-//!   cannot write to a partition that is offline for good.
-//! * A changed record is never forgiven: bytes that nobody wrote, under a checksum that holds. The same goes for the rest of
-//!   `UNFORGIVEN`, which no loss of records excuses.
+//! * Without a report, every invariant applies. A log that is silently shorter or renumbered shows
+//!   as a lost write, a vanished read or an inconsistent offset.
+//! * A report for one partition exempts that partition, and a report without a partition exempts
+//!   all. Either waives liveness too: a producer cannot write to a partition that is permanently
+//!   offline.
+//! * A corrupt record (bytes that no producer wrote, under a valid checksum) is never exempt.
+//!   Neither are the other invariants in `NEVER_EXEMPT`, since record loss cannot explain their
+//!   violation.
 //!
-//! Where no fault did damage, being told of it is a violation (see `changed_record`).
+//! A report of damage that no fault caused is a violation (see `corrupt_record`).
 
 use std::collections::BTreeSet;
 
 use super::History;
-use crate::event::{TopicPartition, Work};
+use crate::event::{TopicPartition, WorkloadEvent};
 
-/// The invariants that hold whatever was damaged and told.
-pub(super) const UNFORGIVEN: [&str; 5] = [
-    "changed_record",
-    "silent_skip",
-    "parted_replica",
+/// The invariants that are checked even after damage was reported.
+pub(super) const NEVER_EXEMPT: [&str; 5] = [
+    "corrupt_record",
+    "undetected_truncation",
+    "replica_divergence",
     "double_leader",
-    "parted_metadata",
+    "metadata_divergence",
 ];
 
-/// What the broker told of damage that was done.
+/// The scope of the broker's reports of injected damage.
 #[derive(Debug, Default)]
-struct Told<'a> {
+struct ReportedDamage<'a> {
     anywhere: bool,
     partitions: BTreeSet<&'a TopicPartition>,
 }
 
-fn told<'a>(work: &[&'a Work]) -> Told<'a> {
-    let mut told = Told::default();
-    let mut done = false;
+fn reported<'a>(work: &[&'a WorkloadEvent]) -> ReportedDamage<'a> {
+    let mut reported = ReportedDamage::default();
+    let mut injected = false;
     for event in work {
         match event {
-            Work::Damaged { .. } => done = true,
-            Work::LogCut
-            | Work::DamageTold {
+            WorkloadEvent::Damaged { .. } => injected = true,
+            WorkloadEvent::LogCut
+            | WorkloadEvent::DamageTold {
                 partition: None, ..
-            } if done => told.anywhere = true,
-            Work::DamageTold {
+            } if injected => reported.anywhere = true,
+            WorkloadEvent::DamageTold {
                 partition: Some(partition),
                 ..
-            } if done => drop(told.partitions.insert(partition)),
+            } if injected => drop(reported.partitions.insert(partition)),
             _ => {}
         }
     }
-    told
+    reported
 }
 
-/// The history without what was told to be damaged; none if all of it is to be judged.
-pub(super) fn judged<'a>(history: &History<'a>) -> Option<History<'a>> {
-    let told = told(&history.work);
-    if told.anywhere {
+/// The history without the events that reported damage exempts. `None` if nothing is exempt.
+pub(super) fn without_exempt_events<'a>(history: &History<'a>) -> Option<History<'a>> {
+    let reported = reported(&history.work);
+    if reported.anywhere {
         return Some(History::new([]));
     }
-    if told.partitions.is_empty() {
+    if reported.partitions.is_empty() {
         return None;
     }
-    let left = history.work.iter().copied().filter(|work| {
-        let concerned = work
+    let remaining = history.work.iter().copied().filter(|work| {
+        let is_exempt = work
             .partition()
-            .is_some_and(|at| told.partitions.contains(at));
-        !concerned && !matches!(work, Work::Stuck(_))
+            .is_some_and(|partition| reported.partitions.contains(partition));
+        !is_exempt && !matches!(work, WorkloadEvent::Stuck(_))
     });
-    Some(History::new(left))
+    Some(History::new(remaining))
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::{History, check, fixture::*};
-    use crate::event::{Contents, Work};
+    use crate::event::{Contents, WorkloadEvent};
 
-    fn broken(before: Vec<Work>, log: Vec<Work>) -> Vec<&'static str> {
-        let work: Vec<Work> = before.into_iter().chain(log).collect();
+    fn violated(before: Vec<WorkloadEvent>, log: Vec<WorkloadEvent>) -> Vec<&'static str> {
+        let work: Vec<WorkloadEvent> = before.into_iter().chain(log).collect();
         let found = check(&History::new(&work)).into_iter();
         found.map(|violation| violation.invariant).collect()
     }
 
-    fn damaged() -> Work {
-        Work::Damaged {
+    fn damaged() -> WorkloadEvent {
+        WorkloadEvent::Damaged {
             what: "a bit".to_owned(),
         }
     }
 
-    fn told(partition: Option<i32>) -> Work {
-        Work::DamageTold {
-            partition: partition.map(at),
+    fn reported(partition: Option<i32>) -> WorkloadEvent {
+        WorkloadEvent::DamageTold {
+            partition: partition.map(topic_partition),
             how: "an error".to_owned(),
         }
     }
 
     #[test]
-    fn a_log_that_is_silently_shorter_after_damage_is_found_and_one_that_was_told_of_is_not() {
-        let lost = |more: Vec<Work>| {
+    fn shortened_log_is_a_violation_unless_the_damage_was_reported() {
+        let lost = |more: Vec<WorkloadEvent>| {
             let before = [vec![acknowledged(0, 0), damaged()], more].concat();
-            broken(before, log(&[]))
+            violated(before, log(&[]))
         };
         assert_eq!(lost(vec![]), ["lost_write"]);
-        assert_eq!(lost(vec![told(Some(1))]), ["lost_write"]);
-        assert!(lost(vec![told(Some(0))]).is_empty());
-        assert!(lost(vec![told(None)]).is_empty());
-        assert!(lost(vec![Work::LogCut]).is_empty());
+        assert_eq!(lost(vec![reported(Some(1))]), ["lost_write"]);
+        assert!(lost(vec![reported(Some(0))]).is_empty());
+        assert!(lost(vec![reported(None)]).is_empty());
+        assert!(lost(vec![WorkloadEvent::LogCut]).is_empty());
     }
 
     #[test]
-    fn a_changed_record_is_found_whatever_was_told() {
-        let changed = Work::Read {
+    fn corrupt_record_is_a_violation_even_if_damage_was_reported() {
+        let changed = WorkloadEvent::Read {
             consumer: 1,
-            partition: at(0),
+            partition: topic_partition(0),
             offset: 0,
             contents: Contents::Changed { digest: 1 },
         };
-        let before = vec![damaged(), told(None), changed];
-        assert_eq!(broken(before, log(&[0])), ["changed_record"]);
+        let before = vec![damaged(), reported(None), changed];
+        assert_eq!(violated(before, log(&[0])), ["corrupt_record"]);
     }
 
     #[test]
-    fn being_told_of_damage_that_nothing_did_is_found() {
-        assert_eq!(broken(vec![told(Some(0))], log(&[])), ["changed_record"]);
-        let late = vec![acknowledged(0, 0), told(Some(0)), damaged()];
-        assert!(broken(late, log(&[])).contains(&"lost_write"));
+    fn damage_report_without_a_fault_is_a_violation() {
+        assert_eq!(
+            violated(vec![reported(Some(0))], log(&[])),
+            ["corrupt_record"]
+        );
+        let late = vec![acknowledged(0, 0), reported(Some(0)), damaged()];
+        assert!(violated(late, log(&[])).contains(&"lost_write"));
     }
 }

@@ -1,46 +1,45 @@
-//! No early deletion: where retention goes by time alone, nothing younger than that is gone, and where it
-//! goes by size alone, so much is left. Nobody can tell what is young where clocks were wrong, nor how
-//! much there was where a loss of power has cut a log.
+//! Invariant: with only time-based retention, no record younger than `retention.ms` is deleted.
+//! With only size-based retention, at least `retention.bytes` remain. The age check is skipped if a
+//! wall clock was wrong, and the size check if a power loss truncated a log.
 //!
-//! When a run ends most records are older than they need be. So the starts of logs are looked at while
-//! they are written to, as readers with fetch sessions are told of them.
+//! At the end of a run, most records have expired anyway. So the checker also uses the log start
+//! offsets that consumers with fetch sessions receive during the run.
 
 use std::collections::BTreeMap;
 
 use super::{Finding, History};
-use crate::event::{RecordId, TopicPartition, Work};
+use crate::event::{RecordId, TopicPartition, WorkloadEvent};
 
-/// What is promised.
-pub(super) const PROMISE: &str = "Where retention goes by time alone, nothing younger than that is deleted; where it goes by size alone, that much is left.";
+pub(super) const PROMISE: &str = "Time-based retention deletes no record younger than retention.ms; size-based retention keeps at least retention.bytes.";
 
-/// What was to be kept of a topic: the least that was in force at any time.
+/// The lowest retention limits that a topic had at any time.
 #[derive(Clone, Copy, Default)]
 struct Policy {
     ms: Option<i64>,
     bytes: Option<i64>,
 }
 
-/// A partition as far as it was looked at.
+/// The state of a partition up to the current event.
 #[derive(Default)]
-struct Seen {
-    /// The times of those that were sent.
+struct PartitionState {
+    /// The timestamp of each sent record.
     sent: BTreeMap<RecordId, i64>,
-    /// The records that were acknowledged, with their times, by offset.
+    /// The acknowledged records with their timestamps, by offset.
     records: BTreeMap<i64, (RecordId, i64)>,
-    /// Below this they were looked at.
-    judged: i64,
+    /// Offsets below this one have been checked.
+    checked_end: i64,
     start: i64,
 }
 
 pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
     let policies = policies(history);
-    let clocks_wrong = history.work.contains(&&Work::ClocksWrong);
-    let mut cut = false;
-    let mut partitions: BTreeMap<&TopicPartition, Seen> = BTreeMap::new();
+    let clocks_wrong = history.work.contains(&&WorkloadEvent::ClocksWrong);
+    let mut truncated = false;
+    let mut partitions: BTreeMap<&TopicPartition, PartitionState> = BTreeMap::new();
     let mut early = Vec::new();
-    for (at, work) in history.work.iter().enumerate() {
+    for (index, work) in history.work.iter().enumerate() {
         match work {
-            Work::Sent {
+            WorkloadEvent::Sent {
                 record,
                 partition,
                 timestamp,
@@ -48,7 +47,7 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
                 let seen = partitions.entry(partition).or_default();
                 seen.sent.insert(*record, *timestamp);
             }
-            Work::Acknowledged {
+            WorkloadEvent::Acknowledged {
                 record,
                 partition,
                 offset: Some(offset),
@@ -58,22 +57,22 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
                     seen.records.insert(*offset, (*record, *time));
                 }
             }
-            Work::NewsKnown {
+            WorkloadEvent::NewsKnown {
                 partition,
                 log_start: start,
                 now,
                 ..
             }
-            | Work::FinalStart {
+            | WorkloadEvent::FinalStart {
                 partition,
                 offset: start,
                 now,
             } => {
                 let seen = partitions.entry(partition).or_default();
                 seen.start = seen.start.max(*start);
-                let asked = history.deletions.get(partition).copied().unwrap_or(0);
-                let from = seen.judged.max(asked);
-                seen.judged = seen.judged.max(*start);
+                let requested = history.deletions.get(partition).copied().unwrap_or(0);
+                let from = seen.checked_end.max(requested);
+                seen.checked_end = seen.checked_end.max(*start);
                 let by_time = policies
                     .get(&*partition.topic)
                     .filter(|p| p.bytes.is_none());
@@ -87,26 +86,26 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
                     if *now < time + ms {
                         let age = now - time;
                         early.push(Finding::new(format!(
-                            "{record} at {offset} of {partition} was deleted {age} ms after its time; it was to be kept for {ms} ms"
-                        )).seen(at));
+                            "{record} at {offset} of {partition} was deleted {age} ms after its timestamp; retention.ms is {ms}"
+                        )).seen(index));
                     }
                 }
             }
-            Work::UnsyncedLost => cut = true,
-            Work::FinalSize { partition, bytes } => {
+            WorkloadEvent::UnsyncedLost => truncated = true,
+            WorkloadEvent::FinalSize { partition, bytes } => {
                 let by_size = policies.get(&*partition.topic).filter(|p| p.ms.is_none());
-                let least = by_size.and_then(|policy| policy.bytes);
-                let asked = history.deletions.contains_key(partition);
+                let min_bytes = by_size.and_then(|policy| policy.bytes);
+                let requested = history.deletions.contains_key(partition);
                 let start = partitions.get(partition).map_or(0, |seen| seen.start);
-                if let Some(least) = least
+                if let Some(min_bytes) = min_bytes
                     && start > 0
-                    && !asked
-                    && !cut
-                    && *bytes < least
+                    && !requested
+                    && !truncated
+                    && *bytes < min_bytes
                 {
                     early.push(Finding::new(format!(
-                        "{partition} begins at {start} and has {bytes} bytes; {least} were to be kept"
-                    )).seen(at));
+                        "{partition} starts at {start} and has {bytes} bytes; retention.bytes is {min_bytes}"
+                    )).seen(index));
                 }
             }
             _ => {}
@@ -118,7 +117,7 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
 fn policies<'a>(history: &History<'a>) -> BTreeMap<&'a str, Policy> {
     let mut policies: BTreeMap<&str, Policy> = BTreeMap::new();
     for work in &history.work {
-        if let Work::Retained { topic, ms, bytes } = work {
+        if let WorkloadEvent::Retained { topic, ms, bytes } = work {
             let policy = policies.entry(topic).or_default();
             policy.ms = policy.ms.into_iter().chain(*ms).min();
             policy.bytes = policy.bytes.into_iter().chain(*bytes).min();
@@ -132,55 +131,65 @@ mod tests {
     use super::{super::fixture::*, *};
 
     #[test]
-    fn a_record_that_went_before_its_time_is_found() {
-        let gone = |now, policy| {
-            let sent = Work::Sent {
+    fn record_deleted_before_retention_ms_is_reported() {
+        let deleted_at = |now, policy| {
+            let sent = WorkloadEvent::Sent {
                 record: record(0),
-                partition: at(0),
+                partition: topic_partition(0),
                 timestamp: 1000,
             };
             vec![policy, sent, acknowledged(0, 0), started(1, now)]
         };
         let by_time = || retained(Some(50), None);
-        assert_eq!(verdict(check, gone(1050, by_time()), log(&[])), 0);
-        assert_eq!(verdict(check, gone(1049, by_time()), log(&[])), 1);
+        assert_eq!(
+            count_findings(check, deleted_at(1050, by_time()), log(&[])),
+            0
+        );
+        assert_eq!(
+            count_findings(check, deleted_at(1049, by_time()), log(&[])),
+            1
+        );
         let by_both = retained(Some(50), Some(1));
-        assert_eq!(verdict(check, gone(1049, by_both), log(&[])), 0);
+        assert_eq!(
+            count_findings(check, deleted_at(1049, by_both), log(&[])),
+            0
+        );
     }
 
     #[test]
-    fn a_record_that_went_early_and_would_have_gone_by_the_end_is_found() {
-        let sent = || Work::Sent {
+    fn early_deletion_is_reported_even_if_the_record_expires_before_the_run_ends() {
+        let sent = || WorkloadEvent::Sent {
             record: record(0),
-            partition: at(0),
+            partition: topic_partition(0),
             timestamp: 1000,
         };
-        let known = |now| Work::NewsKnown {
+        let known = |now| WorkloadEvent::NewsKnown {
             consumer: 9,
-            partition: at(0),
+            partition: topic_partition(0),
             high_watermark: 1,
             log_start: 1,
             now,
         };
-        let gone = |now| {
+        let deleted_at = |now| {
             let begins = vec![retained(Some(50), None), sent(), acknowledged(0, 0)];
             [begins, vec![known(now), started(1, 9999)]].concat()
         };
-        assert_eq!(verdict(check, gone(1050), log(&[])), 0);
-        assert_eq!(verdict(check, gone(1049), log(&[])), 1);
+        assert_eq!(count_findings(check, deleted_at(1050), log(&[])), 0);
+        assert_eq!(count_findings(check, deleted_at(1049), log(&[])), 1);
     }
 
     #[test]
-    fn a_log_of_which_too_much_went_for_its_size_is_found() {
-        let size = |bytes| Work::FinalSize {
-            partition: at(0),
+    fn log_smaller_than_retention_bytes_is_reported() {
+        let size = |bytes| WorkloadEvent::FinalSize {
+            partition: topic_partition(0),
             bytes,
         };
-        let left = |bytes, start| vec![retained(None, Some(100)), started(start, 9), size(bytes)];
-        assert_eq!(verdict(check, left(99, 5), vec![]), 1);
-        assert_eq!(verdict(check, left(100, 5), vec![]), 0);
-        assert_eq!(verdict(check, left(99, 0), vec![]), 0);
-        let cut = [vec![Work::UnsyncedLost], left(99, 5)].concat();
-        assert_eq!(verdict(check, cut, vec![]), 0);
+        let remaining =
+            |bytes, start| vec![retained(None, Some(100)), started(start, 9), size(bytes)];
+        assert_eq!(count_findings(check, remaining(99, 5), vec![]), 1);
+        assert_eq!(count_findings(check, remaining(100, 5), vec![]), 0);
+        assert_eq!(count_findings(check, remaining(99, 0), vec![]), 0);
+        let truncated = [vec![WorkloadEvent::UnsyncedLost], remaining(99, 5)].concat();
+        assert_eq!(count_findings(check, truncated, vec![]), 0);
     }
 }

@@ -1,20 +1,21 @@
-//! What a checker found: in words, and the events that show it.
+//! The result of a checker: a description, and the events that prove it.
 
-/// What shows that an invariant does not hold.
+/// Evidence that an invariant is violated.
 ///
-/// The places are indices into [`History::work`](super::History::work).
+/// `promised` and `seen` are indices into [`History::work`](super::History::work).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// What was seen, and what should have been.
+    /// The observed and the expected behaviour.
     pub detail: String,
-    /// The event that made the promise, where it is one event.
+    /// The event that established the guarantee, such as an acknowledgement, if there is a single
+    /// one.
     pub promised: Option<usize>,
-    /// The event at which it was seen broken, where it is one event.
+    /// The event that revealed the violation, if there is a single one.
     pub seen: Option<usize>,
 }
 
 impl Finding {
-    /// Something found that no single event shows.
+    /// Creates a finding that refers to no event.
     pub fn new(detail: impl Into<String>) -> Self {
         Self {
             detail: detail.into(),
@@ -23,17 +24,17 @@ impl Finding {
         }
     }
 
-    /// The same, promised by the event at this place.
+    /// Sets the index of the event that established the guarantee.
     #[must_use]
-    pub fn promised(mut self, place: impl Into<Option<usize>>) -> Self {
-        self.promised = place.into();
+    pub fn promised(mut self, index: impl Into<Option<usize>>) -> Self {
+        self.promised = index.into();
         self
     }
 
-    /// The same, seen in the event at this place.
+    /// Sets the index of the event that revealed the violation.
     #[must_use]
-    pub fn seen(mut self, place: impl Into<Option<usize>>) -> Self {
-        self.seen = place.into();
+    pub fn seen(mut self, index: impl Into<Option<usize>>) -> Self {
+        self.seen = index.into();
         self
     }
 }

@@ -1,38 +1,38 @@
-//! No incomplete leader: whoever begins to lead a partition has every record that was acknowledged with acks=all until then. That these
-//! are there at the end is [`lost_write`](super::lost_write)'s to judge, and that each is the right one; here it shows which election
-//! lost them, also where they were deleted later.
+//! Invariant: a new leader has every record that was acknowledged with acks=all before its
+//! election. [`lost_write`](super::lost_write) checks that these records exist unchanged at the
+//! end. This checker identifies the election that lost them, even if they were deleted later.
 
 use std::collections::BTreeMap;
 
 use super::{Finding, History};
-use crate::event::{Promise, Work};
+use crate::event::{DeliveryGuarantee, WorkloadEvent};
 
-/// What is promised.
 pub(super) const PROMISE: &str =
-    "Whoever leads a partition has every record that was acknowledged with acks=all before it did.";
+    "A new leader has every record that was acknowledged with acks=all before its election.";
 
 pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
-    // Of each partition the last record that was acknowledged.
+    // The highest acknowledged offset of each partition.
     let mut acknowledged = BTreeMap::new();
-    // The newest epoch of each topic's partition that anybody goes by. Whoever led under an earlier one may not know that it is over.
+    // The latest leader epoch of each partition that any node has applied. The leader of an earlier
+    // epoch may not know that it was replaced.
     let mut newest = BTreeMap::new();
     let mut incomplete = Vec::new();
-    for (at, work) in history.work.iter().enumerate() {
+    for (index, work) in history.work.iter().enumerate() {
         match work {
-            Work::Acknowledged {
+            WorkloadEvent::Acknowledged {
                 record,
                 partition,
                 offset: Some(offset),
             } => {
                 if matches!(
                     history.promise(record.producer),
-                    Promise::Once | Promise::Durable
+                    DeliveryGuarantee::Once | DeliveryGuarantee::Durable
                 ) {
-                    let last = acknowledged.entry(partition).or_insert((*offset, at));
-                    *last = (*last).max((*offset, at));
+                    let last = acknowledged.entry(partition).or_insert((*offset, index));
+                    *last = (*last).max((*offset, index));
                 }
             }
-            Work::LeaderKnown {
+            WorkloadEvent::LeaderKnown {
                 partition,
                 topic,
                 epoch,
@@ -47,9 +47,9 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
                     && offset >= *end
                 {
                     let detail = format!(
-                        "{leader} leads {partition} under epoch {epoch} with a log that ends at {end}; {offset} was acknowledged"
+                        "broker {leader} is leader of {partition} in epoch {epoch} with log end offset {end}; offset {offset} was acknowledged"
                     );
-                    incomplete.push(Finding::new(detail).promised(promised).seen(at));
+                    incomplete.push(Finding::new(detail).promised(promised).seen(index));
                 }
             }
             _ => {}
@@ -63,19 +63,19 @@ mod tests {
     use ottla_wire::Uuid;
 
     use super::{super::fixture::*, check};
-    use crate::event::{Promise, Work};
+    use crate::event::{DeliveryGuarantee, WorkloadEvent};
 
     #[test]
-    fn a_leader_whose_log_ends_before_the_last_acknowledged_record_is_found() {
-        let leads_under = |epoch, end| Work::LeaderKnown {
-            partition: at(0),
+    fn leader_without_the_last_acknowledged_record_is_reported() {
+        let leader_in_epoch = |epoch, end| WorkloadEvent::LeaderKnown {
+            partition: topic_partition(0),
             topic: Uuid::ONE,
             epoch,
             leader: 2,
             log_end: end,
         };
-        let leads = |end| leads_under(3, end);
-        let found = |work: &[Work]| verdict(check, work.to_vec(), vec![]);
+        let leads = |end| leader_in_epoch(3, end);
+        let found = |work: &[WorkloadEvent]| count_findings(check, work.to_vec(), vec![]);
         let acknowledged = |offset| acknowledged(0, offset);
         assert_eq!(
             found(&[acknowledged(7), acknowledged(6), leads(Some(8))]),
@@ -87,13 +87,13 @@ mod tests {
         );
         assert_eq!(found(&[acknowledged(7), leads(None)]), 0);
         assert_eq!(found(&[leads(Some(7)), acknowledged(7)]), 0);
-        let replaced = [acknowledged(7), leads_under(4, None), leads(Some(7))];
+        let replaced = [acknowledged(7), leader_in_epoch(4, None), leads(Some(7))];
         assert_eq!(
             found(&replaced),
             0,
-            "another one leads, and it does not know yet"
+            "the broker does not know yet that it was replaced"
         );
-        let written = promised(Promise::Written);
+        let written = promised(DeliveryGuarantee::Written);
         assert_eq!(found(&[written, acknowledged(7), leads(Some(7))]), 0);
     }
 }

@@ -1,26 +1,24 @@
-//! No inconsistent offset: an offset of a partition stands for one record, whoever reads it and
-//! whenever.
+//! Invariant: every read of an offset returns the same record, for any consumer at any time.
 
 use std::collections::BTreeMap;
 
 use super::{Finding, History};
-use crate::event::Work;
+use crate::event::WorkloadEvent;
 
-/// What is promised.
 pub(super) const PROMISE: &str =
-    "An offset of a partition stands for one record, whoever reads it and whenever.";
+    "Every read of an offset returns the same record, for any consumer at any time.";
 
 pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
     let mut first: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
     let mut inconsistent = Vec::new();
-    for (at, work) in history.work.iter().enumerate() {
-        let (Work::Read {
+    for (index, work) in history.work.iter().enumerate() {
+        let (WorkloadEvent::Read {
             partition,
             offset,
             contents,
             ..
         }
-        | Work::Final {
+        | WorkloadEvent::Final {
             partition,
             offset,
             contents,
@@ -30,11 +28,11 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
             continue;
         };
         let first = first.entry(partition).or_default();
-        let (before, promised) = *first.entry(offset).or_insert((contents, at));
+        let (before, promised) = *first.entry(offset).or_insert((contents, index));
         if before != contents {
             let detail =
                 format!("{partition} at {offset} was read as {before} and later as {contents}");
-            inconsistent.push(Finding::new(detail).promised(promised).seen(at));
+            inconsistent.push(Finding::new(detail).promised(promised).seen(index));
         }
     }
     inconsistent
@@ -45,9 +43,15 @@ mod tests {
     use super::{super::fixture::*, check};
 
     #[test]
-    fn an_offset_that_is_read_as_two_records_is_found() {
-        assert_eq!(verdict(check, vec![read(0, 0), read(0, 0)], log(&[0])), 0);
-        assert_eq!(verdict(check, vec![read(0, 0), read(0, 1)], vec![]), 1);
-        assert_eq!(verdict(check, vec![read(0, 0)], log(&[1])), 1);
+    fn offset_read_as_two_different_records_is_reported() {
+        assert_eq!(
+            count_findings(check, vec![read(0, 0), read(0, 0)], log(&[0])),
+            0
+        );
+        assert_eq!(
+            count_findings(check, vec![read(0, 0), read(0, 1)], vec![]),
+            1
+        );
+        assert_eq!(count_findings(check, vec![read(0, 0)], log(&[1])), 1);
     }
 }

@@ -1,37 +1,36 @@
-//! No log start regression: records that were deleted never come back, whatever the broker forgets.
+//! Invariant: deleted records never reappear, even if the broker loses state.
 
 use std::collections::BTreeMap;
 
 use super::{Finding, History};
-use crate::event::Work;
+use crate::event::WorkloadEvent;
 
-/// What is promised.
 pub(super) const PROMISE: &str =
-    "What was deleted never comes back: the start of a log does not go back.";
+    "Deleted records never reappear: the log start offset does not decrease.";
 
 pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
     let mut highest = BTreeMap::new();
     let mut regressions = Vec::new();
-    for (at, work) in history.work.iter().enumerate() {
+    for (index, work) in history.work.iter().enumerate() {
         match work {
-            Work::Deleted {
+            WorkloadEvent::Deleted {
                 partition,
                 log_start,
             } => {
                 let before = highest.entry(partition).or_insert(0);
                 *before = (*log_start).max(*before);
             }
-            Work::FinalStart {
+            WorkloadEvent::FinalStart {
                 partition, offset, ..
             }
-            | Work::AgainStart { partition, offset } => {
+            | WorkloadEvent::AgainStart { partition, offset } => {
                 let before = highest.entry(partition).or_insert(0);
                 if offset < before {
                     regressions.push(
                         Finding::new(format!(
-                            "{partition} started at {before} and starts at {offset} again"
+                            "the log start offset of {partition} went back from {before} to {offset}"
                         ))
-                        .seen(at),
+                        .seen(index),
                     );
                 }
                 *before = (*offset).max(*before);
@@ -47,18 +46,30 @@ mod tests {
     use super::{super::fixture::*, *};
 
     #[test]
-    fn a_start_below_an_acknowledged_deletion_or_an_earlier_start_is_found() {
-        let deleted = || Work::Deleted {
-            partition: at(0),
+    fn log_start_below_an_acknowledged_deletion_or_earlier_start_is_reported() {
+        let deleted = || WorkloadEvent::Deleted {
+            partition: topic_partition(0),
             log_start: 5,
         };
-        let again = |offset| Work::AgainStart {
-            partition: at(0),
+        let again = |offset| WorkloadEvent::AgainStart {
+            partition: topic_partition(0),
             offset,
         };
-        assert_eq!(verdict(check, vec![deleted(), started(5, 0)], vec![]), 0);
-        assert_eq!(verdict(check, vec![deleted(), started(4, 0)], vec![]), 1);
-        assert_eq!(verdict(check, vec![started(4, 0), again(4)], vec![]), 0);
-        assert_eq!(verdict(check, vec![started(4, 0), again(3)], vec![]), 1);
+        assert_eq!(
+            count_findings(check, vec![deleted(), started(5, 0)], vec![]),
+            0
+        );
+        assert_eq!(
+            count_findings(check, vec![deleted(), started(4, 0)], vec![]),
+            1
+        );
+        assert_eq!(
+            count_findings(check, vec![started(4, 0), again(4)], vec![]),
+            0
+        );
+        assert_eq!(
+            count_findings(check, vec![started(4, 0), again(3)], vec![]),
+            1
+        );
     }
 }

@@ -1,45 +1,47 @@
-//! The invariants: what must hold of every history, whatever the faults were.
+//! The invariants that every history must satisfy, regardless of faults.
 //!
-//! Each is a noun with a file of its own, reads nothing but the workload's events, and has a test
-//! that it can fail. The ground truth is the log itself, read whole at the end with nothing else
-//! going on; a consumer's view alone could not tell a lost record from a late one.
+//! Each invariant has its own file, is named after its violation, reads only workload events, and
+//! has a test that shows it can fail. The ground truth is the final read: the whole log, read at
+//! the end of the run while the cluster is idle. A consumer's view alone could not distinguish a
+//! lost record from a late one.
 
-mod absent_replica;
-mod changed_record;
+mod aliases;
 mod commit_regression;
+mod corrupt_record;
 mod damage;
 mod double_leader;
 mod double_owner;
 mod duplicate_write;
 mod early_deletion;
-mod early_end;
-mod false_index;
-mod false_snapshot;
 mod finding;
 mod incomplete_leader;
+mod incomplete_maximal_isr;
 mod inconsistent_offset;
+mod invalid_index;
+mod invalid_producer_snapshot;
 mod log_start_regression;
 mod lost_write;
-mod misordered_answer;
-mod misplaced_time;
-mod needless_refusal;
+mod metadata_divergence;
+mod non_durable_log;
 mod offset_gap;
+mod out_of_order_response;
 mod overdue_deletion;
 mod overlapping_owner;
-mod parted_metadata;
-mod parted_replica;
 mod reordered_write;
-mod restless_group;
-mod silent_skip;
+mod replica_divergence;
 mod skipped_read;
+mod spurious_rebalance;
 mod stale_commit;
-mod stale_news;
+mod stale_end_offset;
+mod stale_fetch_session;
 mod stuck_operation;
-mod uncounted_replica;
-mod unseen_record;
-mod unstable_end;
-mod unwanted_batch;
+mod unconsumed_record;
+mod under_replicated_partition;
+mod undetected_truncation;
+mod unknown_server_error;
+mod unrequested_batch;
 mod vanished_read;
+mod wrong_timestamp_lookup;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -47,23 +49,24 @@ use std::{
 };
 
 pub use self::finding::Finding;
-use crate::event::{Contents, Promise, TopicPartition, Work};
+use crate::event::{Contents, DeliveryGuarantee, TopicPartition, WorkloadEvent};
 
-/// An invariant that does not hold, and what shows it.
+/// A violated invariant, with its evidence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The invariant's name.
+    /// The invariant's name, such as `lost_write`.
     pub invariant: &'static str,
-    /// What was seen, and what should have been.
+    /// The observed and the expected behaviour.
     pub detail: String,
-    /// The place in [`History::work`] of the event that made the promise, where it is one event.
+    /// The index in [`History::work`] of the event that established the guarantee, if there is a
+    /// single one.
     pub promised: Option<usize>,
-    /// The place of the event at which it was seen broken, where it is one event.
+    /// The index of the event that revealed the violation, if there is a single one.
     pub seen: Option<usize>,
 }
 
 impl Violation {
-    /// A violation that no single event shows.
+    /// Creates a violation that refers to no event.
     pub fn new(invariant: &'static str, detail: impl Into<String>) -> Self {
         Self::found(invariant, Finding::new(detail))
     }
@@ -77,15 +80,16 @@ impl Violation {
         }
     }
 
-    /// What is promised, in a sentence.
+    /// The guarantee that was violated, in one sentence.
     #[must_use]
     pub fn promise(&self) -> &'static str {
-        let known = INVARIANTS.iter().find(|one| one.name == self.invariant);
+        let name = canonical_name(self.invariant);
+        let known = INVARIANTS.iter().find(|invariant| invariant.name == name);
         match (known, self.invariant) {
             (Some(invariant), _) => invariant.promise,
             (None, "panic") => "Nothing panics.",
-            (None, "expect") => "What the scenario expects is so.",
-            (None, _) => "The run does what it is asked to do.",
+            (None, "expect") => "The scenario's expectations are met.",
+            (None, _) => "The run completes as specified.",
         }
     }
 }
@@ -96,40 +100,41 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What the workload did and saw, with the logs as they are at the end.
+/// The workload's events, and the logs at the end of the run.
 #[derive(Debug)]
 pub struct History<'a> {
-    /// Everything, in order.
-    pub work: Vec<&'a Work>,
-    /// Each partition's records at the end, by offset; those that were read whole.
+    /// All events, in order.
+    pub work: Vec<&'a WorkloadEvent>,
+    /// The records of the final read, by offset. Contains only partitions that were read to the
+    /// end.
     pub logs: BTreeMap<&'a TopicPartition, BTreeMap<i64, Contents>>,
-    /// Where each of them starts.
+    /// The log start offsets of the final read.
     starts: BTreeMap<&'a TopicPartition, i64>,
-    /// What each producer may expect.
-    promises: BTreeMap<u32, Promise>,
-    /// The members that have a `group.instance.id`.
+    /// The delivery guarantee of each producer.
+    promises: BTreeMap<u32, DeliveryGuarantee>,
+    /// The `group.instance.id` of each static member.
     instances: BTreeMap<u32, &'a str>,
     /// The topics whose records retention may delete.
     retained: BTreeSet<&'a str>,
-    /// Below this somebody asked for a partition's records to be deleted.
+    /// The highest offset of any DeleteRecords request, by partition.
     deletions: BTreeMap<&'a TopicPartition, i64>,
-    places: BTreeMap<&'a TopicPartition, BTreeMap<i64, usize>>,
+    final_reads: BTreeMap<&'a TopicPartition, BTreeMap<i64, usize>>,
     ends: BTreeMap<&'a TopicPartition, usize>,
 }
 
 type Checker = fn(&History<'_>) -> Vec<Finding>;
 
-/// Something that must hold.
+/// A property that every history must have.
 #[derive(Debug)]
 pub struct Invariant {
-    /// Its name, a noun for what must not be.
+    /// A noun for the violation, such as `lost_write`.
     pub name: &'static str,
-    /// What is promised, in a sentence.
+    /// The guarantee, in one sentence.
     pub promise: &'static str,
     check: Checker,
 }
 
-/// An invariant from the module of its name.
+/// Builds an invariant from the module of the same name.
 macro_rules! invariant {
     ($name:ident) => {
         Invariant {
@@ -140,87 +145,87 @@ macro_rules! invariant {
     };
 }
 
-/// Every invariant, by name.
+/// All invariants, in the order in which they are checked.
 pub const INVARIANTS: [Invariant; 34] = [
     invariant!(lost_write),
     invariant!(duplicate_write),
     invariant!(reordered_write),
-    invariant!(changed_record),
+    invariant!(corrupt_record),
     invariant!(vanished_read),
     invariant!(inconsistent_offset),
     invariant!(offset_gap),
     invariant!(skipped_read),
-    invariant!(silent_skip),
-    invariant!(unseen_record),
+    invariant!(undetected_truncation),
+    invariant!(unconsumed_record),
     invariant!(commit_regression),
     invariant!(stale_commit),
     invariant!(double_owner),
     invariant!(overlapping_owner),
-    invariant!(restless_group),
-    invariant!(unstable_end),
+    invariant!(spurious_rebalance),
+    invariant!(non_durable_log),
     invariant!(log_start_regression),
     invariant!(early_deletion),
     invariant!(overdue_deletion),
-    invariant!(misplaced_time),
-    invariant!(early_end),
-    invariant!(misordered_answer),
-    invariant!(unwanted_batch),
-    invariant!(false_index),
-    invariant!(false_snapshot),
-    invariant!(parted_replica),
-    invariant!(absent_replica),
-    invariant!(uncounted_replica),
+    invariant!(wrong_timestamp_lookup),
+    invariant!(stale_end_offset),
+    invariant!(out_of_order_response),
+    invariant!(unrequested_batch),
+    invariant!(invalid_index),
+    invariant!(invalid_producer_snapshot),
+    invariant!(replica_divergence),
+    invariant!(under_replicated_partition),
+    invariant!(incomplete_maximal_isr),
     invariant!(double_leader),
     invariant!(incomplete_leader),
-    invariant!(parted_metadata),
-    invariant!(needless_refusal),
-    invariant!(stale_news),
+    invariant!(metadata_divergence),
+    invariant!(unknown_server_error),
+    invariant!(stale_fetch_session),
     invariant!(stuck_operation),
 ];
 
-/// Details of one invariant that are told; a broken run may have thousands.
+/// The maximum number of findings reported per invariant. A failed run may have thousands.
 const DETAILS_MAX: usize = 5;
 
 impl<'a> History<'a> {
-    /// The history of these events.
-    pub fn new(work: impl IntoIterator<Item = &'a Work>) -> Self {
-        let work: Vec<&Work> = work.into_iter().collect();
+    /// Indexes events that are in chronological order.
+    pub fn new(work: impl IntoIterator<Item = &'a WorkloadEvent>) -> Self {
+        let work: Vec<&WorkloadEvent> = work.into_iter().collect();
         let mut logs: BTreeMap<&TopicPartition, BTreeMap<i64, Contents>> = BTreeMap::new();
         let mut starts = BTreeMap::new();
         let mut promises = BTreeMap::new();
         let mut instances = BTreeMap::new();
         let mut retained = BTreeSet::new();
         let mut deletions: BTreeMap<&TopicPartition, i64> = BTreeMap::new();
-        let mut places: BTreeMap<&TopicPartition, BTreeMap<i64, usize>> = BTreeMap::new();
+        let mut final_reads: BTreeMap<&TopicPartition, BTreeMap<i64, usize>> = BTreeMap::new();
         let mut ends = BTreeMap::new();
-        for (at, event) in work.iter().enumerate() {
+        for (index, event) in work.iter().enumerate() {
             match event {
-                Work::ProducerBegan { producer, promise } => {
+                WorkloadEvent::ProducerBegan { producer, promise } => {
                     promises.insert(*producer, *promise);
                 }
-                Work::Named { consumer, instance } => {
+                WorkloadEvent::Named { consumer, instance } => {
                     instances.insert(*consumer, &**instance);
                 }
-                Work::Retained {
+                WorkloadEvent::Retained {
                     topic, ms: Some(_), ..
                 }
-                | Work::Retained {
+                | WorkloadEvent::Retained {
                     topic,
                     bytes: Some(_),
                     ..
                 } => {
                     retained.insert(&**topic);
                 }
-                Work::DeletionAsked { partition, before } => {
+                WorkloadEvent::DeletionAsked { partition, before } => {
                     let below = deletions.entry(partition).or_default();
                     *below = (*below).max(*before);
                 }
-                Work::FinalStart {
+                WorkloadEvent::FinalStart {
                     partition, offset, ..
                 } => {
                     starts.insert(partition, *offset);
                 }
-                Work::Final {
+                WorkloadEvent::Final {
                     partition,
                     offset,
                     contents,
@@ -229,10 +234,13 @@ impl<'a> History<'a> {
                     logs.entry(partition)
                         .or_default()
                         .insert(*offset, *contents);
-                    places.entry(partition).or_default().insert(*offset, at);
+                    final_reads
+                        .entry(partition)
+                        .or_default()
+                        .insert(*offset, index);
                 }
-                Work::FinalEnd { partition, .. } => {
-                    ends.insert(partition, at);
+                WorkloadEvent::FinalEnd { partition, .. } => {
+                    ends.insert(partition, index);
                 }
                 _ => {}
             }
@@ -240,7 +248,7 @@ impl<'a> History<'a> {
         for partition in ends.keys() {
             logs.entry(partition).or_default();
         }
-        // One that was not read to its end proves nothing about what is missing.
+        // A log that was not read to its end proves nothing about missing records.
         logs.retain(|partition, _| ends.contains_key(partition));
         Self {
             work,
@@ -250,87 +258,97 @@ impl<'a> History<'a> {
             instances,
             retained,
             deletions,
-            places,
+            final_reads,
             ends,
         }
     }
 
-    /// What a producer may expect; everything, if it did not say.
-    fn promise(&self, producer: u32) -> Promise {
+    /// A producer's delivery guarantee. Defaults to the strongest.
+    fn promise(&self, producer: u32) -> DeliveryGuarantee {
         self.promises
             .get(&producer)
             .copied()
-            .unwrap_or(Promise::Once)
+            .unwrap_or(DeliveryGuarantee::Once)
     }
 
-    /// Whether one consumer took the place of the other in their group (KIP-345): what the one had is the other's.
+    /// Whether two consumers are the same group member. A static member inherits the assignment of
+    /// the consumer that it replaces (KIP-345).
     fn is_same_member(&self, one: u32, other: u32) -> bool {
         let instance = |consumer| self.instances.get(&consumer);
         one == other || (instance(one).is_some() && instance(one) == instance(other))
     }
 
-    /// Whether a record of a partition may be gone because it lay at this offset: below the log's
-    /// start, which retention or somebody's request has moved that far.
+    /// Whether retention or DeleteRecords has legitimately moved the log start offset past
+    /// `offset`.
     fn may_be_deleted(&self, partition: &TopicPartition, offset: i64) -> bool {
         let start = self.starts.get(partition).copied().unwrap_or(0);
-        let asked = self.deletions.get(partition).copied().unwrap_or(0);
-        offset < start && (offset < asked || self.is_retained(partition))
+        let requested = self.deletions.get(partition).copied().unwrap_or(0);
+        offset < start && (offset < requested || self.is_retained(partition))
     }
 
-    /// Whether retention is in force for a partition.
+    /// Whether a partition's topic has a retention limit.
     fn is_retained(&self, partition: &TopicPartition) -> bool {
         self.retained.contains(&*partition.topic)
     }
 
-    /// Whether a partition may have lost its first records.
+    /// Whether a partition's log start offset may be above 0.
     fn may_start_late(&self, partition: &TopicPartition) -> bool {
         self.is_retained(partition) || self.deletions.contains_key(partition)
     }
 
-    /// The place of the last reading of an offset at the end.
+    /// The index of the event in which the final read returned `offset`.
     #[must_use]
-    pub fn place(&self, partition: &TopicPartition, offset: i64) -> Option<usize> {
-        self.places.get(partition)?.get(&offset).copied()
+    pub fn final_read_index(&self, partition: &TopicPartition, offset: i64) -> Option<usize> {
+        self.final_reads.get(partition)?.get(&offset).copied()
     }
 
-    /// The place at which a partition's end was reached at the end.
+    /// The index of the event in which the final read reached the partition's end.
     #[must_use]
     pub fn end(&self, partition: &TopicPartition) -> Option<usize> {
         self.ends.get(partition).copied()
     }
 }
 
-/// Judges a history by every invariant.
+/// Returns the current name of an invariant that was released under another one, such as
+/// `replica_divergence` for `parted_replica`. Any other name is returned unchanged.
+#[must_use]
+pub fn canonical_name(name: &str) -> &str {
+    aliases::resolve(name)
+}
+
+/// Checks a history against every invariant.
 #[must_use]
 pub fn check(history: &History<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
-    let left = damage::judged(history);
+    let filtered = damage::without_exempt_events(history);
     for invariant in &INVARIANTS {
-        let findings = match &left {
-            // The places are those of what is left, and mean nothing in the whole.
-            Some(left) if !damage::UNFORGIVEN.contains(&invariant.name) => (invariant.check)(left)
-                .into_iter()
-                .map(|finding| Finding::new(finding.detail))
-                .collect(),
+        let findings = match &filtered {
+            // Drop the indices: they refer to the filtered history, not to the full one.
+            Some(filtered) if !damage::NEVER_EXEMPT.contains(&invariant.name) => {
+                (invariant.check)(filtered)
+                    .into_iter()
+                    .map(|finding| Finding::new(finding.detail))
+                    .collect()
+            }
             _ => (invariant.check)(history),
         };
         let more = findings.len().saturating_sub(DETAILS_MAX);
-        let told = findings.into_iter().take(DETAILS_MAX);
-        violations.extend(told.map(|finding| Violation::found(invariant.name, finding)));
+        let reported = findings.into_iter().take(DETAILS_MAX);
+        violations.extend(reported.map(|finding| Violation::found(invariant.name, finding)));
         if let Some(last) = violations.last_mut().filter(|_| more > 0) {
-            last.detail += &format!(" (and {more} more like it)");
+            last.detail += &format!(" (and {more} similar)");
         }
     }
     violations
 }
 
-/// Short ways to write histories in the checkers' tests.
+/// Builders for the histories in the checkers' tests.
 #[cfg(test)]
 mod fixture {
     use super::*;
     use crate::event::RecordId;
 
-    pub(super) fn at(partition: i32) -> TopicPartition {
+    pub(super) fn topic_partition(partition: i32) -> TopicPartition {
         TopicPartition {
             topic: "t".into(),
             partition,
@@ -344,81 +362,98 @@ mod fixture {
         }
     }
 
-    pub(super) fn acknowledged(sequence: u64, offset: i64) -> Work {
-        Work::Acknowledged {
+    pub(super) fn acknowledged(sequence: u64, offset: i64) -> WorkloadEvent {
+        WorkloadEvent::Acknowledged {
             record: record(sequence),
-            partition: at(0),
+            partition: topic_partition(0),
             offset: Some(offset),
         }
     }
 
-    pub(super) fn read(offset: i64, sequence: u64) -> Work {
+    pub(super) fn read(offset: i64, sequence: u64) -> WorkloadEvent {
         let contents = Contents::Whole(record(sequence));
-        Work::Read {
+        WorkloadEvent::Read {
             consumer: 1,
-            partition: at(0),
+            partition: topic_partition(0),
             offset,
             contents,
         }
     }
 
-    pub(super) fn assigned(consumer: u32, generation: i32, partitions: &[i32]) -> Work {
-        Work::Assigned {
+    pub(super) fn assigned(consumer: u32, generation: i32, partitions: &[i32]) -> WorkloadEvent {
+        WorkloadEvent::Assigned {
             group: "g".into(),
             consumer,
             generation,
-            partitions: partitions.iter().copied().map(at).collect(),
+            partitions: partitions.iter().copied().map(topic_partition).collect(),
         }
     }
 
-    /// The log of partition 0 at the end: each record's sequence, from offset 0.
-    pub(super) fn log(sequences: &[u64]) -> Vec<Work> {
-        let mut work: Vec<Work> = sequences
+    /// The final read of partition 0: one record per sequence number, from offset 0.
+    pub(super) fn log(sequences: &[u64]) -> Vec<WorkloadEvent> {
+        let mut work: Vec<WorkloadEvent> = sequences
             .iter()
             .zip(0..)
-            .map(|(sequence, offset)| Work::Final {
-                partition: at(0),
+            .map(|(sequence, offset)| WorkloadEvent::Final {
+                partition: topic_partition(0),
                 offset,
                 timestamp: offset * 10,
                 contents: Contents::Whole(record(*sequence)),
             })
             .collect();
-        work.push(Work::FinalEnd {
-            partition: at(0),
+        work.push(WorkloadEvent::FinalEnd {
+            partition: topic_partition(0),
             offset: sequences.len() as i64,
         });
         work
     }
 
-    pub(super) fn promised(promise: Promise) -> Work {
+    pub(super) fn promised(promise: DeliveryGuarantee) -> WorkloadEvent {
         let producer = record(0).producer;
-        Work::ProducerBegan { producer, promise }
+        WorkloadEvent::ProducerBegan { producer, promise }
     }
 
-    pub(super) fn started(offset: i64, now: i64) -> Work {
-        Work::FinalStart {
-            partition: at(0),
+    pub(super) fn started(offset: i64, now: i64) -> WorkloadEvent {
+        WorkloadEvent::FinalStart {
+            partition: topic_partition(0),
             offset,
             now,
         }
     }
 
-    pub(super) fn retained(ms: Option<i64>, bytes: Option<i64>) -> Work {
+    pub(super) fn retained(ms: Option<i64>, bytes: Option<i64>) -> WorkloadEvent {
         let topic = "t".into();
-        Work::Retained { topic, ms, bytes }
+        WorkloadEvent::Retained { topic, ms, bytes }
     }
 
-    pub(super) fn deletion_asked(before: i64) -> Work {
-        let partition = at(0);
-        Work::DeletionAsked { partition, before }
+    pub(super) fn delete_records_request(before: i64) -> WorkloadEvent {
+        let partition = topic_partition(0);
+        WorkloadEvent::DeletionAsked { partition, before }
     }
 
-    pub(super) fn verdict(
+    pub(super) fn count_findings(
         check: fn(&History<'_>) -> Vec<Finding>,
-        before: Vec<Work>,
-        log: Vec<Work>,
+        before: Vec<WorkloadEvent>,
+        log: Vec<WorkloadEvent>,
     ) -> usize {
-        let work: Vec<Work> = before.into_iter().chain(log).collect();
+        let work: Vec<WorkloadEvent> = before.into_iter().chain(log).collect();
         check(&History::new(&work)).len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_alias_resolves_to_an_invariant_and_shadows_none() {
+        let find = |name| INVARIANTS.iter().find(|invariant| invariant.name == name);
+        for (alias, current) in aliases::ALIASES {
+            assert!(find(alias).is_none(), "{alias} is still in use");
+            assert_eq!(canonical_name(alias), current);
+            assert_eq!(canonical_name(current), current);
+            let promise = Violation::new(alias, "").promise();
+            assert_eq!(find(current).map(|found| found.promise), Some(promise));
+        }
     }
 }

@@ -1,9 +1,9 @@
-//! No overlapping owner: a member gets a partition only after the member of the same generation that
-//! had it has let it go (KIP-429's rule, and what the eager protocol is for). Two that work on one
-//! partition at a time process its records twice and out of order, whatever their commits come to.
+//! Invariant: a member gets a partition only after its previous owner in the same generation has
+//! revoked it. This is the rule of KIP-429 and the purpose of the eager protocol. Two concurrent
+//! owners process records twice and out of order, regardless of their commits.
 //!
-//! A member that was given up and does not know it yet takes no part in the generation, and is no
-//! owner: that cannot be had without asking the coordinator before each record.
+//! A member that was evicted without knowing it is not part of the generation and does not count as
+//! an owner. Preventing that overlap would take a coordinator request before each record.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,50 +11,49 @@ use std::{
 };
 
 use super::{Finding, History};
-use crate::event::{TopicPartition, Work};
+use crate::event::{TopicPartition, WorkloadEvent};
 
-/// What is promised.
-pub(super) const PROMISE: &str = "A member gets a partition only after the member of the same generation that had it has let it go.";
+pub(super) const PROMISE: &str = "A member gets a partition only after its previous owner in the same generation has revoked it.";
 
-/// A time in which a member had a partition, by places in the history.
-struct Spell {
+/// An interval of history indices in which a member owned a partition.
+struct Ownership {
     since: usize,
     until: Option<usize>,
     lost: bool,
-    /// In which generation it got it, once that was told.
+    /// The generation of the assignment, once the member has reported it.
     generation: Option<i32>,
 }
 
 #[derive(Default)]
 struct Group<'a> {
-    spells: BTreeMap<(u32, &'a TopicPartition), Vec<Spell>>,
-    /// Who took part in each generation.
+    ownerships: BTreeMap<(u32, &'a TopicPartition), Vec<Ownership>>,
+    /// The members of each generation.
     members: BTreeMap<i32, BTreeSet<u32>>,
-    /// Who got what in a generation, and when.
+    /// The history index at which each ownership began, by generation, consumer and partition.
     owners: BTreeMap<(i32, u32, &'a TopicPartition), usize>,
 }
 
 pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
     let mut groups: BTreeMap<&Arc<str>, Group<'_>> = BTreeMap::new();
-    for (at, work) in history.work.iter().enumerate() {
+    for (index, work) in history.work.iter().enumerate() {
         match work {
-            Work::Took {
+            WorkloadEvent::Took {
                 group,
                 consumer,
                 partitions,
             } => {
                 let group = groups.entry(group).or_default();
                 for partition in partitions {
-                    let spells = group.spells.entry((*consumer, partition)).or_default();
-                    spells.push(Spell {
-                        since: at,
+                    let ownerships = group.ownerships.entry((*consumer, partition)).or_default();
+                    ownerships.push(Ownership {
+                        since: index,
                         until: None,
                         lost: false,
                         generation: None,
                     });
                 }
             }
-            Work::Gave {
+            WorkloadEvent::Gave {
                 group,
                 consumer,
                 partitions,
@@ -62,14 +61,17 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
             } => {
                 let group = groups.entry(group).or_default();
                 for partition in partitions {
-                    let spells = group.spells.entry((*consumer, partition)).or_default();
-                    if let Some(spell) = spells.last_mut().filter(|spell| spell.until.is_none()) {
-                        spell.until = Some(at);
-                        spell.lost = *lost;
+                    let ownerships = group.ownerships.entry((*consumer, partition)).or_default();
+                    if let Some(ownership) = ownerships
+                        .last_mut()
+                        .filter(|ownership| ownership.until.is_none())
+                    {
+                        ownership.until = Some(index);
+                        ownership.lost = *lost;
                     }
                 }
             }
-            Work::Assigned {
+            WorkloadEvent::Assigned {
                 group,
                 consumer,
                 generation,
@@ -79,12 +81,14 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
                 let members = group.members.entry(*generation).or_default();
                 members.insert(*consumer);
                 for partition in partitions {
-                    let spells = group.spells.get_mut(&(*consumer, partition));
-                    let spell = spells.and_then(|spells| spells.last_mut());
-                    if let Some(spell) = spell.filter(|spell| spell.generation.is_none()) {
-                        spell.generation = Some(*generation);
+                    let ownerships = group.ownerships.get_mut(&(*consumer, partition));
+                    let ownership = ownerships.and_then(|ownerships| ownerships.last_mut());
+                    if let Some(ownership) =
+                        ownership.filter(|ownership| ownership.generation.is_none())
+                    {
+                        ownership.generation = Some(*generation);
                         let owner = (*generation, *consumer, partition);
-                        group.owners.insert(owner, spell.since);
+                        group.owners.insert(owner, ownership.since);
                     }
                 }
             }
@@ -102,17 +106,18 @@ impl Group<'_> {
         let mut found = Vec::new();
         for ((generation, owner, partition), since) in &self.owners {
             for other in self.members.get(generation).into_iter().flatten() {
-                let spells = self.spells.get(&(*other, *partition));
-                let overlap = spells.into_iter().flatten().find(|spell| {
-                    let still = spell.until.is_none_or(|until| until > *since);
-                    // What was given in a later one was not had in this: its owner hears of it late.
-                    let before = spell.generation.is_some_and(|own| own <= *generation);
+                let ownerships = self.ownerships.get(&(*other, *partition));
+                let overlap = ownerships.into_iter().flatten().find(|ownership| {
+                    let still = ownership.until.is_none_or(|until| until > *since);
+                    // An assignment from a later generation does not overlap: the owner in this
+                    // generation merely learned of its assignment late.
+                    let before = ownership.generation.is_some_and(|own| own <= *generation);
                     let is_another = !history.is_same_member(*other, *owner);
-                    is_another && spell.since < *since && before && still && !spell.lost
+                    is_another && ownership.since < *since && before && still && !ownership.lost
                 });
-                if let Some(Spell { since: from, .. }) = overlap {
+                if let Some(Ownership { since: from, .. }) = overlap {
                     let detail = format!(
-                        "consumer {owner} got {partition} in generation {generation} of {name} while consumer {other} of the same generation had it"
+                        "consumer {owner} got {partition} in generation {generation} of {name} while consumer {other} of the same generation still owned it"
                     );
                     found.push(Finding::new(detail).promised(*from).seen(*since));
                 }
@@ -126,72 +131,72 @@ impl Group<'_> {
 mod tests {
     use super::{super::fixture::*, *};
 
-    fn took(consumer: u32) -> Work {
-        Work::Took {
+    fn acquired(consumer: u32) -> WorkloadEvent {
+        WorkloadEvent::Took {
             group: "g".into(),
             consumer,
-            partitions: vec![at(0)],
+            partitions: vec![topic_partition(0)],
         }
     }
 
-    fn gave(consumer: u32, lost: bool) -> Work {
-        Work::Gave {
+    fn revoked(consumer: u32, lost: bool) -> WorkloadEvent {
+        WorkloadEvent::Gave {
             group: "g".into(),
             consumer,
-            partitions: vec![at(0)],
+            partitions: vec![topic_partition(0)],
             lost,
         }
     }
 
     #[test]
-    fn a_partition_that_is_got_before_it_is_let_go_is_found() {
-        let before = || vec![took(1), assigned(1, 4, &[0])];
+    fn partition_assigned_before_its_revocation_is_reported() {
+        let before = || vec![acquired(1), assigned(1, 4, &[0])];
         let late = [
             before(),
-            vec![took(2), assigned(2, 5, &[0])],
-            vec![gave(1, false), assigned(1, 5, &[])],
+            vec![acquired(2), assigned(2, 5, &[0])],
+            vec![revoked(1, false), assigned(1, 5, &[])],
         ];
-        assert_eq!(verdict(check, late.concat(), vec![]), 1);
+        assert_eq!(count_findings(check, late.concat(), vec![]), 1);
         let in_time = [
             before(),
-            vec![gave(1, false), took(2)],
+            vec![revoked(1, false), acquired(2)],
             vec![assigned(2, 5, &[0]), assigned(1, 5, &[])],
         ];
-        assert_eq!(verdict(check, in_time.concat(), vec![]), 0);
+        assert_eq!(count_findings(check, in_time.concat(), vec![]), 0);
     }
 
     #[test]
-    fn one_that_was_given_up_and_does_not_know_it_is_no_owner() {
+    fn evicted_member_is_not_an_owner() {
         let zombie = |back| {
             vec![
-                took(1),
+                acquired(1),
                 assigned(1, 4, &[0]),
-                took(2),
+                acquired(2),
                 assigned(2, 5, &[0]),
-                gave(1, true),
+                revoked(1, true),
                 assigned(1, back, &[]),
                 assigned(2, back, &[0]),
             ]
         };
-        assert_eq!(verdict(check, zombie(5), vec![]), 0);
-        assert_eq!(verdict(check, zombie(6), vec![]), 0);
+        assert_eq!(count_findings(check, zombie(5), vec![]), 0);
+        assert_eq!(count_findings(check, zombie(6), vec![]), 0);
     }
 
     #[test]
-    fn one_that_hears_late_of_what_it_was_given_overlaps_with_no_later_generation() {
-        // Both took part in 4. The first was given the partition in 5, before the second, which was
-        // paused, heard of what it had been given in 4.
-        let given_in = |generation| {
+    fn delayed_assignment_does_not_overlap_with_a_later_generation() {
+        // Both consumers were in generation 4. The first got the partition in generation 5, before
+        // the second, which was paused, received its assignment from generation 4.
+        let assigned_in = |generation| {
             vec![
                 assigned(1, 4, &[]),
-                took(1),
+                acquired(1),
                 assigned(1, generation, &[0]),
-                took(2),
+                acquired(2),
                 assigned(2, 4, &[0]),
-                gave(2, true),
+                revoked(2, true),
             ]
         };
-        assert_eq!(verdict(check, given_in(5), vec![]), 0);
-        assert_eq!(verdict(check, given_in(4), vec![]), 1);
+        assert_eq!(count_findings(check, assigned_in(5), vec![]), 0);
+        assert_eq!(count_findings(check, assigned_in(4), vec![]), 1);
     }
 }

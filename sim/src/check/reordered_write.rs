@@ -1,12 +1,11 @@
-//! No reordered write: an idempotent producer's records are in a partition in the order in which it
-//! sent them.
+//! Invariant: an idempotent producer's records appear in a partition in the order in which it sent
+//! them.
 
 use std::collections::BTreeMap;
 
 use super::{Finding, History};
-use crate::event::{Contents, Promise};
+use crate::event::{Contents, DeliveryGuarantee};
 
-/// What is promised.
 pub(super) const PROMISE: &str =
     "An idempotent producer's records are in a partition in the order in which it sent them.";
 
@@ -18,19 +17,21 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
             let Contents::Whole(record) = contents else {
                 continue;
             };
-            if history.promise(record.producer) != Promise::Once {
+            if history.promise(record.producer) != DeliveryGuarantee::Once {
                 continue;
             }
-            if let Some((before, at)) = last.insert(record.producer, (record.sequence, offset))
+            if let Some((before, previous)) =
+                last.insert(record.producer, (record.sequence, offset))
                 && before > record.sequence
             {
-                let detail =
-                    format!("{record} is in {partition} at {offset}, behind #{before} at {at}");
-                let place = |offset| history.place(partition, offset);
+                let detail = format!(
+                    "{record} is in {partition} at {offset}, after #{before} at {previous}"
+                );
+                let index_of = |offset| history.final_read_index(partition, offset);
                 reordered.push(
                     Finding::new(detail)
-                        .promised(place(*at))
-                        .seen(place(*offset)),
+                        .promised(index_of(*previous))
+                        .seen(index_of(*offset)),
                 );
             }
         }
@@ -43,10 +44,10 @@ mod tests {
     use super::{super::fixture::*, *};
 
     #[test]
-    fn a_record_behind_a_later_one_is_found() {
-        assert_eq!(verdict(check, vec![], log(&[0, 2, 3])), 0);
-        assert_eq!(verdict(check, vec![], log(&[0, 2, 1])), 1);
-        let durable = vec![promised(Promise::Durable)];
-        assert_eq!(verdict(check, durable, log(&[0, 2, 1])), 0);
+    fn record_after_a_later_sequence_number_is_reported() {
+        assert_eq!(count_findings(check, vec![], log(&[0, 2, 3])), 0);
+        assert_eq!(count_findings(check, vec![], log(&[0, 2, 1])), 1);
+        let durable = vec![promised(DeliveryGuarantee::Durable)];
+        assert_eq!(count_findings(check, durable, log(&[0, 2, 1])), 0);
     }
 }

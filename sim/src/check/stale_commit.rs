@@ -1,37 +1,36 @@
-//! No stale commit: once a partition has a new owner, what the old one sends is not accepted.
+//! Invariant: once a partition has a new owner, the coordinator rejects commits from the old one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Finding, History};
-use crate::event::Work;
+use crate::event::WorkloadEvent;
 
-/// What is promised.
 pub(super) const PROMISE: &str =
-    "Once a partition has a new owner, what the old one sends is not accepted.";
+    "Once a partition has a new owner, the coordinator rejects commits from the old one.";
 
 pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
     let mut owners = BTreeMap::new();
     let mut late = BTreeMap::new();
-    let mut told = BTreeSet::new();
+    let mut acknowledged_commits = BTreeSet::new();
     let mut stale = Vec::new();
-    for (at, work) in history.work.iter().enumerate() {
+    for (index, work) in history.work.iter().enumerate() {
         match work {
-            Work::Assigned {
+            WorkloadEvent::Assigned {
                 group,
                 consumer,
                 generation,
                 partitions,
             } => {
                 for partition in partitions {
-                    // Who was stalled may tell of an earlier generation later.
+                    // A stalled member may report an earlier generation late.
                     let owner =
                         owners
                             .entry((group, partition))
-                            .or_insert((*generation, consumer, at));
-                    *owner = (*owner).max((*generation, consumer, at));
+                            .or_insert((*generation, consumer, index));
+                    *owner = (*owner).max((*generation, consumer, index));
                 }
             }
-            Work::CommitSent {
+            WorkloadEvent::CommitSent {
                 group,
                 consumer,
                 commit,
@@ -44,12 +43,12 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
                     late.insert(commit, (consumer, partition, offset, *owner, *since));
                 }
             }
-            Work::CommitAcknowledged { commit } if told.insert(commit) => {
+            WorkloadEvent::CommitAcknowledged { commit } if acknowledged_commits.insert(commit) => {
                 if let Some((consumer, partition, offset, owner, since)) = late.get(commit) {
                     let detail = format!(
-                        "consumer {consumer} was told that {partition} is committed at {offset}, which consumer {owner} held before it sent that"
+                        "consumer {consumer} committed offset {offset} for {partition}, which consumer {owner} already owned when the commit was sent"
                     );
-                    stale.push(Finding::new(detail).promised(*since).seen(at));
+                    stale.push(Finding::new(detail).promised(*since).seen(index));
                 }
             }
             _ => {}
@@ -61,26 +60,26 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::{super::fixture::*, check};
-    use crate::event::Work;
+    use crate::event::WorkloadEvent;
 
     #[test]
-    fn a_commit_sent_after_the_partition_went_to_another_and_accepted_is_found() {
-        let sent = || Work::CommitSent {
+    fn accepted_commit_from_a_previous_owner_is_reported() {
+        let sent = || WorkloadEvent::CommitSent {
             group: "g".into(),
             consumer: 1,
             commit: 7,
-            partition: at(0),
+            partition: topic_partition(0),
             offset: 5,
         };
-        let answered = || vec![Work::CommitAcknowledged { commit: 7 }];
+        let response = || vec![WorkloadEvent::CommitAcknowledged { commit: 7 }];
         let mine = || vec![assigned(1, 1, &[0]), sent()];
-        assert_eq!(verdict(check, mine(), answered()), 0);
+        assert_eq!(count_findings(check, mine(), response()), 0);
         let overtaken = [mine(), vec![assigned(2, 2, &[0])]].concat();
-        assert_eq!(verdict(check, overtaken, answered()), 0);
+        assert_eq!(count_findings(check, overtaken, response()), 0);
         let late = || vec![assigned(1, 1, &[0]), assigned(2, 2, &[0]), sent()];
-        assert_eq!(verdict(check, late(), vec![]), 0);
-        assert_eq!(verdict(check, late(), answered()), 1);
-        let told_late = vec![assigned(1, 3, &[0]), assigned(2, 2, &[0]), sent()];
-        assert_eq!(verdict(check, told_late, answered()), 0);
+        assert_eq!(count_findings(check, late(), vec![]), 0);
+        assert_eq!(count_findings(check, late(), response()), 1);
+        let reported_late = vec![assigned(1, 3, &[0]), assigned(2, 2, &[0]), sent()];
+        assert_eq!(count_findings(check, reported_late, response()), 0);
     }
 }

@@ -1,19 +1,18 @@
-//! No stuck operation: when the faults are over, everything outstanding ends in its time.
+//! Invariant: after faults stop, every pending operation completes within its timeout.
 
 use super::{Finding, History};
-use crate::event::Work;
+use crate::event::WorkloadEvent;
 
-/// What is promised.
 pub(super) const PROMISE: &str =
-    "When the faults are over, everything outstanding ends in its time.";
+    "After faults stop, every pending operation completes within its timeout.";
 
 pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
     history
         .work
         .iter()
         .enumerate()
-        .filter_map(|(at, work)| match work {
-            Work::Stuck(what) => Some(Finding::new(what.clone()).seen(at)),
+        .filter_map(|(index, work)| match work {
+            WorkloadEvent::Stuck(operation) => Some(Finding::new(operation.clone()).seen(index)),
             _ => None,
         })
         .collect()
@@ -22,13 +21,17 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::{super::fixture::*, check};
-    use crate::event::Work;
+    use crate::event::WorkloadEvent;
 
     #[test]
-    fn what_did_not_end_is_told() {
-        assert_eq!(verdict(check, vec![], log(&[])), 0);
+    fn stuck_operation_is_reported() {
+        assert_eq!(count_findings(check, vec![], log(&[])), 0);
         assert_eq!(
-            verdict(check, vec![Work::Stuck("a producer".to_owned())], vec![]),
+            count_findings(
+                check,
+                vec![WorkloadEvent::Stuck("a producer".to_owned())],
+                vec![]
+            ),
             1
         );
     }

@@ -1,19 +1,18 @@
-//! No vanished read: what a consumer was shown stays until it is deleted (KAFKA-10101: recovered data that was never
-//! synced, served, and gone after the next power loss).
+//! Invariant: a record that a consumer has read stays in the log until it is deleted. (KAFKA-10101:
+//! recovered data was served without being synced, and was gone after the next power loss.)
 
 use std::collections::BTreeSet;
 
 use super::{Finding, History};
-use crate::event::Work;
+use crate::event::WorkloadEvent;
 
-/// What is promised.
-pub(super) const PROMISE: &str = "What a consumer was shown stays in the log.";
+pub(super) const PROMISE: &str = "A record that a consumer has read stays in the log.";
 
 pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
-    let mut told = BTreeSet::new();
+    let mut reported = BTreeSet::new();
     let mut vanished = Vec::new();
-    for (at, work) in history.work.iter().enumerate() {
-        let Work::Read {
+    for (index, work) in history.work.iter().enumerate() {
+        let WorkloadEvent::Read {
             partition,
             offset,
             contents,
@@ -28,11 +27,11 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
         if log.contains_key(offset) || history.may_be_deleted(partition, *offset) {
             continue;
         }
-        if told.insert((partition, offset)) {
+        if reported.insert((partition, offset)) {
             let detail = format!("{contents} was read in {partition} at {offset}; it is gone");
             vanished.push(
                 Finding::new(detail)
-                    .promised(at)
+                    .promised(index)
                     .seen(history.end(partition)),
             );
         }
@@ -45,13 +44,16 @@ mod tests {
     use super::{super::fixture::*, check};
 
     #[test]
-    fn a_record_that_was_read_and_is_gone_is_found() {
+    fn consumed_record_missing_from_the_log_is_reported() {
         assert_eq!(
-            verdict(check, vec![read(0, 0), read(1, 1)], log(&[0, 1])),
+            count_findings(check, vec![read(0, 0), read(1, 1)], log(&[0, 1])),
             0
         );
-        assert_eq!(verdict(check, vec![read(0, 0), read(1, 1)], log(&[0])), 1);
-        let deleted = vec![read(0, 0), deletion_asked(1), started(1, 0)];
-        assert_eq!(verdict(check, deleted, log(&[])), 0);
+        assert_eq!(
+            count_findings(check, vec![read(0, 0), read(1, 1)], log(&[0])),
+            1
+        );
+        let deleted = vec![read(0, 0), delete_records_request(1), started(1, 0)];
+        assert_eq!(count_findings(check, deleted, log(&[])), 0);
     }
 }

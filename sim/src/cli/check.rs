@@ -1,46 +1,47 @@
-//! `check`: histories that were written down, judged as a simulated run is.
+//! `check`: verifies recorded histories with the checkers of a simulated run.
 
 use std::{fs::File, io::BufReader, path::PathBuf};
 
-use super::{Done, Misuse, Status, printable};
+use super::{CommandResult, Status, UsageError, printable};
 use crate::{
     check::{self, History},
-    event::{Work, read_lines},
+    event::{WorkloadEvent, read_lines},
     outage,
 };
 
-/// Which histories.
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
-    /// What `replay --history FILE` or clients of real brokers wrote; several are one history, in the order of their
-    /// times.
+    /// History files from `replay --history FILE` or from clients of real brokers. Several files
+    /// are merged by time.
     #[arg(required = true)]
     files: Vec<PathBuf>,
 }
 
-pub(super) fn check(arguments: &Arguments) -> Done {
+pub(super) fn check(arguments: &Arguments) -> CommandResult {
     let mut events = Vec::new();
     for file in &arguments.files {
-        let opened = File::open(file).map_err(|error| Misuse::of(file.display(), error))?;
+        let opened = File::open(file).map_err(|error| UsageError::of(file.display(), error))?;
         let read = read_lines(BufReader::new(opened));
-        events.extend(read.map_err(|error| Misuse::of(file.display(), error))?);
+        events.extend(read.map_err(|error| UsageError::of(file.display(), error))?);
     }
-    // A stable sort: what one client wrote of one instant stays in its order.
+    // The sort is stable, so one client's events with equal times keep their order.
     events.sort_by_key(|(at, _)| *at);
-    let count = |wanted: fn(&Work) -> bool| events.iter().filter(|(_, work)| wanted(work)).count();
+    let count = |matches: fn(&WorkloadEvent) -> bool| {
+        events.iter().filter(|(_, work)| matches(work)).count()
+    };
     println!(
-        "{} events: {} records sent, {} acknowledged, {} given up, {} read, {} in the logs at the end",
+        "{} events: {} records sent, {} acknowledged, {} failed to send, {} read, {} in the final logs",
         events.len(),
-        count(|work| matches!(work, Work::Sent { .. })),
-        count(|work| matches!(work, Work::Acknowledged { .. })),
-        count(|work| matches!(work, Work::GaveUp { .. })),
-        count(|work| matches!(work, Work::Read { .. })),
-        count(|work| matches!(work, Work::Final { .. })),
+        count(|work| matches!(work, WorkloadEvent::Sent { .. })),
+        count(|work| matches!(work, WorkloadEvent::Acknowledged { .. })),
+        count(|work| matches!(work, WorkloadEvent::GaveUp { .. })),
+        count(|work| matches!(work, WorkloadEvent::Read { .. })),
+        count(|work| matches!(work, WorkloadEvent::Final { .. })),
     );
     if let Some(outage) = outage::longest(events.iter().map(|(at, work)| (*at, work))) {
         println!(
-            "the longest time without an acknowledged write that was waited for: {:.0?} in {}, from {:.3} s on",
-            outage.lasted,
+            "longest write outage: {} ms in {}, starting at {:.3} s",
+            outage.lasted.as_millis(),
             printable(&outage.partition),
             outage.since as f64 / 1e9
         );

@@ -1,8 +1,8 @@
-//! One run in a fresh process.
+//! Runs one seed in a new process.
 //!
-//! A thread that has run one seed hashes and draws differently from a new process (getrandom,
-//! the order of standard sets: docs/adr/0006), so every run gets a process of its own, and what
-//! fails here fails again alone.
+//! A thread that has already run a seed has different hash keys and random numbers than a new
+//! process (getrandom and the order of standard sets; see docs/adr/0006). So every run gets its own
+//! process, and a failure reproduces in isolation.
 
 use std::{
     io::{Read, Write as _},
@@ -13,49 +13,52 @@ use std::{
 
 use super::report::Report;
 
-/// More of a processor than any seed takes; one that runs on is caught in a loop in which time stands still.
-const RUN_MAX: Duration = Duration::from_secs(120);
+/// More CPU time than any seed needs. A run that exceeds it loops without advancing virtual time.
+const CPU_TIME_MAX: Duration = Duration::from_secs(120);
 
-/// Longer than a seed takes that gets a tenth of a processor; one that takes longer waits for what never comes.
-const WAIT_MAX: Duration = Duration::from_secs(1200);
+/// More wall-clock time than a seed needs on a tenth of a CPU. A run that exceeds it is blocked.
+const WALL_TIME_MAX: Duration = Duration::from_secs(1200);
 
-/// How often a child is looked at.
-const LOOK: Duration = Duration::from_millis(5);
+/// The interval between checks of a child process.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// What to run.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
 pub(super) struct Job {
     pub(super) seed: u64,
-    /// The text of a scenario file; without it the seed draws one.
+    /// The text of a scenario file. If `None`, the scenario is generated from the seed.
     pub(super) scenario: Option<String>,
-    /// Whether the seed draws a cluster.
+    /// Whether the generated scenario is a multi-node cluster.
     pub(super) cluster: bool,
-    /// Whether to run in another folder and environment, which must change nothing.
-    pub(super) elsewhere: bool,
+    /// Whether to use a different working directory and environment, which must not affect the
+    /// history.
+    pub(super) other_environment: bool,
 }
 
 impl Job {
-    /// The scenario that the seed draws.
-    pub(super) fn drawn(seed: u64, cluster: bool) -> Self {
+    /// A job whose scenario is generated from the seed.
+    pub(super) fn generated(seed: u64, cluster: bool) -> Self {
         Self {
             seed,
             cluster,
             scenario: None,
-            elsewhere: false,
+            other_environment: false,
         }
     }
 
-    /// Starts it; what it prints can be read from its standard output.
-    pub(super) fn start(&self, more: &[&str]) -> std::io::Result<Child> {
+    /// Spawns the child process with piped output.
+    pub(super) fn start(&self, extra_args: &[&str]) -> std::io::Result<Child> {
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["seed", &self.seed.to_string()]).args(more);
+        command
+            .args(["seed", &self.seed.to_string()])
+            .args(extra_args);
         if self.cluster {
             command.arg("--cluster");
         }
-        if self.elsewhere {
-            let longer = "x".repeat(4096);
+        if self.other_environment {
+            let padding = "x".repeat(4096);
             command.current_dir(std::env::temp_dir());
-            command.env_clear().env("OTTLA_SIM_ELSEWHERE", longer);
+            command.env_clear().env("OTTLA_SIM_ELSEWHERE", padding);
         }
         if self.scenario.is_some() {
             command.args(["--file", "-"]).stdin(Stdio::piped());
@@ -67,52 +70,60 @@ impl Job {
             .stderr(Stdio::piped())
             .spawn()?;
         if let (Some(mut stdin), Some(text)) = (child.stdin.take(), &self.scenario) {
-            // A child that ends before it has read everything says why by its status.
+            // If the child exits before reading all input, its exit status gives the reason.
             let _ = stdin.write_all(text.as_bytes());
         }
         Ok(child)
     }
 
-    /// Runs it and gives its report: none if it was told to stop.
+    /// Runs the job and returns its report, or `None` if `stop` cancelled it.
     pub(super) fn run(&self, stop: impl Fn() -> bool) -> Option<Report> {
-        let lost = |error: std::io::Error| Report::none("lost_process", error.to_string());
+        let process_error =
+            |error: std::io::Error| Report::failure("lost_process", error.to_string());
         let mut child = match self.start(&[]) {
             Ok(child) => child,
-            Err(error) => return Some(lost(error)),
+            Err(error) => return Some(process_error(error)),
         };
         let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
         let (output, errors) = (read(stdout), read(stderr));
-        let begun = Instant::now();
+        let start = Instant::now();
         let status = loop {
             match child.try_wait() {
                 Ok(Some(status)) => break status,
                 Ok(None) => {}
-                Err(error) => return Some(lost(error)),
+                Err(error) => return Some(process_error(error)),
             }
-            let took = begun.elapsed();
-            let over = took > WAIT_MAX || took > RUN_MAX && busy(child.id()) > RUN_MAX;
-            if over || stop() {
-                // It may have ended in this very moment.
+            let elapsed = start.elapsed();
+            let timed_out = elapsed > WALL_TIME_MAX
+                || elapsed > CPU_TIME_MAX && cpu_time(child.id()) > CPU_TIME_MAX;
+            if timed_out || stop() {
+                // The child may have just exited.
                 let _ = child.kill();
                 let _ = child.wait();
-                let detail = || format!("the process was still running after {took:?}");
-                return over.then(|| Report::none("endless_run", detail()));
+                let detail = || {
+                    format!(
+                        "the process was still running after {} s",
+                        elapsed.as_secs()
+                    )
+                };
+                return timed_out.then(|| Report::failure("endless_run", detail()));
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         };
         let text = output.join().unwrap_or_default();
         let report = text.lines().next_back();
         let report = report.and_then(|line| serde_json::from_str(line).ok());
         Some(report.unwrap_or_else(|| {
-            let words = errors.join().unwrap_or_default();
-            Report::none("lost_process", last_words(status, &words))
+            let stderr = errors.join().unwrap_or_default();
+            Report::failure("lost_process", describe_exit(status, &stderr))
         }))
     }
 }
 
-/// How long a process has had a processor; for ever where nobody tells.
-fn busy(pid: u32) -> Duration {
-    // proc_pid_stat(5): behind the name, which may hold anything, the 12th and 13th are hundredths of a second.
+/// The CPU time of a process, or `Duration::MAX` if it is unavailable.
+fn cpu_time(pid: u32) -> Duration {
+    // proc_pid_stat(5): the name may contain any character. The 12th and 13th fields after it are
+    // user and system time, in hundredths of a second.
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields = stat
         .rsplit(')')
@@ -130,15 +141,15 @@ fn read(from: Option<impl Read + Send + 'static>) -> thread::JoinHandle<String> 
     thread::spawn(move || {
         let mut bytes = Vec::new();
         if let Some(mut from) = from {
-            // What came before an error is all there is.
+            // After an error, use the output read so far.
             let _ = from.read_to_end(&mut bytes);
         }
         String::from_utf8_lossy(&bytes).into_owned()
     })
 }
 
-fn last_words(status: ExitStatus, words: &str) -> String {
-    let mut last: Vec<&str> = words.lines().rev().take(3).collect();
+fn describe_exit(status: ExitStatus, stderr: &str) -> String {
+    let mut last: Vec<&str> = stderr.lines().rev().take(3).collect();
     last.reverse();
     format!(
         "the process ended without a report ({status}): {}",

@@ -1,4 +1,4 @@
-//! `fuzz`: many seeds, each in a fresh process, on all cores.
+//! `fuzz`: runs many seeds on all cores, each in a new process.
 
 use std::{
     fs, io,
@@ -9,60 +9,59 @@ use std::{
 };
 
 use super::{
-    Done, Misuse, Status, called,
-    cause::DETERMINISM,
+    CommandResult, Status, UsageError,
     child::Job,
+    command_name, determinism,
+    failure_group::DETERMINISM,
     junit::{self, Case},
     parse::{self, Shard},
     progress::Progress,
-    report::{self, Broken, Report},
-    source::{self, Story},
+    report::{self, Report, ReportedViolation},
+    source::{self, RunSpec},
     totals::Totals,
-    twice,
 };
 use crate::scenario::Scenario;
 
-/// What to fuzz.
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
-    /// How many seeds, those of all shards together.
+    /// The number of seeds, across all shards.
     #[arg(long, required_unless_present = "time")]
     seeds: Option<u64>,
-    /// The first one.
+    /// The first seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Draws clusters of several nodes only, or single brokers only. Without either one seed in four, with a number of its
-    /// own, draws a cluster.
+    /// Generates only multi-node clusters. Without this or `--single`, one seed in four generates a
+    /// cluster, under a separate seed number.
     #[arg(long)]
     cluster: bool,
-    /// See `--cluster`.
+    /// Generates only single brokers.
     #[arg(long, conflicts_with = "cluster")]
     single: bool,
-    /// Begins no seed after this time: 90s, 10m, 2h.
+    /// Starts no new seed after this time: 90s, 10m, 2h.
     #[arg(long, value_parser = parse::time)]
     time: Option<Duration>,
-    /// Runs one part of the seeds, for instance the third of eight; see `marks` for the reports.
+    /// Runs one shard of the seeds, such as 3/8. `marks` merges the shards' reports.
     #[arg(long, value_name = "N/M")]
     shard: Option<Shard>,
-    /// How many at once; all cores by default.
+    /// The number of parallel runs. Defaults to the number of cores.
     #[arg(long)]
     jobs: Option<usize>,
-    /// Runs every seed twice, or one in so many, and fails where the histories differ.
+    /// Runs every seed twice, or one in this many, and fails if the histories differ.
     #[arg(long, num_args = 0..=1, default_missing_value = "1", value_name = "ONE IN")]
     twice: Option<u64>,
-    /// Goes on after a failure.
+    /// Continues after a failure.
     #[arg(long)]
     keep_going: bool,
-    /// Prints how often each mark was reached.
+    /// Prints how often each coverage mark was reached.
     #[arg(long)]
     marks: bool,
-    /// Writes what came of it as JSON.
+    /// Writes the totals as JSON.
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
-    /// Writes each seed's result as JUnit's XML.
+    /// Writes each seed's result as JUnit XML.
     #[arg(long, value_name = "FILE")]
     junit: Option<PathBuf>,
-    /// Where the scenario of each failure goes.
+    /// The directory for the scenario files of failures.
     #[arg(long, default_value = "target/sim-failures", value_name = "DIR")]
     failures: PathBuf,
 }
@@ -70,10 +69,10 @@ pub(super) struct Arguments {
 /// A cluster takes three times as long as a single broker.
 const CLUSTER_ONE_IN: u64 = 4;
 
-/// What the workers share.
+/// State shared by the worker threads.
 struct Fuzz<'a> {
     arguments: &'a Arguments,
-    begun: Instant,
+    started: Instant,
     state: Mutex<State>,
 }
 
@@ -81,19 +80,19 @@ struct State {
     next: u64,
     totals: Totals,
     cases: Vec<Case>,
-    /// A file that could not be written: a failure to be told, not a reason to stop.
-    troubles: Vec<String>,
+    /// Errors from writing files. They fail the command at the end, but do not stop fuzzing.
+    write_errors: Vec<String>,
     progress: Progress,
 }
 
-pub(super) fn fuzz(arguments: &Arguments) -> Done {
-    // Better now than after hours.
+pub(super) fn fuzz(arguments: &Arguments) -> CommandResult {
+    // Detect unwritable output files now, not after hours of fuzzing.
     for file in [&arguments.report, &arguments.junit].into_iter().flatten() {
-        fs::write(file, "").map_err(|error| Misuse::of(file.display(), error))?;
+        fs::write(file, "").map_err(|error| UsageError::of(file.display(), error))?;
     }
     let fuzz = Fuzz {
         arguments,
-        begun: Instant::now(),
+        started: Instant::now(),
         state: Mutex::new(State {
             next: 0,
             totals: Totals {
@@ -101,8 +100,8 @@ pub(super) fn fuzz(arguments: &Arguments) -> Done {
                 ..Totals::default()
             },
             cases: Vec::new(),
-            troubles: Vec::new(),
-            progress: Progress::new(of_this_shard(arguments)),
+            write_errors: Vec::new(),
+            progress: Progress::new(seeds_in_shard(arguments)),
         }),
     };
     let cores = thread::available_parallelism().map_or(1, usize::from);
@@ -111,11 +110,11 @@ pub(super) fn fuzz(arguments: &Arguments) -> Done {
             scope.spawn(|| fuzz.work());
         }
     });
-    fuzz.conclude()
+    fuzz.finish()
 }
 
-/// How many seeds fall to this shard, if their number is given.
-fn of_this_shard(arguments: &Arguments) -> Option<u64> {
+/// The number of seeds in this shard, if `--seeds` is given.
+fn seeds_in_shard(arguments: &Arguments) -> Option<u64> {
     let shard = arguments.shard.unwrap_or(Shard { number: 1, of: 1 });
     let seeds = arguments.seeds?;
     Some(seeds.saturating_sub(shard.number - 1).div_ceil(shard.of))
@@ -128,23 +127,23 @@ impl Fuzz<'_> {
 
     fn work(&self) {
         while let Some((nth, seed)) = self.next() {
-            let begun = Instant::now();
+            let started = Instant::now();
             let twice = self.arguments.twice.is_some_and(|of| nth % of.max(1) == 0);
-            let report = one(seed, self.arguments.cluster, twice);
-            self.take(seed, &report, begun.elapsed());
+            let report = run_seed(seed, self.arguments.cluster, twice);
+            self.record(seed, &report, started.elapsed());
         }
     }
 
-    /// The next seed, and its place among those of this shard.
+    /// Returns the next seed's index within this shard, and the seed.
     fn next(&self) -> Option<(u64, u64)> {
         let mut state = self.lock();
-        let over = of_this_shard(self.arguments).is_some_and(|seeds| state.next >= seeds)
+        let finished = seeds_in_shard(self.arguments).is_some_and(|seeds| state.next >= seeds)
             || self
                 .arguments
                 .time
-                .is_some_and(|time| self.begun.elapsed() >= time)
+                .is_some_and(|time| self.started.elapsed() >= time)
             || (state.totals.failed > 0 && !self.arguments.keep_going);
-        if over {
+        if finished {
             return None;
         }
         state.next += 1;
@@ -158,20 +157,20 @@ impl Fuzz<'_> {
         })
     }
 
-    fn take(&self, seed: u64, report: &Report, took: Duration) {
+    fn record(&self, seed: u64, report: &Report, elapsed: Duration) {
         let mut state = self.lock();
         let new = state.totals.add(seed, report);
         if let Some(first) = report.violations.first() {
-            let story = source::drawn(seed, self.arguments.cluster);
-            state.progress.print(&tell(&story, report));
+            let spec = source::generated(seed, self.arguments.cluster);
+            state.progress.print(&format_failure(&spec, report));
             if new {
-                match leave_scenario(&self.arguments.failures, &story, first) {
+                match write_scenario(&self.arguments.failures, &spec, first) {
                     Ok(file) => {
                         if let Some(cause) = state.totals.causes.last_mut() {
                             cause.file = Some(file);
                         }
                     }
-                    Err(trouble) => state.troubles.push(trouble),
+                    Err(error) => state.write_errors.push(error),
                 }
             }
         }
@@ -180,100 +179,103 @@ impl Fuzz<'_> {
             state.cases.push(Case {
                 seed,
                 cluster: self.arguments.cluster,
-                took,
+                elapsed,
                 violations,
             });
         }
         let State {
             progress, totals, ..
         } = &mut *state;
-        totals.seconds = self.begun.elapsed().as_secs_f64();
-        progress.show(totals.runs(), || words(totals));
+        totals.seconds = self.started.elapsed().as_secs_f64();
+        progress.show(totals.runs(), || progress_message(totals));
     }
 
-    fn conclude(self) -> Done {
+    fn finish(self) -> CommandResult {
         let mut state = self
             .state
             .into_inner()
             .unwrap_or_else(PoisonError::into_inner);
         state.progress.end();
         let totals = &mut state.totals;
-        totals.seconds = self.begun.elapsed().as_secs_f64();
+        totals.seconds = self.started.elapsed().as_secs_f64();
         totals.sort();
         totals.print();
         if self.arguments.marks {
             totals.print_marks();
         }
-        // A shard proves nothing about marks: `marks` judges all of them.
-        let judged = totals.judges_marks() && self.arguments.shard.is_none();
+        // One shard proves nothing about coverage. `marks` checks all shards together.
+        let requires_coverage = totals.requires_coverage() && self.arguments.shard.is_none();
         totals.print_reached();
-        // A few seeds reach few of them, and a failure is easier to find without a list of the others.
-        let all_reached = !judged || totals.print_unreached(judged);
-        tell_causes(totals);
+        // A short run reaches few marks, and a list of the others would bury a failure.
+        let all_reached = !requires_coverage || totals.print_unreached(requires_coverage);
+        print_failure_groups(totals);
         write_files(
             self.arguments,
             totals,
             &state.cases,
-            judged,
-            &mut state.troubles,
+            requires_coverage,
+            &mut state.write_errors,
         );
-        for trouble in &state.troubles {
-            eprintln!("{trouble}");
+        for error in &state.write_errors {
+            eprintln!("{error}");
         }
         println!("{} passed, {} failed", totals.passed, totals.failed);
-        let passed = totals.failed == 0 && all_reached && state.troubles.is_empty();
+        let passed = totals.failed == 0 && all_reached && state.write_errors.is_empty();
         Ok(Status::passed(passed))
     }
 }
 
-/// One seed, once or twice, each time in a new process.
-fn one(seed: u64, cluster: bool, twice: bool) -> Report {
-    let first = Job::drawn(seed, cluster).run(|| false);
-    let mut report = first.unwrap_or_else(|| Report::none("lost_process", String::new()));
+/// Runs one seed once or twice, each time in a new process.
+fn run_seed(seed: u64, cluster: bool, twice: bool) -> Report {
+    let first = Job::generated(seed, cluster).run(|| false);
+    let mut report = first.unwrap_or_else(|| Report::failure("lost_process", String::new()));
     if !twice {
         return report;
     }
-    let elsewhere = Job {
-        elsewhere: true,
-        ..Job::drawn(seed, cluster)
+    let other_environment = Job {
+        other_environment: true,
+        ..Job::generated(seed, cluster)
     };
-    let second = elsewhere.run(|| false).unwrap_or_default();
+    let second = other_environment.run(|| false).unwrap_or_default();
     if second != report {
         let (one, other) = ((&report.hash, report.events), (&second.hash, second.events));
         let mut detail = format!(
             "the same seed gave {} ({} events) and {} ({} events)",
             one.0, one.1, other.0, other.1
         );
-        let story = source::drawn(seed, cluster);
-        if let Ok(Err(told)) = twice::differs(seed, Some(story.scenario.to_toml())) {
-            detail = format!("{detail}\n{told}");
+        let spec = source::generated(seed, cluster);
+        if let Ok(Err(divergence)) = determinism::compare_runs(seed, Some(spec.scenario.to_toml()))
+        {
+            detail = format!("{detail}\n{divergence}");
         }
         let invariant = DETERMINISM.to_owned();
-        report.violations.insert(0, Broken { invariant, detail });
+        report
+            .violations
+            .insert(0, ReportedViolation { invariant, detail });
     }
     report
 }
 
-fn tell(story: &Story, report: &Report) -> String {
-    let mut lines = vec![format!("seed {} FAILED", story.seed)];
+fn format_failure(spec: &RunSpec, report: &Report) -> String {
+    let mut lines = vec![format!("seed {} FAILED", spec.seed)];
     let violations = report.violations.iter();
-    lines.extend(violations.map(|broken| format!("  VIOLATION {broken}")));
-    let twice = match report.breaks(DETERMINISM) {
+    lines.extend(violations.map(|violation| format!("  VIOLATION {violation}")));
+    let twice = match report.violates(DETERMINISM) {
         true => " --twice",
         false => "",
     };
     lines.push(format!(
-        "  again, with a timeline: {} replay {}{twice}",
-        called(),
-        story.words
+        "  replay with a timeline: {} replay {}{twice}",
+        command_name(),
+        spec.args
     ));
     lines.join("\n")
 }
 
-fn words(totals: &Totals) -> String {
+fn progress_message(totals: &Totals) -> String {
     let all = ottla_core::marks::ALL.len();
     format!(
-        "{:.1} seeds a second, {:.2} virtual hours, {} failed, {} of {all} marks\n{}",
+        "{:.1} seeds/s, {:.2} virtual hours, {} failed, {} of {all} marks\n{}",
         totals.runs() as f64 / totals.seconds.max(0.001),
         totals.virtual_ms as f64 / 3_600_000.0,
         totals.failed,
@@ -282,12 +284,12 @@ fn words(totals: &Totals) -> String {
     )
 }
 
-fn tell_causes(totals: &Totals) {
+fn print_failure_groups(totals: &Totals) {
     if totals.causes.is_empty() {
         return;
     }
     println!(
-        "{} seeds failed, of {} causes:",
+        "{} seeds failed, with {} distinct causes:",
         totals.failed,
         totals.causes.len()
     );
@@ -296,29 +298,33 @@ fn tell_causes(totals: &Totals) {
     }
 }
 
-/// Writes the scenario that a seed draws as a file that runs alone.
-fn leave_scenario(folder: &Path, story: &Story, broken: &Broken) -> Result<String, String> {
-    let seed = story.seed;
-    let file = folder.join(format!("seed-{seed}.toml"));
+/// Writes a generated scenario as a standalone file, and returns its path.
+fn write_scenario(
+    dir: &Path,
+    spec: &RunSpec,
+    violation: &ReportedViolation,
+) -> Result<String, String> {
+    let seed = spec.seed;
+    let file = dir.join(format!("seed-{seed}.toml"));
     let scenario = Scenario {
         seed: Some(seed),
-        ..story.scenario.with_generated_faults(seed)
+        ..spec.scenario.with_generated_faults(seed)
     };
     let text = format!(
-        "{}# Drawn by fuzz: {}. `shrink` makes it smaller.\n{}",
-        comment(&broken.to_string()),
-        story.words,
+        "{}# Generated by fuzz: {}. `shrink` minimizes it.\n{}",
+        comment(&violation.to_string()),
+        spec.args,
         scenario.to_toml()
     );
     let write = || -> io::Result<()> {
-        fs::create_dir_all(folder)?;
+        fs::create_dir_all(dir)?;
         fs::write(&file, text)
     };
     write().map_err(|error| format!("{}: {error}", file.display()))?;
     Ok(file.display().to_string())
 }
 
-/// A text as comments of a file.
+/// Formats a text as TOML comments.
 pub(super) fn comment(text: &str) -> String {
     text.lines().map(|line| format!("# {line}\n")).collect()
 }
@@ -327,21 +333,23 @@ fn write_files(
     arguments: &Arguments,
     totals: &Totals,
     cases: &[Case],
-    judged: bool,
-    troubles: &mut Vec<String>,
+    requires_coverage: bool,
+    write_errors: &mut Vec<String>,
 ) {
     let mut write = |file: &Option<PathBuf>, text: &dyn Fn() -> String| {
         if let Some(file) = file
             && let Err(error) = fs::write(file, text())
         {
-            troubles.push(format!("{}: {error}", file.display()));
+            write_errors.push(format!("{}: {error}", file.display()));
         }
     };
     write(&arguments.report, &|| totals.to_json());
     write(&arguments.junit, &|| {
-        let unreached = totals.unreached().into_iter().filter(|_| judged);
+        let unreached = totals.unreached().into_iter().filter(|_| requires_coverage);
         let unreached: Vec<String> = unreached
-            .map(|(name, says)| format!("the mark {name} was not reached: {says}"))
+            .map(|(name, description)| {
+                format!("coverage mark {name} was not reached: {description}")
+            })
             .collect();
         junit::text(cases, &unreached)
     });

@@ -1,26 +1,26 @@
-//! The results of a fuzz as JUnit's XML, which CI systems show.
+//! Fuzz results as JUnit XML, for CI systems.
 
 use std::{fmt::Write as _, time::Duration};
 
-use super::{called, report::Broken, source};
+use super::{command_name, report::ReportedViolation, source};
 
-/// One seed.
+/// The result of one seed.
 #[derive(Clone, Debug)]
 pub(super) struct Case {
     pub(super) seed: u64,
-    /// Whether it drew a cluster.
+    /// Whether `--cluster` was given.
     pub(super) cluster: bool,
-    pub(super) took: Duration,
-    pub(super) violations: Vec<Broken>,
+    pub(super) elapsed: Duration,
+    pub(super) violations: Vec<ReportedViolation>,
 }
 
-/// The file's text, with the seeds in order and, at last, what went wrong with all of them together.
+/// Renders the XML: the seeds in order, then the failures of the fuzz run as a whole.
 pub(super) fn text(cases: &[Case], overall: &[String]) -> String {
     let mut cases: Vec<&Case> = cases.iter().collect();
     cases.sort_by_key(|case| case.seed);
     let failed = cases.iter().filter(|case| !case.violations.is_empty());
     let failures = failed.count() + overall.len();
-    let seconds: f64 = cases.iter().map(|case| case.took.as_secs_f64()).sum();
+    let seconds: f64 = cases.iter().map(|case| case.elapsed.as_secs_f64()).sum();
     let mut text = String::from("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n");
     let tests = cases.len() + overall.len();
     // Writing to a string cannot fail.
@@ -29,25 +29,25 @@ pub(super) fn text(cases: &[Case], overall: &[String]) -> String {
         "<testsuite name=\"ottla-sim\" tests=\"{tests}\" failures=\"{failures}\" time=\"{seconds:.3}\">"
     );
     for case in cases {
-        let (seed, took) = (case.seed, case.took.as_secs_f64());
+        let (seed, elapsed) = (case.seed, case.elapsed.as_secs_f64());
         let _ = write!(
             text,
-            "  <testcase classname=\"fuzz\" name=\"seed {seed}\" time=\"{took:.3}\""
+            "  <testcase classname=\"fuzz\" name=\"seed {seed}\" time=\"{elapsed:.3}\""
         );
         match case.violations.split_first() {
             None => text.push_str("/>\n"),
             Some((first, _)) => {
-                let again = source::words(seed, case.cluster);
-                let again = format!("again: {} replay {again}", called());
+                let again = source::seed_args(seed, case.cluster);
+                let again = format!("again: {} replay {again}", command_name());
                 let all = case.violations.iter().map(ToString::to_string);
                 let all: Vec<String> = all.chain([again]).collect();
                 failure(&mut text, &first.invariant, &first.detail, &all.join("\n"));
             }
         }
     }
-    for what in overall {
+    for message in overall {
         text.push_str("  <testcase classname=\"fuzz\" name=\"all seeds\"");
-        failure(&mut text, "marks", what, what);
+        failure(&mut text, "marks", message, message);
     }
     text.push_str("</testsuite>\n");
     text
@@ -61,18 +61,18 @@ fn failure(text: &mut String, kind: &str, message: &str, all: &str) {
     );
 }
 
-/// XML takes no control characters but three, not even escaped.
+/// XML forbids all but three control characters, even if they are escaped.
 fn escaped(text: &str) -> String {
     let mut escaped = String::new();
-    for letter in text.chars() {
-        match letter {
+    for character in text.chars() {
+        match character {
             '&' => escaped.push_str("&amp;"),
             '<' => escaped.push_str("&lt;"),
             '>' => escaped.push_str("&gt;"),
             '"' => escaped.push_str("&quot;"),
-            '\n' | '\t' => escaped.push(letter),
-            _ if letter.is_control() => escaped.push('?'),
-            _ => escaped.push(letter),
+            '\n' | '\t' => escaped.push(character),
+            _ if character.is_control() => escaped.push('?'),
+            _ => escaped.push(character),
         }
     }
     escaped
@@ -83,18 +83,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeds_stand_in_order_and_a_violation_is_a_failure_with_its_text_escaped() {
+    fn seeds_are_sorted_and_violations_become_escaped_failures() {
         let case = |seed, violations| Case {
             seed,
             cluster: false,
-            took: Duration::from_millis(1500),
+            elapsed: Duration::from_millis(1500),
             violations,
         };
-        let broken = Broken {
+        let violation = ReportedViolation {
             invariant: "lost_write".to_owned(),
             detail: "a < b & \"c\"".to_owned(),
         };
-        let text = text(&[case(2, vec![broken]), case(1, Vec::new())], &[]);
+        let text = text(&[case(2, vec![violation]), case(1, Vec::new())], &[]);
         let expected = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n\
             <testsuite name=\"ottla-sim\" tests=\"2\" failures=\"1\" time=\"3.000\">\n  \
             <testcase classname=\"fuzz\" name=\"seed 1\" time=\"1.500\"/>\n  \

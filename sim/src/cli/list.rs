@@ -4,19 +4,18 @@ use std::path::PathBuf;
 
 use ottla_client::text::escape;
 
-use super::{Done, Misuse, Status};
+use super::{CommandResult, Status, UsageError};
 
-/// Which folder.
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
-    /// The folder they are in.
+    /// The directory of the scenario files.
     #[arg(long, default_value = "scenarios")]
     dir: PathBuf,
 }
 
-pub(super) fn list(arguments: &Arguments) -> Done {
-    let place = arguments.dir.display();
-    let entries = std::fs::read_dir(&arguments.dir).map_err(|error| Misuse::of(place, error))?;
+pub(super) fn list(arguments: &Arguments) -> CommandResult {
+    let dir = arguments.dir.display();
+    let entries = std::fs::read_dir(&arguments.dir).map_err(|error| UsageError::of(dir, error))?;
     let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     files.retain(|file| {
         file.extension()

@@ -1,21 +1,20 @@
-//! `marks`: the reports of several fuzz runs added up, and the marks judged over all of them.
+//! `marks`: merges the reports of several fuzz runs and checks their combined coverage.
 
 use std::path::PathBuf;
 
 use super::{
-    Done, Status,
+    CommandResult, Status,
     totals::{SEEDS_FOR_MARKS, Totals},
 };
 
-/// Which reports.
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
-    /// What `fuzz --report FILE` wrote, one of each shard.
+    /// Files from `fuzz --report FILE`, one per shard.
     #[arg(required = true)]
     reports: Vec<PathBuf>,
 }
 
-pub(super) fn marks(arguments: &Arguments) -> Done {
+pub(super) fn marks(arguments: &Arguments) -> CommandResult {
     let mut totals = Totals::default();
     for file in &arguments.reports {
         totals.merge(&Totals::from_file(file)?);
@@ -26,11 +25,11 @@ pub(super) fn marks(arguments: &Arguments) -> Done {
     for cause in &totals.causes {
         println!("{cause}");
     }
-    if !totals.judges_marks() {
-        println!("fewer than {SEEDS_FOR_MARKS} seeds: an unreached mark is no failure yet");
+    if !totals.requires_coverage() {
+        println!("fewer than {SEEDS_FOR_MARKS} seeds: unreached coverage marks are not a failure");
     }
     totals.print_reached();
-    let all_reached = totals.print_unreached(totals.judges_marks());
+    let all_reached = totals.print_unreached(totals.requires_coverage());
     println!("{} passed, {} failed", totals.passed, totals.failed);
     Ok(Status::passed(all_reached && totals.failed == 0))
 }

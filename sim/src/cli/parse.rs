@@ -1,22 +1,22 @@
-//! Arguments that are more than a number or a path.
+//! Parsers for durations and shards on the command line.
 
 use std::{str::FromStr, time::Duration};
 
-/// Reads `90s`, `10m` or `2h`.
+/// Parses `90s`, `10m` or `2h`.
 pub(super) fn time(text: &str) -> Result<Duration, String> {
-    let refused = || format!("expected a time such as 90s, 10m or 2h, got \"{text}\"");
+    let invalid = || format!("expected a time such as 90s, 10m or 2h, got \"{text}\"");
     let unit = match text.chars().next_back() {
         Some('s') => 1,
         Some('m') => 60,
         Some('h') => 3600,
-        _ => return Err(refused()),
+        _ => return Err(invalid()),
     };
-    let number: u64 = text[..text.len() - 1].parse().map_err(|_| refused())?;
-    let seconds = number.checked_mul(unit).ok_or_else(refused)?;
+    let number: u64 = text[..text.len() - 1].parse().map_err(|_| invalid())?;
+    let seconds = number.checked_mul(unit).ok_or_else(invalid)?;
     Ok(Duration::from_secs(seconds))
 }
 
-/// One part of the seeds, `3/8`: the third of eight.
+/// A subset of the seeds: `3/8` is the third of eight shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Shard {
     pub(super) number: u64,
@@ -44,7 +44,7 @@ impl std::fmt::Display for Shard {
 }
 
 impl Shard {
-    /// The seed that comes `nth` in this shard, counted from 0.
+    /// The `nth` seed of this shard, counted from 0. `None` on overflow.
     pub(super) fn seed(self, from: u64, nth: u64) -> Option<u64> {
         let before = nth.checked_mul(self.of)?.checked_add(self.number - 1)?;
         from.checked_add(before)
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shards_divide_the_seeds_among_them() {
+    fn shards_partition_the_seeds() {
         let mut seeds = Vec::new();
         for number in 1..=3 {
             let shard: Shard = format!("{number}/3").parse().unwrap();
@@ -67,14 +67,14 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_shard_or_time_is_refused_with_an_example() {
-        for wrong in ["0/3", "4/3", "3", "a/b", "1/0"] {
-            let error = wrong.parse::<Shard>().unwrap_err();
+    fn invalid_shard_or_time_is_rejected_with_an_example() {
+        for input in ["0/3", "4/3", "3", "a/b", "1/0"] {
+            let error = input.parse::<Shard>().unwrap_err();
             assert!(error.contains("3/8"), "{error}");
         }
         assert_eq!(time("10m"), Ok(Duration::from_secs(600)));
-        for wrong in ["", "10", "m", "10é", "-1s"] {
-            assert!(time(wrong).unwrap_err().contains("10m"), "{wrong}");
+        for input in ["", "10", "m", "10é", "-1s"] {
+            assert!(time(input).unwrap_err().contains("10m"), "{input}");
         }
     }
 }

@@ -1,13 +1,13 @@
-//! Progress: redrawn on a terminal, a line now and then elsewhere.
+//! Progress output: a bar on a terminal, and periodic lines otherwise.
 
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// How often a log gets a line.
+/// The interval between lines when stderr is not a terminal.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// Where the progress of a long command is shown.
+/// The progress display of a long command.
 #[derive(Debug)]
 pub(super) struct Progress {
     bar: ProgressBar,
@@ -15,7 +15,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Progress towards a number of runs, if there is one.
+    /// `runs` is the total number of runs, if it is known.
     pub(super) fn new(runs: Option<u64>) -> Self {
         let bar = ProgressBar::with_draw_target(runs, ProgressDrawTarget::stderr());
         let template = match runs {
@@ -31,25 +31,25 @@ impl Progress {
         }
     }
 
-    /// Shows how far it is.
-    pub(super) fn show(&mut self, done: u64, words: impl FnOnce() -> String) {
+    /// Updates the display. `message` is called only if it will be shown.
+    pub(super) fn show(&mut self, done: u64, message: impl FnOnce() -> String) {
         if self.bar.is_hidden() {
             if self.last.elapsed() >= LOG_EVERY {
                 self.last = Instant::now();
-                eprintln!("{done} runs: {}", words().replace('\n', "; "));
+                eprintln!("{done} runs: {}", message().replace('\n', "; "));
             }
             return;
         }
-        self.bar.set_message(words());
+        self.bar.set_message(message());
         self.bar.set_position(done);
     }
 
-    /// Prints on standard output without tearing the bar.
+    /// Prints to standard output without corrupting the bar.
     pub(super) fn print(&self, text: &str) {
         self.bar.suspend(|| println!("{text}"));
     }
 
-    /// Takes the bar away.
+    /// Clears the bar.
     pub(super) fn end(&self) {
         self.bar.finish_and_clear();
     }

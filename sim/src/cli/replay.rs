@@ -1,51 +1,45 @@
-//! `replay`: a run once more, with every event as text, or as a picture.
+//! `replay`: repeats a run and shows every event, as text or in the trace view.
 
 use super::{
-    Done, Misuse, Status, called, printable, report,
-    source::{Source, Story},
-    twice,
+    CommandResult, Status, UsageError, command_name, determinism, printable, report,
+    source::{RunSpec, Source},
 };
-use crate::{log_capture, picture::PictureOptions, run};
+use crate::{log_capture, run, trace_view::TraceViewOptions};
 
-/// What to replay, and how to show it.
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
     #[command(flatten)]
     source: Source,
-    /// Runs it in two processes instead, and names the first event that differs.
+    /// Runs the scenario in two processes instead, and prints the first event that differs.
     #[arg(long)]
     twice: bool,
     #[command(flatten)]
-    picture: PictureOptions,
+    view: TraceViewOptions,
 }
 
-pub(super) fn replay(arguments: &Arguments) -> Done {
-    let story = arguments.source.story()?;
+pub(super) fn replay(arguments: &Arguments) -> CommandResult {
+    let spec = arguments.source.load()?;
     if arguments.twice {
-        return twice::replay(&story);
+        return determinism::replay(&spec);
     }
     log_capture::init("warn");
     if arguments.source.file.is_none() {
-        println!("# seed {} draws this scenario", story.seed);
-        println!("{}", story.scenario.to_toml());
+        println!("# seed {} generates this scenario", spec.seed);
+        println!("{}", spec.scenario.to_toml());
     }
-    told(&story, &arguments.picture).map(Status::passed)
+    run_and_print(&spec, &arguments.view).map(Status::passed)
 }
 
-fn told(story: &Story, picture: &PictureOptions) -> Result<bool, Misuse> {
-    let outcome = run::run(&story.scenario, story.seed, true);
-    let again = format!("{} replay {}", called(), story.words);
-    let lines = picture.lines(&outcome, &again).map_err(Misuse)?;
+fn run_and_print(spec: &RunSpec, view: &TraceViewOptions) -> Result<bool, UsageError> {
+    let outcome = run::run(&spec.scenario, spec.seed, true);
+    let command = format!("{} replay {}", command_name(), spec.args);
+    let lines = view.lines(&outcome, &command).map_err(UsageError)?;
     lines
         .iter()
         .for_each(|line| println!("{}", printable(line)));
     let passed = report::print(&outcome);
     if !passed {
-        println!(
-            "the smallest that fails: {} shrink {}",
-            called(),
-            story.words
-        );
+        println!("minimize with: {} shrink {}", command_name(), spec.args);
     }
     Ok(passed)
 }

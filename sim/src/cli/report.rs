@@ -1,4 +1,4 @@
-//! What came of one run: as words, and as what a child process tells of it.
+//! The result of one run, as text for the user and as JSON from a child process.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::run::Outcome;
 
-/// What a child process tells of its run.
+/// The result that a child process prints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) struct Report {
     pub(super) hash: String,
@@ -14,21 +14,21 @@ pub(super) struct Report {
     pub(super) virtual_ms: u64,
     pub(super) acknowledged: u64,
     pub(super) read: u64,
-    /// The longest time in which writes to a partition stood still, in milliseconds.
+    /// The longest write outage of any partition, in milliseconds.
     pub(super) outage_ms: u64,
     pub(super) faults: BTreeMap<String, u64>,
     pub(super) marks: BTreeMap<String, u64>,
-    pub(super) violations: Vec<Broken>,
+    pub(super) violations: Vec<ReportedViolation>,
 }
 
-/// An invariant that was broken, and what shows it.
+/// The serializable form of a violation.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub(super) struct Broken {
+pub(super) struct ReportedViolation {
     pub(super) invariant: String,
     pub(super) detail: String,
 }
 
-impl std::fmt::Display for Broken {
+impl std::fmt::Display for ReportedViolation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}: {}", self.invariant, self.detail)
     }
@@ -53,7 +53,7 @@ impl Report {
             faults: counts(&outcome.faults),
             marks: counts(&outcome.marks),
             violations: violations
-                .map(|violation| Broken {
+                .map(|violation| ReportedViolation {
                     invariant: violation.invariant.to_owned(),
                     detail: violation.detail.clone(),
                 })
@@ -61,18 +61,18 @@ impl Report {
         }
     }
 
-    /// The report of a run that gave none: that is a failure, too.
-    pub(super) fn none(invariant: &str, detail: String) -> Self {
+    /// A failure report for a run that produced no report of its own.
+    pub(super) fn failure(invariant: &str, detail: String) -> Self {
         let invariant = invariant.to_owned();
         Self {
-            violations: vec![Broken { invariant, detail }],
+            violations: vec![ReportedViolation { invariant, detail }],
             ..Self::default()
         }
     }
 
-    pub(super) fn breaks(&self, invariant: &str) -> bool {
+    pub(super) fn violates(&self, invariant: &str) -> bool {
         let mut violations = self.violations.iter();
-        violations.any(|broken| broken.invariant == invariant)
+        violations.any(|violation| violation.invariant == invariant)
     }
 
     pub(super) fn to_json(&self) -> String {
@@ -84,7 +84,7 @@ fn milliseconds(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Prints what came of a run, and whether it passed.
+/// Prints the result of a run, and returns whether it passed.
 pub(super) fn print(outcome: &Outcome) -> bool {
     let seconds = outcome.virtual_time.as_secs_f64();
     println!(
@@ -94,10 +94,7 @@ pub(super) fn print(outcome: &Outcome) -> bool {
     if !outcome.faults.is_empty() {
         println!("faults: {}", counts(outcome.faults.iter()));
     }
-    println!(
-        "the longest time without an acknowledged write that was waited for: {:.0?}",
-        outcome.outage
-    );
+    println!("longest write outage: {} ms", outcome.outage.as_millis());
     for violation in &outcome.violations {
         println!("VIOLATION {}", super::printable(violation));
     }
@@ -107,7 +104,7 @@ pub(super) fn print(outcome: &Outcome) -> bool {
     passed
 }
 
-/// `3 kill, 2 stop`.
+/// Formats counts like `3 kill, 2 stop`.
 pub(super) fn counts<'a>(
     counts: impl Iterator<Item = (impl std::fmt::Display + 'a, &'a u64)>,
 ) -> String {

@@ -1,28 +1,27 @@
-//! `run`: one scenario file, once.
+//! `run`: runs one scenario file once.
 
 use std::path::PathBuf;
 
-use super::{Done, Status, called, report, source};
+use super::{CommandResult, Status, command_name, report, source};
 use crate::run;
 
-/// Which file and seed.
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
-    /// The scenario.
+    /// The scenario file.
     file: PathBuf,
-    /// The seed that everything left open is drawn from; else the one that the file names, or 1.
+    /// The seed for all random choices. Defaults to the seed in the file, or 1.
     #[arg(long)]
     seed: Option<u64>,
 }
 
-pub(super) fn run(arguments: &Arguments) -> Done {
-    let story = source::from_file(&arguments.file, arguments.seed)?;
-    let outcome = run::run(&story.scenario, story.seed, false);
+pub(super) fn run(arguments: &Arguments) -> CommandResult {
+    let spec = source::from_file(&arguments.file, arguments.seed)?;
+    let outcome = run::run(&spec.scenario, spec.seed, false);
     let passed = report::print(&outcome);
     if !passed {
-        let (called, words) = (called(), &story.words);
-        println!("again, with a timeline: {called} replay {words}");
-        println!("the smallest that fails: {called} shrink {words}");
+        let (command_name, args) = (command_name(), &spec.args);
+        println!("replay with a timeline: {command_name} replay {args}");
+        println!("minimize with: {command_name} shrink {args}");
     }
     Ok(Status::passed(passed))
 }

@@ -1,50 +1,49 @@
-//! `seed`: the inside of fuzz, shrink and `replay --twice`, a fresh process for each run.
+//! `seed`: the child process of fuzz, shrink and `replay --determinism`.
 
 use std::{
     io::{Read as _, Write as _, stdin, stdout},
     path::PathBuf,
 };
 
-use super::{Done, Misuse, Status, report::Report, source, twice};
+use super::{CommandResult, Status, UsageError, determinism, report::Report, source};
 use crate::run;
 
-/// What to run.
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
-    /// The seed.
+    /// The seed for all random choices.
     seed: u64,
-    /// A scenario file, `-` for standard input; without it the seed draws one.
+    /// A scenario file, or `-` for standard input. By default the scenario is generated from the
+    /// seed.
     #[arg(long)]
     file: Option<PathBuf>,
-    /// The seed draws a cluster.
+    /// Generates a multi-node cluster.
     #[arg(long, conflicts_with = "file")]
     cluster: bool,
-    /// Prints every event instead, with the hash up to it.
+    /// Prints every event with the running hash, instead of the report.
     #[arg(long)]
     events: bool,
 }
 
-pub(super) fn seed(arguments: &Arguments) -> Done {
+pub(super) fn seed(arguments: &Arguments) -> CommandResult {
     let seed = arguments.seed;
     let scenario = match &arguments.file {
-        None => source::drawn(seed, arguments.cluster).scenario,
+        None => source::generated(seed, arguments.cluster).scenario,
         Some(file) if file.as_os_str() == "-" => {
             let mut text = String::new();
             let read = stdin().read_to_string(&mut text);
-            read.map_err(|error| Misuse::of("standard input", error))?;
-            let story = source::from_text(&text, Some(seed));
-            story
-                .map_err(|error| Misuse::of("standard input", error))?
+            read.map_err(|error| UsageError::of("standard input", error))?;
+            let spec = source::from_text(&text, Some(seed));
+            spec.map_err(|error| UsageError::of("standard input", error))?
                 .scenario
         }
         Some(file) => source::from_file(file, Some(seed))?.scenario,
     };
     let outcome = run::run(&scenario, seed, arguments.events);
     let lines = match arguments.events {
-        true => twice::lines(&outcome),
+        true => determinism::lines(&outcome),
         false => Report::of(&outcome).to_json(),
     };
-    // Whoever asked has gone where this fails.
+    // If this fails, the parent process has exited.
     let _ = stdout().write_all(lines.as_bytes());
     Ok(Status::Passed)
 }

@@ -1,8 +1,9 @@
-//! `shrink`: the smallest scenario that still breaks the same invariant.
+//! `shrink`: finds the smallest scenario that violates the same invariant.
 //!
-//! `crate::shrink` says what to try; here it is run, in fresh processes on all cores. Of a batch the
-//! first candidate that fails counts, whichever process ends first: what comes after it is stopped, what
-//! comes before it is waited for. So the result depends on neither the number of cores nor their load.
+//! `crate::shrink` proposes batches of candidates, and this module runs them in new processes on
+//! all cores. The failing candidate with the lowest index wins, regardless of which process exits
+//! first: later candidates are cancelled, and earlier ones are awaited. The result therefore
+//! depends on neither the number of cores nor their load.
 
 use std::{
     fs,
@@ -16,127 +17,138 @@ use std::{
 };
 
 use super::{
-    Done, Misuse, Status, called,
+    CommandResult, Status, UsageError,
     child::Job,
+    command_name,
     fuzz::comment,
     parse, printable,
     progress::Progress,
-    report::{Broken, Report},
-    source::{Source, Story},
-    verdicts::Verdicts,
+    report::{Report, ReportedViolation},
+    source::{RunSpec, Source},
+    verdicts::VerdictCache,
 };
 use crate::{
+    check::canonical_name,
     scenario::Scenario,
     shrink::{MORE_SEEDS, Shrinker},
 };
 
-/// What to shrink, and how far.
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
     #[command(flatten)]
     source: Source,
-    /// The file that gets the result; a file of verdicts lies beside it. By default shrunk-SEED.toml.
+    /// The output file, shrunk-SEED.toml by default. Verdicts are cached in a file next to it.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// The invariant to keep broken; by default the first that is.
+    /// The invariant that must stay violated. Defaults to the first violated one.
     #[arg(long)]
     invariant: Option<String>,
-    /// Other seeds that a candidate is tried with before it is given up.
+    /// The number of additional seeds to try before a candidate is discarded.
     #[arg(long, default_value_t = MORE_SEEDS)]
     more_seeds: u64,
-    /// Stops after this time with the smallest so far: 90s, 10m. The same command goes on from there.
+    /// Stops after this time with the smallest scenario so far: 90s, 10m. Repeat the command to
+    /// resume.
     #[arg(long, value_parser = parse::time)]
     time: Option<Duration>,
-    /// How many runs at once; all cores by default.
+    /// The number of parallel runs. Defaults to the number of cores.
     #[arg(long)]
     jobs: Option<usize>,
 }
 
-struct Shrinking<'a> {
+struct ShrinkRun<'a> {
     arguments: &'a Arguments,
-    begun: Instant,
-    story: &'a Story,
+    started: Instant,
+    spec: &'a RunSpec,
     invariant: String,
     out: PathBuf,
-    verdicts: Verdicts,
+    verdicts: VerdictCache,
     runs: u64,
     progress: Progress,
 }
 
-pub(super) fn shrink(arguments: &Arguments) -> Done {
-    let story = arguments.source.story()?;
-    let first = run(&story.scenario, story.seed);
-    let broken = target(arguments, &story, &first)?;
-    println!("{}: {}", story.words, printable(&broken));
-    let start = explicit(&story, &broken.invariant, &first);
+pub(super) fn shrink(arguments: &Arguments) -> CommandResult {
+    let spec = arguments.source.load()?;
+    let first = run(&spec.scenario, spec.seed);
+    let violation = target(arguments, &spec, &first)?;
+    println!("{}: {}", spec.args, printable(&violation));
+    let start = explicit(&spec, &violation.invariant, &first);
     let out = arguments
         .out
         .clone()
-        .unwrap_or_else(|| format!("shrunk-{}.toml", story.seed).into());
+        .unwrap_or_else(|| format!("shrunk-{}.toml", spec.seed).into());
     let mut state = out.clone().into_os_string();
     state.push(".verdicts");
-    let verdicts = Verdicts::open(
+    let verdicts = VerdictCache::open(
         Path::new(&state),
-        &seeded(&start, story.seed),
-        &broken.invariant,
+        &seeded(&start, spec.seed),
+        &violation.invariant,
     );
-    let mut shrinking = Shrinking {
+    let mut shrink_run = ShrinkRun {
         arguments,
-        begun: Instant::now(),
-        story: &story,
-        invariant: broken.invariant,
+        started: Instant::now(),
+        spec: &spec,
+        invariant: violation.invariant,
         out,
-        verdicts: verdicts.map_err(|error| Misuse::of(state.display(), error))?,
+        verdicts: verdicts.map_err(|error| UsageError::of(state.display(), error))?,
         runs: 0,
         progress: Progress::new(None),
     };
-    if shrinking.verdicts.len() > 0 {
-        let known = shrinking.verdicts.len();
-        println!("goes on from {known} verdicts of {}", state.display());
+    if shrink_run.verdicts.len() > 0 {
+        let known = shrink_run.verdicts.len();
+        println!(
+            "resuming with {known} cached verdicts from {}",
+            state.display()
+        );
     }
-    let mut shrinker = Shrinker::new(&start, story.seed, arguments.more_seeds);
+    let mut shrinker = Shrinker::new(&start, spec.seed, arguments.more_seeds);
     println!("from {}", size(shrinker.best()));
-    let finished = shrinking.go(&mut shrinker)?;
-    shrinking.conclude(shrinker.best(), finished)
+    let finished = shrink_run.run_passes(&mut shrinker)?;
+    shrink_run.finish(shrinker.best(), finished)
 }
 
-/// The violation to keep.
-fn target(arguments: &Arguments, story: &Story, first: &Report) -> Result<Broken, Misuse> {
-    let words = &story.words;
+/// Selects the violation to preserve.
+fn target(
+    arguments: &Arguments,
+    spec: &RunSpec,
+    first: &Report,
+) -> Result<ReportedViolation, UsageError> {
+    let args = &spec.args;
     let mut violations = first.violations.iter();
-    match &arguments.invariant {
+    match arguments.invariant.as_deref().map(canonical_name) {
         None => violations.next().cloned().ok_or_else(|| {
-            Misuse(format!(
-                "{words} breaks no invariant: there is nothing to shrink"
+            UsageError(format!(
+                "{args} violates no invariant: there is nothing to shrink"
             ))
         }),
-        Some(wanted) => violations
-            .find(|broken| broken.invariant == *wanted)
+        Some(requested) => violations
+            .find(|violation| violation.invariant == requested)
             .cloned()
             .ok_or_else(|| {
-                let broken = first.violations.iter();
-                let broken: Vec<_> = broken.map(|broken| broken.invariant.as_str()).collect();
-                Misuse(format!(
-                    "{words} does not break {wanted}; it breaks: {}",
-                    broken.join(", ")
+                let violation = first.violations.iter();
+                let violation: Vec<_> = violation
+                    .map(|violation| violation.invariant.as_str())
+                    .collect();
+                UsageError(format!(
+                    "{args} does not violate {requested}; it violates: {}",
+                    violation.join(", ")
                 ))
             }),
     }
 }
 
-/// The story with its chaos written out as faults at given times, which replays the same history.
-fn explicit(story: &Story, invariant: &str, first: &Report) -> Scenario {
-    if story.scenario.chaos.is_none() {
-        return story.scenario.clone();
+/// Replaces the scenario's chaos with explicitly timed faults, which replay the same history.
+fn explicit(spec: &RunSpec, invariant: &str, first: &Report) -> Scenario {
+    if spec.scenario.chaos.is_none() {
+        return spec.scenario.clone();
     }
-    let explicit = story.scenario.with_generated_faults(story.seed);
-    let report = run(&explicit, story.seed);
+    let explicit = spec.scenario.with_generated_faults(spec.seed);
+    let report = run(&explicit, spec.seed);
     if report.hash != first.hash {
-        println!("with its faults written out it is another history");
+        println!("the history differs when the generated faults are listed explicitly");
     }
-    match report.breaks(invariant) {
+    match report.violates(invariant) {
         true => explicit,
-        false => story.scenario.clone(),
+        false => spec.scenario.clone(),
     }
 }
 
@@ -145,7 +157,7 @@ fn run(scenario: &Scenario, seed: u64) -> Report {
         cluster: false,
         seed,
         scenario: Some(scenario.to_toml()),
-        elsewhere: false,
+        other_environment: false,
     };
     job.run(|| false).unwrap_or_default()
 }
@@ -156,9 +168,9 @@ fn seeded(scenario: &Scenario, seed: u64) -> String {
     Scenario { seed, ..scenario }.to_toml()
 }
 
-impl Shrinking<'_> {
-    /// Shrinks until nothing smaller is left, or the time is over (then false).
-    fn go(&mut self, shrinker: &mut Shrinker) -> Result<bool, Misuse> {
+impl ShrinkRun<'_> {
+    /// Shrinks until no smaller candidate fails (true) or the time limit expires (false).
+    fn run_passes(&mut self, shrinker: &mut Shrinker) -> Result<bool, UsageError> {
         loop {
             let before = size(shrinker.best());
             let Some(batch) = shrinker.candidates() else {
@@ -166,7 +178,7 @@ impl Shrinking<'_> {
             };
             let batch: Vec<String> = batch.iter().map(Scenario::to_toml).collect();
             let pass = shrinker.pass();
-            let Some(first) = self.first_that_breaks(pass, &before, &batch)? else {
+            let Some(first) = self.first_failing(pass, &before, &batch)? else {
                 return Ok(false);
             };
             shrinker.take(first);
@@ -178,42 +190,42 @@ impl Shrinking<'_> {
         }
     }
 
-    /// The first candidate of a batch that breaks the invariant; nothing if the time is over before
-    /// that is known.
-    fn first_that_breaks(
+    /// Finds the first candidate in a batch that violates the invariant. The outer `None` means
+    /// that the time limit expired first.
+    fn first_failing(
         &mut self,
         pass: &str,
         best: &str,
         batch: &[String],
-    ) -> Result<Option<Option<usize>>, Misuse> {
+    ) -> Result<Option<Option<usize>>, UsageError> {
         let known: Vec<Option<bool>> = batch.iter().map(|one| self.verdicts.get(one)).collect();
         let (next, first) = (AtomicUsize::new(0), AtomicUsize::new(batch.len()));
-        let over = || {
+        let timed_out = || {
             let limit = self.arguments.time;
-            limit.is_some_and(|limit| self.begun.elapsed() > limit)
+            limit.is_some_and(|limit| self.started.elapsed() > limit)
         };
-        let learnt = Mutex::new(Vec::new());
+        let new_verdicts = Mutex::new(Vec::new());
         let work = || {
             loop {
                 let index = next.fetch_add(1, Ordering::SeqCst);
-                let stop = || first.load(Ordering::SeqCst) < index || over();
+                let stop = || first.load(Ordering::SeqCst) < index || timed_out();
                 if index >= batch.len() || stop() {
                     return;
                 }
-                let breaks = match known[index] {
-                    Some(breaks) => breaks,
-                    None => match self.breaks(&batch[index], stop) {
+                let violates = match known[index] {
+                    Some(violates) => violates,
+                    None => match self.violates(&batch[index], stop) {
                         None => return,
-                        Some(breaks) => {
-                            let mut learnt = learnt
+                        Some(violates) => {
+                            let mut new_verdicts = new_verdicts
                                 .lock()
                                 .unwrap_or_else(std::sync::PoisonError::into_inner);
-                            learnt.push((index, breaks));
-                            breaks
+                            new_verdicts.push((index, violates));
+                            violates
                         }
                     },
                 };
-                if breaks {
+                if violates {
                     first.fetch_min(index, Ordering::SeqCst);
                 }
             }
@@ -224,75 +236,75 @@ impl Shrinking<'_> {
                 scope.spawn(work);
             }
         });
-        let is_over = over();
-        let learnt = learnt
+        let is_timed_out = timed_out();
+        let new_verdicts = new_verdicts
             .into_inner()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
-        self.runs += learnt.len() as u64;
-        for (index, breaks) in learnt {
-            let put = self.verdicts.put(&batch[index], breaks);
-            put.map_err(|error| Misuse::of("the file of verdicts", error))?;
+        self.runs += new_verdicts.len() as u64;
+        for (index, violates) in new_verdicts {
+            let put = self.verdicts.put(&batch[index], violates);
+            put.map_err(|error| UsageError::of("the verdict cache", error))?;
         }
         self.progress.show(self.runs, || {
             format!("{pass}, {} candidates\n{best}", batch.len())
         });
         let first = first.into_inner();
-        // Of those before the first that breaks all must be known.
+        // The result is valid only if every earlier candidate has a verdict.
         let all_known = batch[..first]
             .iter()
             .all(|one| self.verdicts.get(one).is_some());
-        if is_over && !all_known {
+        if is_timed_out && !all_known {
             return Ok(None);
         }
         Ok(Some((first < batch.len()).then_some(first)))
     }
 
-    /// Whether a candidate breaks the invariant; none if it was stopped.
-    fn breaks(&self, scenario: &str, stop: impl Fn() -> bool) -> Option<bool> {
+    /// Whether a candidate violates the invariant. `None` if its run was cancelled.
+    fn violates(&self, scenario: &str, stop: impl Fn() -> bool) -> Option<bool> {
         let parsed = Scenario::from_toml(scenario).ok();
         let job = Job {
             cluster: false,
             seed: parsed.and_then(|scenario| scenario.seed).unwrap_or(1),
             scenario: Some(scenario.to_owned()),
-            elsewhere: false,
+            other_environment: false,
         };
-        Some(job.run(stop)?.breaks(&self.invariant))
+        Some(job.run(stop)?.violates(&self.invariant))
     }
 
-    fn conclude(self, best: &Scenario, finished: bool) -> Done {
+    fn finish(self, best: &Scenario, finished: bool) -> CommandResult {
         self.progress.end();
         let report = run(best, best.seed.unwrap_or(1));
         let mut violations = report.violations.iter();
-        let broken = violations.find(|broken| broken.invariant == self.invariant);
-        let Some(broken) = broken else {
+        let violation = violations.find(|violation| violation.invariant == self.invariant);
+        let Some(violation) = violation else {
             println!("the smallest scenario does not fail again: replay it with --twice");
             return Ok(Status::Failed);
         };
-        self.write(best, &broken.detail)?;
-        println!("VIOLATION {}", printable(broken));
+        self.write(best, &violation.detail)?;
+        println!("VIOLATION {}", printable(violation));
         let (out, runs) = (self.out.display(), self.runs);
-        let took = self.begun.elapsed().as_secs_f64();
-        println!("to   {} in {runs} runs, {took:.0} s: {out}", size(best));
+        let elapsed = self.started.elapsed().as_secs_f64();
+        println!("to   {} in {runs} runs, {elapsed:.0} s: {out}", size(best));
         if !finished {
-            println!("the time is over; the same command goes on from here");
+            println!("time limit reached; repeat the command to resume");
         }
-        println!("again: {} replay {out}", called());
+        println!("again: {} replay {out}", command_name());
         Ok(Status::Passed)
     }
 
-    fn write(&self, best: &Scenario, detail: &str) -> Result<(), Misuse> {
-        let (invariant, words, out) = (&self.invariant, &self.story.words, self.out.display());
+    fn write(&self, best: &Scenario, detail: &str) -> Result<(), UsageError> {
+        let (invariant, args, out) = (&self.invariant, &self.spec.args, self.out.display());
         let text = format!(
-            "{}# Shrunk from {words}. Again: {} replay {out}\n{}",
+            "{}# Shrunk from {args}. Replay: {} replay {out}\n{}",
             comment(&format!("{invariant}: {detail}")),
-            called(),
+            command_name(),
             best.to_toml()
         );
-        fs::write(&self.out, text).map_err(|error| Misuse::of(out, error))
+        fs::write(&self.out, text).map_err(|error| UsageError::of(out, error))
     }
 }
 
-/// How large a scenario is, in words.
+/// Describes the size of a scenario.
 fn size(scenario: &Scenario) -> String {
     let lines = scenario
         .to_toml()

@@ -1,99 +1,100 @@
-//! Where a story comes from: a file, or a seed that draws it.
+//! Loads a scenario from a file or generates it from a seed.
 
 use std::path::{Path, PathBuf};
 
 use ottla_client::text::escape;
 
-use super::Misuse;
+use super::UsageError;
 use crate::scenario::Scenario;
 
-/// The seed of a file that names none.
-const SEED: u64 = 1;
+/// The default seed for a file without one.
+const DEFAULT_SEED: u64 = 1;
 
-/// The arguments that name a story.
+/// The arguments that select a scenario.
 #[derive(Debug, clap::Args)]
 pub(super) struct Source {
-    /// The scenario; without it the seed draws one.
+    /// The scenario file. By default the scenario is generated from the seed.
     pub(super) file: Option<PathBuf>,
-    /// The seed; where there is a file, the one that it names or 1 if this is left out.
+    /// The seed. With a file, it defaults to the seed in the file, or 1.
     #[arg(long, required_unless_present = "file")]
     pub(super) seed: Option<u64>,
-    /// The seed draws a cluster of several nodes, as for `fuzz --cluster`.
+    /// Generates a multi-node cluster, as `fuzz --cluster` does.
     #[arg(long, conflicts_with = "file")]
     pub(super) cluster: bool,
 }
 
-/// Seeds from this one on draw a cluster by themselves.
+/// Seeds from this one on generate a cluster even without `--cluster`.
 pub(super) const CLUSTERS_FROM: u64 = 1_000_000_000_000;
 
-/// The story that a seed draws.
-pub(super) fn drawn(seed: u64, cluster: bool) -> Story {
-    Story {
+/// Generates the scenario of a seed.
+pub(super) fn generated(seed: u64, cluster: bool) -> RunSpec {
+    RunSpec {
         scenario: match cluster || seed >= CLUSTERS_FROM {
             true => Scenario::generate_cluster(seed),
             false => Scenario::generate(seed),
         },
         seed,
-        words: words(seed, cluster),
+        args: seed_args(seed, cluster),
     }
 }
 
-/// The words of a command line that name it.
-pub(super) fn words(seed: u64, cluster: bool) -> String {
+/// The command-line arguments that select a generated scenario.
+pub(super) fn seed_args(seed: u64, cluster: bool) -> String {
     format!("--seed {seed}{}", if cluster { " --cluster" } else { "" })
 }
 
 /// A scenario and the seed to run it with.
 #[derive(Debug)]
-pub(super) struct Story {
+pub(super) struct RunSpec {
     pub(super) scenario: Scenario,
     pub(super) seed: u64,
-    /// The words of a command line that name it.
-    pub(super) words: String,
+    /// The command-line arguments that reproduce this run.
+    pub(super) args: String,
 }
 
 impl Source {
-    pub(super) fn story(&self) -> Result<Story, Misuse> {
+    pub(super) fn load(&self) -> Result<RunSpec, UsageError> {
         match &self.file {
             Some(file) => from_file(file, self.seed),
-            None => Ok(drawn(self.seed.unwrap_or(SEED), self.cluster)),
+            None => Ok(generated(self.seed.unwrap_or(DEFAULT_SEED), self.cluster)),
         }
     }
 }
 
-/// The story of a file.
-pub(super) fn from_file(file: &Path, seed: Option<u64>) -> Result<Story, Misuse> {
-    let place = escape(&file.to_string_lossy()).into_owned();
-    let text = std::fs::read_to_string(file).map_err(|error| Misuse::of(&place, error))?;
-    let mut story = from_text(&text, seed).map_err(|error| Misuse::of(&place, error))?;
-    story.words = match story.scenario.seed {
-        Some(own) if own == story.seed => place,
-        _ => format!("{place} --seed {}", story.seed),
+/// Loads a scenario file. `seed` overrides the seed in the file.
+pub(super) fn from_file(file: &Path, seed: Option<u64>) -> Result<RunSpec, UsageError> {
+    let path = escape(&file.to_string_lossy()).into_owned();
+    let text = std::fs::read_to_string(file).map_err(|error| UsageError::of(&path, error))?;
+    let mut spec = from_text(&text, seed).map_err(|error| UsageError::of(&path, error))?;
+    spec.args = match spec.scenario.seed {
+        Some(own) if own == spec.seed => path,
+        _ => format!("{path} --seed {}", spec.seed),
     };
-    Ok(story)
+    Ok(spec)
 }
 
-/// The story of a file's text.
-pub(super) fn from_text(text: &str, seed: Option<u64>) -> Result<Story, String> {
+/// Parses the text of a scenario file.
+pub(super) fn from_text(text: &str, seed: Option<u64>) -> Result<RunSpec, String> {
     let scenario = Scenario::from_toml(text).map_err(|error| one_line(&error.to_string()))?;
-    let seed = seed.or(scenario.seed).unwrap_or(SEED);
-    Ok(Story {
+    let seed = seed.or(scenario.seed).unwrap_or(DEFAULT_SEED);
+    Ok(RunSpec {
         scenario,
         seed,
-        words: String::new(),
+        args: String::new(),
     })
 }
 
-/// The parser's picture of a mistake (where, the line, a marker, what was expected) as one line.
-fn one_line(picture: &str) -> String {
-    let lines = picture.lines().map(|line| match line.split_once('|') {
+/// Joins the TOML parser's multi-line error (position, source line, marker, expectation) into one
+/// line.
+fn one_line(error: &str) -> String {
+    let lines = error.lines().map(|line| match line.split_once('|') {
         Some((number, rest)) if number.trim().chars().all(|one| one.is_ascii_digit()) => {
             rest.trim()
         }
         _ => line.trim(),
     });
-    let telling = |line: &&str| !line.trim_matches('^').is_empty();
-    lines.filter(telling).collect::<Vec<_>>().join(": ")
+    let has_content = |line: &&str| !line.trim_matches('^').is_empty();
+    lines.filter(has_content).collect::<Vec<_>>().join(": ")
 }
 
 #[cfg(test)]
@@ -101,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_file_gets_one_line_with_place_key_and_what_was_expected() {
+    fn invalid_file_gives_one_line_with_position_key_and_expectation() {
         let base = "[[topics]]\nname='t'\npartitions=1\n[workload]\nproducers=1\nconsumers=1\n";
         let text = format!("{base}duration = \"5 minutes\"\n");
         let error = from_text(&text, None).unwrap_err();
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_runs_with_the_seed_given_else_its_own_else_one() {
+    fn seed_argument_overrides_file_seed_which_overrides_the_default() {
         let base = "[[topics]]\nname='t'\npartitions=1\n\
                     [workload]\nproducers=1\nconsumers=1\nduration='1s'\n";
         let own = format!("seed = 7\n{base}");

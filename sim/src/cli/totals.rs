@@ -1,4 +1,4 @@
-//! What many runs came to: printed at the end of fuzz, and kept as a report that others add up.
+//! The totals of many runs. `fuzz` prints them and writes them as a report, which `marks` merges.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -6,18 +6,18 @@ use ottla_core::marks;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Misuse,
-    cause::{self, Cause},
+    UsageError,
+    failure_group::{self, FailureGroup},
     report::{self, Report},
 };
 
-/// A fuzz of so many seeds reaches every mark, or fails.
+/// With at least this many seeds, an unreached coverage mark is a failure.
 pub(super) const SEEDS_FOR_MARKS: u64 = 1000;
 
-/// What many runs came to.
+/// The field names are the JSON keys of `fuzz --report`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 pub(super) struct Totals {
-    /// Which part of the seeds this is, of several.
+    /// The shard that these totals cover, such as `3/8`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) shard: Option<String>,
     pub(super) passed: u64,
@@ -27,12 +27,12 @@ pub(super) struct Totals {
     pub(super) events: u64,
     pub(super) acknowledged: u64,
     pub(super) read: u64,
-    /// How many runs had a longest outage of so many milliseconds.
+    /// The number of runs by their longest outage in milliseconds.
     #[serde(default)]
     pub(super) outages: BTreeMap<u64, u64>,
     pub(super) faults: BTreeMap<String, u64>,
     pub(super) marks: BTreeMap<String, u64>,
-    pub(super) causes: Vec<Cause>,
+    pub(super) causes: Vec<FailureGroup>,
 }
 
 impl Totals {
@@ -40,7 +40,7 @@ impl Totals {
         self.passed + self.failed
     }
 
-    /// Adds a run; true if it failed and is the first of its cause.
+    /// Adds a run. Returns true if it failed and starts a new failure group.
     pub(super) fn add(&mut self, seed: u64, report: &Report) -> bool {
         self.events += report.events;
         self.virtual_ms += report.virtual_ms;
@@ -54,14 +54,14 @@ impl Totals {
                 self.passed += 1;
                 false
             }
-            Some(broken) => {
+            Some(violation) => {
                 self.failed += 1;
-                cause::add(&mut self.causes, seed, broken)
+                failure_group::add(&mut self.causes, seed, violation)
             }
         }
     }
 
-    /// Adds what another fuzz came to.
+    /// Adds the totals of another fuzz run.
     pub(super) fn merge(&mut self, other: &Self) {
         self.passed += other.passed;
         self.failed += other.failed;
@@ -76,12 +76,12 @@ impl Totals {
         sum(&mut self.faults, &other.faults);
         sum(&mut self.marks, &other.marks);
         for cause in &other.causes {
-            let broken = report::Broken {
+            let violation = report::ReportedViolation {
                 invariant: cause.invariant.clone(),
                 detail: cause.detail.clone(),
             };
             for (nth, seed) in cause.seeds.iter().enumerate() {
-                if cause::add(&mut self.causes, *seed, &broken)
+                if failure_group::add(&mut self.causes, *seed, &violation)
                     && nth == 0
                     && let Some(new) = self.causes.last_mut()
                 {
@@ -91,24 +91,25 @@ impl Totals {
         }
     }
 
-    /// Puts in order what came in the order in which processes ended.
+    /// Sorts the failure groups by seed. They were added in the order in which processes exited.
     pub(super) fn sort(&mut self) {
         self.causes
             .sort_by_key(|cause| cause.seeds.first().copied());
     }
 
-    pub(super) fn from_file(file: &Path) -> Result<Self, Misuse> {
-        let place = file.display();
-        let text = std::fs::read_to_string(file).map_err(|error| Misuse::of(&place, error))?;
-        serde_json::from_str(&text)
-            .map_err(|error| Misuse::of(&place, format!("not a report of fuzz --report: {error}")))
+    pub(super) fn from_file(file: &Path) -> Result<Self, UsageError> {
+        let path = file.display();
+        let text = std::fs::read_to_string(file).map_err(|error| UsageError::of(&path, error))?;
+        serde_json::from_str(&text).map_err(|error| {
+            UsageError::of(&path, format!("not a report of fuzz --report: {error}"))
+        })
     }
 
     pub(super) fn to_json(&self) -> String {
         serde_json::to_string_pretty(self).unwrap_or_default()
     }
 
-    /// The marks that no run reached, each with what it says.
+    /// The name and description of each coverage mark that no run reached.
     pub(super) fn unreached(&self) -> Vec<(&'static str, &'static str)> {
         let reached = |name: &str| self.marks.get(name).is_some_and(|count| *count > 0);
         let all = marks::ALL.iter();
@@ -117,15 +118,15 @@ impl Totals {
             .collect()
     }
 
-    /// Whether these are seeds enough for every mark to be reached.
-    pub(super) fn judges_marks(&self) -> bool {
+    /// Whether enough seeds ran to require every coverage mark.
+    pub(super) fn requires_coverage(&self) -> bool {
         self.runs() >= SEEDS_FOR_MARKS
     }
 
     pub(super) fn print(&self) {
         let virtual_hours = self.virtual_ms as f64 / 3_600_000.0;
         println!(
-            "{} seeds in {:.0} s ({:.1} a second): {virtual_hours:.2} virtual hours, {} events, {} records acknowledged, {} read",
+            "{} seeds in {:.0} s ({:.1}/s): {virtual_hours:.2} virtual hours, {} events, {} records acknowledged, {} read",
             self.runs(),
             self.seconds,
             self.runs() as f64 / self.seconds.max(0.001),
@@ -134,25 +135,23 @@ impl Totals {
             self.read,
         );
         println!("faults: {}", report::counts(self.faults.iter()));
-        let [half, most, longest] = [0.5, 0.99, 1.0].map(|share| self.outage(share));
-        println!(
-            "the longest time without an acknowledged write: {half} ms in half of the runs at most, {most} ms in 99 %, {longest} ms in all"
-        );
+        let [p50, p99, longest] = [0.5, 0.99, 1.0].map(|quantile| self.outage(quantile));
+        println!("longest write outage per run: p50 {p50} ms, p99 {p99} ms, max {longest} ms");
     }
 
-    /// What the longest outage of this share of the runs was at most, in milliseconds.
-    fn outage(&self, share: f64) -> u64 {
-        let wanted = (self.runs() as f64 * share).ceil() as u64;
+    /// The given quantile of the runs' longest outages, in milliseconds.
+    fn outage(&self, quantile: f64) -> u64 {
+        let rank = (self.runs() as f64 * quantile).ceil() as u64;
         let mut runs = 0;
         let mut outages = self.outages.iter();
         let found = outages.find(|(_, count)| {
             runs += *count;
-            runs >= wanted
+            runs >= rank
         });
         found.map_or(0, |(ms, _)| *ms)
     }
 
-    /// How often each mark was reached.
+    /// Prints how often each coverage mark was reached.
     pub(super) fn print_marks(&self) {
         for mark in marks::ALL {
             let count = self.marks.get(mark.name).copied().unwrap_or_default();
@@ -160,20 +159,24 @@ impl Totals {
         }
     }
 
-    /// Says how many of the marks were reached.
+    /// Prints the number of coverage marks reached.
     pub(super) fn print_reached(&self) {
         let all = marks::ALL.len();
         println!("marks: {} of {all} reached", all - self.unreached().len());
     }
 
-    /// Says which marks were not reached; true if that is no failure.
-    pub(super) fn print_unreached(&self, judged: bool) -> bool {
+    /// Prints the unreached coverage marks. Returns false if they fail the command.
+    pub(super) fn print_unreached(&self, required: bool) -> bool {
         let unreached = self.unreached();
-        let word = if judged { "UNREACHED" } else { "not reached:" };
-        for (name, says) in &unreached {
-            println!("  {word} {name}: {says}");
+        let label = if required {
+            "UNREACHED"
+        } else {
+            "not reached:"
+        };
+        for (name, description) in &unreached {
+            println!("  {label} {name}: {description}");
         }
-        !judged || unreached.is_empty()
+        !required || unreached.is_empty()
     }
 }
 
@@ -196,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_that_one_of_two_shards_reached_is_reached_in_their_sum() {
+    fn mark_reached_by_one_shard_is_reached_after_the_merge() {
         let (mut one, mut other) = (Totals::default(), Totals::default());
         one.add(1, &reached(0));
         other.add(2, &reached(3));
@@ -207,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_outage_of_a_share_of_the_runs_is_the_longest_among_them() {
+    fn outage_quantile_is_the_longest_outage_up_to_that_rank() {
         let mut totals = Totals::default();
         for (seed, outage_ms) in [(1, 30), (2, 10), (3, 20), (4, 900)] {
             totals.add(
@@ -223,10 +226,10 @@ mod tests {
     }
 
     #[test]
-    fn a_report_is_the_same_when_written_and_read() {
+    fn report_round_trips_through_json() {
         let mut totals = Totals::default();
         totals.add(1, &reached(2));
-        totals.add(2, &Report::none("lost_write", "one".to_owned()));
+        totals.add(2, &Report::failure("lost_write", "one".to_owned()));
         let read: Totals = serde_json::from_str(&totals.to_json()).unwrap();
         assert_eq!(read, totals);
         assert_eq!((read.passed, read.failed, read.causes.len()), (1, 1, 1));

@@ -42,7 +42,7 @@ pub mod timer {
 
     pub use crate::workload::list_offsets::look_up;
     use crate::{
-        event::{Recorder, TopicPartition, Work},
+        event::{Recorder, TopicPartition, WorkloadEvent},
         io::SimIo,
         random::SimRandom,
         workload::list_offsets,
@@ -64,7 +64,7 @@ pub mod timer {
     #[deprecated(note = "use `list_offsets::request_event`")]
     #[doc(hidden)]
     #[must_use]
-    pub fn asked(partition: &TopicPartition, time: i64) -> Work {
+    pub fn asked(partition: &TopicPartition, time: i64) -> WorkloadEvent {
         list_offsets::request_event(partition, time)
     }
 }

@@ -13,7 +13,7 @@ use ottla_io::{
 
 use super::{Cost, SimDisk, not_writable, of_kind, syncs::SyncTarget};
 use crate::{
-    event::{Aside, What},
+    event::{Annotation, EventKind},
     hash::digest,
 };
 
@@ -83,12 +83,12 @@ impl SimFile {
                 if result.is_ok() && written >= DIRECT_IO_MIN_BYTES {
                     self.open.cache.insert(at, recorded.clone());
                 }
-                self.disk().aside(|| Aside::Written {
+                self.disk().annotate(|| Annotation::Written {
                     inode,
                     at,
                     bytes: recorded.clone(),
                 });
-                self.disk().record(What::DiskWrite {
+                self.disk().record(EventKind::DiskWrite {
                     inode,
                     at,
                     len: written as u64,
@@ -115,7 +115,7 @@ impl File for SimFile {
             .disk()
             .perform("read", cost, |state| {
                 let bytes = state.read(inode, at, len);
-                self.disk().record(What::DiskRead {
+                self.disk().record(EventKind::DiskRead {
                     inode,
                     at,
                     len: bytes.len() as u64,
@@ -165,7 +165,7 @@ impl File for SimFile {
             .perform("truncate", Cost::Memory, |state| {
                 self.open.cache.invalidate(len);
                 state.truncate(inode, len);
-                self.disk().record(What::DiskTruncate { inode, len });
+                self.disk().record(EventKind::DiskTruncate { inode, len });
                 Ok(())
             })
             .await

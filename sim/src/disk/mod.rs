@@ -48,7 +48,7 @@ pub use self::{faults::DiskFaults, file::SimFile, power_loss::PowerLossStats};
 pub use crate::compat::disk::*;
 use crate::{
     clock::SimClock,
-    event::{Aside, NodeId, Recorder, What, Work, controller_known},
+    event::{Annotation, EventKind, NodeId, Recorder, WorkloadEvent, controller_known},
     process::Process,
     random::SimRandom,
 };
@@ -113,8 +113,9 @@ impl DiskDevice {
             false => Vec::new(),
         };
         let losses = state.power_lost();
-        self.recorder
-            .aside(self.node, || Aside::Survival(state.survival(&unsynced)));
+        self.recorder.annotate(self.node, || {
+            Annotation::Survival(state.survival(&unsynced))
+        });
         losses
     }
 
@@ -315,7 +316,7 @@ impl Mounted {
         };
         if let Err(error) = &result {
             let error = error.to_string();
-            self.record(What::DiskError { operation, error });
+            self.record(EventKind::DiskError { operation, error });
         }
         result
     }
@@ -323,7 +324,7 @@ impl Mounted {
     /// Records that a failed sync may have lost unsynced data.
     fn note_lost_sync(&self) {
         let recorder = &self.device.recorder;
-        recorder.work(self.device.node, Work::UnsyncedLost);
+        recorder.work(self.device.node, WorkloadEvent::UnsyncedLost);
     }
 
     async fn wait(&self, delay: Duration) {
@@ -338,16 +339,16 @@ impl Mounted {
         self.process.park_if_dead().await;
     }
 
-    fn record(&self, what: What) {
+    fn record(&self, what: EventKind) {
         self.device.recorder.record(self.device.node, what);
     }
 
-    fn aside(&self, make: impl FnOnce() -> Aside) {
-        self.device.recorder.aside(self.device.node, make);
+    fn annotate(&self, make: impl FnOnce() -> Annotation) {
+        self.device.recorder.annotate(self.device.node, make);
     }
 
     fn record_name(&self, operation: &'static str, path: &Path) {
-        self.record(What::DiskName {
+        self.record(EventKind::DiskName {
             operation,
             path: path.display().to_string(),
         });
@@ -363,7 +364,7 @@ impl Disk for SimDisk {
             .perform("open", Cost::Memory, |state| {
                 let inode = state.open(path, mode)?;
                 self.record_name("open", path);
-                self.aside(|| Aside::Opened {
+                self.annotate(|| Annotation::Opened {
                     inode,
                     path: path.display().to_string(),
                 });
@@ -398,7 +399,7 @@ impl Disk for SimDisk {
             if to.ends_with(QUORUM_STATE)
                 && let Some(known) = controller_known(state.contents(to))
             {
-                self.record(What::Work(known));
+                self.record(EventKind::Work(known));
             }
             Ok(())
         })

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::state::{Change, DiskState, Inode, usize_of};
-use crate::event::{Left, Survival};
+use crate::event::{Persisted, WriteOutcome};
 
 /// The unit that a device writes atomically.
 const SECTOR: usize = 512;
@@ -29,14 +29,14 @@ impl DiskState {
     }
 
     /// Reports how much of each write is on the disk now.
-    pub(super) fn survival(&self, writes: &[(u64, u64, Bytes)]) -> Vec<Survival> {
+    pub(super) fn survival(&self, writes: &[(u64, u64, Bytes)]) -> Vec<WriteOutcome> {
         let of = |(inode, at, bytes): &(u64, u64, Bytes)| {
             let image = match self.inodes.get(inode) {
                 Some(Inode::File(file)) => &file.cached[..],
                 _ => &[],
             };
             let left = surviving_part(image, usize_of(*at), bytes);
-            Survival {
+            WriteOutcome {
                 inode: *inode,
                 at: *at,
                 left,
@@ -46,7 +46,7 @@ impl DiskState {
     }
 }
 
-fn surviving_part(image: &[u8], at: usize, bytes: &[u8]) -> Left {
+fn surviving_part(image: &[u8], at: usize, bytes: &[u8]) -> Persisted {
     let (mut any_kept, mut any_lost) = (false, false);
     let mut from = 0;
     while from < bytes.len() {
@@ -60,9 +60,9 @@ fn surviving_part(image: &[u8], at: usize, bytes: &[u8]) -> Left {
         from = to;
     }
     match (any_kept, any_lost) {
-        (true, true) => Left::Some,
-        (false, true) => Left::Nothing,
-        _ => Left::All,
+        (true, true) => Persisted::Some,
+        (false, true) => Persisted::Nothing,
+        _ => Persisted::All,
     }
 }
 
@@ -75,11 +75,11 @@ mod tests {
         let bytes = vec![7; 1_000];
         let mut image = vec![0; 300];
         image.extend(&bytes);
-        assert_eq!(surviving_part(&image, 300, &bytes), Left::All);
+        assert_eq!(surviving_part(&image, 300, &bytes), Persisted::All);
         image.truncate(600);
-        assert_eq!(surviving_part(&image, 300, &bytes), Left::Some);
+        assert_eq!(surviving_part(&image, 300, &bytes), Persisted::Some);
         image.truncate(500);
-        assert_eq!(surviving_part(&image, 300, &bytes), Left::Nothing);
-        assert_eq!(surviving_part(&[], 0, &bytes), Left::Nothing);
+        assert_eq!(surviving_part(&image, 300, &bytes), Persisted::Nothing);
+        assert_eq!(surviving_part(&[], 0, &bytes), Persisted::Nothing);
     }
 }

@@ -8,7 +8,7 @@ use std::{
 use ottla_io::syncs::FileSystem;
 
 use super::{Cost, Mounted};
-use crate::event::What;
+use crate::event::EventKind;
 
 /// The object that a sync makes durable.
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ impl FileSystem for Mounted {
         };
         for (inode, len) in &files {
             let (inode, len) = (*inode, *len);
-            self.record(What::DiskSyncBegun { inode, len });
+            self.record(EventKind::DiskSyncBegun { inode, len });
         }
         self.perform("syncfs", Cost::Device, |state| {
             if fails {
@@ -53,7 +53,7 @@ impl FileSystem for Mounted {
             }
             for (inode, _) in files {
                 let len = state.sync(inode, barrier);
-                self.record(What::DiskSync { inode, len });
+                self.record(EventKind::DiskSync { inode, len });
             }
             state.sync_all_dirs(barrier);
             Ok(())
@@ -82,7 +82,7 @@ impl FileSystem for Mounted {
                 state.draw_failure("sync"),
             )
         };
-        self.record(What::DiskSyncBegun { inode, len });
+        self.record(EventKind::DiskSyncBegun { inode, len });
         self.perform("sync_data", Cost::Device, |state| {
             if state.unreported_errors.remove(&inode) {
                 // The file lost data in a failed `syncfs`, whose error did not identify the file.
@@ -94,7 +94,7 @@ impl FileSystem for Mounted {
                 return Err(eio());
             }
             let len = state.sync(inode, barrier);
-            self.record(What::DiskSync { inode, len });
+            self.record(EventKind::DiskSync { inode, len });
             Ok(())
         })
         .await

@@ -1,4 +1,4 @@
-//! A segment's batches and what its indexes say of them, read off the disk.
+//! A segment's batches and index entries, read directly from the disk.
 
 use ottla_core::log::index::{
     offset::{self, OffsetEntry},
@@ -6,33 +6,33 @@ use ottla_core::log::index::{
 };
 use ottla_wire::records::BatchHeader;
 
-/// A batch in its segment.
+/// The position and bounds of a batch in its segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct PlacedBatch {
-    /// Where it begins.
+pub struct BatchPosition {
+    /// The byte position in the segment file.
     pub position: u64,
-    /// Its last offset.
+    /// The offset of the batch's last record.
     pub last_offset: i64,
     /// The largest of its timestamps.
     pub max_timestamp: i64,
 }
 
-/// A segment, as its three files say.
+/// The contents of a segment's log file, offset index and time index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Indexed {
-    /// Its first offset.
+pub struct IndexedSegment {
+    /// The segment's base offset.
     pub base: i64,
-    /// Whether another one follows.
+    /// Whether a later segment exists.
     pub sealed: bool,
-    /// Its batches, in their order.
-    pub batches: Vec<PlacedBatch>,
+    /// The batches, in file order.
+    pub batches: Vec<BatchPosition>,
     /// The entries of its offset index.
     pub offsets: Vec<OffsetEntry>,
     /// The entries of its time index.
     pub times: Vec<TimeEntry>,
 }
 
-impl Indexed {
+impl IndexedSegment {
     pub(super) fn new(base: i64, sealed: bool, offsets: &[u8], times: &[u8]) -> Self {
         Self {
             base,
@@ -44,7 +44,7 @@ impl Indexed {
     }
 
     pub(super) fn push(&mut self, position: u64, header: &BatchHeader) {
-        self.batches.push(PlacedBatch {
+        self.batches.push(BatchPosition {
             position,
             last_offset: header.last_offset(),
             max_timestamp: header.max_timestamp,

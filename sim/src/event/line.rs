@@ -1,5 +1,5 @@
-//! A history as text, an event a line: what clients of real brokers saw is judged by the same checkers as a
-//! simulated run.
+//! The text format of a history, with one event per line. It lets the same checkers verify
+//! simulated runs and histories from clients of real brokers.
 
 use std::{
     fmt,
@@ -8,69 +8,73 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Event, RecordId, What, Work};
+use super::{Event, EventKind, RecordId, WorkloadEvent};
 use crate::event::Contents;
 
-/// One line, as JSON:
+/// One line of a history, as JSON. This example is wrapped for display:
 ///
 /// ```text
-/// {"at":1500000,"count":2,"work":{"acknowledged":{"record":{"producer":1,"sequence":7},"partition":{"topic":"t","partition":0},"offset":41}}}
+/// {"at":1500000,"count":2,"work":{"acknowledged":{"record":{"producer":1,"sequence":7},
+///  "partition":{"topic":"t","partition":0},"offset":41}}}
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Line {
-    /// When it happened, in nanoseconds on a clock that all who write the history share.
+    /// The time in nanoseconds, on a clock that all writers of the history share.
     pub at: u64,
-    /// For how many records the line stands: each has the sequence number and the offset behind the one
-    /// before.
+    /// The number of records that the line represents, with consecutive sequence numbers and
+    /// offsets.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub count: u32,
-    /// What happened.
-    pub work: Work,
+    /// The event of the first record.
+    pub work: WorkloadEvent,
 }
 
 fn one() -> u32 {
     1
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes it so")]
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
 fn is_one(count: &u32) -> bool {
     *count == 1
 }
 
-/// A line that cannot be read.
+/// A line of a history could not be read or parsed.
 #[derive(Debug, thiserror::Error)]
-#[error("line {line}: {wrong}")]
+#[error("line {line}: {reason}")]
 pub struct LineError {
     line: usize,
-    wrong: String,
+    reason: String,
 }
 
 impl Line {
-    /// The events that it stands for, with their time.
-    fn events(self) -> impl Iterator<Item = (u64, Work)> {
+    /// Expands the line into one timed event per record.
+    fn events(self) -> impl Iterator<Item = (u64, WorkloadEvent)> {
         let at = self.at;
-        (0..self.count).map(move |place| (at, later(&self.work, place)))
+        (0..self.count).map(move |delta| (at, advance(&self.work, delta)))
     }
 }
 
-/// What happened to the record so many places behind the one that `work` tells of.
-fn later(work: &Work, place: u32) -> Work {
+/// Returns `work` with its sequence number and offset advanced by `delta`.
+fn advance(work: &WorkloadEvent, delta: u32) -> WorkloadEvent {
     let mut work = work.clone();
-    let next = |record: &mut RecordId| record.sequence += u64::from(place);
+    let next = |record: &mut RecordId| record.sequence += u64::from(delta);
     match &mut work {
-        Work::Sent { record, .. } | Work::GaveUp { record, .. } => next(record),
-        Work::Acknowledged { record, offset, .. } => {
+        WorkloadEvent::Sent { record, .. } | WorkloadEvent::GaveUp { record, .. } => next(record),
+        WorkloadEvent::Acknowledged { record, offset, .. } => {
             next(record);
-            *offset = offset.map(|offset| offset + i64::from(place));
+            *offset = offset.map(|offset| offset + i64::from(delta));
         }
-        Work::Read {
+        WorkloadEvent::Read {
             offset, contents, ..
         }
-        | Work::Final {
+        | WorkloadEvent::Final {
             offset, contents, ..
         } => {
-            *offset += i64::from(place);
+            *offset += i64::from(delta);
             if let Contents::Whole(record) = contents {
                 next(record);
             }
@@ -80,31 +84,31 @@ fn later(work: &Work, place: u32) -> Work {
     work
 }
 
-/// Reads a history: its events with their times, in the order of the lines.
-pub fn read_lines(text: impl BufRead) -> Result<Vec<(u64, Work)>, LineError> {
+/// Parses a history into timed events, in line order.
+pub fn read_lines(text: impl BufRead) -> Result<Vec<(u64, WorkloadEvent)>, LineError> {
     let mut events = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
-        let wrong = |wrong: &dyn fmt::Display| LineError {
+        let line_error = |reason: &dyn fmt::Display| LineError {
             line: number,
-            wrong: wrong.to_string(),
+            reason: reason.to_string(),
         };
-        let line = line.map_err(|error| wrong(&error))?;
-        let line: Line = serde_json::from_str(&line).map_err(|error| wrong(&error))?;
+        let line = line.map_err(|error| line_error(&error))?;
+        let line: Line = serde_json::from_str(&line).map_err(|error| line_error(&error))?;
         events.extend(line.events());
     }
     Ok(events)
 }
 
-/// Writes what the workload of a run did and saw. What nobody but the simulator could know is left out.
+/// Writes the workload events of a run, except those that only the simulator can observe.
 pub fn write_lines<'a>(
     events: impl IntoIterator<Item = &'a Event>,
     mut to: impl Write,
 ) -> io::Result<()> {
     for event in events {
-        let What::Work(work) = &event.what else {
+        let EventKind::Work(work) = &event.what else {
             continue;
         };
-        if work.is_seen_from_outside() {
+        if work.is_simulator_only() {
             continue;
         }
         let line = Line {
@@ -123,8 +127,8 @@ mod tests {
     use super::*;
     use crate::event::TopicPartition;
 
-    fn acknowledged(sequence: u64, offset: i64) -> Work {
-        Work::Acknowledged {
+    fn acknowledged(sequence: u64, offset: i64) -> WorkloadEvent {
+        WorkloadEvent::Acknowledged {
             record: RecordId {
                 producer: 1,
                 sequence,
@@ -138,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_with_a_count_stands_for_records_that_follow_one_another() {
+    fn line_with_a_count_expands_to_consecutive_records() {
         let line = Line {
             at: 5,
             count: 3,
@@ -151,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_cut_short_is_refused_by_its_number() {
+    fn truncated_line_is_rejected_with_its_line_number() {
         let whole = "{\"at\":1,\"work\":\"clocks_wrong\"}\n";
         let text = format!("{whole}{}", &whole[..12]);
         let error = read_lines(text.as_bytes()).unwrap_err().to_string();

@@ -1,4 +1,4 @@
-//! What the replicas of a partition hold, read off their disks by somebody who does not ask the brokers.
+//! The contents of a partition's replicas, read directly from their disks.
 
 use std::collections::BTreeMap;
 
@@ -10,20 +10,21 @@ use crate::hash::digest;
 /// The log of one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Replica {
-    /// The broker that has it.
+    /// The ID of the hosting broker.
     pub broker: i32,
-    /// Where its first segment begins.
+    /// The base offset of the first segment.
     pub start: i64,
-    /// Where its first epoch begins: not before its log starts, which may be within a segment.
+    /// The start offset of the first leader epoch. It is at least the log start offset, which may
+    /// be inside a segment.
     pub first_epoch: i64,
-    /// Where its last batch ends.
+    /// The log end offset.
     pub end: i64,
-    /// What each batch is, byte for byte, by its first offset.
+    /// The digest of each batch, by base offset.
     pub batches: BTreeMap<i64, u64>,
 }
 
 impl Replica {
-    /// Reads the files of a partition's folder.
+    /// Parses the files of a partition directory, given as names and contents.
     #[must_use]
     pub fn parse<'a>(broker: i32, files: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Self {
         let mut segments: BTreeMap<i64, &[u8]> = BTreeMap::new();
@@ -54,13 +55,15 @@ impl Replica {
     }
 }
 
-/// Where two of these replicas part first, in words; none if all hold the same from where all have begun.
+/// Describes the first difference between two replicas. `None` if all are identical from their
+/// common start.
 #[must_use]
-pub fn parting(replicas: &[Replica]) -> Option<String> {
+pub fn first_divergence(replicas: &[Replica]) -> Option<String> {
     let (first, others) = replicas.split_first()?;
-    // Each deletes old segments in its own time.
+    // Each replica deletes old segments on its own schedule.
     let start = replicas.iter().map(|replica| replica.start).max()?;
-    // What lies before all of their logs nobody is shown, and it may be what a former leader had. One whose epochs are lost hides nothing.
+    // No client can read below every replica's log start offset, and that range may hold records of
+    // a former leader. A replica that lost its epochs reports 0, so it excludes nothing.
     let start = start.max(replicas.iter().map(|replica| replica.first_epoch).min()?);
     others.iter().find_map(|other| {
         let (ours, theirs) = (first.batches.range(start..), other.batches.range(start..));
@@ -69,7 +72,7 @@ pub fn parting(replicas: &[Replica]) -> Option<String> {
         if let Some(((ours, _), (theirs, _))) = pairs.find(|(ours, theirs)| ours != theirs) {
             let offset = ours.min(theirs);
             return Some(format!(
-                "brokers {a} and {b} have other batches at {offset}"
+                "brokers {a} and {b} have different batches at offset {offset}"
             ));
         }
         let (ours, theirs) = (first.end, other.end);

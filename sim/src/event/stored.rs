@@ -1,44 +1,45 @@
-//! What a partition's folder says, read off the disk by somebody who does not ask the broker: the batches
-//! of its segments, and the indexes and snapshots beside them.
+//! The contents of a partition directory, read directly from the disk: batches, indexes and
+//! producer snapshots.
 
 use std::{collections::BTreeMap, fmt};
 
 use ottla_core::log::{FileName, snapshot};
 use ottla_wire::records::{BatchHeader, HEADER_LEN};
 
-use super::Indexed;
+use super::IndexedSegment;
 
-/// A batch of a producer that has an id.
+/// A batch from an idempotent producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StoredBatch {
-    /// The producer's id.
+    /// The producer ID in the batch header.
     pub producer_id: i64,
-    /// Its epoch.
+    /// The producer epoch.
     pub epoch: i16,
     /// The batch's last sequence number.
     pub last_sequence: i32,
-    /// Its last offset.
+    /// The offset of the batch's last record.
     pub last_offset: i64,
 }
 
-/// One partition's folder.
+/// The parsed files of one partition directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Stored {
-    /// Where the first segment begins.
+pub struct PartitionFiles {
+    /// The base offset of the first segment.
     pub start: i64,
-    /// Where the last batch ends.
+    /// The log end offset.
     pub end: i64,
-    /// The batches of producers in the segments, in their order.
+    /// The batches that have a producer ID, in log order.
     pub batches: Vec<StoredBatch>,
-    /// The segments, in their order.
-    pub segments: Vec<Indexed>,
-    /// The snapshots, by their offsets: the batches that each remembers, a producer's oldest first.
+    /// The segments, in offset order.
+    pub segments: Vec<IndexedSegment>,
+    /// The batches in each producer snapshot, by snapshot offset. Each producer's oldest batch
+    /// comes first.
     pub snapshots: BTreeMap<i64, Vec<StoredBatch>>,
 }
 
-impl Stored {
-    /// Reads a folder's files. What is no batch ends a segment, and what is no snapshot is passed over:
-    /// whether that may be so is for others to judge.
+impl PartitionFiles {
+    /// Parses a directory's files. An invalid batch ends its segment, and an invalid snapshot is
+    /// skipped. The checkers decide whether that is a violation.
     #[must_use]
     pub fn parse<'a>(files: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Self {
         let mut stored = Self::default();
@@ -52,7 +53,9 @@ impl Stored {
                 }
                 Some((FileName::ProducerSnapshot(offset), None)) => {
                     if let Ok(producers) = snapshot::parse(bytes) {
-                        stored.snapshots.insert(offset, remembered(&producers));
+                        stored
+                            .snapshots
+                            .insert(offset, snapshot_batches(&producers));
                     }
                 }
                 _ => {}
@@ -67,13 +70,13 @@ impl Stored {
                 of(FileName::OffsetIndex(base)),
                 of(FileName::TimeIndex(base)),
             );
-            let indexed = Indexed::new(base, base < last, offsets, times);
-            stored.take_segment(bytes, indexed);
+            let indexed = IndexedSegment::new(base, base < last, offsets, times);
+            stored.add_segment(bytes, indexed);
         }
         stored
     }
 
-    fn take_segment(&mut self, bytes: &[u8], mut segment: Indexed) {
+    fn add_segment(&mut self, bytes: &[u8], mut segment: IndexedSegment) {
         let mut position = 0;
         for (header, batch) in batches(bytes) {
             segment.push(position, &header);
@@ -92,19 +95,19 @@ impl Stored {
     }
 }
 
-/// The batches of a segment, up to what is none.
+/// The batches of a segment, up to the first invalid one.
 pub(crate) fn batches(segment: &[u8]) -> impl Iterator<Item = (BatchHeader, &[u8])> {
-    let mut left = segment;
+    let mut remaining = segment;
     std::iter::from_fn(move || {
-        let header = BatchHeader::read(left.first_chunk::<HEADER_LEN>()?);
-        let parts = left.split_at_checked(header.size());
+        let header = BatchHeader::read(remaining.first_chunk::<HEADER_LEN>()?);
+        let parts = remaining.split_at_checked(header.size());
         let (batch, rest) = parts.filter(|_| header.batch_length > 0)?;
-        left = rest;
+        remaining = rest;
         Some((header, batch))
     })
 }
 
-fn remembered(producers: &[(i64, ottla_core::log::ProducerEntry)]) -> Vec<StoredBatch> {
+fn snapshot_batches(producers: &[(i64, ottla_core::log::ProducerEntry)]) -> Vec<StoredBatch> {
     let batches = producers.iter().flat_map(|(producer_id, entry)| {
         entry.batches().iter().map(|batch| StoredBatch {
             producer_id: *producer_id,

@@ -1,24 +1,24 @@
-//! What the workload does and sees: all that the checkers go by.
+//! The workload's actions and observations. They are the checkers' only input.
 
 use std::{cmp::Ordering, fmt, sync::Arc};
 
 use ottla_wire::Uuid;
 use serde::{Deserialize, Serialize};
 
-use super::{Replica, Stored};
+use super::{PartitionFiles, Replica};
 
 /// A partition of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize, Serialize)]
 pub struct TopicPartition {
-    /// The topic's name.
+    /// The topic's name, with `@NUMBER` appended if the topic was recreated.
     pub topic: Arc<str>,
-    /// The partition's number.
+    /// The partition index.
     pub partition: i32,
 }
 
 impl TopicPartition {
-    /// The topic's name as clients know it. A topic that was deleted and made anew is another topic
-    /// here, `NAME@NUMBER`: nothing of the old one may show in the new one.
+    /// The topic's name as clients see it. The checkers treat a deleted and recreated topic as a
+    /// different one, `NAME@NUMBER`, because no record of the old topic may appear in the new one.
     #[must_use]
     pub fn name(&self) -> &str {
         self.topic
@@ -29,7 +29,7 @@ impl TopicPartition {
 
 impl Ord for TopicPartition {
     fn cmp(&self, other: &Self) -> Ordering {
-        // The checkers do little else than this, and names are mostly the same one.
+        // This comparison dominates the checkers' time, and most names share one allocation.
         let topics = if Arc::ptr_eq(&self.topic, &other.topic) {
             Ordering::Equal
         } else {
@@ -51,12 +51,12 @@ impl fmt::Display for TopicPartition {
     }
 }
 
-/// What a record of the workload is: who wrote it, and as which of its records to this partition.
+/// Identifies a workload record within its partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize)]
 pub struct RecordId {
     /// The producer's number.
     pub producer: u32,
-    /// The producer's own count of the records it has sent to this partition.
+    /// The number of records that the producer sent to this partition before.
     pub sequence: u64,
 }
 
@@ -66,15 +66,15 @@ impl fmt::Display for RecordId {
     }
 }
 
-/// What a record that was read turned out to hold.
+/// The decoded payload of a record that was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Contents {
-    /// A record of the workload, whole.
+    /// An intact workload record.
     Whole(RecordId),
-    /// Bytes that no producer wrote: the checksum or the partition in them is wrong.
+    /// Bytes that no producer wrote: the payload's checksum or partition is wrong.
     Changed {
-        /// A digest of what was read.
+        /// A digest of the payload.
         digest: u64,
     },
 }
@@ -88,427 +88,433 @@ impl fmt::Display for Contents {
     }
 }
 
-/// What a producer may expect of its records.
+/// A producer's delivery guarantee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Promise {
-    /// Idempotent, acks=all: what is acknowledged is there for ever; everything is there once, in
+pub enum DeliveryGuarantee {
+    /// Idempotent with acks=all: acknowledged records are durable, and records appear once and in
     /// order.
     Once,
-    /// acks=all without idempotence: what is acknowledged is there for ever.
+    /// acks=all without idempotence: acknowledged records are durable.
     Durable,
-    /// acks=1: what is acknowledged is there as long as nothing unsynced is lost.
+    /// acks=1: acknowledged records survive unless unsynced data is lost.
     Written,
-    /// acks=0: nothing.
+    /// acks=0: no guarantee.
     Nothing,
 }
 
-/// What a workload did or saw: all that the checkers go by.
+/// An action or observation of the workload. The variant and field names are the history format of
+/// `ottla-sim check`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Work {
-    /// A producer begins.
+pub enum WorkloadEvent {
+    /// A producer started.
     ProducerBegan {
-        /// Its number.
+        /// The producer's number.
         producer: u32,
-        /// What it may expect.
-        promise: Promise,
+        /// The guarantee that its configuration gives.
+        promise: DeliveryGuarantee,
     },
-    /// Retention is in force for a topic from now on; nothing else deletes its records unasked.
+    /// A topic's retention limits apply from now on. Only they and DeleteRecords may delete its
+    /// records.
     Retained {
-        /// The topic.
+        /// The topic's name.
         topic: Arc<str>,
-        /// Records may go this many milliseconds after their timestamp.
+        /// `retention.ms`, if it is limited.
         ms: Option<i64>,
-        /// Records may go where those behind them have so many bytes.
+        /// `retention.bytes`, if it is limited.
         bytes: Option<i64>,
     },
-    /// From now on somebody's wall clock is or was wrong.
+    /// A node's wall clock was skewed. Timestamps are unreliable from now on.
     ClocksWrong,
-    /// What was written and not synced may be gone: power was lost, or a sync failed.
+    /// Unsynced data may have been lost, through a power loss or a failed sync.
     UnsyncedLost,
-    /// The deletion of all records before an offset was asked for.
+    /// A DeleteRecords request was sent.
     DeletionAsked {
-        /// Of which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// The first offset that is to stay.
+        /// The first offset to keep.
         before: i64,
     },
-    /// A deletion was acknowledged: the log starts there.
+    /// A DeleteRecords request succeeded.
     Deleted {
-        /// Of which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// The first offset that is left.
+        /// The new log start offset.
         log_start: i64,
     },
-    /// The first record at or behind a time is asked for.
+    /// A ListOffsets request by timestamp was sent.
     TimeAsked {
-        /// In which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// The time.
+        /// The target timestamp, in milliseconds.
         time: i64,
     },
-    /// The first record at or behind a time was asked for, and this was answered.
+    /// A ListOffsets request by timestamp returned.
     TimeFound {
-        /// In which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// The time asked for.
+        /// The target timestamp, in milliseconds.
         time: i64,
-        /// The offset; -1 for none.
+        /// The returned offset, or -1 if no record matched.
         offset: i64,
-        /// The time of the record there.
+        /// The returned timestamp.
         timestamp: i64,
-        /// Where the log had started before: what was deleted then is not found.
+        /// The log start offset before the request. The lookup must not return an earlier record.
         deleted: i64,
-        /// Where the log started a moment later: what was there from here on was there to be found.
+        /// The log start offset just after the response. The lookup had to consider all records
+        /// from here on.
         start: i64,
     },
-    /// A log's end is asked for.
+    /// A ListOffsets request for the latest offset was sent.
     EndAsked {
-        /// Of which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// By which node.
+        /// The ID of the requesting node.
         by: u16,
     },
-    /// A log's end was asked for, and this was answered.
+    /// A ListOffsets request for the latest offset returned.
     EndFound {
-        /// Of which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// By which node.
+        /// The ID of the requesting node.
         by: u16,
-        /// The end.
+        /// The returned end offset.
         offset: i64,
-        /// How long it took, in milliseconds.
+        /// The request's latency, in milliseconds.
         took: u64,
     },
-    /// A record was handed to a producer.
+    /// A record was passed to a producer.
     Sent {
-        /// Which.
+        /// The record's ID.
         record: RecordId,
-        /// To where.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// Its time, in milliseconds.
+        /// The record's timestamp, in milliseconds.
         timestamp: i64,
     },
-    /// A record was acknowledged with acks=all.
+    /// The broker acknowledged a record.
     Acknowledged {
-        /// Which.
+        /// The record's ID.
         record: RecordId,
-        /// Where.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// At which offset, where the answer says one.
+        /// The record's offset, if the response has one.
         offset: Option<i64>,
     },
-    /// A producer gave a record up: it may or may not be in the log.
+    /// A send failed. The record may or may not be in the log.
     GaveUp {
-        /// Which.
+        /// The record's ID.
         record: RecordId,
-        /// Where.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// Why.
+        /// The producer's error message.
         error: String,
     },
     /// A consumer read a record.
     Read {
         /// The consumer's number.
         consumer: u32,
-        /// Where.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// At which offset.
+        /// The record's offset.
         offset: i64,
-        /// What it held.
+        /// The record's decoded payload.
         contents: Contents,
     },
-    /// A consumer begins to read a partition anew, at this offset.
+    /// A consumer started reading a partition or moved its position.
     Positioned {
         /// The consumer's number.
         consumer: u32,
-        /// Which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// The offset it reads next.
+        /// The next offset to read.
         offset: i64,
     },
-    /// A member has a `group.instance.id` (KIP-345): it takes the place of whoever had that before.
+    /// A consumer is a static member (KIP-345). It replaces any earlier member with the same
+    /// instance ID.
     Named {
         /// The consumer's number.
         consumer: u32,
-        /// That id.
+        /// Its `group.instance.id`.
         instance: Arc<str>,
     },
-    /// A member of a group holds these partitions from now on, and no others.
+    /// A member received its complete assignment.
     Assigned {
-        /// The group.
+        /// The group ID.
         group: Arc<str>,
         /// The consumer's number.
         consumer: u32,
-        /// The generation that gave them; -1 while it is in none.
+        /// The group generation, or -1 while the member is in none.
         generation: i32,
-        /// All that it holds.
+        /// All partitions that the member owns from now on.
         partitions: Vec<TopicPartition>,
     },
-    /// A member was given partitions, beside those that it has: it may begin to read them.
+    /// A member gained partitions and may start reading them.
     Took {
-        /// The group.
+        /// The group ID.
         group: Arc<str>,
         /// The consumer's number.
         consumer: u32,
-        /// The new ones.
+        /// The added partitions.
         partitions: Vec<TopicPartition>,
     },
-    /// A member has let partitions go: it reads them no more.
+    /// A member revoked or lost partitions and stopped reading them.
     Gave {
-        /// The group.
+        /// The group ID.
         group: Arc<str>,
         /// The consumer's number.
         consumer: u32,
-        /// Which.
+        /// The removed partitions.
         partitions: Vec<TopicPartition>,
-        /// It was told that it had lost them, some time ago.
+        /// Whether the member learned only afterwards that it had lost them.
         lost: bool,
     },
-    /// A commit was sent.
+    /// An OffsetCommit request was sent.
     CommitSent {
-        /// The group.
+        /// The group ID.
         group: Arc<str>,
         /// The consumer's number.
         consumer: u32,
-        /// The commit's number in this run.
+        /// The commit's ID, unique within the run.
         commit: u64,
-        /// Which partition.
+        /// The partition concerned.
         partition: TopicPartition,
         /// The offset to read next.
         offset: i64,
     },
-    /// A commit was acknowledged.
+    /// An OffsetCommit request succeeded.
     CommitAcknowledged {
-        /// The commit's number in this run.
+        /// The ID from `CommitSent`.
         commit: u64,
     },
-    /// A commit was refused or its answer was lost.
+    /// An OffsetCommit request was rejected, or its response was lost.
     CommitFailed {
-        /// The commit's number in this run.
+        /// The ID from `CommitSent`.
         commit: u64,
-        /// Why.
+        /// The consumer's error message.
         error: String,
     },
-    /// At the end: where a partition's log starts, and the broker's time then.
+    /// Final read: a partition's log start offset.
     FinalStart {
-        /// Which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// Its first offset.
+        /// The log start offset.
         offset: i64,
-        /// Milliseconds on the broker's wall clock.
+        /// The broker's wall-clock time, in milliseconds.
         now: i64,
     },
-    /// At the end: the bytes that a partition's log has.
+    /// Final read: the size of a partition's log.
     FinalSize {
-        /// Which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// Bytes of its segments.
+        /// The total size of its segments.
         bytes: i64,
     },
-    /// At the end: what the files of a partition say. Only the simulator can know that.
+    /// Final read: the files of a partition. Only the simulator can observe this.
     #[serde(skip)]
     FilesRead {
-        /// Which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// What they say.
-        stored: Box<Stored>,
+        /// The parsed files.
+        stored: Box<PartitionFiles>,
     },
-    /// At the end: what the replicas of a partition hold, once they have had the time to become the same.
+    /// Final read: the replicas of a partition, after they had time to converge.
     #[serde(skip)]
     ReplicasRead {
-        /// Which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// All that there are.
+        /// The log of every replica.
         replicas: Box<[Replica]>,
-        /// The brokers that are in sync.
+        /// The ISR.
         in_sync: Box<[i32]>,
     },
-    /// A node goes by metadata in which this broker leads a partition. Only the simulator sees that, and what follows.
+    /// A node applied metadata that names a partition's leader. Only the simulator can observe this
+    /// and the next three variants.
     #[serde(skip)]
     LeaderKnown {
-        /// Which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// Its topic's id: one of the same name that was made anew has epochs of its own.
+        /// The topic ID. A recreated topic has its own leader epochs.
         topic: Uuid,
-        /// The leader's epoch.
+        /// The leader epoch.
         epoch: i32,
-        /// The leader.
+        /// The leader's broker ID.
         leader: i32,
-        /// Where the leader's log ends, if it is the leader that goes by it.
+        /// The leader's log end offset, if the observed node is the leader.
         log_end: Option<i64>,
     },
-    /// The controller has others in sync, and this is whom the partition's leader waits for meanwhile.
+    /// The controller changed a partition's ISR.
     #[serde(skip)]
     InSyncKnown {
-        /// Which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// The partition's version.
+        /// The partition epoch.
         version: i32,
-        /// The brokers that are in sync.
+        /// The controller's ISR.
         in_sync: Box<[i32]>,
-        /// Those without which the leader settles nothing.
+        /// The leader's maximal ISR at that moment, which bounds its high watermark.
         counted: Box<[i32]>,
     },
-    /// A node writes down who leads the metadata quorum.
+    /// A node persisted the leader of the metadata quorum.
     #[serde(skip)]
     ControllerKnown {
-        /// Under which epoch.
+        /// The quorum epoch.
         epoch: i32,
-        /// The leader.
+        /// The leader's node ID.
         leader: i32,
     },
-    /// A node goes by a batch of the metadata log.
+    /// A node applied a batch of the metadata log.
     #[serde(skip)]
     MetadataApplied {
-        /// The batch's first offset.
+        /// The batch's base offset.
         offset: i64,
-        /// What it is, byte for byte.
+        /// A digest of the batch's bytes.
         digest: u64,
     },
-    /// At the end: a record of the log, read from its start with nothing else going on.
+    /// Final read: one record. The final read covers each whole log while the cluster is idle.
     Final {
-        /// Where.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// At which offset.
+        /// The record's offset.
         offset: i64,
-        /// Its time, in milliseconds.
+        /// The record's timestamp, in milliseconds.
         timestamp: i64,
-        /// What it held.
+        /// The record's decoded payload.
         contents: Contents,
     },
-    /// A member begins to look for what its group has committed; it finds what was committed at some
-    /// time from now on.
+    /// A member started an OffsetFetch. It may return the committed offset of any moment from now
+    /// on.
     CommitAsked {
-        /// The group.
+        /// The group ID.
         group: Arc<str>,
         /// The consumer's number.
         consumer: u32,
-        /// Which partition.
+        /// The partition concerned.
         partition: TopicPartition,
     },
-    /// Where a member that was given a partition began to read: at what its group has committed, or,
-    /// without a commit, at the log's start.
+    /// A member started reading a newly assigned partition, at the committed offset or else at the
+    /// log start offset.
     Resumed {
-        /// The group.
+        /// The group ID.
         group: Arc<str>,
         /// The consumer's number.
         consumer: u32,
-        /// Which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// The offset.
+        /// The first offset to read.
         offset: i64,
     },
-    /// What a group has committed, as somebody found it; -1 for nothing.
+    /// An OffsetFetch request returned.
     CommitFound {
-        /// The group.
+        /// The group ID.
         group: Arc<str>,
-        /// The consumer's number; 0 for who is none.
+        /// The consumer's number, or 0 for the final read.
         consumer: u32,
-        /// Which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// The offset.
+        /// The committed offset, or -1 if there is none.
         offset: i64,
     },
-    /// At the end: a partition was read to its end; the next offset is this.
+    /// Final read: the end of a partition was reached.
     FinalEnd {
-        /// Which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// Its end offset.
+        /// The log end offset.
         offset: i64,
     },
-    /// After the last act: where a partition's log starts.
+    /// Re-read after the final power loss: a partition's log start offset.
     AgainStart {
-        /// Which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// Its first offset.
+        /// The log start offset.
         offset: i64,
     },
-    /// After the last act: a record of the log, read once more.
+    /// Re-read after the final power loss: one record.
     Again {
-        /// Where.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// At which offset.
+        /// The record's offset.
         offset: i64,
-        /// What it held.
+        /// The record's decoded payload.
         contents: Contents,
     },
-    /// After the last act: a partition was read once more to its end; the next offset is this.
+    /// Re-read after the final power loss: the end of a partition was reached.
     AgainEnd {
-        /// Which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// Its end offset.
+        /// The log end offset.
         offset: i64,
     },
-    /// One of several requests under way on a connection was answered.
+    /// A response arrived on a connection with several requests in flight.
     Answered {
-        /// The number of the request whose turn it was.
+        /// The correlation ID of the oldest request in flight.
         expected: i32,
-        /// The number of the request that the answer is for.
+        /// The correlation ID in the response.
         got: i32,
     },
-    /// A fetch was answered with a batch that ends before the wanted offset.
+    /// A fetch returned a batch that ends before the fetch offset.
     Unwanted {
-        /// In which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// The wanted offset; -1 where nothing is wanted any more.
+        /// The fetch offset, or -1 if the partition was removed from the session.
         wanted: i64,
-        /// The offset behind the answer's first batch.
+        /// The offset after the response's first batch.
         got: i64,
     },
-    /// A fetch was answered with more than was wanted, apart from the one batch that is given however large it is.
+    /// A fetch response exceeded the size limit, not counting the one batch that is returned
+    /// regardless of its size.
     Overfull {
         /// The consumer's number.
         consumer: u32,
-        /// The most bytes of records that it wanted.
+        /// The request's limit on record bytes.
         wanted: u64,
-        /// What it was given.
+        /// The record bytes received.
         got: u64,
     },
-    /// A reader with a fetch session asks for news.
+    /// A consumer with a fetch session sent a Fetch request.
     NewsAsked {
-        /// Its number.
+        /// The consumer's number.
         consumer: u32,
     },
-    /// It was answered, and this is what it knows now of a partition, whether it was just told or is to
-    /// take it that nothing has changed.
+    /// A fetch session's view of a partition after a response. If the response omitted the
+    /// partition, these are the earlier values.
     NewsKnown {
-        /// Its number.
+        /// The consumer's number.
         consumer: u32,
-        /// Which partition.
+        /// The partition concerned.
         partition: TopicPartition,
-        /// Its high watermark.
+        /// The last high watermark received.
         high_watermark: i64,
-        /// Its first offset.
+        /// The last log start offset received.
         log_start: i64,
-        /// The reader's time, in milliseconds.
+        /// The consumer's wall-clock time, in milliseconds.
         now: i64,
     },
-    /// From now on nothing fails and nobody comes or goes, or no longer so.
+    /// A period without faults or membership changes starts (`true`) or ends (`false`).
     Quiet(bool),
-    /// Something outstanding did not end in its time.
+    /// The described operation did not complete within its timeout.
     Stuck(String),
-    /// What was durable was damaged or taken away by a fault.
+    /// A fault corrupted or removed durable data.
     Damaged {
-        /// What it was.
+        /// A description of the damage.
         what: String,
     },
-    /// A recovery reported that it has cut a log.
+    /// Log recovery reported a truncation.
     LogCut,
-    /// The broker told of damage, by an error, by a checksum that fails, or by a cut in its log.
+    /// The broker reported damage, through an error, a failed checksum or a log truncation.
     DamageTold {
-        /// In which partition; none where it may be any.
+        /// The affected partition, or `None` if it may be any.
         partition: Option<TopicPartition>,
-        /// How it was told.
+        /// A description of the report.
         how: String,
     },
 }
 
-impl Work {
-    /// Whether only the simulator can know it: what it sees past the nodes, on their disks and in them.
+impl WorkloadEvent {
+    /// Whether only the simulator can observe this event, by inspecting a node's disk or memory.
     #[must_use]
-    pub fn is_seen_from_outside(&self) -> bool {
+    pub fn is_simulator_only(&self) -> bool {
         matches!(
             self,
             Self::FilesRead { .. }
@@ -520,7 +526,7 @@ impl Work {
         )
     }
 
-    /// The one partition that it concerns, if it does.
+    /// The partition that the event concerns, if there is exactly one.
     #[must_use]
     pub fn partition(&self) -> Option<&TopicPartition> {
         match self {

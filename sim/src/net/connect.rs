@@ -11,7 +11,7 @@ use std::{
 use ottla_io::Listener;
 
 use super::{SimNet, link::Link, state::Attempt, stream::SimStream};
-use crate::event::What;
+use crate::event::EventKind;
 
 /// The wait after each unanswered SYN, matching Linux's six retries. After the last one the attempt
 /// fails with `TimedOut`.
@@ -55,7 +55,7 @@ impl Listener for SimListener {
                 None => return Err(ErrorKind::ConnectionAborted.into()),
             }
         };
-        self.net.record(What::Connected { connection: number });
+        self.net.record(EventKind::Connected { connection: number });
         Ok((
             SimStream::new(self.net.clone(), number, 1, local, peer),
             peer,

@@ -44,7 +44,7 @@ pub use self::{
 pub use crate::compat::net::*;
 use crate::{
     clock::SimClock,
-    event::{NodeId, Recorder, What},
+    event::{EventKind, NodeId, Recorder},
     process::Process,
     random::SimRandom,
 };
@@ -163,7 +163,7 @@ pub struct SimNet {
 }
 
 impl SimNet {
-    fn record(&self, what: What) {
+    fn record(&self, what: EventKind) {
         self.network.recorder.record(self.process.node(), what);
     }
 }
@@ -197,14 +197,14 @@ impl Net for SimNet {
 
     async fn connect(&self, to: SocketAddr) -> Result<SimStream> {
         self.process.park_if_dead().await;
-        self.record(What::Connecting(to));
+        self.record(EventKind::Connecting(to));
         let connected = connect::connect(self, to).await;
         self.process.park_if_dead().await;
         match &connected {
-            Ok(stream) => self.record(What::Connected {
+            Ok(stream) => self.record(EventKind::Connected {
                 connection: stream.connection(),
             }),
-            Err(error) => self.record(What::ConnectFailed(error.to_string())),
+            Err(error) => self.record(EventKind::ConnectFailed(error.to_string())),
         }
         connected
     }

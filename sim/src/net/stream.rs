@@ -17,7 +17,7 @@ use super::{
     link::{LIMITED_CHUNK_BYTES, Link},
     pipe::{ReadResult, WINDOW_BYTES},
 };
-use crate::{clock::Sleep, event::What, hash::digest};
+use crate::{clock::Sleep, event::EventKind, hash::digest};
 
 /// One end of a simulated TCP connection.
 #[derive(Debug)]
@@ -107,7 +107,7 @@ impl SimStream {
     }
 
     fn record_end(&self, how: &'static str) {
-        self.net.record(What::Ended {
+        self.net.record(EventKind::Ended {
             connection: self.number,
             how,
         });
@@ -195,7 +195,7 @@ impl AsyncRead for SimStream {
                 ReadResult::Bytes(bytes) => {
                     stream.arrival = None;
                     let len = bytes.len() as u64;
-                    stream.net.record(What::Received {
+                    stream.net.record(EventKind::Received {
                         connection: stream.number,
                         len,
                     });
@@ -240,7 +240,7 @@ impl AsyncWrite for SimStream {
             None => Poll::Pending,
             Some(result) => {
                 if let Ok(len) = &result {
-                    self.net.record(What::Sent {
+                    self.net.record(EventKind::Sent {
                         connection: self.number,
                         len: *len as u64,
                         digest: digest(&[&buffer[..*len]]),

@@ -11,8 +11,8 @@ use tokio::sync::watch;
 
 use super::harness::{Harness, MEMBERS, READERS};
 use crate::{
-    app::{Main, Place},
-    event::{Promise, TopicPartition},
+    app::{Main, ProcessContext},
+    event::{DeliveryGuarantee, TopicPartition},
     io::SimIo,
     random::SimRandom,
     scenario::Workload,
@@ -239,10 +239,10 @@ impl Harness {
                 malformed_client::run(io, recorder, plan, random, stop).boxed()
             }
             Role::Application => {
-                let place = Place {
+                let place = ProcessContext {
                     io,
                     bootstrap,
-                    settling: self.stops().writers.subscribe(),
+                    draining: self.stops().writers.subscribe(),
                     over: stop,
                 };
                 let run = client.application.as_ref().map(|main| main(place));
@@ -277,9 +277,13 @@ fn producer_plan(
     random: &mut SimRandom,
 ) -> ProducerPlan {
     let (number, promise) = match role {
-        Role::Producer => (number, Promise::Once),
+        Role::Producer => (number, DeliveryGuarantee::Once),
         _ => {
-            let promises = [Promise::Durable, Promise::Written, Promise::Nothing];
+            let promises = [
+                DeliveryGuarantee::Durable,
+                DeliveryGuarantee::Written,
+                DeliveryGuarantee::Nothing,
+            ];
             (100_000 + number, random.pick(&promises))
         }
     };

@@ -13,7 +13,7 @@ use ottla_client::{
 
 use super::harness::Harness;
 use crate::{
-    event::{Replica, TopicPartition, Work, parting},
+    event::{Replica, TopicPartition, WorkloadEvent, first_divergence},
     io::SimIo,
     workload::consumer,
 };
@@ -41,7 +41,7 @@ struct PartitionReplicas {
 impl PartitionReplicas {
     /// Whether all replicas are identical and in the ISR.
     fn is_fully_replicated(&self) -> bool {
-        parting(&self.replicas).is_none() && self.in_sync.len() == self.replicas.len()
+        first_divergence(&self.replicas).is_none() && self.in_sync.len() == self.replicas.len()
     }
 }
 
@@ -97,7 +97,7 @@ impl Harness {
             let are_same = found.iter().all(PartitionReplicas::is_fully_replicated);
             if !found.is_empty() && are_same || clock.now() > deadline {
                 for state in found {
-                    let work = Work::ReplicasRead {
+                    let work = WorkloadEvent::ReplicasRead {
                         partition: state.partition,
                         replicas: state.replicas.into(),
                         in_sync: state.in_sync.into(),

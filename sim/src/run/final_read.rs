@@ -11,7 +11,7 @@ use ottla_wire::ErrorCode;
 
 use super::harness::{Harness, MEMBERS, READERS};
 use crate::{
-    event::{Stored, TopicPartition, Work},
+    event::{PartitionFiles, TopicPartition, WorkloadEvent},
     io::SimIo,
     workload::{
         consumer, list_offsets,
@@ -45,28 +45,28 @@ pub(super) enum ReadPass {
 }
 
 impl ReadPass {
-    fn start(self, partition: &TopicPartition, offset: i64, now: i64) -> Work {
+    fn start(self, partition: &TopicPartition, offset: i64, now: i64) -> WorkloadEvent {
         let partition = partition.clone();
         match self {
-            Self::Final => Work::FinalStart {
+            Self::Final => WorkloadEvent::FinalStart {
                 partition,
                 offset,
                 now,
             },
-            Self::AfterPowerLoss => Work::AgainStart { partition, offset },
+            Self::AfterPowerLoss => WorkloadEvent::AgainStart { partition, offset },
         }
     }
 
-    fn record(self, partition: &TopicPartition, fetched: Fetched) -> Work {
+    fn record(self, partition: &TopicPartition, fetched: Fetched) -> WorkloadEvent {
         let (partition, offset, contents) = (partition.clone(), fetched.offset, fetched.contents);
         match self {
-            Self::Final => Work::Final {
+            Self::Final => WorkloadEvent::Final {
                 partition,
                 offset,
                 timestamp: fetched.timestamp,
                 contents,
             },
-            Self::AfterPowerLoss => Work::Again {
+            Self::AfterPowerLoss => WorkloadEvent::Again {
                 partition,
                 offset,
                 contents,
@@ -74,11 +74,11 @@ impl ReadPass {
         }
     }
 
-    fn end(self, partition: &TopicPartition, offset: i64) -> Work {
+    fn end(self, partition: &TopicPartition, offset: i64) -> WorkloadEvent {
         let partition = partition.clone();
         match self {
-            Self::Final => Work::FinalEnd { partition, offset },
-            Self::AfterPowerLoss => Work::AgainEnd { partition, offset },
+            Self::Final => WorkloadEvent::FinalEnd { partition, offset },
+            Self::AfterPowerLoss => WorkloadEvent::AgainEnd { partition, offset },
         }
     }
 }
@@ -156,7 +156,7 @@ impl Harness {
         self.world().clock().sleep(RETRY_BACKOFF).await;
     }
 
-    fn record_event(&self, work: Work) {
+    fn record_event(&self, work: WorkloadEvent) {
         self.world().recorder().work(self.checker_node().id(), work);
     }
 
@@ -242,7 +242,7 @@ impl Harness {
 
     pub(super) fn record_reported_damage(&self, partition: Option<&TopicPartition>, how: String) {
         let partition = partition.cloned();
-        self.record_event(Work::DamageTold { partition, how });
+        self.record_event(WorkloadEvent::DamageTold { partition, how });
     }
 
     async fn read_commits(&self, admin: &Admin<SimIo>, partition: &TopicPartition) {
@@ -261,7 +261,7 @@ impl Harness {
                     }
                 }
             };
-            self.record_event(Work::CommitFound {
+            self.record_event(WorkloadEvent::CommitFound {
                 group: group.into(),
                 consumer: 0,
                 partition: partition.clone(),
@@ -306,7 +306,7 @@ impl Harness {
             let ids = raw.pipeline_requests(&partition, Duration::ZERO, PIPELINED_REQUESTS);
             if let Ok(ids) = ids.await {
                 for (expected, got) in ids {
-                    self.record_event(Work::Answered { expected, got });
+                    self.record_event(WorkloadEvent::Answered { expected, got });
                 }
                 return;
             }
@@ -328,8 +328,8 @@ impl Harness {
             .disk()
             .dir_contents(&partition.to_string());
         let files = files.iter().map(|(name, bytes)| (&**name, &**bytes));
-        let stored = Box::new(Stored::parse(files));
-        self.record_event(Work::FilesRead {
+        let stored = Box::new(PartitionFiles::parse(files));
+        self.record_event(WorkloadEvent::FilesRead {
             partition: partition.clone(),
             stored,
         });
@@ -348,7 +348,7 @@ impl Harness {
             if let Some(replica) = dir.replicas.get(&named)
                 && !replica.is_future
             {
-                self.record_event(Work::FinalSize {
+                self.record_event(WorkloadEvent::FinalSize {
                     partition: partition.clone(),
                     bytes: replica.size,
                 });

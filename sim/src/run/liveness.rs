@@ -12,7 +12,7 @@ use ottla_wire::records::BatchBuilder;
 
 use super::harness::Harness;
 use crate::{
-    event::{TopicPartition, What},
+    event::{EventKind, TopicPartition},
     server::Server,
     workload::{
         consumer,
@@ -164,6 +164,6 @@ impl Harness {
 
     fn report_violation(&self, text: String) {
         let recorder = self.world().recorder();
-        recorder.record(self.checker_node().id(), What::Violation(text));
+        recorder.record(self.checker_node().id(), EventKind::Violation(text));
     }
 }

@@ -21,7 +21,7 @@ use ottla_core::metadata::{MetadataDelta, MetadataImage, PartitionImage};
 use ottla_wire::Uuid;
 
 use crate::{
-    event::{TopicPartition, Work, batches},
+    event::{TopicPartition, WorkloadEvent, batches},
     hash::digest,
     io::SimIo,
     world::Node,
@@ -85,7 +85,7 @@ impl ClusterObserver {
 }
 
 impl ObservedNode {
-    fn record(&self, work: Work) {
+    fn record(&self, work: WorkloadEvent) {
         self.node.recorder().work(self.node.id(), work);
     }
 
@@ -127,7 +127,7 @@ impl ObservedNode {
                 topic: Arc::clone(&name.topic),
                 partition: name.partition,
             };
-            self.record(Work::LeaderKnown {
+            self.record(WorkloadEvent::LeaderKnown {
                 partition,
                 topic,
                 epoch,
@@ -166,7 +166,7 @@ impl ObservedNode {
         };
         // The leader may already have a newer partition epoch.
         if epoch == partition.leader_epoch && known <= version {
-            self.record(Work::InSyncKnown {
+            self.record(WorkloadEvent::InSyncKnown {
                 partition: TopicPartition {
                     topic: Arc::clone(&name.topic),
                     partition: name.partition,
@@ -203,7 +203,7 @@ impl ObservedNode {
         for (offset, digest) in found {
             let known = self.observer.state().metadata.insert(offset, digest);
             if known != Some(digest) {
-                self.record(Work::MetadataApplied { offset, digest });
+                self.record(WorkloadEvent::MetadataApplied { offset, digest });
             }
         }
     }

@@ -24,7 +24,7 @@ use super::{
     raw::{EARLIEST, LATEST, RawClient},
 };
 use crate::{
-    event::{NodeId, Recorder, TopicPartition, Work},
+    event::{NodeId, Recorder, TopicPartition, WorkloadEvent},
     io::SimIo,
     random::SimRandom,
 };
@@ -272,14 +272,14 @@ impl Administrator {
         }
         let partition = partition(&self.own_name, incarnation);
         let mut offset = 0;
-        self.work(Work::Positioned {
+        self.work(WorkloadEvent::Positioned {
             consumer: self.plan.number,
             partition: partition.clone(),
             offset,
         });
         while let Ok(page) = self.raw.fetch(&partition, offset, Duration::ZERO).await {
             for fetched in &page.records {
-                self.work(Work::Read {
+                self.work(WorkloadEvent::Read {
                     consumer: self.plan.number,
                     partition: partition.clone(),
                     offset: fetched.offset,
@@ -303,7 +303,7 @@ impl Administrator {
         let record_count = u64::try_from(end - start).unwrap_or(0);
         let before = start + random.within(0..=record_count).cast_signed();
         let (all, known_end) = (random.chance(1, 6), self.raw.has_one_broker());
-        self.work(Work::DeletionAsked {
+        self.work(WorkloadEvent::DeletionAsked {
             partition: partition.clone(),
             before: if all { i64::MAX } else { before },
         });
@@ -314,7 +314,7 @@ impl Administrator {
             // only for a single broker, because a new leader's high watermark may lag.
             let least = if all && known_end { end } else { 0 };
             let log_start = least.max(*log_start);
-            self.work(Work::Deleted {
+            self.work(WorkloadEvent::Deleted {
                 partition,
                 log_start,
             });
@@ -463,7 +463,7 @@ impl Administrator {
         self.plan.partitions[random.index(self.plan.partitions.len())].clone()
     }
 
-    fn work(&self, work: Work) {
+    fn work(&self, work: WorkloadEvent) {
         self.recorder.work(self.node, work);
     }
 }

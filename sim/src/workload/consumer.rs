@@ -17,7 +17,7 @@ use super::{
     raw::{EARLIEST, LATEST, RawClient, RawError},
 };
 use crate::{
-    event::{Recorder, TopicPartition, Work},
+    event::{Recorder, TopicPartition, WorkloadEvent},
     io::SimIo,
     random::SimRandom,
 };
@@ -164,7 +164,7 @@ impl AssignedConsumer {
             self.work(event);
         }
         for fetched in page.records {
-            self.work(Work::Read {
+            self.work(WorkloadEvent::Read {
                 consumer: self.plan.number,
                 partition: partition.clone(),
                 offset: fetched.offset,
@@ -174,7 +174,7 @@ impl AssignedConsumer {
         self.positions.insert(partition.clone(), page.next_offset);
         if let Some(how) = page.damage {
             let partition = Some(partition.clone());
-            self.work(Work::DamageTold { partition, how });
+            self.work(WorkloadEvent::DamageTold { partition, how });
             return Err("damaged".to_owned());
         }
         let commits = self.plan.start == Start::Committed && random.chance(1, 3);
@@ -190,7 +190,7 @@ impl AssignedConsumer {
             Start::Latest => LATEST,
             Start::Committed => {
                 let offset = committed(&self.admin, &self.plan.group, partition).await?;
-                self.work(Work::CommitFound {
+                self.work(WorkloadEvent::CommitFound {
                     group: Arc::clone(&self.plan.group),
                     consumer: self.plan.number,
                     partition: partition.clone(),
@@ -206,7 +206,7 @@ impl AssignedConsumer {
     }
 
     fn position(&mut self, partition: &TopicPartition, offset: i64) {
-        self.work(Work::Positioned {
+        self.work(WorkloadEvent::Positioned {
             consumer: self.plan.number,
             partition: partition.clone(),
             offset,
@@ -235,7 +235,7 @@ impl AssignedConsumer {
     async fn commit(&mut self, partition: &TopicPartition, offset: i64) {
         self.commits += 1;
         let commit = (u64::from(self.plan.number) << 32) | self.commits;
-        self.work(Work::CommitSent {
+        self.work(WorkloadEvent::CommitSent {
             group: Arc::clone(&self.plan.group),
             consumer: self.plan.number,
             commit,
@@ -254,12 +254,12 @@ impl AssignedConsumer {
             Err(error) => Some(error.to_string()),
         };
         self.work(match error {
-            None => Work::CommitAcknowledged { commit },
-            Some(error) => Work::CommitFailed { commit, error },
+            None => WorkloadEvent::CommitAcknowledged { commit },
+            Some(error) => WorkloadEvent::CommitFailed { commit, error },
         });
     }
 
-    fn work(&self, work: Work) {
+    fn work(&self, work: WorkloadEvent) {
         self.recorder.work(self.io.process().node(), work);
     }
 }

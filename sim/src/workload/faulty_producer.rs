@@ -14,7 +14,7 @@ use super::{
     writer::Writer,
 };
 use crate::{
-    event::{Recorder, TopicPartition, What},
+    event::{EventKind, Recorder, TopicPartition},
     io::SimIo,
     random::SimRandom,
 };
@@ -145,6 +145,6 @@ impl FaultyProducer {
 
     fn report_violation(&self, text: String) {
         let node = self.io.process().node();
-        self.recorder.record(node, What::Violation(text));
+        self.recorder.record(node, EventKind::Violation(text));
     }
 }

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use super::raw::{EARLIEST, LATEST, RawClient, RawError};
 use crate::{
-    event::{Recorder, TopicPartition, Work},
+    event::{Recorder, TopicPartition, WorkloadEvent},
     io::SimIo,
     random::SimRandom,
 };
@@ -37,7 +37,7 @@ pub async fn run(
             recorder.work(node, found);
         }
         if random.chance(1, 2) {
-            let event = Work::EndAsked {
+            let event = WorkloadEvent::EndAsked {
                 partition: partition.clone(),
                 by: node.0,
             };
@@ -50,7 +50,7 @@ pub async fn run(
             let wait = random.micros(0..=500_000);
             let ids = raw.pipeline_requests(partition, wait, 2).await;
             for (expected, got) in ids.unwrap_or_default() {
-                recorder.work(node, Work::Answered { expected, got });
+                recorder.work(node, WorkloadEvent::Answered { expected, got });
             }
         }
         io.sleep(random.micros(1_000..=300_000)).await;
@@ -64,11 +64,11 @@ async fn look_up_latest(
     io: &SimIo,
     raw: &mut RawClient,
     partition: &TopicPartition,
-) -> Result<Work, RawError> {
+) -> Result<WorkloadEvent, RawError> {
     let sent_at = io.now().monotonic;
     let (offset, _) = raw.list_offset(partition, LATEST).await?;
     let took = io.now().monotonic.since(sent_at).as_millis();
-    Ok(Work::EndFound {
+    Ok(WorkloadEvent::EndFound {
         partition: partition.clone(),
         by: io.process().node().0,
         offset,
@@ -78,9 +78,9 @@ async fn look_up_latest(
 
 /// The event to record before a timestamp lookup.
 #[must_use]
-pub fn request_event(partition: &TopicPartition, time: i64) -> Work {
+pub fn request_event(partition: &TopicPartition, time: i64) -> WorkloadEvent {
     let partition = partition.clone();
-    Work::TimeAsked { partition, time }
+    WorkloadEvent::TimeAsked { partition, time }
 }
 
 /// Looks up a timestamp. The returned event includes the log start offset before and after, which
@@ -89,7 +89,7 @@ pub async fn look_up(
     raw: &mut RawClient,
     partition: &TopicPartition,
     time: i64,
-) -> Result<Work, RawError> {
+) -> Result<WorkloadEvent, RawError> {
     // In a cluster, the next broker may still have records that this one has deleted.
     let deleted = match raw.has_one_broker() {
         true => raw.list_offset(partition, EARLIEST).await?.0,
@@ -97,7 +97,7 @@ pub async fn look_up(
     };
     let (offset, timestamp) = raw.list_offset(partition, time).await?;
     let (start, _) = raw.list_offset(partition, EARLIEST).await?;
-    Ok(Work::TimeFound {
+    Ok(WorkloadEvent::TimeFound {
         partition: partition.clone(),
         time,
         offset,

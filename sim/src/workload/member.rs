@@ -27,7 +27,7 @@ use super::{
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::workload_member::*;
 use crate::{
-    event::{Contents, NodeId, Recorder, TopicPartition, Work},
+    event::{Contents, NodeId, Recorder, TopicPartition, WorkloadEvent},
     io::SimIo,
     random::SimRandom,
 };
@@ -125,12 +125,18 @@ pub async fn run(
         let consumer = Consumer::new(io.clone(), [&plan.bootstrap], config);
         let Ok(consumer) = consumer else {
             let node = io.process().node();
-            recorder.work(node, Work::Stuck("cannot create the consumer".to_owned()));
+            recorder.work(
+                node,
+                WorkloadEvent::Stuck("cannot create the consumer".to_owned()),
+            );
             return;
         };
         if let Some(instance) = plan.instance.clone() {
             let consumer = number;
-            recorder.work(io.process().node(), Work::Named { consumer, instance });
+            recorder.work(
+                io.process().node(),
+                WorkloadEvent::Named { consumer, instance },
+            );
         }
         let membership = Membership {
             delayed_commits: DelayedCommits::new(io.clone(), plan.bootstrap.clone()),
@@ -254,7 +260,8 @@ impl Membership {
             let commit = self.events.next_commit();
             self.events
                 .commit_sent(commit, accepted.partition, accepted.offset);
-            self.events.work(Work::CommitAcknowledged { commit });
+            self.events
+                .work(WorkloadEvent::CommitAcknowledged { commit });
         }
     }
 
@@ -283,7 +290,7 @@ impl Membership {
         };
         let (events, group) = (&self.events, &self.events.group);
         let before_resend = |older: &OldCommit| {
-            events.work(Work::CommitAsked {
+            events.work(WorkloadEvent::CommitAsked {
                 group: Arc::clone(group),
                 consumer: events.consumer,
                 partition: older.partition.clone(),
@@ -291,7 +298,7 @@ impl Membership {
         };
         if let Some(older) = self.delayed_commits.on_commit(commit, before_resend).await {
             // The accepted commit is now the group's committed offset.
-            events.work(Work::CommitFound {
+            events.work(WorkloadEvent::CommitFound {
                 group: Arc::clone(group),
                 consumer: events.consumer,
                 partition: older.partition,
@@ -348,12 +355,15 @@ impl MemberRecorder {
         }
     }
 
-    fn work(&self, work: Work) {
+    fn work(&self, work: WorkloadEvent) {
         self.recorder.work(self.node, work);
     }
 
     fn stuck(&self, text: &str) {
-        self.work(Work::Stuck(format!("member {}: {text}", self.consumer)));
+        self.work(WorkloadEvent::Stuck(format!(
+            "member {}: {text}",
+            self.consumer
+        )));
     }
 
     fn record_consumed(&self, record: &ConsumerRecord) -> TopicPartition {
@@ -362,13 +372,13 @@ impl MemberRecorder {
         let (consumer, offset) = (self.consumer, record.offset);
         let mut state = lock(&self.state);
         if state.newly_assigned.remove(&of) {
-            self.work(Work::Resumed {
+            self.work(WorkloadEvent::Resumed {
                 group: Arc::clone(&self.group),
                 consumer,
                 partition: partition.clone(),
                 offset,
             });
-            self.work(Work::Positioned {
+            self.work(WorkloadEvent::Positioned {
                 consumer,
                 partition: partition.clone(),
                 offset,
@@ -379,7 +389,7 @@ impl MemberRecorder {
             *position = offset + 1;
         }
         let contents = payload::decode(record.value.as_deref().unwrap_or_default(), &partition);
-        self.work(Work::Read {
+        self.work(WorkloadEvent::Read {
             consumer,
             partition: partition.clone(),
             offset,
@@ -399,7 +409,7 @@ impl MemberRecorder {
         } = error
             && *fault != BatchFault::Refused
         {
-            self.work(Work::Read {
+            self.work(WorkloadEvent::Read {
                 consumer: self.consumer,
                 partition: self.partition(partition),
                 offset: *offset,
@@ -413,7 +423,7 @@ impl MemberRecorder {
         let now = Some((generation, partitions));
         if state.assignment != now {
             if let Some((generation, partitions)) = now.clone() {
-                self.work(Work::Assigned {
+                self.work(WorkloadEvent::Assigned {
                     group: Arc::clone(&self.group),
                     consumer: self.consumer,
                     generation,
@@ -458,7 +468,7 @@ impl MemberRecorder {
     }
 
     fn commit_sent(&self, commit: u64, partition: TopicPartition, offset: i64) {
-        self.work(Work::CommitSent {
+        self.work(WorkloadEvent::CommitSent {
             group: Arc::clone(&self.group),
             consumer: self.consumer,
             commit,
@@ -471,8 +481,8 @@ impl MemberRecorder {
         for (_, commit, _) in sent {
             let commit = *commit;
             self.work(match &outcome {
-                Ok(()) => Work::CommitAcknowledged { commit },
-                Err(error) => Work::CommitFailed {
+                Ok(()) => WorkloadEvent::CommitAcknowledged { commit },
+                Err(error) => WorkloadEvent::CommitFailed {
                     commit,
                     error: error.to_string(),
                 },
@@ -485,7 +495,7 @@ impl MemberRecorder {
     }
 
     fn record_revoked(&self, partitions: &BTreeSet<ClientPartition>, lost: bool) {
-        self.work(Work::Gave {
+        self.work(WorkloadEvent::Gave {
             group: Arc::clone(&self.group),
             consumer: self.consumer,
             partitions: self.to_event_partitions(partitions),
@@ -517,13 +527,13 @@ impl RebalanceListener for MemberRecorder {
     }
 
     fn assigned(&mut self, partitions: &BTreeSet<ClientPartition>) {
-        self.work(Work::Took {
+        self.work(WorkloadEvent::Took {
             group: Arc::clone(&self.group),
             consumer: self.consumer,
             partitions: self.to_event_partitions(partitions),
         });
         for partition in partitions {
-            self.work(Work::CommitAsked {
+            self.work(WorkloadEvent::CommitAsked {
                 group: Arc::clone(&self.group),
                 consumer: self.consumer,
                 partition: self.partition(partition),

@@ -15,7 +15,7 @@ use super::payload;
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::workload_producer::*;
 use crate::{
-    event::{NodeId, Promise, RecordId, Recorder, TopicPartition, Work},
+    event::{DeliveryGuarantee, NodeId, RecordId, Recorder, TopicPartition, WorkloadEvent},
     io::SimIo,
     random::SimRandom,
 };
@@ -37,7 +37,7 @@ pub struct ProducerPlan {
     /// The longest pause between bursts.
     pub pause_max: Duration,
     /// The delivery guarantee, which determines `acks` and idempotence.
-    pub promise: Promise,
+    pub promise: DeliveryGuarantee,
     /// The maximum age of a record's timestamp when it is produced, in milliseconds.
     pub late_max_ms: u64,
 }
@@ -127,9 +127,9 @@ fn create_producer(
 ) -> Option<Producer<SimIo>> {
     let promise = plan.promise;
     let acks = match promise {
-        Promise::Once | Promise::Durable => Acks::All,
-        Promise::Written => Acks::Leader,
-        Promise::Nothing => Acks::None,
+        DeliveryGuarantee::Once | DeliveryGuarantee::Durable => Acks::All,
+        DeliveryGuarantee::Written => Acks::Leader,
+        DeliveryGuarantee::Nothing => Acks::None,
     };
     let builder = builder(io, &plan.bootstrap)
         .compression(random.pick(&[
@@ -142,16 +142,19 @@ fn create_producer(
         ]))
         .linger(Duration::from_millis(random.pick(&[0, 5, 30])))
         .acks(acks)
-        .idempotent(promise == Promise::Once);
+        .idempotent(promise == DeliveryGuarantee::Once);
     let node = io.process().node();
     let Ok(producer) = builder.build() else {
-        recorder.work(node, Work::Stuck("cannot create the producer".to_owned()));
+        recorder.work(
+            node,
+            WorkloadEvent::Stuck("cannot create the producer".to_owned()),
+        );
         return None;
     };
     let producer_number = plan.number;
     recorder.work(
         node,
-        Work::ProducerBegan {
+        WorkloadEvent::ProducerBegan {
             producer: producer_number,
             promise,
         },
@@ -208,7 +211,7 @@ fn prepare_record(
     let timestamp = io.now().wall.0 - age_ms;
     recorder.work(
         io.process().node(),
-        Work::Sent {
+        WorkloadEvent::Sent {
             record,
             partition: partition.clone(),
             timestamp,
@@ -231,7 +234,7 @@ async fn await_deliveries(
                 let offset = (metadata.offset >= 0).then_some(metadata.offset);
                 recorder.work(
                     node,
-                    Work::Acknowledged {
+                    WorkloadEvent::Acknowledged {
                         record,
                         partition,
                         offset,
@@ -253,7 +256,7 @@ fn record_failure(
     let (partition, error) = (partition.clone(), error.to_owned());
     recorder.work(
         node,
-        Work::GaveUp {
+        WorkloadEvent::GaveUp {
             record,
             partition,
             error,

@@ -31,7 +31,7 @@ use super::{consumer::with_offset_metadata, payload};
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::workload_raw::*;
 use crate::{
-    event::{Contents, TopicPartition, Work},
+    event::{Contents, TopicPartition, WorkloadEvent},
     io::SimIo,
     net::SimStream,
 };
@@ -150,8 +150,8 @@ impl Page {
         &self,
         partition: &TopicPartition,
         wanted: i64,
-    ) -> Option<Work> {
-        self.unwanted.map(|got| Work::Unwanted {
+    ) -> Option<WorkloadEvent> {
+        self.unwanted.map(|got| WorkloadEvent::Unwanted {
             partition: partition.clone(),
             wanted,
             got,

@@ -22,7 +22,7 @@ use super::{
     raw::{self, EARLIEST, Page, RawClient, RawError},
 };
 use crate::{
-    event::{Recorder, TopicPartition, Work},
+    event::{Recorder, TopicPartition, WorkloadEvent},
     io::SimIo,
     random::SimRandom,
 };
@@ -118,7 +118,8 @@ impl SessionConsumer {
         let disconnects = random.chance(1, 25);
         if records_offsets {
             let consumer = self.plan.number;
-            self.recorder.work(self.node, Work::NewsAsked { consumer });
+            self.recorder
+                .work(self.node, WorkloadEvent::NewsAsked { consumer });
         }
         if disconnects {
             self.raw.fetch_and_disconnect(&request).await;
@@ -147,7 +148,7 @@ impl SessionConsumer {
     fn position(&mut self, partition: TopicPartition, offset: i64) {
         self.recorder.work(
             self.node,
-            Work::Positioned {
+            WorkloadEvent::Positioned {
                 consumer: self.plan.number,
                 partition: partition.clone(),
                 offset,
@@ -234,7 +235,7 @@ impl SessionConsumer {
         let wanted = largest.max(u64::try_from(self.max_bytes).unwrap_or(0));
         if got > wanted {
             let consumer = self.plan.number;
-            let event = Work::Overfull {
+            let event = WorkloadEvent::Overfull {
                 consumer,
                 wanted,
                 got,
@@ -255,7 +256,7 @@ impl SessionConsumer {
                 };
                 if self.paused.contains_key(&partition) {
                     let (wanted, got) = (-1, data.high_watermark);
-                    let event = Work::Unwanted {
+                    let event = WorkloadEvent::Unwanted {
                         partition,
                         wanted,
                         got,
@@ -288,13 +289,13 @@ impl SessionConsumer {
                 if let Some(how) = page.damage {
                     let partition = Some(partition.clone());
                     self.recorder
-                        .work(self.node, Work::DamageTold { partition, how });
+                        .work(self.node, WorkloadEvent::DamageTold { partition, how });
                 }
                 let next = page.next_offset;
                 for fetched in page.records {
                     self.recorder.work(
                         self.node,
-                        Work::Read {
+                        WorkloadEvent::Read {
                             consumer: self.plan.number,
                             partition: partition.clone(),
                             offset: fetched.offset,
@@ -315,7 +316,7 @@ impl SessionConsumer {
     fn record_known_offsets(&self) {
         let now = self.io.now().wall.0;
         for (partition, (high_watermark, log_start)) in &self.known {
-            let known = Work::NewsKnown {
+            let known = WorkloadEvent::NewsKnown {
                 consumer: self.plan.number,
                 partition: partition.clone(),
                 high_watermark: *high_watermark,

@@ -10,7 +10,7 @@ use super::{
     raw::{AppendResult, RawClient, RawError},
 };
 use crate::{
-    event::{Promise, RecordId, Recorder, TopicPartition, Work},
+    event::{DeliveryGuarantee, RecordId, Recorder, TopicPartition, WorkloadEvent},
     io::SimIo,
 };
 
@@ -44,8 +44,8 @@ impl Writer {
     }
 
     fn begin(&self) {
-        let (producer, promise) = (self.number, Promise::Durable);
-        self.work(Work::ProducerBegan { producer, promise });
+        let (producer, promise) = (self.number, DeliveryGuarantee::Durable);
+        self.work(WorkloadEvent::ProducerBegan { producer, promise });
     }
 
     /// Adds the next record to `batch` and builds it.
@@ -75,7 +75,7 @@ impl Writer {
     ) -> Result<AppendResult, RawError> {
         let record = self.record();
         self.next += 1;
-        self.work(Work::Sent {
+        self.work(WorkloadEvent::Sent {
             record,
             partition: partition.clone(),
             timestamp: self.io.now().wall.0,
@@ -83,12 +83,12 @@ impl Writer {
         let written = self.raw.produce(partition, batch).await;
         let partition = partition.clone();
         self.work(match &written {
-            Ok(written) => Work::Acknowledged {
+            Ok(written) => WorkloadEvent::Acknowledged {
                 record,
                 partition,
                 offset: Some(written.offset),
             },
-            Err(error) => Work::GaveUp {
+            Err(error) => WorkloadEvent::GaveUp {
                 record,
                 partition,
                 error: error.to_string(),
@@ -104,7 +104,7 @@ impl Writer {
         }
     }
 
-    fn work(&self, work: Work) {
+    fn work(&self, work: WorkloadEvent) {
         self.recorder.work(self.io.process().node(), work);
     }
 }

@@ -65,7 +65,7 @@ impl InteropPaths {
             .map_err(failed)?;
         run(sim::cargo("test")
             .args(["--quiet", "--package", "ottla-sim", "--lib"])
-            .arg("the_page_of_the_hand_made_run_is_written_for_a_browser")
+            .arg("write_fixture_page_for_the_browser_test")
             .args(["--", "--ignored"])
             .env("OTTLA_PICTURE", &pages[1])
             .stdout(Stdio::null()))?;

@@ -7,6 +7,7 @@ use std::{
 
 use serde::Deserialize;
 
+use super::invariant_aliases;
 use crate::{process::Failure, sim::PROGRAM};
 
 /// Default number of fuzzing seeds per mutant.
@@ -85,6 +86,17 @@ impl Invariants {
             Self::Several(names) => names,
         }
     }
+
+    /// Replaces each alias with the name that the simulator prints.
+    fn resolve_aliases(&mut self) {
+        let names = match self {
+            Self::One(name) => std::slice::from_mut(name),
+            Self::Several(names) => names,
+        };
+        for name in names {
+            *name = invariant_aliases::resolve(name).to_owned();
+        }
+    }
 }
 
 fn seeds() -> u64 {
@@ -107,6 +119,7 @@ impl Mutant {
     pub(super) fn parse(name: &str, text: &str) -> Result<Self, String> {
         let mut mutant: Self = toml::from_str(text).map_err(|error| error.to_string())?;
         name.clone_into(&mut mutant.name);
+        mutant.invariant.resolve_aliases();
         if mutant.find.is_empty() || mutant.find == mutant.replace {
             return Err("`find` must be non-empty and differ from `replace`".to_owned());
         }
@@ -268,6 +281,16 @@ invariant = ['lost_write', 'stuck_operation']
             .replace("description =", "says =")
             .replace("scenarios =", "stories =");
         assert_eq!(Mutant::parse("m", &released), Ok(mutant));
+    }
+
+    #[test]
+    fn released_invariant_names_resolve_to_current_ones() {
+        let text = TEXT.replace("lost_write", "parted_replica");
+        let mutant = Mutant::parse("m", &text).expect("the input is valid");
+        assert_eq!(
+            mutant.invariant.names(),
+            ["replica_divergence", "stuck_operation"]
+        );
     }
 
     #[test]

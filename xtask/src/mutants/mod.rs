@@ -14,6 +14,8 @@
 mod body;
 mod combined;
 mod file;
+#[path = "../../../sim/src/check/aliases.rs"]
+mod invariant_aliases;
 mod runner;
 mod table;
 mod tree;

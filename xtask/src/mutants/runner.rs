@@ -455,7 +455,7 @@ mod tests {
         let text = "\
 seed 9 FAILED
   VIOLATION lost_write: p1#3 was acknowledged
-  again, with a timeline: cargo sim replay --seed 9
+  replay with a timeline: cargo sim replay --seed 9
 seed 8 FAILED
   VIOLATION vanished_read: p1#3 was read
   VIOLATION vanished_read: and 7 more

@@ -29,7 +29,7 @@ use conditions::Condition;
 pub(super) use self::conditions::Conditions;
 use super::harness::Harness;
 use crate::{
-    event::{NodeId, What, Work},
+    event::{EventKind, NodeId, WorkloadEvent},
     scenario::{Fault, FaultKind},
 };
 
@@ -101,16 +101,18 @@ impl Harness {
         let number = self.conditions().begin(self.world(), condition);
         self.world().clock().sleep(fault.lasts.0).await;
         self.conditions().end(self.world(), number);
-        let what = What::Fault(format!("{} ends", fault.fault));
+        let what = EventKind::Fault(format!("{} ends", fault.fault));
         self.world().recorder().record(node, what);
     }
 
     /// Records a fault event. `detail` follows the fault's name in the timeline.
     fn record_fault(&self, fault: &Fault, detail: &str) {
-        let what = What::Fault(format!("{} {detail}", fault.fault));
+        let what = EventKind::Fault(format!("{} {detail}", fault.fault));
         let node = self.node(&fault.node).id();
         if fault.fault.is_clock_fault() {
-            self.world().recorder().work(node, Work::ClocksWrong);
+            self.world()
+                .recorder()
+                .work(node, WorkloadEvent::ClocksWrong);
         }
         self.world()
             .recorder()
@@ -120,7 +122,9 @@ impl Harness {
     /// Notifies the checkers that acknowledged data may be lost.
     pub(super) fn record_possible_loss(&self, what: String) {
         let node = self.servers()[0].node().id();
-        self.world().recorder().work(node, Work::Damaged { what });
+        self.world()
+            .recorder()
+            .work(node, WorkloadEvent::Damaged { what });
     }
 
     /// Heals all remaining faults. Clock jumps are permanent.
@@ -128,6 +132,6 @@ impl Harness {
         self.conditions().end_all(self.world());
         self.world()
             .recorder()
-            .record(NodeId::WORLD, What::Fault("all healed".to_owned()));
+            .record(NodeId::WORLD, EventKind::Fault("all healed".to_owned()));
     }
 }

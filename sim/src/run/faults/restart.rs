@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Harness;
-use crate::{event::What, scenario::Fault, server::Server};
+use crate::{event::EventKind, scenario::Fault, server::Server};
 
 /// How long a clean shutdown may take before the operator kills the broker.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -81,7 +81,7 @@ impl Harness {
         {
             let text = format!("the broker did not stop within {SHUTDOWN_TIMEOUT:?}");
             let recorder = self.world().recorder();
-            recorder.record(server.node().id(), What::Violation(text));
+            recorder.record(server.node().id(), EventKind::Violation(text));
             server.kill();
         }
     }

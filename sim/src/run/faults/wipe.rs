@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::Harness;
-use crate::{event::Work, scenario::Fault, server::Server, workload::consumer};
+use crate::{event::WorkloadEvent, scenario::Fault, server::Server, workload::consumer};
 
 /// How long the operator waits for the UnregisterBroker response.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,7 +46,7 @@ impl Harness {
 
     fn record_total_data_loss(&self, server: &Server) {
         self.record_possible_loss("the disk was replaced".to_owned());
-        let event = Work::DamageTold {
+        let event = WorkloadEvent::DamageTold {
             partition: None,
             how: "the broker restarted on an empty disk".to_owned(),
         };

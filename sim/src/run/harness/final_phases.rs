@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::{Harness, MEMBERS};
 use crate::{
     app::Simulation,
-    event::{NodeId, What, Work},
+    event::{EventKind, NodeId, WorkloadEvent},
     net::Link,
     run::{clients::Role, final_read::ReadPass},
     server::Server,
@@ -41,7 +41,7 @@ impl Harness {
             return;
         }
         self.stops().writers.send_replace(true);
-        self.world().clock().sleep(Simulation::settle()).await;
+        self.world().clock().sleep(Simulation::drain_time()).await;
         self.stops().readers.send_replace(true);
         let within = self.inner.scenario.expect.within.0;
         if !self.with_timeout(within, self.all_done(|_| true)).await {
@@ -109,7 +109,7 @@ impl Harness {
         if !self.is_single_node() {
             // Records that only the leader has can be lost with it, like unsynced data.
             let recorder = self.world().recorder();
-            recorder.work(NodeId::WORLD, Work::UnsyncedLost);
+            recorder.work(NodeId::WORLD, WorkloadEvent::UnsyncedLost);
         }
         self.read_with_timeout(ReadPass::Final).await
     }
@@ -138,7 +138,7 @@ impl Harness {
                 "members fetched {share}% of {all} bytes from their rack, expected at least {minimum}%"
             );
             let recorder = self.world().recorder();
-            recorder.record(NodeId::WORLD, What::Violation(text));
+            recorder.record(NodeId::WORLD, EventKind::Violation(text));
         }
     }
 
@@ -259,7 +259,7 @@ impl Harness {
 
     fn record_quiet_period(&self, quiet: bool) {
         let recorder = self.world().recorder();
-        recorder.work(NodeId::WORLD, Work::Quiet(quiet));
+        recorder.work(NodeId::WORLD, WorkloadEvent::Quiet(quiet));
     }
 
     /// Returns false if the group stops making progress before it has read all records.

@@ -16,7 +16,7 @@ use self::final_phases::StopSignals;
 use super::{clients::Client, faults::Conditions};
 use crate::{
     app::Main,
-    event::{NodeId, TopicPartition, What, Work},
+    event::{EventKind, NodeId, TopicPartition, WorkloadEvent},
     net::Link,
     scenario::{FAULTS_STREAM, Fault, Scenario, Span, Workload},
     server::Server,
@@ -317,7 +317,7 @@ impl Harness {
             let (ms, bytes) = self.inner.scenario.retention(topic);
             if ms.is_some() || bytes.is_some() {
                 let topic = topic.name.as_str().into();
-                let retained = Work::Retained { topic, ms, bytes };
+                let retained = WorkloadEvent::Retained { topic, ms, bytes };
                 self.world()
                     .recorder()
                     .work(self.checker_node().id(), retained);
@@ -402,6 +402,6 @@ impl Harness {
 
     pub(super) fn report_stuck(&self, text: String) {
         let recorder = self.world().recorder();
-        recorder.record(NodeId::WORLD, What::Work(Work::Stuck(text)));
+        recorder.record(NodeId::WORLD, EventKind::Work(WorkloadEvent::Stuck(text)));
     }
 }
