@@ -20,10 +20,12 @@ const FILES: [(&str, &str); 5] = [
 
 /// Documents and scenarios that keep their source paths, so that relative links still work. A
 /// directory includes all of its files.
-const COPIED_AS_IS: [&str; 8] = [
+const COPIED_AS_IS: [&str; 10] = [
     "docs/operations.md",
     "docs/configuration.md",
     "docs/compatibility.md",
+    "docs/reference.md",
+    "docs/replication.md",
     "docs/loading.md",
     "docs/adr",
     "docs/benchmarks",
