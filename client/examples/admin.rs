@@ -1,5 +1,5 @@
-//! Creates a topic if it is missing and says what is in the cluster:
-//! `cargo run -p ottla-client --example admin -- 127.0.0.1:9092 TOPIC`.
+//! Creates a topic if it is missing and describes the cluster: `cargo run -p ottla-client --example
+//! admin -- 127.0.0.1:9092 TOPIC`.
 
 use std::error::Error;
 

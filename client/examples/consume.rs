@@ -1,4 +1,4 @@
-//! Reads a topic as a member of a group, from its beginning, until nothing comes for five seconds:
+//! Consumes a topic from the beginning as a group member, until no record arrives for five seconds:
 //! `cargo run -p ottla-client --example consume -- 127.0.0.1:9092 TOPIC GROUP`.
 
 use std::{error::Error, time::Duration};

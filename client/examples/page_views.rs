@@ -1,4 +1,4 @@
-//! Page views as a stream, and their counts by page: the work is shared by as many counters as run.
+//! Produces page views and counts them by page. All running counters share the partitions.
 //!
 //! ```text
 //! cargo run -p ottla-client --example page_views -- visit 127.0.0.1:9092 1000
@@ -20,8 +20,8 @@ use ottla_io::real::{self, RealIo};
 const TOPIC: &str = "page-views";
 const PAGES: [&str; 4] = ["/", "/search", "/cart", "/help"];
 
-/// A counter ends when nobody has visited anything for so long.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// A counter exits when no record arrives for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -36,18 +36,18 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// Three visitors look at one page after the other.
+/// Produces `views` page views from three visitors.
 async fn visit(io: RealIo, broker: &str, views: usize) -> Result<(), Box<dyn Error>> {
     let admin = Admin::new(io.clone(), [broker])?;
     let created = admin.create_topic(NewTopic::new(TOPIC, 3, -1)).await;
-    let is_there = matches!(&created, Err(AdminError::Broker(error)) if error.code == ErrorCode::TopicAlreadyExists);
-    if !is_there {
+    let exists = matches!(&created, Err(AdminError::Broker(error)) if error.code == ErrorCode::TopicAlreadyExists);
+    if !exists {
         created?;
     }
     let producer = Producer::builder(io, [broker]).build()?;
     let mut deliveries = Vec::new();
     for view in 0..views {
-        // The views of one visitor go to one partition, and stay in order there.
+        // The visitor is the key, so each visitor's views stay ordered in one partition.
         let visitor = ["alice", "bob", "carol"][view % 3];
         let page = PAGES[view * view % 7 % PAGES.len()];
         let record = Record::to(TOPIC).key(visitor).value(page);
@@ -61,13 +61,13 @@ async fn visit(io: RealIo, broker: &str, views: usize) -> Result<(), Box<dyn Err
     Ok(())
 }
 
-/// Counts what comes to this member of the group.
+/// Counts the views in the partitions assigned to this group member.
 async fn count(io: RealIo, broker: &str) -> Result<(), Box<dyn Error>> {
     let mut consumer = Consumer::new(io, [broker], ConsumerConfig::of_group("counters"))?;
     consumer.subscribe([TOPIC])?;
     let mut counts = BTreeMap::new();
     loop {
-        let views = consumer.poll(PATIENCE).await?;
+        let views = consumer.poll(IDLE_TIMEOUT).await?;
         if views.is_empty() {
             break;
         }

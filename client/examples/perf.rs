@@ -1,8 +1,9 @@
-//! Writes or reads as fast as it can, and says how fast that was, in the words of librdkafka's
+//! Measures produce or consume throughput, and prints it in the format of librdkafka's
 //! `rdkafka_performance`:
 //!
 //! ```text
-//! cargo run --release -p ottla-client --example perf -- produce 127.0.0.1:9092 TOPIC RECORDS BYTES ACKS
+//! cargo run --release -p ottla-client --example perf -- \
+//!     produce 127.0.0.1:9092 TOPIC RECORDS BYTES ACKS
 //! cargo run --release -p ottla-client --example perf -- consume 127.0.0.1:9092 TOPIC RECORDS
 //! ```
 
@@ -21,11 +22,11 @@ use ottla_io::{
     real::{self, RealIo},
 };
 
-/// Records whose fate is not known yet; then the oldest is waited for.
-const UNDER_WAY_MAX: usize = 100_000;
+/// With this many unacknowledged records, the producer waits for the oldest.
+const MAX_IN_FLIGHT: usize = 100_000;
 
-/// Nothing came for so long: there is no more.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// The consumer fails when no record arrives for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -64,26 +65,26 @@ async fn produce(
         .config(config)
         .build()?;
     let value = Bytes::from(vec![b'x'; bytes]);
-    let mut under_way = VecDeque::with_capacity(UNDER_WAY_MAX);
-    let begun = io.now().monotonic;
+    let mut in_flight = VecDeque::with_capacity(MAX_IN_FLIGHT);
+    let started = io.now().monotonic;
     let mut last = None;
     for _ in 0..records {
-        if under_way.len() == UNDER_WAY_MAX
-            && let Some(oldest) = under_way.pop_front()
+        if in_flight.len() == MAX_IN_FLIGHT
+            && let Some(oldest) = in_flight.pop_front()
         {
             last = Some(oldest.await?);
         }
         let record = Record::to(topic).value(value.clone());
-        under_way.push_back(producer.queue(record).await?);
+        in_flight.push_back(producer.queue(record).await?);
     }
-    for delivery in under_way {
+    for delivery in in_flight {
         last = Some(delivery.await?);
     }
     let offset = last.map_or(-1, |last| last.offset);
     println!(
         "% {records} messages produced ({} bytes), {records} delivered (offset {offset}, 0 failed) in {}",
         records * bytes,
-        rate(&io, records, begun)
+        rate(&io, records, started)
     );
     producer.close().await;
     Ok(())
@@ -102,32 +103,32 @@ async fn consume(
     };
     let mut consumer = Consumer::new(io.clone(), [bootstrap], config)?;
     consumer.subscribe([topic])?;
-    let (mut count, mut bytes, mut begun) = (0, 0, None);
+    let (mut count, mut bytes, mut started) = (0, 0, None);
     while count < records {
-        let polled = consumer.poll(PATIENCE).await?;
+        let polled = consumer.poll(IDLE_TIMEOUT).await?;
         if polled.is_empty() {
-            return Err(format!("only {count} records came").into());
+            return Err(format!("received only {count} records").into());
         }
-        // Joining the group is not what is measured.
-        begun.get_or_insert_with(|| io.now().monotonic);
+        // Start timing at the first record, to exclude the group join.
+        started.get_or_insert_with(|| io.now().monotonic);
         count += polled.len();
         let values = polled.iter().filter_map(|record| record.value.as_ref());
         bytes += values.map(Bytes::len).sum::<usize>();
     }
     println!(
         "% {count} messages ({bytes} bytes) consumed in {}",
-        rate(&io, count, begun.unwrap_or_default())
+        rate(&io, count, started.unwrap_or_default())
     );
     consumer.close().await?;
     Ok(())
 }
 
-/// `5ms: 2000 msgs/s`.
-fn rate(io: &RealIo, records: usize, begun: Instant) -> String {
-    let took = io.now().monotonic.since(begun).as_secs_f64();
+/// Formats elapsed time and throughput, e.g. `5ms: 2000 msgs/s`.
+fn rate(io: &RealIo, records: usize, started: Instant) -> String {
+    let elapsed = io.now().monotonic.since(started).as_secs_f64();
     format!(
         "{:.0}ms: {:.0} msgs/s",
-        took * 1e3,
-        records as f64 / took.max(1e-9)
+        elapsed * 1e3,
+        records as f64 / elapsed.max(1e-9)
     )
 }

@@ -12,7 +12,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let count: u64 = args.next().map_or(Ok(10), |n| n.parse())?;
     real::run(|io| async move {
         let producer = Producer::builder(io, [bootstrap]).build()?;
-        // Queued one after the other: the order is theirs. What became of each is asked later.
+        // Queue the records in order, then await their results.
         let mut deliveries = Vec::new();
         for n in 0..count {
             let record = Record::to(topic.as_str())

@@ -1,21 +1,21 @@
-//! How long to wait before trying again: exponential, with jitter (KIP-144, KIP-580).
+//! Exponential back-off with jitter (KIP-144, KIP-580).
 
 use std::time::Duration;
 
 use crate::random::SmallRng;
 
-/// A range of waits. The n-th try waits `initial * 2^n`, at most `max`, give or take a fifth, so that
-/// clients that failed together do not come back together.
+/// A back-off policy. Retry `n` waits `initial * 2^n`, capped at `max`, with 20% jitter so that
+/// clients that failed together do not retry together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
-    /// The wait after the first failure.
+    /// The delay after the first failure.
     pub initial: Duration,
-    /// The longest wait.
+    /// The maximum delay, before jitter.
     pub max: Duration,
 }
 
 impl Backoff {
-    /// The wait after `failures` failures in a row (from 0).
+    /// The delay after `failures` consecutive failures, counted from 0.
     pub(crate) fn wait(&self, failures: u32, rng: &mut SmallRng) -> Duration {
         let doubled = self
             .initial
@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_double_up_to_the_longest_give_or_take_a_fifth() {
+    fn delay_doubles_up_to_max_with_20_percent_jitter() {
         let backoff = Backoff {
             initial: Duration::from_millis(100),
             max: Duration::from_millis(1000),

@@ -1,10 +1,10 @@
-//! What producer, consumer and admin share: connections to brokers, and the cached metadata.
+//! The connection pool and metadata cache shared by the producer, consumer and admin client.
 //!
-//! Connections are made when first needed and kept, one for each broker and [`Lane`]. A broker works
-//! on one request of a connection at a time, so what may wait long there (a fetch, joining a group)
-//! has a lane of its own. Reconnecting backs off exponentially with jitter (KIP-144); whoever asks
-//! during a back-off waits for it, within its own deadline. When no known broker answers, the
-//! bootstrap list is tried anew (KIP-899).
+//! Connections are opened lazily and kept, one per broker and [`ConnectionKind`]. A broker handles
+//! one request per connection at a time, so requests that block (Fetch, JoinGroup) have their own
+//! connections. Reconnects back off exponentially with jitter (KIP-144). A caller waits out the
+//! back-off, within its own deadline. When no known broker responds, the client falls back to the
+//! bootstrap servers (KIP-899).
 
 mod topics;
 
@@ -31,7 +31,7 @@ use crate::{
     sync::lock,
 };
 
-/// Settings that producer, consumer and admin have in common. Each names Kafka's key.
+/// Settings common to the producer, consumer and admin client, with their Kafka keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientConfig {
     /// `client.id`: names this client in the broker's logs and metrics.
@@ -46,16 +46,17 @@ pub struct ClientConfig {
     pub reconnect_backoff: Backoff,
     /// `socket.connection.setup.timeout.ms`.
     pub connect_timeout: Duration,
-    /// `connections.max.idle.ms`: brokers close idle connections after ten minutes, so this is less.
+    /// `connections.max.idle.ms`: brokers close idle connections after ten minutes, so this is
+    /// less.
     pub max_idle: Duration,
     /// `metadata.max.age.ms`: metadata older than this is refreshed.
     pub metadata_max_age: Duration,
-    /// Requests without a response on one connection; more wait.
+    /// The maximum in-flight requests per connection. Further requests wait.
     pub max_in_flight: usize,
-    /// The largest response that is read.
+    /// The maximum response size. A larger response closes the connection.
     pub max_response_bytes: usize,
-    /// `allow.auto.create.topics`: whether asking for a topic that does not exist may create it,
-    /// where the broker does that.
+    /// `allow.auto.create.topics`: whether a metadata request may create a missing topic, if the
+    /// broker allows auto-creation.
     pub allow_auto_create_topics: bool,
 }
 
@@ -78,23 +79,23 @@ impl Default for ClientConfig {
             max_idle: ms(540_000),
             metadata_max_age: ms(300_000),
             max_in_flight: 64,
-            // Above the broker's own bound on what one fetch returns, with room for one large batch.
+            // Above the broker's limit on a Fetch response, with headroom for one large batch.
             max_response_bytes: 256 << 20,
             allow_auto_create_topics: true,
         }
     }
 }
 
-/// Which of the connections to one broker a request takes.
+/// Selects one of the connections to a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Lane {
-    /// What is answered at once, and produce requests.
+pub(crate) enum ConnectionKind {
+    /// Produce requests, and requests that do not block.
     Main,
-    /// Fetches, which wait at the broker for data.
+    /// Fetch requests, which block on the broker until data arrives.
     Fetch,
     /// Heartbeats and commits.
     Coordinator,
-    /// Joining a group, which waits at the broker for the other members.
+    /// JoinGroup and SyncGroup, which block on the coordinator until the other members join.
     Join,
 }
 
@@ -121,24 +122,24 @@ struct Shared {
     connection: ConnectionConfig,
     bootstrap: Vec<(String, u16)>,
     slots: Mutex<Slots>,
-    /// Brokers that only a coordinator look-up told of.
-    extra: Mutex<BTreeMap<i32, (Str, u16)>>,
-    known: Arc<Known>,
+    /// Addresses of brokers known only from FindCoordinator.
+    extra_brokers: Mutex<BTreeMap<i32, (Str, u16)>>,
+    cache: Arc<MetadataCache>,
     rng: Mutex<SmallRng>,
 }
 
-/// What is known of the cluster, by clients that may be many.
+/// The metadata cache, which several clients may share.
 #[derive(Debug, Default)]
-struct Known {
+struct MetadataCache {
     metadata: Mutex<Arc<Metadata>>,
     interest: Mutex<Interest>,
     refresh: AsyncMutex<Refresh>,
 }
 
-/// Every lane to every broker that was used.
-type Slots = BTreeMap<(i32, Lane), Arc<AsyncMutex<Slot>>>;
+/// A slot for each broker and connection kind used so far.
+type Slots = BTreeMap<(i32, ConnectionKind), Arc<AsyncMutex<Slot>>>;
 
-/// The state of one lane to one broker; held locked while connecting.
+/// One connection and its reconnect back-off. The lock is held while connecting.
 #[derive(Debug, Default)]
 struct Slot {
     connection: Option<Connection>,
@@ -152,54 +153,54 @@ impl Slot {
         self.connection.as_ref().is_some_and(Connection::is_open)
     }
 
-    /// Whether its broker left a request without an answer, or took no connection, and nothing came from it here since. A host
-    /// that is gone leaves other lanes open. What was longer ago than `memory` says nothing: it may not have been asked here again.
-    fn is_silent(&self, now: Instant, memory: Duration) -> bool {
-        let given_up = self.connection.as_ref().filter(|it| it.is_given_up());
-        let unanswered = given_up.map(Connection::last_used);
-        let refused = self.last_failure.as_ref().map(|(at, _)| *at);
-        let last = unanswered.max(refused);
-        last.is_some_and(|at| now.since(at) < memory)
+    /// Whether the last request timed out or the last connect failed. A dead host can leave its
+    /// other connections looking open. Failures older than `window` are ignored, because the slot
+    /// may not have been used since.
+    fn is_unresponsive(&self, now: Instant, window: Duration) -> bool {
+        let aborted = self.connection.as_ref().filter(|it| it.is_aborted());
+        let timed_out = aborted.map(Connection::last_used);
+        let connect_failed = self.last_failure.as_ref().map(|(at, _)| *at);
+        let last = timed_out.max(connect_failed);
+        last.is_some_and(|at| now.since(at) < window)
     }
 }
 
-/// The one refresh of the metadata that is under way.
+/// Its lock allows one metadata refresh at a time.
 #[derive(Debug, Default)]
 struct Refresh {
-    /// Failures in a row.
+    /// Consecutive failures.
     failures: u32,
 }
 
 impl<I: Io> Client<I> {
-    /// A client of the cluster that one of `bootstrap` (each `host:port`) belongs to. Nothing is
-    /// connected before it is needed.
+    /// Creates a client from `bootstrap` addresses (each `host:port`). It connects on first use.
     pub fn new<S: AsRef<str>>(
         io: I,
         bootstrap: impl IntoIterator<Item = S>,
         config: ClientConfig,
     ) -> Result<Self, ConnectError> {
         let bootstrap = parse_bootstrap(bootstrap)?;
-        Ok(Self::sharing(io, bootstrap, config, Arc::default()))
+        Ok(Self::with_cache(io, bootstrap, config, Arc::default()))
     }
 
-    /// A client with connections of its own that shares what this one knows of the cluster: whatever one of them asks for, the
-    /// others need not ask for again.
-    pub(crate) fn beside(&self) -> Self {
+    /// Creates a client with its own connections that shares this client's metadata cache, so that
+    /// one refresh serves both.
+    pub(crate) fn with_shared_metadata(&self) -> Self {
         let Shared {
             config,
             bootstrap,
-            known,
+            cache,
             ..
         } = &*self.shared;
-        let (io, known) = (self.io.clone(), Arc::clone(known));
-        Self::sharing(io, bootstrap.clone(), config.clone(), known)
+        let (io, cache) = (self.io.clone(), Arc::clone(cache));
+        Self::with_cache(io, bootstrap.clone(), config.clone(), cache)
     }
 
-    fn sharing(
+    fn with_cache(
         io: I,
         bootstrap: Vec<(String, u16)>,
         config: ClientConfig,
-        known: Arc<Known>,
+        cache: Arc<MetadataCache>,
     ) -> Self {
         let seed = io.random_u64();
         let connection = ConnectionConfig {
@@ -213,8 +214,8 @@ impl<I: Io> Client<I> {
             connection,
             bootstrap,
             slots: Mutex::default(),
-            extra: Mutex::default(),
-            known,
+            extra_brokers: Mutex::default(),
+            cache,
             rng: Mutex::new(SmallRng::new(seed)),
         };
         Self {
@@ -223,93 +224,93 @@ impl<I: Io> Client<I> {
         }
     }
 
-    /// The settings.
+    /// The settings that the client was created with.
     #[must_use]
     pub fn config(&self) -> &ClientConfig {
         &self.shared.config
     }
 
-    /// What is known of the cluster now.
+    /// A snapshot of the cached metadata. Sends no request.
     #[must_use]
     pub fn metadata(&self) -> Arc<Metadata> {
-        Arc::clone(&lock(&self.shared.known.metadata))
+        Arc::clone(&lock(&self.shared.cache.metadata))
     }
 
-    /// A wait before the try after `failures` failures.
-    pub(crate) fn retry_wait(&self, failures: u32) -> Duration {
+    /// The retry back-off after `failures` failures.
+    pub(crate) fn retry_delay(&self, failures: u32) -> Duration {
         self.shared
             .config
             .retry_backoff
             .wait(failures, &mut lock(&self.shared.rng))
     }
 
-    /// Takes a newer leader that a broker told in passing (KIP-951). Says whether it was news.
-    pub(crate) fn learn_leader(
+    /// Applies a leader hint from a response (KIP-951). Returns whether it updated the cache.
+    pub(crate) fn update_leader(
         &self,
         topic: &str,
         partition: i32,
         leader: i32,
         epoch: i32,
     ) -> bool {
-        lock(&self.shared.known.metadata).learn_leader(topic, partition, leader, epoch)
+        lock(&self.shared.cache.metadata).update_leader(topic, partition, leader, epoch)
     }
 
-    /// Remembers the address of a broker that somebody told of just now. The metadata may not have it yet, or have one that it has
-    /// left.
-    pub(crate) fn learn_broker(&self, node: i32, host: &Str, port: i32) {
+    /// Records a broker address from a response. The cached metadata may lack the broker or have an
+    /// outdated address.
+    pub(crate) fn update_broker_address(&self, node: i32, host: &Str, port: i32) {
         if let Ok(port) = u16::try_from(port)
-            && !lock(&self.shared.known.metadata).learn_address(node, host, port)
+            && !lock(&self.shared.cache.metadata).update_address(node, host, port)
         {
-            lock(&self.shared.extra).insert(node, (host.detach(), port));
+            lock(&self.shared.extra_brokers).insert(node, (host.detach(), port));
         }
     }
 
-    /// Sends a request to broker `node`, in the newest version that both ends have, at most `cap`.
+    /// Sends a request to broker `node` in the highest mutually supported version, at most `cap`.
     pub(crate) async fn call<R: ApiRequest>(
         &self,
         node: i32,
-        lane: Lane,
+        kind: ConnectionKind,
         cap: i16,
         build: impl FnOnce(i16) -> R + Send,
     ) -> Result<(i16, R::Response), RequestError> {
-        self.call_within(node, lane, cap, self.shared.config.request_timeout, build)
+        self.call_within(node, kind, cap, self.shared.config.request_timeout, build)
             .await
     }
 
-    /// As [`Client::call`], with a time-out of its own.
+    /// Like [`Client::call`], with an explicit timeout.
     pub(crate) async fn call_within<R: ApiRequest>(
         &self,
         node: i32,
-        lane: Lane,
+        kind: ConnectionKind,
         cap: i16,
         timeout: Duration,
         build: impl FnOnce(i16) -> R + Send,
     ) -> Result<(i16, R::Response), RequestError> {
-        let connection = self.connection(node, lane).await?;
+        let connection = self.connection(node, kind).await?;
         connection.call(&self.io, cap, timeout, build).await
     }
 
-    /// Sends a request to whichever broker answers: a known one, connected ones first, else one of
-    /// the bootstrap list.
+    /// Tries brokers until one responds: connected brokers first, then other known brokers, then
+    /// the bootstrap servers.
     pub(crate) async fn call_any<R: ApiRequest>(
         &self,
         cap: i16,
         build: impl Fn(i16) -> R + Send + Sync,
     ) -> Result<(i16, R::Response), RequestError> {
-        self.call_any_that_knows(cap, build, |_| true).await
+        self.call_any_until(cap, build, |_| true).await
     }
 
-    /// The same, but goes on to the next broker where one's answer does not satisfy `knows`.
-    pub(crate) async fn call_any_that_knows<R: ApiRequest>(
+    /// Like [`Client::call_any`], but also tries the next broker if a response fails `is_usable`.
+    pub(crate) async fn call_any_until<R: ApiRequest>(
         &self,
         cap: i16,
         build: impl Fn(i16) -> R + Send + Sync,
-        knows: impl Fn(&R::Response) -> bool + Send + Sync,
+        is_usable: impl Fn(&R::Response) -> bool + Send + Sync,
     ) -> Result<(i16, R::Response), RequestError> {
         let mut failure = RequestError::Connect(ConnectError::NoBootstrap);
         for node in self.candidates() {
-            match self.call(node, Lane::Main, cap, &build).await {
-                Ok(response) if knows(&response.1) => return Ok(response),
+            match self.call(node, ConnectionKind::Main, cap, &build).await {
+                Ok(response) if is_usable(&response.1) => return Ok(response),
                 Ok(_) => failure = RequestError::NotReady,
                 Err(error) if error.is_retriable() => failure = error,
                 Err(error) => return Err(error),
@@ -319,34 +320,34 @@ impl<I: Io> Client<I> {
     }
 
     fn candidates(&self) -> Vec<i32> {
-        let mut known: Vec<i32> = self.metadata().brokers.keys().copied().collect();
+        let mut nodes: Vec<i32> = self.metadata().brokers.keys().copied().collect();
         let mut bootstrap: Vec<i32> = (1..=self.shared.bootstrap.len())
             .map(|i| -(i as i32))
             .collect();
         let mut rng = lock(&self.shared.rng);
-        for list in [&mut known, &mut bootstrap] {
+        for list in [&mut nodes, &mut bootstrap] {
             for i in (1..list.len()).rev() {
                 list.swap(i, rng.below(i + 1));
             }
         }
         drop(rng);
         let now = self.io.now().monotonic;
-        let memory = self.shared.config.max_idle;
-        let (mut open, mut silent) = (BTreeSet::new(), BTreeSet::new());
+        let window = self.shared.config.max_idle;
+        let (mut open, mut unresponsive) = (BTreeSet::new(), BTreeSet::new());
         for ((node, _), slot) in lock(&self.shared.slots).iter() {
             match slot.try_lock() {
                 Ok(slot) => {
                     open.extend(slot.is_open().then_some(*node));
-                    silent.extend(slot.is_silent(now, memory).then_some(*node));
+                    unresponsive.extend(slot.is_unresponsive(now, window).then_some(*node));
                 }
-                // Whoever has locked it is connecting, perhaps in vain.
-                Err(_) => silent.extend([*node]),
+                // The lock holder is connecting, and may fail.
+                Err(_) => unresponsive.extend([*node]),
             }
         }
-        // One that is silent goes behind those that were never asked.
-        known.sort_by_key(|node| (silent.contains(node), !open.contains(node)));
-        known.extend(bootstrap);
-        known
+        // Unresponsive brokers sort after brokers that were never tried.
+        nodes.sort_by_key(|node| (unresponsive.contains(node), !open.contains(node)));
+        nodes.extend(bootstrap);
+        nodes
     }
 
     fn address(&self, node: i32) -> Result<(String, u16), ConnectError> {
@@ -359,19 +360,21 @@ impl<I: Io> Client<I> {
                 return Ok(address.clone());
             }
         }
-        let extra = lock(&self.shared.extra);
-        let (host, port) = extra.get(&node).ok_or(ConnectError::UnknownNode { node })?;
+        let extra_brokers = lock(&self.shared.extra_brokers);
+        let (host, port) = extra_brokers
+            .get(&node)
+            .ok_or(ConnectError::UnknownNode { node })?;
         Ok((host.to_string(), *port))
     }
 
-    /// The open connection of a lane to a broker, made if need be.
+    /// Returns the open connection of this kind to a broker, connecting if necessary.
     pub(crate) async fn connection(
         &self,
         node: i32,
-        lane: Lane,
+        kind: ConnectionKind,
     ) -> Result<Connection, ConnectError> {
-        let asked_at = self.io.now().monotonic;
-        let slot = Arc::clone(lock(&self.shared.slots).entry((node, lane)).or_default());
+        let requested_at = self.io.now().monotonic;
+        let slot = Arc::clone(lock(&self.shared.slots).entry((node, kind)).or_default());
         let mut slot = slot.lock().await;
         let now = self.io.now().monotonic;
         if let Some(connection) = &slot.connection {
@@ -381,12 +384,12 @@ impl<I: Io> Client<I> {
             {
                 return Ok(connection.clone());
             }
-            connection.give_up();
+            connection.abort();
             slot.connection = None;
         }
-        // Those who waited while another tried and failed share its failure.
+        // Callers that waited during a failed connection attempt share its error.
         if let Some((failed_at, error)) = &slot.last_failure
-            && *failed_at > asked_at
+            && *failed_at > requested_at
         {
             return Err(error.clone());
         }
@@ -428,7 +431,7 @@ impl<I: Io> Client<I> {
     }
 }
 
-/// Tries again, with longer and longer waits, until a deadline.
+/// Retries with exponential back-off until a deadline.
 pub(crate) struct Retry<'a, I: Io> {
     client: &'a Client<I>,
     deadline: Instant,
@@ -444,7 +447,7 @@ impl<'a, I: Io> Retry<'a, I> {
         }
     }
 
-    /// Within `api_timeout` from now.
+    /// Sets the deadline to `api_timeout` from now.
     pub(crate) fn new(client: &'a Client<I>) -> Self {
         Self::until(
             client,
@@ -456,9 +459,9 @@ impl<'a, I: Io> Retry<'a, I> {
         self.failures
     }
 
-    /// Waits before the next try; `false` if there is no time for one.
-    pub(crate) async fn pause(&mut self) -> bool {
-        let wait = self.client.retry_wait(self.failures);
+    /// Sleeps for the back-off. Returns `false` at once if that would reach the deadline.
+    pub(crate) async fn backoff(&mut self) -> bool {
+        let wait = self.client.retry_delay(self.failures);
         self.failures = self.failures.saturating_add(1);
         if self.deadline.since(self.client.io.now().monotonic) <= wait {
             return false;
@@ -506,10 +509,10 @@ mod tests {
     use ottla_io::real::{self, RealIo};
 
     use super::*;
-    use crate::{metadata::Broker, scripted};
+    use crate::{metadata::Broker, mock_broker};
 
-    /// A client that knows these brokers, all at one port.
-    fn knowing(io: RealIo, nodes: &[i32], port: u16) -> Client<RealIo> {
+    /// A client whose cached metadata lists `nodes`, all on one port.
+    fn client_with_brokers(io: RealIo, nodes: &[i32], port: u16) -> Client<RealIo> {
         let client = Client::new(io, ["127.0.0.1:1"], ClientConfig::default()).unwrap();
         let broker = |&id: &i32| Broker {
             id,
@@ -518,7 +521,7 @@ mod tests {
             rack: None,
         };
         let brokers = nodes.iter().map(broker);
-        *lock(&client.shared.known.metadata) = Arc::new(Metadata {
+        *lock(&client.shared.cache.metadata) = Arc::new(Metadata {
             brokers: brokers.map(|broker| (broker.id, broker)).collect(),
             ..Metadata::default()
         });
@@ -526,37 +529,45 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_has_moved_is_where_the_last_answer_says_and_not_where_the_metadata_has_it() {
+    fn address_from_a_response_overrides_cached_metadata() {
         let found = real::run(|io| async move {
-            let client = knowing(io, &[2], 1);
-            client.learn_broker(2, &"new".into(), 3);
+            let client = client_with_brokers(io, &[2], 1);
+            client.update_broker_address(2, &"new".into(), 3);
             client.address(2)
         });
         assert_eq!(found.unwrap(), Ok(("new".to_owned(), 3)));
     }
 
     #[test]
-    fn a_client_beside_another_knows_what_that_knows_and_has_connections_of_its_own() {
+    fn second_client_shares_metadata_but_not_connections() {
         real::run(|io| async move {
-            let port = scripted::start(&io, &[], |_| bytes::Bytes::new()).await;
-            let client = knowing(io, &[1], port);
-            client.connection(1, Lane::Main).await.unwrap();
-            let beside = client.beside();
-            assert!(beside.metadata().brokers.contains_key(&1));
-            assert!(lock(&beside.shared.slots).is_empty());
+            let port = mock_broker::start(&io, &[], |_| bytes::Bytes::new()).await;
+            let client = client_with_brokers(io, &[1], port);
+            client.connection(1, ConnectionKind::Main).await.unwrap();
+            let second = client.with_shared_metadata();
+            assert!(second.metadata().brokers.contains_key(&1));
+            assert!(lock(&second.shared.slots).is_empty());
         })
         .unwrap();
     }
 
     #[test]
-    fn a_broker_that_left_a_request_without_an_answer_is_the_last_to_be_asked_what_any_may_say() {
+    fn unresponsive_broker_is_the_last_candidate() {
         real::run(|io| async move {
-            let port = scripted::start(&io, &[], |_| bytes::Bytes::new()).await;
-            let client = knowing(io, &[1, 2, 3], port);
-            for (node, lane) in [(1, Lane::Main), (1, Lane::Fetch), (2, Lane::Main)] {
-                client.connection(node, lane).await.unwrap();
+            let port = mock_broker::start(&io, &[], |_| bytes::Bytes::new()).await;
+            let client = client_with_brokers(io, &[1, 2, 3], port);
+            for (node, kind) in [
+                (1, ConnectionKind::Main),
+                (1, ConnectionKind::Fetch),
+                (2, ConnectionKind::Main),
+            ] {
+                client.connection(node, kind).await.unwrap();
             }
-            client.connection(1, Lane::Fetch).await.unwrap().give_up();
+            client
+                .connection(1, ConnectionKind::Fetch)
+                .await
+                .unwrap()
+                .abort();
             for _ in 0..20 {
                 assert_eq!(client.candidates()[..3], [2, 3, 1]);
             }

@@ -1,4 +1,4 @@
-//! Committing a group's offsets and fetching them, for consumer and admin alike.
+//! OffsetCommit and OffsetFetch, shared by the consumer and the admin client.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +15,13 @@ use ottla_wire::{
 };
 
 use crate::{
-    client::{Client, Lane, Retry},
+    client::{Client, ConnectionKind, Retry},
     coordinator::GroupError,
     error::{BrokerError, RequestError},
     types::{OffsetAndMetadata, TopicPartition},
 };
 
-/// On whose behalf offsets are committed.
+/// The group identity that a commit is sent with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Committer {
     pub(crate) group: Str,
@@ -31,8 +31,8 @@ pub(crate) struct Committer {
 }
 
 impl Committer {
-    /// Somebody who is no member; only a group without members lets them commit.
-    pub(crate) fn outside(group: Str) -> Self {
+    /// A committer that is not a member. Only an empty group accepts its commits.
+    pub(crate) fn non_member(group: Str) -> Self {
         Self {
             group,
             generation: -1,
@@ -42,12 +42,12 @@ impl Committer {
     }
 }
 
-/// The newest versions that name topics; the later ones use ids (KIP-848), which a commit by name
-/// cannot rely on.
+/// The last versions that identify topics by name. Later versions need topic IDs (KIP-848), which
+/// the caller may not have.
 const COMMIT_BY_NAME: i16 = 9;
 const FETCH_BY_NAME: i16 = 9;
 
-/// One commit; an answer for each partition.
+/// Sends one OffsetCommit request and returns a result for each partition.
 pub(crate) async fn commit<I: Io>(
     client: &Client<I>,
     coordinator: i32,
@@ -83,30 +83,36 @@ pub(crate) async fn commit<I: Io>(
         ..Default::default()
     };
     let (_, response) = client
-        .call(coordinator, Lane::Coordinator, COMMIT_BY_NAME, build)
+        .call(
+            coordinator,
+            ConnectionKind::Coordinator,
+            COMMIT_BY_NAME,
+            build,
+        )
         .await?;
-    Ok(commit_answers(&response, offsets))
+    Ok(commit_results(&response, offsets))
 }
 
-fn commit_answers(
+fn commit_results(
     response: &OffsetCommitResponse,
     offsets: &BTreeMap<TopicPartition, OffsetAndMetadata>,
 ) -> BTreeMap<TopicPartition, Result<(), BrokerError>> {
     let missing = || Err(BrokerError::new(ErrorCode::UnknownServerError));
-    let mut answers: BTreeMap<_, _> = offsets.keys().map(|p| (p.clone(), missing())).collect();
+    let mut results: BTreeMap<_, _> = offsets.keys().map(|p| (p.clone(), missing())).collect();
     for topic in &response.topics {
         for p in &topic.partitions {
             let partition = TopicPartition::new(topic.name.detach(), p.partition_index);
-            if let Some(answer) = answers.get_mut(&partition) {
-                *answer = BrokerError::check(p.error_code, None);
+            if let Some(result) = results.get_mut(&partition) {
+                *result = BrokerError::check(p.error_code, None);
             }
         }
     }
-    answers
+    results
 }
 
-/// The committed offsets of `partitions`, or of all; asks again while the coordinator moves, loads,
-/// or (with `stable`) still waits for a transaction to end. Partitions without one are left out.
+/// Fetches the committed offsets of `partitions`, or of all partitions. Retries while the
+/// coordinator is moving or loading, or (with `stable`) a transaction is pending. Partitions
+/// without a committed offset are omitted.
 pub(crate) async fn fetch_committed<I: Io>(
     client: &Client<I>,
     group: &Str,
@@ -117,7 +123,7 @@ pub(crate) async fn fetch_committed<I: Io>(
     loop {
         let coordinator = client.wait_for_coordinator(group).await?;
         match fetch_once(client, coordinator, group, partitions, stable).await {
-            Err(error) if error.is_retriable() && retry.pause().await => {}
+            Err(error) if error.is_retriable() && retry.backoff().await => {}
             done => return done,
         }
     }
@@ -141,10 +147,15 @@ async fn fetch_once<I: Io>(
         topics
     });
     let build = |version: i16| fetch_request(version, group, topics, stable);
-    let answer = client
-        .call(coordinator, Lane::Coordinator, FETCH_BY_NAME, build)
+    let result = client
+        .call(
+            coordinator,
+            ConnectionKind::Coordinator,
+            FETCH_BY_NAME,
+            build,
+        )
         .await?;
-    committed(&answer.1, answer.0)
+    committed(&result.1, result.0)
 }
 
 fn fetch_request(
@@ -199,7 +210,7 @@ fn committed(
     version: i16,
 ) -> Result<BTreeMap<TopicPartition, OffsetAndMetadata>, GroupError> {
     let mut offsets = BTreeMap::new();
-    let mut take = |topic: &Str, partition, code, offset, epoch: i32, metadata: Option<&Str>| {
+    let mut insert = |topic: &Str, partition, code, offset, epoch: i32, metadata: Option<&Str>| {
         BrokerError::check(code, None)?;
         if offset >= 0 {
             let leader_epoch = Some(epoch).filter(|e| *e >= 0);
@@ -219,7 +230,7 @@ fn committed(
             for p in &topic.partitions {
                 let (offset, epoch) = (p.committed_offset, p.committed_leader_epoch);
                 let metadata = p.metadata.as_ref();
-                take(
+                insert(
                     &topic.name,
                     p.partition_index,
                     p.error_code,
@@ -237,7 +248,7 @@ fn committed(
             for p in &topic.partitions {
                 let (offset, epoch) = (p.committed_offset, p.committed_leader_epoch);
                 let metadata = p.metadata.as_ref();
-                take(
+                insert(
                     &topic.name,
                     p.partition_index,
                     p.error_code,

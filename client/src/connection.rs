@@ -1,16 +1,16 @@
-//! One connection to one broker: requests go out as they come, responses come back in order.
+//! A pipelined connection to one broker.
 //!
-//! Kafka answers the requests of a connection in the order in which they were sent, so a queue of
-//! those that wait is all the book-keeping there is; a response whose correlation id is not that of
-//! the queue's head means that the two ends disagree, and ends the connection. One task a connection
-//! reads and writes; whatever ends it, every waiting request learns whether it was sent.
+//! Kafka responds in request order, so a FIFO queue tracks the in-flight requests. A response whose
+//! correlation ID does not match the head of the queue ends the connection. One task per connection
+//! reads and writes. When it ends, each pending request learns whether it was sent.
 //!
-//! A request that gets no response in time takes the connection with it: what comes later could not
-//! come before the missing response. Whoever waits for it sees to that; if nobody does any more, who
-//! wants to send the next request finds out ([`Connection::is_overdue`]). A connection that is given
-//! up, or that fails, is reset rather than closed: what the socket has not sent yet must not reach the
-//! broker after the same request has been sent again on another connection, or a commit would undo a
-//! later one. One whose client is closed still delivers what it holds.
+//! A request timeout aborts the connection, because later responses cannot arrive before the
+//! missing one. The waiting caller aborts it. If that caller was cancelled, the next caller detects
+//! the timeout ([`Connection::is_overdue`]).
+//!
+//! An aborted or failed connection is reset rather than closed. Otherwise unsent bytes could reach
+//! the broker after a retry on another connection, and an old commit could overwrite a newer one. A
+//! normal close still delivers buffered bytes.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -39,7 +39,6 @@ use crate::{
     sync::{Flag, lock},
 };
 
-/// What a connection needs to know.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionConfig {
     pub(crate) client_id: Str,
@@ -65,24 +64,24 @@ struct Link {
     client_id: Str,
 }
 
-/// What the handles and the task have in common.
+/// State shared by the handles and the connection task.
 #[derive(Debug, Default)]
 struct Shared {
     closed: AtomicBool,
-    given_up: AtomicBool,
+    aborted: AtomicBool,
     close: Notify,
-    /// Set when its task is over.
+    /// Set when the task has ended.
     ended: Flag,
-    waiting: Mutex<VecDeque<Waiting>>,
+    waiting: Mutex<VecDeque<InFlightRequest>>,
     last_used: AtomicU64,
 }
 
-/// A request on its way to the socket.
+/// A request queued for writing.
 #[derive(Debug)]
 struct Outgoing {
     correlation: i32,
     frame: Pieces,
-    /// When a response must be there.
+    /// The deadline for the response.
     deadline: Instant,
     response: Option<oneshot::Sender<Result<Bytes, RequestError>>>,
     /// Acknowledges that a request without a response was written.
@@ -91,7 +90,7 @@ struct Outgoing {
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct InFlightRequest {
     correlation: i32,
     deadline: Instant,
     response: oneshot::Sender<Result<Bytes, RequestError>>,
@@ -99,7 +98,7 @@ struct Waiting {
 }
 
 impl Connection {
-    /// Connects to `host:port` and asks which versions the broker has.
+    /// Connects to `host:port` and negotiates API versions.
     pub(crate) async fn open<I: Io>(
         io: &I,
         host: &str,
@@ -133,43 +132,42 @@ impl Connection {
         })
     }
 
-    /// Whether it may still be used.
     pub(crate) fn is_open(&self) -> bool {
         !self.link.shared.closed.load(Ordering::Acquire)
     }
 
-    /// Whether it was ended because an answer did not come, or could not be read.
-    pub(crate) fn is_given_up(&self) -> bool {
-        self.link.shared.given_up.load(Ordering::Acquire)
+    /// Whether the connection was aborted after a timeout or an undecodable response.
+    pub(crate) fn is_aborted(&self) -> bool {
+        self.link.shared.aborted.load(Ordering::Acquire)
     }
 
-    /// Whether the response that comes next should have come by now.
+    /// Whether the oldest in-flight request is past its deadline.
     pub(crate) fn is_overdue(&self, now: Instant) -> bool {
         let waiting = lock(&self.link.shared.waiting);
         waiting.front().is_some_and(|next| next.deadline <= now)
     }
 
-    /// Completes when it has ended, whoever ended it.
+    /// Completes when the connection has ended for any reason.
     pub(crate) async fn ended(&self) {
         self.link.shared.ended.wait().await;
     }
 
-    /// Ends it; all that wait fail.
+    /// Closes the connection. Pending requests fail.
     pub(crate) fn close(&self) {
         self.link.shared.close();
     }
 
-    /// Ends it, and drops what was not sent: requests that wait may be sent again on another.
-    pub(crate) fn give_up(&self) {
-        self.link.shared.give_up();
+    /// Resets the connection and discards unsent bytes, so pending requests can be retried safely.
+    pub(crate) fn abort(&self) {
+        self.link.shared.abort();
     }
 
-    /// When a request was last sent over it.
+    /// The time of the last request.
     pub(crate) fn last_used(&self) -> Instant {
         Instant(self.link.shared.last_used.load(Ordering::Relaxed))
     }
 
-    /// The newest version of `R` that both ends have and that is at most `cap`.
+    /// The highest mutually supported version of `R`, at most `cap`.
     pub(crate) fn version<R: ApiRequest>(&self, cap: i16) -> Result<i16, RequestError> {
         let unstable = i16::from(R::KEY.latest_unstable());
         let (ours_min, ours_max) = (R::MIN_VERSION, (R::MAX_VERSION - unstable).min(cap));
@@ -193,8 +191,8 @@ impl Connection {
         Ok(version)
     }
 
-    /// Sends a request, in order with those before it, and waits for its response. `build` is told
-    /// the version, which is at most `cap`.
+    /// Sends a request, in order with earlier ones, and waits for its response. `build` receives
+    /// the negotiated version, which is at most `cap`.
     pub(crate) async fn call<I: Io, R: ApiRequest>(
         &self,
         io: &I,
@@ -217,8 +215,8 @@ impl Connection {
             .await?;
         let response = decode::<R>(body, version);
         if response.is_err() {
-            // What follows on this connection cannot be trusted either.
-            self.give_up();
+            // Later responses on this connection cannot be trusted either.
+            self.abort();
         }
         Ok((version, response?))
     }
@@ -254,7 +252,7 @@ impl Connection {
             Some(Ok(())) => Ok(()),
             Some(Err(_)) => Err(RequestError::Lost),
             None => {
-                self.give_up();
+                self.abort();
                 Err(RequestError::TimedOut {
                     api: R::KEY,
                     timeout,
@@ -318,14 +316,14 @@ impl Link {
             Some(Ok(body)) => body,
             Some(Err(_)) => Err(RequestError::NotSent),
             None => {
-                self.shared.give_up();
+                self.shared.abort();
                 Err(RequestError::TimedOut { api, timeout })
             }
         }
     }
 
-    /// Asks for the broker's versions, first in the newest version of that question; a broker that
-    /// does not have it answers in version 0 with those that it has.
+    /// Sends ApiVersions in its latest version. A broker that does not support that version
+    /// responds in version 0 with the versions that it does support.
     async fn negotiate<I: Io>(
         &self,
         io: &I,
@@ -375,8 +373,8 @@ impl Link {
 }
 
 impl Shared {
-    fn give_up(&self) {
-        self.given_up.store(true, Ordering::Release);
+    fn abort(&self) {
+        self.aborted.store(true, Ordering::Release);
         self.close();
     }
 
@@ -442,7 +440,7 @@ async fn connect<I: Io>(
     Err(failure)
 }
 
-/// The connection's task: reads and writes until either side is done or the peer misbehaves.
+/// The connection task. Runs until either side closes or the broker violates the protocol.
 async fn run<S: Stream>(
     stream: S,
     requests: mpsc::UnboundedReceiver<Outgoing>,
@@ -462,12 +460,12 @@ async fn run<S: Stream>(
     }
     shared.closed.store(true, Ordering::Release);
     shared.ended.set();
-    let unanswered = std::mem::take(&mut *lock(&shared.waiting));
-    if shared.given_up.load(Ordering::Acquire) || failed {
+    let pending = std::mem::take(&mut *lock(&shared.waiting));
+    if shared.aborted.load(Ordering::Acquire) || failed {
         reader.unsplit(writer).reset();
     }
-    for waiting in unanswered {
-        // The request may have been given up meanwhile.
+    for waiting in pending {
+        // The caller may have been cancelled.
         let _ = waiting.response.send(Err(RequestError::Lost));
     }
 }
@@ -477,7 +475,7 @@ async fn write_requests<W: AsyncWrite + Unpin>(
     mut requests: mpsc::UnboundedReceiver<Outgoing>,
     shared: &Shared,
 ) -> io::Result<()> {
-    // All handles gone: nobody waits for anything any more.
+    // The loop ends when all handles are dropped, so no caller is waiting.
     while let Some(request) = requests.recv().await {
         let Outgoing {
             correlation,
@@ -488,7 +486,7 @@ async fn write_requests<W: AsyncWrite + Unpin>(
             permit,
         } = request;
         if let Some(response) = response {
-            lock(&shared.waiting).push_back(Waiting {
+            lock(&shared.waiting).push_back(InFlightRequest {
                 correlation,
                 deadline,
                 response,
@@ -530,7 +528,7 @@ async fn write_pieces<W: AsyncWrite + Unpin>(writer: &mut W, frame: Pieces) -> i
     Ok(())
 }
 
-/// Bytes asked of the socket at once, when no large frame is under way.
+/// The read size when no large frame is being received.
 const READ_AHEAD: usize = 32 * 1024;
 
 async fn read_responses<R: AsyncRead + Unpin>(
@@ -569,7 +567,7 @@ async fn read_responses<R: AsyncRead + Unpin>(
             let _ = waiting.response.send(Err(RequestError::Lost));
             return Err(io::ErrorKind::InvalidData.into());
         }
-        // The request may have been given up meanwhile.
+        // The caller may have been cancelled.
         let _ = waiting.response.send(Ok(frame));
     }
 }

@@ -1,4 +1,4 @@
-//! Finding the broker that coordinates a group.
+//! Group coordinator discovery.
 
 use ottla_io::Io;
 use ottla_wire::{
@@ -11,13 +11,13 @@ use crate::{
     error::{BrokerError, RequestError},
 };
 
-/// Why a group's coordinator gave no answer.
+/// Why a request to a group coordinator failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GroupError {
-    /// It says no.
+    /// The broker returned an error.
     #[error(transparent)]
     Broker(#[from] BrokerError),
-    /// There was no response.
+    /// The request got no usable response.
     #[error(transparent)]
     Request(#[from] RequestError),
 }
@@ -32,7 +32,7 @@ impl GroupError {
 }
 
 impl<I: Io> Client<I> {
-    /// The broker that coordinates `group`; one look-up.
+    /// Sends one FindCoordinator request and returns the coordinator's broker ID.
     pub(crate) async fn find_coordinator(&self, group: &Str) -> Result<i32, GroupError> {
         let build = |version: i16| {
             if version >= 4 {
@@ -50,24 +50,27 @@ impl<I: Io> Client<I> {
             }
         };
         let (version, response) = self.call_any(i16::MAX, build).await?;
-        let (node, host, port) = answer(&response, version)?;
-        self.learn_broker(node, &host, port);
+        let (node, host, port) = parse_coordinator(&response, version)?;
+        self.update_broker_address(node, &host, port);
         Ok(node)
     }
 
-    /// The broker that coordinates `group`, asking again while there is none yet.
+    /// Finds the coordinator of `group`, retrying while none is available.
     pub(crate) async fn wait_for_coordinator(&self, group: &Str) -> Result<i32, GroupError> {
         let mut retry = Retry::new(self);
         loop {
             match self.find_coordinator(group).await {
-                Err(error) if error.is_retriable() && retry.pause().await => {}
+                Err(error) if error.is_retriable() && retry.backoff().await => {}
                 done => return done,
             }
         }
     }
 }
 
-fn answer(response: &FindCoordinatorResponse, version: i16) -> Result<(i32, Str, i32), GroupError> {
+fn parse_coordinator(
+    response: &FindCoordinatorResponse,
+    version: i16,
+) -> Result<(i32, Str, i32), GroupError> {
     if version < 4 {
         BrokerError::check(response.error_code, response.error_message.as_deref())?;
         return Ok((response.node_id, response.host.clone(), response.port));

@@ -1,113 +1,113 @@
-//! What can go wrong between the client and a broker, below the meaning of any one request.
+//! Connection, request and broker errors common to all APIs.
 
 use std::{io, time::Duration};
 
 use ottla_wire::{DecodeError, EncodeError, ErrorCode, messages::ApiKey};
 
-/// Why no connection to a broker could be made. No request was sent.
+/// Why connecting to a broker failed. No request was sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectError {
-    /// An address is not written `host:port`.
+    /// An address does not have the form `host:port`.
     #[error("`{text}` is not an address (expected host:port)")]
     BadAddress {
-        /// What was given.
+        /// The invalid address.
         text: String,
     },
-    /// There is no address to connect to.
+    /// The bootstrap list is empty.
     #[error("no bootstrap server is given")]
     NoBootstrap,
-    /// The host name has no address.
+    /// The host name could not be resolved.
     #[error("cannot connect to {address}: no address is known for this host")]
     Resolve {
-        /// Host and port.
+        /// The target, as `host:port`.
         address: String,
-        /// What the resolver says; it has no words of its own for a name that does not exist.
+        /// The resolver's error. There is no specific kind for an unknown host.
         kind: io::ErrorKind,
     },
-    /// The operating system says no.
+    /// The operating system reported an error, such as a refused connection.
     #[error("cannot connect to {address}: {kind}")]
     Refused {
-        /// Host and port.
+        /// The target, as `host:port`.
         address: String,
-        /// What it says.
+        /// The operating system's error.
         kind: io::ErrorKind,
     },
-    /// No answer in time.
-    #[error("cannot connect to {address}: no answer within {timeout:?}")]
+    /// Name resolution, connecting or version negotiation timed out.
+    #[error("cannot connect to {address}: timed out after {timeout:?}")]
     TimedOut {
-        /// Host and port.
+        /// The target, as `host:port`.
         address: String,
-        /// How long it was waited for.
+        /// The timeout that expired.
         timeout: Duration,
     },
-    /// It is connected, but what answers does not speak Kafka's protocol.
-    #[error("{address} does not answer as a Kafka broker does")]
+    /// The server accepted the connection but does not speak the Kafka protocol.
+    #[error("{address} does not speak the Kafka protocol")]
     NotKafka {
-        /// Host and port.
+        /// The target, as `host:port`.
         address: String,
     },
     /// The node is not in the cluster's metadata.
     #[error("broker {node} is not known")]
     UnknownNode {
-        /// Its id.
+        /// The broker ID that was looked up.
         node: i32,
     },
 }
 
-/// Why a request has no response.
+/// Why a request got no usable response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// There is no connection; the request was not sent.
+    /// Connecting failed, so the request was not sent.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// The broker has just started, and does not know its cluster yet.
-    #[error("the broker does not know its cluster yet")]
+    /// The broker has just started and has no cluster metadata yet.
+    #[error("the broker has no cluster metadata yet")]
     NotReady,
     /// The connection ended before any byte of the request was written.
     #[error("the connection ended before the request was sent")]
     NotSent,
-    /// The connection ended after some of the request was written: it may have been carried out.
-    #[error("the connection ended before the response came")]
+    /// The connection ended after writing began. The broker may have executed the request.
+    #[error("the connection ended before the response arrived")]
     Lost,
-    /// No response in time; the request may have been carried out.
+    /// The request timed out. The broker may have executed it.
     #[error("no response to {api:?} within {timeout:?}")]
     TimedOut {
-        /// What was asked.
+        /// The API of the request.
         api: ApiKey,
-        /// How long it was waited for.
+        /// The timeout that expired.
         timeout: Duration,
     },
-    /// The broker has no version of the API that this client can use.
+    /// The broker and the client have no version of the API in common.
     #[error(
-        "the broker has {api:?} in versions {theirs_min} to {theirs_max}, needed are {ours_min} to {ours_max}"
+        "the broker supports {api:?} versions {theirs_min} to {theirs_max}, but the client needs {ours_min} to {ours_max}"
     )]
     UnsupportedVersion {
-        /// What was to be asked.
+        /// The API of the request.
         api: ApiKey,
-        /// The oldest that this client can use.
+        /// The client's minimum version.
         ours_min: i16,
-        /// The newest that this client can use.
+        /// The client's maximum version.
         ours_max: i16,
-        /// The oldest that the broker has.
+        /// The broker's minimum version.
         theirs_min: i16,
-        /// The newest that the broker has; -1 if it does not have the API.
+        /// The broker's maximum version; -1 if it does not support the API.
         theirs_max: i16,
     },
-    /// The request cannot be written in the version that the broker has.
+    /// The request cannot be encoded in the negotiated version.
     #[error(transparent)]
     Encode(#[from] EncodeError),
-    /// The broker's response cannot be read: the peer misbehaves.
+    /// The response cannot be decoded, which violates the protocol.
     #[error("the response to {api:?} cannot be read: {error}")]
     BadResponse {
-        /// What was asked.
+        /// The API of the request.
         api: ApiKey,
-        /// What is wrong with the bytes.
+        /// The decoder's error.
         error: DecodeError,
     },
 }
 
 impl RequestError {
-    /// Whether the broker may have carried the request out.
+    /// Whether the broker may have executed the request despite this error.
     #[must_use]
     pub fn may_have_been_done(&self) -> bool {
         matches!(
@@ -130,17 +130,17 @@ impl RequestError {
     }
 }
 
-/// A broker's refusal: its code, and its words if it has any.
+/// An error code from a broker, with its optional message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerError {
-    /// The code.
+    /// The Kafka protocol error code.
     pub code: ErrorCode,
-    /// What the broker says beside it.
+    /// The error message from the response, if not empty.
     pub message: Option<String>,
 }
 
 impl BrokerError {
-    /// A code without words.
+    /// Creates an error without a message.
     #[must_use]
     pub fn new(code: ErrorCode) -> Self {
         Self {
@@ -149,7 +149,7 @@ impl BrokerError {
         }
     }
 
-    /// `Ok` for the code 0, else the code with the broker's words.
+    /// Converts a response's error code and message to a result. Code 0 is `Ok`.
     pub fn check(code: i16, message: Option<&str>) -> Result<(), Self> {
         match ErrorCode::from(code) {
             ErrorCode::None => Ok(()),

@@ -1,8 +1,8 @@
-//! Ottla's client: a producer, a consumer and an admin for Ottla and Apache Kafka clusters.
+//! A producer, a consumer and an admin client for Ottla and Apache Kafka clusters.
 //!
 //! Everything is generic over [`ottla_io::Io`], so the same code talks to a real broker and runs in
-//! the simulator. Decisions (batching, sequence numbers, group membership, assignment) are plain
-//! structs with tests of their own; the tasks around them only carry things to and from the network.
+//! the simulator. The logic (batching, sequence numbers, group membership, assignment) is in pure
+//! state machines with their own tests. The tasks around them only perform network I/O.
 
 pub mod admin;
 mod backoff;
@@ -15,12 +15,12 @@ mod coordinator;
 mod error;
 pub mod load;
 mod metadata;
+#[cfg(test)]
+mod mock_broker;
 mod offsets;
 mod peer;
 pub mod producer;
 mod random;
-#[cfg(test)]
-mod scripted;
 mod sync;
 pub mod text;
 mod types;

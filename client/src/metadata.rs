@@ -1,8 +1,9 @@
-//! What the client knows of the cluster: its brokers, topics and leaders.
+//! The client's view of the cluster: brokers, topics and partition leaders.
 //!
-//! A snapshot is immutable; a refresh makes a new one. A leader with an older epoch than the one
-//! known never replaces it (KIP-320), unless the topic was made anew under its name, which its id
-//! tells (KIP-516). Brokers before Apache Kafka 2.8 tell no ids: there the last answer counts.
+//! A snapshot is immutable; a refresh creates a new one. A leader with an older epoch never
+//! replaces the cached leader (KIP-320), unless a changed topic ID shows that the topic was
+//! recreated (KIP-516). Brokers before Apache Kafka 2.8 report no IDs, so with them the latest
+//! response wins.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -12,74 +13,74 @@ use ottla_wire::{ErrorCode, Str, Uuid, messages::MetadataResponse};
 /// A broker's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broker {
-    /// Its id.
+    /// The broker's `node.id`.
     pub id: i32,
-    /// The host that it advertises.
+    /// The advertised host.
     pub host: Str,
-    /// The port that it advertises.
+    /// The advertised port.
     pub port: u16,
-    /// Its rack, if it has one.
+    /// The broker's `broker.rack`, if set.
     pub rack: Option<Str>,
 }
 
-/// A topic, as the last refresh saw it.
+/// A topic as of the last metadata refresh.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topic {
-    /// Its name.
+    /// The topic name, unique in the cluster.
     pub name: Str,
-    /// Its id; zero where the broker tells none.
+    /// The topic ID; zero if the broker does not report it.
     pub id: Uuid,
-    /// Whether it belongs to Kafka itself.
+    /// Whether this is an internal topic, such as `__consumer_offsets`.
     pub is_internal: bool,
-    /// Its partitions, by index.
+    /// The partitions, in index order without gaps.
     pub partitions: Vec<Partition>,
 }
 
-/// A partition, as the last refresh saw it.
+/// A partition as of the last metadata refresh.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Partition {
-    /// Its index.
+    /// The partition number, from 0.
     pub index: i32,
-    /// Its leader, if it has one.
+    /// The leader's broker ID; `None` if there is no leader.
     pub leader: Option<i32>,
-    /// The leader's epoch; -1 where the broker tells none.
+    /// The leader epoch; -1 if the broker does not report it.
     pub leader_epoch: i32,
-    /// The brokers that hold it, the preferred leader first.
+    /// The broker IDs of all replicas, preferred leader first.
     pub replicas: Vec<i32>,
-    /// Those of them that are in sync.
+    /// The in-sync replicas.
     pub isr: Vec<i32>,
-    /// Those of them that are offline.
+    /// The offline replicas.
     pub offline: Vec<i32>,
 }
 
-/// A snapshot of what is known of the cluster.
+/// A snapshot of the client's cached cluster metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
-    /// Counts the refreshes.
+    /// Incremented by each refresh; 0 before the first.
     pub version: u64,
-    /// When the last refresh was.
+    /// The monotonic time of the last refresh.
     pub refreshed_at: Instant,
-    /// The cluster's id.
+    /// The cluster ID, if the broker reported it.
     pub cluster_id: Option<Str>,
-    /// The broker to ask for what the controller decides.
+    /// The broker that accepts controller requests, if known.
     pub controller: Option<i32>,
     /// The brokers, by id.
     pub brokers: BTreeMap<i32, Broker>,
-    /// The topics that were asked for and exist, by name.
+    /// The requested topics that exist, by name.
     pub topics: BTreeMap<Str, Topic>,
-    /// Why a topic that was asked for is not among them.
+    /// The error code of each requested topic that failed.
     pub topic_errors: BTreeMap<Str, ErrorCode>,
 }
 
 impl Metadata {
-    /// A partition's leader and its epoch.
+    /// Returns a partition's leader ID and leader epoch; `None` if no leader is known.
     #[must_use]
     pub fn leader(&self, topic: &str, partition: i32) -> Option<(i32, i32)> {
         let partition = self.partition(topic, partition)?;
         Some((partition.leader?, partition.leader_epoch))
     }
 
-    /// A partition.
+    /// Looks up a partition; `None` if it is not in this snapshot.
     #[must_use]
     pub fn partition(&self, topic: &str, partition: i32) -> Option<&Partition> {
         self.topics
@@ -100,8 +101,8 @@ impl Metadata {
         self.topics.values().find(|t| t.id == id).map(|t| &t.name)
     }
 
-    /// The snapshot after a refresh. Topics that the response does not mention are gone, or nobody
-    /// asks for them any more.
+    /// Returns the snapshot after a refresh. Topics absent from the response are dropped: they were
+    /// deleted or are not in use.
     pub(crate) fn refreshed(&self, response: &MetadataResponse, now: Instant) -> Self {
         let mut next = Self {
             version: self.version + 1,
@@ -132,19 +133,20 @@ impl Metadata {
             };
             let error = ErrorCode::from(topic.error_code);
             if error != ErrorCode::None && error != ErrorCode::LeaderNotAvailable {
-                // A topic in trouble for a moment keeps what was known; one that is gone does not.
+                // Keep the cached entry on a transient error, but not for a deleted topic.
                 if matches!(error, ErrorCode::UnknownServerError)
-                    && let Some(known) = self.topics.get(&name)
+                    && let Some(cached) = self.topics.get(&name)
                 {
-                    next.topics.insert(name.clone(), known.clone());
+                    next.topics.insert(name.clone(), cached.clone());
                 }
                 next.topic_errors.insert(name, error);
                 continue;
             }
-            // Without an id a topic that was made anew looks like news that is out of date. A former leader that is asked says
-            // that it leads no more; one of a topic that is gone would be asked for ever.
-            let is_same = |known: &&Topic| known.id == topic.topic_id && !known.id.is_zero();
-            let known = self.topics.get(&name).filter(is_same);
+            // Without an ID, a recreated topic is indistinguishable from stale metadata, so accept
+            // the response. A stale leader returns an error and triggers a refresh, whereas the
+            // leader of a deleted topic would be retried forever.
+            let is_same = |cached: &&Topic| cached.id == topic.topic_id && !cached.id.is_zero();
+            let cached = self.topics.get(&name).filter(is_same);
             let mut partitions: Vec<Partition> = topic
                 .partitions
                 .iter()
@@ -158,15 +160,15 @@ impl Metadata {
                 })
                 .collect();
             partitions.sort_by_key(|p| p.index);
-            // Partitions are numbered without gaps; what is not would be looked up wrongly.
-            let whole = partitions
+            // Partitions are looked up by position, so drop everything after a gap.
+            let contiguous = partitions
                 .iter()
                 .enumerate()
                 .take_while(|(i, p)| *i as i32 == p.index);
-            let whole = whole.count();
-            partitions.truncate(whole);
-            if let Some(known) = known {
-                for (new, old) in partitions.iter_mut().zip(&known.partitions) {
+            let contiguous = contiguous.count();
+            partitions.truncate(contiguous);
+            if let Some(cached) = cached {
+                for (new, old) in partitions.iter_mut().zip(&cached.partitions) {
                     if new.leader_epoch >= 0 && new.leader_epoch < old.leader_epoch {
                         *new = old.clone();
                     }
@@ -186,38 +188,38 @@ impl Metadata {
         next
     }
 
-    /// Takes what a broker said in passing of who leads a partition now (KIP-951), and says whether it was news. Whoever holds the
-    /// snapshot keeps it as it was: it is copied for them once, not for each of the partitions that a broker hands over.
-    pub(crate) fn learn_leader(
+    /// Applies a leader hint (KIP-951) and returns whether it was newer. Existing snapshots are
+    /// unchanged. Copy-on-write makes one copy, however many partitions change leader.
+    pub(crate) fn update_leader(
         self: &mut Arc<Self>,
         topic: &str,
         partition: i32,
         leader: i32,
         epoch: i32,
     ) -> bool {
-        let known = self.partition(topic, partition);
-        let is_older = known.is_some_and(|known| known.leader_epoch < epoch);
+        let cached = self.partition(topic, partition);
+        let is_older = cached.is_some_and(|cached| cached.leader_epoch < epoch);
         if leader < 0 || !is_older || !self.brokers.contains_key(&leader) {
             return false;
         }
         let index = usize::try_from(partition).unwrap_or(usize::MAX);
-        let known = Arc::make_mut(self).topics.get_mut(topic);
-        let known = known.and_then(|topic| topic.partitions.get_mut(index));
-        if let Some(known) = known {
-            known.leader = Some(leader);
-            known.leader_epoch = epoch;
+        let cached = Arc::make_mut(self).topics.get_mut(topic);
+        let cached = cached.and_then(|topic| topic.partitions.get_mut(index));
+        if let Some(cached) = cached {
+            cached.leader = Some(leader);
+            cached.leader_epoch = epoch;
         }
         true
     }
 
-    /// Takes what was said just now of where a broker is; `false` for one that is not known.
-    pub(crate) fn learn_address(self: &mut Arc<Self>, node: i32, host: &Str, port: u16) -> bool {
-        let Some(known) = self.brokers.get(&node) else {
+    /// Updates a broker's address. Returns `false` if the broker is unknown.
+    pub(crate) fn update_address(self: &mut Arc<Self>, node: i32, host: &Str, port: u16) -> bool {
+        let Some(cached) = self.brokers.get(&node) else {
             return false;
         };
-        let has_moved = (&known.host, known.port) != (host, port);
-        if has_moved && let Some(known) = Arc::make_mut(self).brokers.get_mut(&node) {
-            (known.host, known.port) = (host.detach(), port);
+        let has_moved = (&cached.host, cached.port) != (host, port);
+        if has_moved && let Some(cached) = Arc::make_mut(self).brokers.get_mut(&node) {
+            (cached.host, cached.port) = (host.detach(), port);
         }
         true
     }
@@ -257,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_leader_never_replaces_a_newer_one_unless_the_topic_is_another() {
+    fn older_leader_epoch_is_ignored_unless_the_topic_id_changed() {
         let none = ErrorCode::None;
         let first = Metadata::default().refreshed(&response(9, 1, 5, none), Instant(1));
         assert_eq!(first.leader("t", 0), Some((1, 5)));
@@ -271,15 +273,15 @@ mod tests {
     }
 
     #[test]
-    fn the_leaders_of_a_topic_made_anew_are_found_although_its_broker_tells_no_ids() {
+    fn recreated_topic_gets_new_leaders_when_the_broker_reports_no_topic_ids() {
         let none = ErrorCode::None;
         let first = Metadata::default().refreshed(&response(0, 1, 5, none), Instant(1));
-        let anew = first.refreshed(&response(0, 2, 0, none), Instant(2));
-        assert_eq!(anew.leader("t", 0), Some((2, 0)));
+        let recreated = first.refreshed(&response(0, 2, 0, none), Instant(2));
+        assert_eq!(recreated.leader("t", 0), Some((2, 0)));
     }
 
     #[test]
-    fn a_topic_that_is_gone_is_forgotten_and_its_error_kept() {
+    fn deleted_topic_is_dropped_and_its_error_recorded() {
         let first = Metadata::default().refreshed(&response(9, 1, 5, ErrorCode::None), Instant(1));
         let gone = first.refreshed(
             &response(0, 0, 0, ErrorCode::UnknownTopicOrPartition),
@@ -295,11 +297,11 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_that_an_answer_leaves_out_is_forgotten_and_one_in_trouble_is_not() {
-        let answer = response(9, 1, 5, ErrorCode::None);
-        let first = Metadata::default().refreshed(&answer, Instant(1));
-        let trouble = response(0, 0, 0, ErrorCode::UnknownServerError);
-        let same = first.refreshed(&trouble, Instant(2));
+    fn topic_survives_a_transient_error_but_is_dropped_when_omitted() {
+        let initial = response(9, 1, 5, ErrorCode::None);
+        let first = Metadata::default().refreshed(&initial, Instant(1));
+        let transient_error = response(0, 0, 0, ErrorCode::UnknownServerError);
+        let same = first.refreshed(&transient_error, Instant(2));
         assert_eq!(same.leader("t", 0), Some((1, 5)));
         let gone = same.refreshed(&MetadataResponse::default(), Instant(3));
         assert_eq!(gone.leader("t", 0), None);
@@ -307,24 +309,24 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_told_in_passing_is_taken_only_if_newer() {
+    fn leader_hint_is_applied_only_if_newer() {
         let first = Metadata::default().refreshed(&response(9, 1, 5, ErrorCode::None), Instant(1));
-        let mut known = Arc::new(first);
-        assert!(!known.learn_leader("t", 0, 2, 5));
-        assert!(!known.learn_leader("t", 0, 7, 6));
-        assert!(known.learn_leader("t", 0, 2, 6));
-        assert_eq!(known.leader("t", 0), Some((2, 6)));
+        let mut cached = Arc::new(first);
+        assert!(!cached.update_leader("t", 0, 2, 5));
+        assert!(!cached.update_leader("t", 0, 7, 6));
+        assert!(cached.update_leader("t", 0, 2, 6));
+        assert_eq!(cached.leader("t", 0), Some((2, 6)));
     }
 
     #[test]
-    fn metadata_that_somebody_holds_is_copied_once_for_all_leaders_that_are_told_in_passing() {
+    fn shared_snapshot_is_copied_once_for_many_leader_hints() {
         let first = Metadata::default().refreshed(&response(9, 1, 5, ErrorCode::None), Instant(1));
-        let mut known = Arc::new(first);
-        let held = Arc::clone(&known);
-        assert!(known.learn_leader("t", 0, 2, 6));
+        let mut cached = Arc::new(first);
+        let held = Arc::clone(&cached);
+        assert!(cached.update_leader("t", 0, 2, 6));
         assert_eq!(held.leader("t", 0), Some((1, 5)));
-        let copy = Arc::as_ptr(&known);
-        assert!(known.learn_leader("t", 0, 1, 7));
-        assert_eq!(Arc::as_ptr(&known), copy);
+        let copy = Arc::as_ptr(&cached);
+        assert!(cached.update_leader("t", 0, 1, 7));
+        assert_eq!(Arc::as_ptr(&cached), copy);
     }
 }

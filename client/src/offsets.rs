@@ -1,4 +1,4 @@
-//! Asking partition leaders for offsets (KIP-79), for consumer and admin alike.
+//! ListOffsets (KIP-79), shared by the consumer and the admin client.
 
 use std::collections::BTreeMap;
 
@@ -14,18 +14,18 @@ use ottla_wire::{
 };
 
 use crate::{
-    client::{Client, Lane, Retry, TopicError},
+    client::{Client, ConnectionKind, Retry, TopicError},
     error::{BrokerError, RequestError},
     types::{IsolationLevel, OffsetAndTimestamp, OffsetSpec, TopicPartition},
 };
 
-/// Why a partition's leader gave no answer.
+/// Why a request to a partition leader failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PartitionError {
-    /// The leader says no.
+    /// The broker returned an error.
     #[error(transparent)]
     Broker(#[from] BrokerError),
-    /// There was no response.
+    /// The request got no usable response.
     #[error(transparent)]
     Request(#[from] RequestError),
     /// The partition's leader is not known.
@@ -53,29 +53,29 @@ impl From<TopicError> for PartitionError {
     }
 }
 
-/// An answer for each partition that was asked about.
+/// A result for each requested partition.
 pub type PerPartition<T> = BTreeMap<TopicPartition, Result<T, PartitionError>>;
 
 impl<I: Io> Client<I> {
-    /// Groups partitions by their leaders, as far as these are known now; the others get an error in
-    /// `answers`.
+    /// Groups partitions by leader. A partition without a known leader gets an error in `results`.
     pub(crate) async fn by_leader<V: Clone, T>(
         &self,
-        wanted: &BTreeMap<TopicPartition, V>,
+        requested: &BTreeMap<TopicPartition, V>,
         deadline: Instant,
-        answers: &mut PerPartition<T>,
+        results: &mut PerPartition<T>,
     ) -> BTreeMap<i32, BTreeMap<TopicPartition, V>> {
         let mut metadata = self.metadata();
         let mut failure = None;
-        for partition in wanted.keys() {
+        for partition in requested.keys() {
             self.watch_topic(&partition.topic);
         }
-        // What was refused for good may be allowed by now, and nobody else asks again for an admin.
+        // Refresh after a non-retriable error too. Access may have been granted since, and an admin
+        // client has no background refresh.
         let is_known = |topic: &Str| {
             let error = metadata.topic_errors.get(topic);
             metadata.topics.contains_key(topic) || error.is_some_and(|code| code.is_retriable())
         };
-        if !wanted.keys().all(|p| is_known(&p.topic)) {
+        if !requested.keys().all(|p| is_known(&p.topic)) {
             let left = deadline.since(self.io.now().monotonic);
             let refreshed = self.refresh_metadata(metadata.version);
             match self.io.timeout(left, refreshed).await {
@@ -85,7 +85,7 @@ impl<I: Io> Client<I> {
             }
         }
         let mut by_leader: BTreeMap<i32, BTreeMap<TopicPartition, V>> = BTreeMap::new();
-        for (partition, value) in wanted {
+        for (partition, value) in requested {
             let known = metadata.partition(&partition.topic, partition.partition);
             match known.map(|known| known.leader) {
                 Some(Some(leader)) => {
@@ -93,80 +93,84 @@ impl<I: Io> Client<I> {
                     of_leader.insert(partition.clone(), value.clone());
                 }
                 Some(None) => {
-                    answers.insert(partition.clone(), Err(PartitionError::NoLeader));
+                    results.insert(partition.clone(), Err(PartitionError::NoLeader));
                 }
                 None => {
                     let code = metadata.topic_errors.get(&partition.topic).copied();
                     let code = code.unwrap_or(ErrorCode::UnknownTopicOrPartition);
                     let missing = || PartitionError::Broker(BrokerError::new(code));
                     let error = failure.clone().unwrap_or_else(missing);
-                    answers.insert(partition.clone(), Err(error));
+                    results.insert(partition.clone(), Err(error));
                 }
             }
         }
         by_leader
     }
 
-    /// Asks the leaders for offsets, again for those that moved, until `deadline`.
+    /// Requests offsets from the leaders, and retries retriable errors until `deadline`.
     pub(crate) async fn list_offsets(
         &self,
-        wanted: &BTreeMap<TopicPartition, OffsetSpec>,
+        requested: &BTreeMap<TopicPartition, OffsetSpec>,
         isolation: IsolationLevel,
         deadline: Instant,
     ) -> PerPartition<OffsetAndTimestamp> {
-        let mut answers = PerPartition::new();
-        let mut open = wanted.clone();
+        let mut results = PerPartition::new();
+        let mut remaining = requested.clone();
         let mut retry = Retry::until(self, deadline);
         loop {
             let seen = self.metadata().version;
-            self.list_offsets_once(&open, isolation, deadline, |round| answers.extend(round))
-                .await;
-            let again = |p: &TopicPartition| {
-                answers
+            self.list_offsets_once(&remaining, isolation, deadline, |round| {
+                results.extend(round)
+            })
+            .await;
+            let should_retry = |p: &TopicPartition| {
+                results
                     .get(p)
                     .is_some_and(|a| a.as_ref().is_err_and(PartitionError::is_retriable))
             };
-            open.retain(|partition, _| again(partition));
-            if open.is_empty() || !retry.pause().await {
-                return answers;
+            remaining.retain(|partition, _| should_retry(partition));
+            if remaining.is_empty() || !retry.backoff().await {
+                return results;
             }
-            // If no broker answers now, the next round finds out by itself.
+            // A failed refresh is ignored: the next attempt reports the error.
             let _ = self
                 .refresh_metadata(seen.max(self.metadata().version))
                 .await;
         }
     }
 
-    /// Asks all leaders for offsets at the same time, once. `take` gets the answers as they come: one
-    /// leader that does not answer keeps nobody from those of the others.
+    /// Sends one request to each leader concurrently. `on_results` is called as each response
+    /// arrives, so an unresponsive leader does not delay the others.
     pub(crate) async fn list_offsets_once(
         &self,
-        wanted: &BTreeMap<TopicPartition, OffsetSpec>,
+        requested: &BTreeMap<TopicPartition, OffsetSpec>,
         isolation: IsolationLevel,
         deadline: Instant,
-        mut take: impl FnMut(PerPartition<OffsetAndTimestamp>) + Send,
+        mut on_results: impl FnMut(PerPartition<OffsetAndTimestamp>) + Send,
     ) {
         let mut without_leader = PerPartition::new();
-        let by_leader = self.by_leader(wanted, deadline, &mut without_leader).await;
-        take(without_leader);
-        let mut asked: FuturesUnordered<_> = by_leader
+        let by_leader = self
+            .by_leader(requested, deadline, &mut without_leader)
+            .await;
+        on_results(without_leader);
+        let mut in_flight: FuturesUnordered<_> = by_leader
             .iter()
             .map(|(leader, partitions)| self.list_offsets_of(*leader, partitions, isolation))
             .collect();
-        while let Some(answers) = asked.next().await {
-            take(answers);
+        while let Some(results) = in_flight.next().await {
+            on_results(results);
         }
     }
 
     async fn list_offsets_of(
         &self,
         leader: i32,
-        wanted: &BTreeMap<TopicPartition, OffsetSpec>,
+        requested: &BTreeMap<TopicPartition, OffsetSpec>,
         isolation: IsolationLevel,
     ) -> PerPartition<OffsetAndTimestamp> {
         let metadata = self.metadata();
         let mut topics: BTreeMap<Str, Vec<ListOffsetsPartition>> = BTreeMap::new();
-        for (partition, spec) in wanted {
+        for (partition, spec) in requested {
             let epoch = metadata
                 .leader(&partition.topic, partition.partition)
                 .map_or(-1, |(_, e)| e);
@@ -196,48 +200,51 @@ impl<I: Io> Client<I> {
             timeout_ms,
             ..Default::default()
         };
-        match self.call(leader, Lane::Main, i16::MAX, build).await {
-            Ok((version, response)) => answers(version, &response, wanted),
+        match self
+            .call(leader, ConnectionKind::Main, i16::MAX, build)
+            .await
+        {
+            Ok((version, response)) => parse_response(version, &response, requested),
             Err(error) => {
                 let failed = |p: &TopicPartition| (p.clone(), Err(error.clone().into()));
-                wanted.keys().map(failed).collect()
+                requested.keys().map(failed).collect()
             }
         }
     }
 }
 
-/// From this version of ListOffsets on a leader knows what is meant by the largest timestamp (KIP-734). One before takes it for a time
-/// before all records, and gives the first.
+/// The first ListOffsets version that supports `MAX_TIMESTAMP` (KIP-734). An older leader treats
+/// the sentinel as a time before all records and returns the first offset.
 const MAX_TIMESTAMP: i16 = 7;
 
-fn answers(
+fn parse_response(
     version: i16,
     response: &ListOffsetsResponse,
-    wanted: &BTreeMap<TopicPartition, OffsetSpec>,
+    requested: &BTreeMap<TopicPartition, OffsetSpec>,
 ) -> PerPartition<OffsetAndTimestamp> {
     let missing = || Err(BrokerError::new(ErrorCode::UnknownServerError).into());
-    let mut answers: PerPartition<_> = wanted.keys().map(|p| (p.clone(), missing())).collect();
+    let mut results: PerPartition<_> = requested.keys().map(|p| (p.clone(), missing())).collect();
     for topic in &response.topics {
-        for answer in &topic.partitions {
-            let partition = TopicPartition::new(topic.name.detach(), answer.partition_index);
-            if let Some(slot) = answers.get_mut(&partition) {
-                *slot = BrokerError::check(answer.error_code, None)
+        for entry in &topic.partitions {
+            let partition = TopicPartition::new(topic.name.detach(), entry.partition_index);
+            if let Some(slot) = results.get_mut(&partition) {
+                *slot = BrokerError::check(entry.error_code, None)
                     .map(|()| OffsetAndTimestamp {
-                        offset: answer.offset,
-                        timestamp: answer.timestamp,
-                        leader_epoch: answer.leader_epoch,
+                        offset: entry.offset,
+                        timestamp: entry.timestamp,
+                        leader_epoch: entry.leader_epoch,
                     })
                     .map_err(PartitionError::Broker);
             }
         }
     }
-    for (partition, spec) in wanted {
+    for (partition, spec) in requested {
         if *spec == OffsetSpec::MaxTimestamp && version < MAX_TIMESTAMP {
             let error = BrokerError::new(ErrorCode::UnsupportedVersion);
-            answers.insert(partition.clone(), Err(error.into()));
+            results.insert(partition.clone(), Err(error.into()));
         }
     }
-    answers
+    results
 }
 
 #[cfg(test)]
@@ -249,9 +256,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broker_that_does_not_know_the_largest_timestamp_is_not_believed_that_it_is_the_first() {
+    fn max_timestamp_is_unsupported_before_list_offsets_v7() {
         let partition = TopicPartition::new("t", 0);
-        let wanted = BTreeMap::from([(partition.clone(), OffsetSpec::MaxTimestamp)]);
+        let requested = BTreeMap::from([(partition.clone(), OffsetSpec::MaxTimestamp)]);
         let response = ListOffsetsResponse {
             topics: vec![ListOffsetsTopicResponse {
                 name: "t".into(),
@@ -260,9 +267,9 @@ mod tests {
             }],
             ..Default::default()
         };
-        let answer = |version| answers(version, &response, &wanted).remove(&partition);
-        assert!(answer(7).is_some_and(|answer| answer.is_ok()));
+        let result = |version| parse_response(version, &response, &requested).remove(&partition);
+        assert!(result(7).is_some_and(|result| result.is_ok()));
         let unknown = BrokerError::new(ErrorCode::UnsupportedVersion);
-        assert_eq!(answer(6), Some(Err(unknown.into())));
+        assert_eq!(result(6), Some(Err(unknown.into())));
     }
 }

@@ -1,4 +1,4 @@
-//! One server at a known address: what the nodes of a cluster ask one another.
+//! A connection to a server at a fixed address, for requests between cluster nodes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use crate::{
     error::RequestError,
 };
 
-/// A server, and the connection to it: made when it is first needed, and anew after it ended. Clones share it.
+/// A connection that opens on first use and reopens after it ends. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Peer<I: Io> {
     io: I,
@@ -27,7 +27,8 @@ struct Shared {
 }
 
 impl<I: Io> Peer<I> {
-    /// The server at `host:port`. Nothing is connected yet. `client_id` names this node in its log.
+    /// Creates a peer for `host:port` without connecting. `client_id` identifies this node in the
+    /// server's log.
     #[must_use]
     pub fn new(io: I, host: &str, port: u16, client_id: &str, connect_timeout: Duration) -> Self {
         let config = ConnectionConfig {
@@ -47,17 +48,17 @@ impl<I: Io> Peer<I> {
         }
     }
 
-    /// Where it is.
+    /// The server's host and port.
     #[must_use]
     pub fn address(&self) -> (&str, u16) {
         (&self.shared.host, self.shared.port)
     }
 
-    /// Sends a request, which `build` makes for the newest version that both ends have, and waits for the response. It is
-    /// sent once: whoever wants it again knows what that would do.
+    /// Sends a request and waits for the response. `build` receives the highest mutually supported
+    /// version. There are no retries, because only the caller knows whether a retry is safe.
     ///
     /// # Errors
-    /// When there is no connection, or no response within `timeout`.
+    /// If connecting fails, or no response arrives within `timeout`.
     pub async fn call<R: ApiRequest>(
         &self,
         timeout: Duration,
@@ -67,7 +68,7 @@ impl<I: Io> Peer<I> {
         connection.call(&self.io, i16::MAX, timeout, build).await
     }
 
-    /// Completes when the connection that is open now has ended; never while there is none.
+    /// Completes when the current connection ends. Never completes if none is open.
     pub async fn lost(&self) {
         let open = self.shared.connection.lock().await.clone();
         match open.filter(Connection::is_open) {
@@ -80,11 +81,11 @@ impl<I: Io> Peer<I> {
         let Shared {
             host, port, config, ..
         } = &*self.shared;
-        let mut known = self.shared.connection.lock().await;
-        if let Some(connection) = known.as_ref().filter(|connection| connection.is_open()) {
+        let mut current = self.shared.connection.lock().await;
+        if let Some(connection) = current.as_ref().filter(|connection| connection.is_open()) {
             return Ok(connection.clone());
         }
         let opened = Connection::open(&self.io, host, *port, config).await?;
-        Ok(known.insert(opened).clone())
+        Ok(current.insert(opened).clone())
     }
 }

@@ -1,8 +1,8 @@
 //! A small random generator for jitter and for spreading load.
 //!
-//! Each producer, consumer and connection pool owns one, seeded once from [`ottla_io::Random`]. Draws
-//! are then independent of what else runs on the node, so that a simulated run replays: a draw
-//! from the backend itself would be ordered by whoever came first.
+//! Each producer, consumer and connection pool owns one, seeded once from [`ottla_io::Random`]. Its
+//! output is then independent of other tasks on the node, so a simulation replays. With the shared
+//! generator, values would depend on task order.
 
 /// SplitMix64 (Steele, Lea and Flood, 2014): one word of state, good enough for choices that no
 /// correctness depends on.
@@ -37,8 +37,8 @@ mod tests {
     fn one_seed_gives_one_sequence() {
         let mut a = SmallRng::new(7);
         let mut b = SmallRng::new(7);
-        let drawn: Vec<u64> = (0..10).map(|_| a.next_u64()).collect();
-        assert_eq!(drawn, (0..10).map(|_| b.next_u64()).collect::<Vec<_>>());
+        let values: Vec<u64> = (0..10).map(|_| a.next_u64()).collect();
+        assert_eq!(values, (0..10).map(|_| b.next_u64()).collect::<Vec<_>>());
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Locks that outlive a panic, and a flag to wait for.
+//! A lock helper that ignores poisoning, and an awaitable flag.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -9,7 +9,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Something that happens once, and that many may wait for.
+/// A one-shot event that many tasks can await.
 #[derive(Debug)]
 pub(crate) struct Flag(watch::Sender<bool>);
 
@@ -34,7 +34,7 @@ impl Flag {
     }
 }
 
-/// A part of `whole` as shared bytes; empty parts hold on to nothing.
+/// A zero-copy slice of `whole`. An empty slice does not keep the buffer alive.
 pub(crate) fn slice_of(whole: &bytes::Bytes, part: &[u8]) -> bytes::Bytes {
     if part.is_empty() {
         bytes::Bytes::new()

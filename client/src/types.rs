@@ -8,7 +8,7 @@ use ottla_wire::Str;
 pub struct TopicPartition {
     /// The topic's name.
     pub topic: Str,
-    /// The partition's index.
+    /// The partition number, from 0.
     pub partition: i32,
 }
 
@@ -31,9 +31,9 @@ impl std::fmt::Display for TopicPartition {
 /// A header of a record. A record may have several with one key, and their order is kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Its key.
+    /// The header name, which need not be unique.
     pub key: Str,
-    /// Its value, which may be null.
+    /// The header value; `None` is null.
     pub value: Option<Bytes>,
 }
 
@@ -47,13 +47,13 @@ impl Header {
     }
 }
 
-/// Which records of transactions a reader sees.
+/// Which transactional records a consumer sees (`isolation.level`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum IsolationLevel {
-    /// All, those of open and aborted transactions too.
+    /// All records, including those of open and aborted transactions.
     #[default]
     ReadUncommitted,
-    /// Those of committed transactions only, up to the first open one.
+    /// Skips aborted transactions, and stops at the last stable offset.
     ReadCommitted,
 }
 
@@ -66,16 +66,16 @@ impl IsolationLevel {
     }
 }
 
-/// Which offset of a partition is asked for.
+/// Selects the offset that ListOffsets returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OffsetSpec {
-    /// The first that can still be read.
+    /// The log start offset.
     Earliest,
-    /// The one behind the last that can be read.
+    /// The offset after the last readable record.
     Latest,
-    /// That of the record with the largest timestamp.
+    /// The offset of the record with the largest timestamp.
     MaxTimestamp,
-    /// That of the first record with this timestamp (milliseconds since the Unix epoch) or a later one.
+    /// The offset of the first record at or after this time, in milliseconds since the Unix epoch.
     AtTimestamp(i64),
 }
 
@@ -90,30 +90,30 @@ impl OffsetSpec {
     }
 }
 
-/// The answer to an [`OffsetSpec`].
+/// The result of looking up an [`OffsetSpec`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OffsetAndTimestamp {
-    /// The offset; -1 where no record fits.
+    /// The offset; -1 if no record matches.
     pub offset: i64,
-    /// The record's timestamp; -1 where it was not asked for by time.
+    /// The record's timestamp; -1 unless the lookup was by time.
     pub timestamp: i64,
-    /// The leader epoch of the record; -1 where it is not known.
+    /// The record's leader epoch; -1 if unknown.
     pub leader_epoch: i32,
 }
 
 /// A committed offset, or one to commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OffsetAndMetadata {
-    /// The offset of the record to read next.
+    /// The offset of the next record to consume.
     pub offset: i64,
-    /// The leader epoch of the record before it, if known: guards against a truncated log (KIP-320).
+    /// The leader epoch of the previous record, if known. Used to detect truncation (KIP-320).
     pub leader_epoch: Option<i32>,
-    /// A note of the committer's.
+    /// Application-defined text stored with the offset.
     pub metadata: String,
 }
 
 impl OffsetAndMetadata {
-    /// An offset without a leader epoch or a note.
+    /// Creates an offset without a leader epoch or metadata.
     #[must_use]
     pub fn new(offset: i64) -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! The cluster's brokers, and what lies in their log directories.
+//! Describes the brokers, the metadata quorum and log directories.
 
 use std::collections::BTreeMap;
 
@@ -22,79 +22,80 @@ use crate::{
     types::TopicPartition,
 };
 
-/// The cluster.
+/// The result of [`Admin::describe_cluster`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterDescription {
-    /// Its id.
+    /// The cluster ID, which all nodes of the cluster share.
     pub cluster_id: Str,
-    /// The broker to ask for what the controller decides.
+    /// The broker that accepts controller requests, if known.
     pub controller: Option<i32>,
-    /// Its brokers, by id.
+    /// The brokers, sorted by ID.
     pub brokers: Vec<Broker>,
 }
 
-/// The metadata quorum.
+/// The state of the KRaft metadata quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuorumDescription {
-    /// The controller that leads it.
+    /// The node ID of the active controller, if there is one.
     pub leader: Option<i32>,
-    /// Its epoch.
+    /// The current epoch of the quorum.
     pub leader_epoch: i32,
-    /// Below it the metadata is settled.
+    /// Metadata records below this offset are committed.
     pub high_watermark: i64,
-    /// The controllers that vote.
+    /// The controllers in the voter set.
     pub voters: Vec<QuorumReplica>,
-    /// Brokers and controllers that copy the metadata and do not vote.
+    /// Brokers and controllers that replicate the metadata log without voting.
     pub observers: Vec<QuorumReplica>,
 }
 
-/// A node that has the metadata.
+/// A replica of the metadata log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QuorumReplica {
-    /// Its id.
+    /// The replica's `node.id`.
     pub id: i32,
-    /// The directory that its log is in: after its disk was replaced a node is another replica, and its former self may still
-    /// be a voter. Zero where that is not known.
+    /// The ID of the metadata log directory; zero if unknown. After a disk replacement a node is a
+    /// new replica, and its old replica may still be a voter.
     pub directory_id: Uuid,
-    /// Where its log ends; -1 if that is not known.
+    /// The log end offset; -1 if unknown.
     pub log_end: i64,
-    /// When it last fetched, in milliseconds since 1970; -1 if that is not known.
+    /// The time of the last fetch, in milliseconds since the Unix epoch; -1 if unknown.
     pub last_fetch: i64,
-    /// When it last had all of the leader's, in milliseconds since 1970; -1 if that is not known.
+    /// When the replica was last caught up with the leader, in milliseconds since the Unix epoch;
+    /// -1 if unknown.
     pub last_caught_up: i64,
 }
 
 /// A log directory of a broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogDir {
-    /// Its path.
+    /// The path on the broker's file system.
     pub path: Str,
-    /// Whether it can be used.
+    /// An error if the directory is unusable.
     pub state: Result<(), BrokerError>,
-    /// The size of its disk in bytes; -1 where the broker does not tell.
+    /// The size of the volume in bytes; -1 if the broker does not report it.
     pub total_bytes: i64,
-    /// How much of that is free; -1 where the broker does not tell.
+    /// The free space on the volume in bytes; -1 if the broker does not report it.
     pub usable_bytes: i64,
-    /// The partitions in it.
+    /// The replicas stored in the directory.
     pub replicas: BTreeMap<TopicPartition, LogDirReplica>,
 }
 
-/// A partition in a log directory.
+/// A replica in a log directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogDirReplica {
-    /// How many bytes its log takes.
+    /// The size of the log in bytes.
     pub size: i64,
-    /// How far it lags behind.
+    /// The replica's lag in offsets, as reported by DescribeLogDirs.
     pub offset_lag: i64,
-    /// Whether it is on its way into this directory from another.
+    /// Whether this is a future replica, which is being copied from another directory.
     pub is_future: bool,
 }
 
 impl<I: Io> Admin<I> {
-    /// The cluster's id, controller and brokers.
+    /// Returns the cluster ID, the controller and the brokers.
     pub async fn describe_cluster(&self) -> Result<ClusterDescription, AdminError> {
         let request = |_| DescribeClusterRequest::default();
-        let response = match self.ask_any(request).await {
+        let response = match self.call_any_broker(request).await {
             Ok((_, response)) => response,
             Err(AdminError::Request(RequestError::UnsupportedVersion { .. })) => {
                 return self.describe_by_metadata().await;
@@ -120,7 +121,7 @@ impl<I: Io> Admin<I> {
         })
     }
 
-    /// The same, of brokers before Apache Kafka 2.8: they cannot be asked for it alone.
+    /// Fallback for brokers before Apache Kafka 2.8, which lack DescribeCluster.
     async fn describe_by_metadata(&self) -> Result<ClusterDescription, AdminError> {
         let response = self.metadata(Some(&[])).await?;
         let now = self.client.io.now().monotonic;
@@ -132,7 +133,7 @@ impl<I: Io> Admin<I> {
         })
     }
 
-    /// The metadata quorum, and how far its members are.
+    /// Returns the leader of the metadata quorum and the progress of each replica.
     pub async fn describe_quorum(&self) -> Result<QuorumDescription, AdminError> {
         let request = |_| DescribeQuorumRequest {
             topics: vec![TopicData {
@@ -142,7 +143,7 @@ impl<I: Io> Admin<I> {
             }],
             ..Default::default()
         };
-        let (_, response) = self.ask_any(request).await?;
+        let (_, response) = self.call_any_broker(request).await?;
         BrokerError::check(response.error_code, response.error_message.as_deref())?;
         let partition = response
             .topics
@@ -163,29 +164,30 @@ impl<I: Io> Admin<I> {
         })
     }
 
-    /// The log directories of brokers.
+    /// Returns the log directories of each given broker.
     pub async fn describe_log_dirs(
         &self,
         brokers: &[i32],
     ) -> Result<BTreeMap<i32, Result<Vec<LogDir>, AdminError>>, AdminError> {
-        let mut answers = BTreeMap::new();
+        let mut results = BTreeMap::new();
         for &broker in brokers {
-            // All partitions: null, not an empty list.
+            // Null requests all partitions; an empty list would request none.
             let all = |_| DescribeLogDirsRequest {
                 topics: None,
                 ..Default::default()
             };
-            let answer = self.ask_broker(broker, all).await.and_then(|response| {
+            let result = self.call_broker(broker, all).await.and_then(|response| {
                 BrokerError::check(response.error_code, None)?;
                 Ok(response.results.iter().map(LogDir::from).collect())
             });
-            answers.insert(broker, answer);
+            results.insert(broker, result);
         }
-        Ok(answers)
+        Ok(results)
     }
 
-    /// Has a broker keep partitions in the log directory of this path, as [`Admin::describe_log_dirs`] names it. It moves those that
-    /// lie in another one while they serve; the answer does not wait for that.
+    /// Assigns replicas on `broker` to the log directory `path`, as listed by
+    /// [`Admin::describe_log_dirs`]. Replicas in another directory stay online while they move. The
+    /// call returns before the move completes.
     pub async fn alter_replica_log_dirs(
         &self,
         broker: i32,
@@ -207,15 +209,15 @@ impl<I: Io> Admin<I> {
             dirs: vec![directory.clone()],
             ..Default::default()
         };
-        let response = self.ask_broker(broker, request).await?;
-        let mut answers = PerPartition::new();
+        let response = self.call_broker(broker, request).await?;
+        let mut results = PerPartition::new();
         for topic in &response.results {
             for one in &topic.partitions {
                 let name = TopicPartition::new(topic.topic_name.detach(), one.partition_index);
-                answers.insert(name, BrokerError::check(one.error_code, None));
+                results.insert(name, BrokerError::check(one.error_code, None));
             }
         }
-        Ok(answers)
+        Ok(results)
     }
 }
 

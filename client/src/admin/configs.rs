@@ -12,14 +12,14 @@ use ottla_wire::{
 };
 
 use super::{Admin, AdminError};
-use crate::{client::Lane, error::BrokerError};
+use crate::{client::ConnectionKind, error::BrokerError};
 
-/// What a configuration belongs to.
+/// The type of resource that a configuration belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ResourceType {
     /// A topic, by name.
     Topic,
-    /// A broker, by id; the empty name is the default of all.
+    /// A broker, by ID. The empty name selects the cluster-wide default.
     Broker,
     /// A broker's logger levels, by the broker's id.
     BrokerLogger,
@@ -38,12 +38,12 @@ impl ResourceType {
     }
 }
 
-/// A thing that has a configuration.
+/// A configurable resource, such as a topic or a broker.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfigResource {
-    /// What it is.
+    /// The resource type, which determines the meaning of `name`.
     pub kind: ResourceType,
-    /// Its name.
+    /// The topic name, broker ID or group ID.
     pub name: Str,
 }
 
@@ -66,20 +66,20 @@ impl ConfigResource {
     }
 }
 
-/// Where a value comes from.
+/// The origin of a configuration value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConfigSource {
-    /// Set on the topic.
+    /// A topic-level override.
     Topic,
-    /// Set on this broker while it runs.
+    /// A dynamic configuration of this broker.
     DynamicBroker,
-    /// Set for all brokers while they run.
+    /// A dynamic cluster-wide default.
     DynamicDefaultBroker,
     /// From the broker's properties file.
     StaticBroker,
     /// Kafka's default.
     Default,
-    /// Something that this client does not know.
+    /// Any other source, with its protocol code.
     Other(i8),
 }
 
@@ -99,15 +99,15 @@ impl From<i8> for ConfigSource {
 /// One configuration key with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigEntry {
-    /// The key.
+    /// The configuration key, e.g. `retention.ms`.
     pub name: Str,
-    /// The value; `None` for one that is not shown.
+    /// The value; `None` if the broker withholds it.
     pub value: Option<Str>,
-    /// Where the value comes from.
+    /// The level at which the value is set.
     pub source: ConfigSource,
-    /// Whether it cannot be changed.
+    /// Whether the key cannot be altered.
     pub read_only: bool,
-    /// Whether it is a secret.
+    /// Whether the value is a secret, such as a password.
     pub sensitive: bool,
 }
 
@@ -123,25 +123,25 @@ impl From<&DescribeConfigsResourceResult> for ConfigEntry {
     }
 }
 
-/// What to do with a key.
+/// An IncrementalAlterConfigs operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AlterOp {
-    /// Set it to the value.
+    /// Sets the key to the value.
     Set,
-    /// Take it back to its default.
+    /// Reverts the key to its default.
     Delete,
-    /// Add the value to a list.
+    /// Adds the value to a list.
     Append,
-    /// Take the value from a list.
+    /// Removes the value from a list.
     Subtract,
 }
 
-/// A change of one key.
+/// A change to one configuration key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigAlteration {
-    /// The key.
+    /// The configuration key, e.g. `retention.ms`.
     pub name: Str,
-    /// What to do.
+    /// The operation to apply to the key.
     pub op: AlterOp,
     /// The value; `None` for [`AlterOp::Delete`].
     pub value: Option<Str>,
@@ -157,7 +157,7 @@ impl ConfigAlteration {
         }
     }
 
-    /// Takes `name` back to its default.
+    /// Reverts `name` to its default.
     pub fn delete(name: impl Into<Str>) -> Self {
         Self {
             name: name.into(),
@@ -168,7 +168,7 @@ impl ConfigAlteration {
 }
 
 impl<I: Io> Admin<I> {
-    /// A resource's configuration: `keys`, or all.
+    /// Returns the given `keys` of a resource's configuration, or all keys for `None`.
     pub async fn describe_configs(
         &self,
         resource: &ConfigResource,
@@ -184,8 +184,8 @@ impl<I: Io> Admin<I> {
             ..Default::default()
         };
         let response = match broker_of(resource) {
-            Some(broker) => self.ask_broker(broker, build).await?,
-            None => self.ask_any(build).await?.1,
+            Some(broker) => self.call_broker(broker, build).await?,
+            None => self.call_any_broker(build).await?.1,
         };
         let missing = || AdminError::Missing {
             what: resource.name.to_string(),
@@ -195,7 +195,7 @@ impl<I: Io> Admin<I> {
         Ok(result.configs.iter().map(ConfigEntry::from).collect())
     }
 
-    /// Changes some keys of a resource's configuration and leaves the others.
+    /// Alters the given keys of a resource's configuration. Other keys are unchanged.
     pub async fn alter_configs(
         &self,
         resource: &ConfigResource,
@@ -222,8 +222,8 @@ impl<I: Io> Admin<I> {
             ..Default::default()
         };
         let response = match broker_of(resource) {
-            Some(broker) => self.ask_broker(broker, build).await?,
-            None => self.ask_any(build).await?.1,
+            Some(broker) => self.call_broker(broker, build).await?,
+            None => self.call_any_broker(build).await?.1,
         };
         let missing = || AdminError::Missing {
             what: resource.name.to_string(),
@@ -235,25 +235,25 @@ impl<I: Io> Admin<I> {
         )?)
     }
 
-    /// Asks one broker, which must be known: the metadata is fetched first if need be.
-    pub(super) async fn ask_broker<R: ottla_wire::ApiRequest>(
+    /// Sends a request to one broker. Refreshes the metadata first if the broker is unknown.
+    pub(super) async fn call_broker<R: ottla_wire::ApiRequest>(
         &self,
         broker: i32,
         build: impl Fn(i16) -> R + Send + Sync,
     ) -> Result<R::Response, AdminError> {
-        let known = self.client.metadata();
-        if !known.brokers.contains_key(&broker) {
-            self.client.refresh_metadata(known.version).await?;
+        let metadata = self.client.metadata();
+        if !metadata.brokers.contains_key(&broker) {
+            self.client.refresh_metadata(metadata.version).await?;
         }
         Ok(self
             .client
-            .call(broker, Lane::Main, i16::MAX, &build)
+            .call(broker, ConnectionKind::Main, i16::MAX, &build)
             .await?
             .1)
     }
 }
 
-/// The broker that alone can answer for a resource.
+/// The broker that must handle requests for `resource`; `None` if any broker can.
 fn broker_of(resource: &ConfigResource) -> Option<i32> {
     match resource.kind {
         ResourceType::Broker | ResourceType::BrokerLogger => resource.name.parse().ok(),

@@ -14,67 +14,67 @@ use ottla_wire::{
 
 use super::{Admin, AdminError, only};
 use crate::{
-    client::{Lane, Retry},
+    client::{ConnectionKind, Retry},
     commit::{self, Committer},
     error::{BrokerError, RequestError},
     types::{OffsetAndMetadata, TopicPartition},
 };
 
-/// A group in a list.
+/// An entry in the result of [`Admin::list_groups`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupListing {
-    /// Its id.
+    /// The `group.id` of its members.
     pub group_id: Str,
-    /// `consumer` for groups of consumers; empty for one that only holds offsets.
+    /// `consumer` for consumer groups; empty for a group that only stores offsets.
     pub protocol_type: Str,
-    /// Its state, as `Stable` or `Empty`; empty where the broker does not tell.
+    /// The state, e.g. `Stable` or `Empty`; empty if the broker does not report it.
     pub state: Str,
-    /// Its type, as `classic` or `consumer`; empty where the broker does not tell.
+    /// The type, e.g. `classic` or `consumer`; empty if the broker does not report it.
     pub group_type: Str,
-    /// The broker that coordinates it.
+    /// The broker ID of the group coordinator.
     pub coordinator: i32,
 }
 
-/// A group.
+/// The result of [`Admin::describe_group`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupDescription {
-    /// Its id.
+    /// The `group.id` of its members.
     pub group_id: Str,
-    /// Its state, as `Stable` or `Empty`.
+    /// The state, e.g. `Stable` or `Empty`.
     pub state: Str,
-    /// `consumer` for groups of consumers.
+    /// `consumer` for consumer groups.
     pub protocol_type: Str,
     /// The assignor in use.
     pub protocol: Str,
-    /// The broker that coordinates it.
+    /// The broker ID of the group coordinator.
     pub coordinator: i32,
-    /// Its members.
+    /// The current members, with their assignments.
     pub members: Vec<MemberDescription>,
 }
 
 /// A member of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberDescription {
-    /// Its id.
+    /// The member ID assigned by the coordinator.
     pub member_id: Str,
-    /// Its static id, if it has one.
+    /// The `group.instance.id` of a static member.
     pub group_instance_id: Option<Str>,
-    /// Its `client.id`.
+    /// The member's `client.id`.
     pub client_id: Str,
-    /// Where it connects from.
+    /// The host that the member connects from.
     pub host: Str,
-    /// The partitions that it was assigned.
+    /// The assigned partitions; empty unless the protocol type is `consumer`.
     pub assignment: Vec<TopicPartition>,
 }
 
 impl<I: Io> Admin<I> {
-    /// All groups of the cluster, by id.
+    /// Lists all groups in the cluster, sorted by ID.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>, AdminError> {
         let response = self.metadata(Some(&[])).await?;
         let mut groups = BTreeMap::new();
         for broker in &response.brokers {
             self.client
-                .learn_broker(broker.node_id, &broker.host, broker.port);
+                .update_broker_address(broker.node_id, &broker.host, broker.port);
             let listed = self.list_groups_of(broker.node_id).await?;
             groups.extend(
                 listed
@@ -89,15 +89,18 @@ impl<I: Io> Admin<I> {
         let mut retry = Retry::new(&self.client);
         loop {
             let build = |_| ListGroupsRequest::default();
-            let answer = self.client.call(broker, Lane::Main, i16::MAX, build).await;
-            let response = match answer {
+            let result = self
+                .client
+                .call(broker, ConnectionKind::Main, i16::MAX, build)
+                .await;
+            let response = match result {
                 Ok((_, response)) => response,
-                Err(error) if error.is_retriable() && retry.pause().await => continue,
+                Err(error) if error.is_retriable() && retry.backoff().await => continue,
                 Err(error) => return Err(error.into()),
             };
             match BrokerError::check(response.error_code, None) {
                 Ok(()) => {}
-                Err(error) if error.code.is_retriable() && retry.pause().await => continue,
+                Err(error) if error.code.is_retriable() && retry.backoff().await => continue,
                 Err(error) => return Err(error.into()),
             }
             let listing =
@@ -112,8 +115,8 @@ impl<I: Io> Admin<I> {
         }
     }
 
-    /// A group. One that does not exist is described in state `Dead`, or refused, depending on the
-    /// broker's version.
+    /// Describes a group. For an unknown group the result is state `Dead` or an error, depending on
+    /// the broker's version.
     pub async fn describe_group(
         &self,
         group: impl Into<Str>,
@@ -127,7 +130,7 @@ impl<I: Io> Admin<I> {
         let code = |response: &<DescribeGroupsRequest as ApiRequest>::Response| {
             response.groups.first().map_or(0, |g| g.error_code)
         };
-        let (coordinator, response) = self.ask_coordinator(&group, build, code).await?;
+        let (coordinator, response) = self.call_coordinator(&group, build, code).await?;
         let missing = || AdminError::Missing {
             what: group.to_string(),
         };
@@ -147,14 +150,14 @@ impl<I: Io> Admin<I> {
         let code = |response: &<DeleteGroupsRequest as ApiRequest>::Response| {
             response.results.first().map_or(0, |g| g.error_code)
         };
-        let (_, response) = self.ask_coordinator(&group, build, code).await?;
-        let answers = response.results.iter();
-        let answers =
-            answers.map(|g| (g.group_id.detach(), BrokerError::check(g.error_code, None)));
-        only(answers.collect(), &group)
+        let (_, response) = self.call_coordinator(&group, build, code).await?;
+        let results = response.results.iter();
+        let results =
+            results.map(|g| (g.group_id.detach(), BrokerError::check(g.error_code, None)));
+        only(results.collect(), &group)
     }
 
-    /// The offsets that a group has committed: of `partitions`, or all.
+    /// Returns a group's committed offsets for `partitions`, or for all partitions if `None`.
     pub async fn list_group_offsets(
         &self,
         group: impl Into<Str>,
@@ -170,25 +173,25 @@ impl<I: Io> Admin<I> {
         group: impl Into<Str>,
         offsets: &BTreeMap<TopicPartition, OffsetAndMetadata>,
     ) -> Result<BTreeMap<TopicPartition, Result<(), BrokerError>>, AdminError> {
-        let committer = Committer::outside(group.into());
+        let committer = Committer::non_member(group.into());
         let mut retry = Retry::new(&self.client);
         loop {
             let coordinator = self.client.wait_for_coordinator(&committer.group).await?;
-            let answers = match commit::commit(&self.client, coordinator, &committer, offsets).await
+            let results = match commit::commit(&self.client, coordinator, &committer, offsets).await
             {
-                Ok(answers) => answers,
-                Err(error) if error.is_retriable() && retry.pause().await => continue,
+                Ok(results) => results,
+                Err(error) if error.is_retriable() && retry.backoff().await => continue,
                 Err(error) => return Err(error.into()),
             };
-            let again =
+            let is_retriable =
                 |a: &Result<(), BrokerError>| a.as_ref().is_err_and(|e| e.code.is_retriable());
-            if !answers.values().any(again) || !retry.pause().await {
-                return Ok(answers);
+            if !results.values().any(is_retriable) || !retry.backoff().await {
+                return Ok(results);
             }
         }
     }
 
-    /// Deletes the committed offsets of partitions whose topics the group does not read now.
+    /// Deletes committed offsets. The group must not be subscribed to the partitions' topics.
     pub async fn delete_group_offsets(
         &self,
         group: impl Into<Str>,
@@ -213,20 +216,21 @@ impl<I: Io> Admin<I> {
             topics: topics.iter().map(topic).collect(),
         };
         let code = |response: &<OffsetDeleteRequest as ApiRequest>::Response| response.error_code;
-        let (_, response) = self.ask_coordinator(&group, build, code).await?;
+        let (_, response) = self.call_coordinator(&group, build, code).await?;
         BrokerError::check(response.error_code, None)?;
-        let mut answers = BTreeMap::new();
+        let mut results = BTreeMap::new();
         for topic in &response.topics {
             for p in &topic.partitions {
                 let partition = TopicPartition::new(topic.name.detach(), p.partition_index);
-                answers.insert(partition, BrokerError::check(p.error_code, None));
+                results.insert(partition, BrokerError::check(p.error_code, None));
             }
         }
-        Ok(answers)
+        Ok(results)
     }
 
-    /// Asks a group's coordinator, again while it moves or loads; `code` finds the answer's error.
-    async fn ask_coordinator<R: ApiRequest>(
+    /// Sends a request to the group coordinator, and retries while the coordinator is moving or
+    /// loading. `code` extracts the error code from the response.
+    async fn call_coordinator<R: ApiRequest>(
         &self,
         group: &Str,
         build: impl Fn(i16) -> R + Send + Sync,
@@ -244,21 +248,21 @@ impl<I: Io> Admin<I> {
                 {
                     return Err(error.into());
                 }
-                Err(error) if error.is_retriable() && retry.pause().await => continue,
+                Err(error) if error.is_retriable() && retry.backoff().await => continue,
                 Err(error) => return Err(error.into()),
             };
             match self
                 .client
-                .call(coordinator, Lane::Main, i16::MAX, &build)
+                .call(coordinator, ConnectionKind::Main, i16::MAX, &build)
                 .await
             {
                 Ok((_, response)) => {
                     let code = ErrorCode::from(code(&response));
-                    if !(code.is_retriable() && retry.pause().await) {
+                    if !(code.is_retriable() && retry.backoff().await) {
                         return Ok((coordinator, response));
                     }
                 }
-                Err(error) if error.is_retriable() && retry.pause().await => {}
+                Err(error) if error.is_retriable() && retry.backoff().await => {}
                 Err(error) => return Err(error.into()),
             }
         }

@@ -1,8 +1,8 @@
-//! Managing a cluster: topics, configurations, records, groups.
+//! The admin client: manages topics, configurations, records and groups.
 //!
-//! Each operation goes to the broker that can answer it (any, a partition's leader, a group's
-//! coordinator) and is tried again within `default.api.timeout.ms` while the answer may change by
-//! itself. Where many things are asked about at once, each has an answer of its own.
+//! Each operation is routed to the right broker: any broker, the partition leader or the group
+//! coordinator. Retriable errors are retried until `default.api.timeout.ms`. A batch operation
+//! returns a separate result for each item.
 //!
 //! ```no_run
 //! # async fn example<I: ottla_io::Io>(io: I) -> Result<(), Box<dyn std::error::Error>> {
@@ -40,7 +40,7 @@ use ottla_io::Io;
 use ottla_wire::{ApiRequest, ErrorCode, Str};
 
 use crate::{
-    client::{Client, ClientConfig, Lane, Retry, TopicError},
+    client::{Client, ClientConfig, ConnectionKind, Retry, TopicError},
     coordinator::GroupError,
     error::{BrokerError, ConnectError, RequestError},
     offsets::PartitionError,
@@ -63,16 +63,16 @@ impl<I: Io> Clone for Admin<I> {
 /// Why an operation failed as a whole.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AdminError {
-    /// No broker answered.
+    /// The request got no usable response.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// A broker refused.
+    /// The broker returned an error.
     #[error(transparent)]
     Broker(#[from] BrokerError),
-    /// The response leaves out what was asked about: the peer misbehaves.
-    #[error("the broker's answer leaves out {what}")]
+    /// The response omits a requested item, which violates the protocol.
+    #[error("the broker's response omits {what}")]
     Missing {
-        /// What was asked about.
+        /// The name of the omitted item.
         what: String,
     },
 }
@@ -110,11 +110,12 @@ impl From<TopicError> for AdminError {
     }
 }
 
-/// An answer for each thing, by its name.
+/// A result for each topic or group, by name.
 pub type PerName<T> = BTreeMap<Str, Result<T, BrokerError>>;
 
 impl<I: Io> Admin<I> {
-    /// An admin with Kafka's default settings, except that it never creates a topic by asking for it.
+    /// Creates an admin client with Kafka's default settings, except that its metadata requests
+    /// never auto-create topics.
     pub fn new<S: AsRef<str>>(
         io: I,
         bootstrap: impl IntoIterator<Item = S>,
@@ -128,42 +129,42 @@ impl<I: Io> Admin<I> {
         Ok(Self::with_client(Client::new(io, bootstrap, config)?))
     }
 
-    /// An admin over a client's connections.
+    /// Creates an admin client that uses the connections of `client`.
     #[must_use]
     pub fn with_client(client: Client<I>) -> Self {
         Self { client }
     }
 
-    /// Closes its connections.
+    /// Closes the connections, which all clones share.
     pub async fn close(self) {
         self.client.close().await;
     }
 
-    /// Asks any broker, again while the connection is at fault. The request may so be carried out
-    /// twice; `build` must stand for something that is the same when done twice, or that the broker
-    /// refuses the second time.
-    async fn ask_any<R: ApiRequest>(
+    /// Sends a request to any broker, and retries on connection errors. The request may therefore
+    /// execute twice: it must be idempotent, or the broker must reject the duplicate.
+    async fn call_any_broker<R: ApiRequest>(
         &self,
         build: impl Fn(i16) -> R + Send + Sync,
     ) -> Result<(i16, R::Response), AdminError> {
         let mut retry = Retry::new(&self.client);
         loop {
             match self.client.call_any(i16::MAX, &build).await {
-                Ok(answer) => return Ok(answer),
-                // Nobody there at all: a person waits for the answer, so a few tries are enough.
+                Ok(response) => return Ok(response),
+                // No broker is reachable. The caller is usually interactive, so fail fast.
                 Err(error @ RequestError::Connect(_)) if retry.failures() >= CONNECT_TRIES => {
                     return Err(error.into());
                 }
-                Err(error) if error.is_retriable() && retry.pause().await => {}
+                Err(error) if error.is_retriable() && retry.backoff().await => {}
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
-    /// As [`Self::ask_any`], for what the controller decides. Most brokers pass that on; those that keep their metadata in
-    /// ZooKeeper say `NOT_CONTROLLER`, among the codes that `codes` finds, and so does one that finds no controller for a moment.
-    /// Then whoever is the controller is asked.
-    async fn ask_controller<R: ApiRequest>(
+    /// Like [`Self::call_any_broker`], for requests that the controller handles. Most brokers
+    /// forward them. A ZooKeeper-mode broker returns `NOT_CONTROLLER`, as does a broker that
+    /// briefly has no controller; the request is then sent to the controller named in the metadata.
+    /// `codes` extracts the error codes from a response.
+    async fn call_controller<R: ApiRequest>(
         &self,
         build: impl Fn(i16) -> R + Send + Sync,
         codes: impl Fn(&R::Response) -> Vec<i16> + Send + Sync,
@@ -171,27 +172,34 @@ impl<I: Io> Admin<I> {
     where
         R::Response: Send,
     {
-        let decides_not = |answer: &R::Response| codes(answer).contains(&NOT_CONTROLLER);
-        // A broker may have looked for the controller for half of that time before it says so.
+        let is_not_controller = |response: &R::Response| codes(response).contains(&NOT_CONTROLLER);
+        // Start the deadline now: the first broker may spend half of it looking for a controller.
         let mut retry = Retry::new(&self.client);
-        let (_, mut answer) = self.ask_any(&build).await?;
-        while decides_not(&answer) {
-            let known = self.metadata(Some(&[])).await?;
-            let mut brokers = known.brokers.iter();
-            if let Some(controller) = brokers.find(|one| one.node_id == known.controller_id) {
+        let (_, mut response) = self.call_any_broker(&build).await?;
+        while is_not_controller(&response) {
+            let metadata = self.metadata(Some(&[])).await?;
+            let mut brokers = metadata.brokers.iter();
+            if let Some(controller) =
+                brokers.find(|broker| broker.node_id == metadata.controller_id)
+            {
                 let (node, host) = (controller.node_id, &controller.host);
-                self.client.learn_broker(node, host, controller.port);
-                match self.client.call(node, Lane::Main, i16::MAX, &build).await {
-                    Ok((_, next)) => answer = next,
+                self.client
+                    .update_broker_address(node, host, controller.port);
+                match self
+                    .client
+                    .call(node, ConnectionKind::Main, i16::MAX, &build)
+                    .await
+                {
+                    Ok((_, next)) => response = next,
                     Err(error) if error.is_retriable() => {}
                     Err(error) => return Err(error.into()),
                 }
             }
-            if decides_not(&answer) && !retry.pause().await {
+            if is_not_controller(&response) && !retry.backoff().await {
                 break;
             }
         }
-        Ok(answer)
+        Ok(response)
     }
 
     fn timeout_ms(&self) -> i32 {
@@ -199,15 +207,15 @@ impl<I: Io> Admin<I> {
     }
 }
 
-/// How often connecting is tried before an operation fails.
+/// The number of retries after connection failures before an operation fails.
 const CONNECT_TRIES: u32 = 3;
 
 const NOT_CONTROLLER: i16 = ErrorCode::NotController.code();
 
-/// The one answer that was asked for.
-fn only<T>(mut answers: PerName<T>, name: &str) -> Result<T, AdminError> {
-    match answers.remove(name) {
-        Some(answer) => Ok(answer?),
+/// Extracts the result for `name` from a batch result.
+fn only<T>(mut results: PerName<T>, name: &str) -> Result<T, AdminError> {
+    match results.remove(name) {
+        Some(response) => Ok(response?),
         None => Err(AdminError::Missing {
             what: name.to_owned(),
         }),

@@ -1,4 +1,4 @@
-//! Who leads partitions, and who holds them.
+//! Leader elections, partition reassignments and broker unregistration.
 
 use std::collections::BTreeMap;
 
@@ -13,39 +13,41 @@ use ottla_wire::messages::{
 use super::{Admin, AdminError};
 use crate::{error::BrokerError, types::TopicPartition};
 
-/// Which replica is to lead.
+/// The type of leader election.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ElectionType {
-    /// The preferred one: the first of its replicas.
+    /// Elects the preferred replica, which is the first in the assignment.
     #[default]
     Preferred,
-    /// Any that is there, where none is that has all records: what it lacks is lost (KIP-460).
+    /// Elects any live replica if no in-sync replica is available (KIP-460). Records that the new
+    /// leader lacks are lost.
     Unclean,
 }
 
-/// A partition on its way to other brokers.
+/// A partition reassignment in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reassignment {
-    /// Who holds it now, old and new.
+    /// All current replicas, old and new.
     pub replicas: Vec<i32>,
-    /// Who of them has yet to copy it.
+    /// The replicas being added.
     pub adding: Vec<i32>,
-    /// Who of them holds it only until then.
+    /// The replicas that are removed when the reassignment completes.
     pub removing: Vec<i32>,
 }
 
-/// An answer for each partition.
+/// A result for each partition.
 pub type PerPartition<T> = BTreeMap<TopicPartition, Result<T, BrokerError>>;
 
 impl<I: Io> Admin<I> {
-    /// Elects leaders for `partitions`; `None` for all, of which only those are answered that had another one.
+    /// Elects leaders for `partitions`. `None` selects all partitions; the result then lists only
+    /// those that needed an election.
     pub async fn elect_leaders(
         &self,
         election: ElectionType,
         partitions: Option<&[TopicPartition]>,
     ) -> Result<PerPartition<()>, AdminError> {
-        let wanted = partitions.map(|partitions| {
-            let topics = by_topic(partitions.iter().map(|one| (one, one.partition)));
+        let requested = partitions.map(|partitions| {
+            let topics = by_topic(partitions.iter().map(|entry| (entry, entry.partition)));
             let topics = topics.into_iter();
             let topic = |(topic, partitions)| TopicPartitions {
                 topic,
@@ -60,32 +62,32 @@ impl<I: Io> Admin<I> {
                 ElectionType::Preferred => 0,
                 ElectionType::Unclean => 1,
             },
-            topic_partitions: wanted.clone(),
+            topic_partitions: requested.clone(),
             timeout_ms,
             ..Default::default()
         };
         let response = self
-            .ask_controller::<ElectLeadersRequest>(request, |told| {
-                let topics = told.replica_election_results.iter();
+            .call_controller::<ElectLeadersRequest>(request, |response| {
+                let topics = response.replica_election_results.iter();
                 let partitions = topics.flat_map(|topic| &topic.partition_result);
                 let codes = partitions.map(|partition| partition.error_code);
-                codes.chain([told.error_code]).collect()
+                codes.chain([response.error_code]).collect()
             })
             .await?;
         BrokerError::check(response.error_code, None)?;
-        let mut answers = BTreeMap::new();
+        let mut results = BTreeMap::new();
         for topic in &response.replica_election_results {
-            for one in &topic.partition_result {
-                let outcome = BrokerError::check(one.error_code, one.error_message.as_deref());
-                let name = TopicPartition::new(topic.topic.detach(), one.partition_id);
-                answers.insert(name, outcome);
+            for entry in &topic.partition_result {
+                let outcome = BrokerError::check(entry.error_code, entry.error_message.as_deref());
+                let name = TopicPartition::new(topic.topic.detach(), entry.partition_id);
+                results.insert(name, outcome);
             }
         }
-        Ok(answers)
+        Ok(results)
     }
 
-    /// Moves partitions to other brokers, the preferred leader first; `None` takes a move back that is under way.
-    /// The answer comes when the move has begun.
+    /// Reassigns partitions to the given replicas, preferred leader first. `None` cancels a
+    /// reassignment in progress. Returns once the reassignments have started.
     pub async fn reassign_partitions(
         &self,
         moves: &BTreeMap<TopicPartition, Option<Vec<i32>>>,
@@ -96,7 +98,7 @@ impl<I: Io> Admin<I> {
                 replicas: replicas.clone(),
                 ..Default::default()
             };
-        let topics = by_topic(moves.iter().map(|one| (one.0, partition(one))));
+        let topics = by_topic(moves.iter().map(|entry| (entry.0, partition(entry))));
         let topics: Vec<_> = topics
             .into_iter()
             .map(|(name, partitions)| ReassignableTopic {
@@ -112,23 +114,23 @@ impl<I: Io> Admin<I> {
             ..Default::default()
         };
         let response = self
-            .ask_controller::<AlterPartitionReassignmentsRequest>(request, |told| {
-                vec![told.error_code]
+            .call_controller::<AlterPartitionReassignmentsRequest>(request, |response| {
+                vec![response.error_code]
             })
             .await?;
         BrokerError::check(response.error_code, response.error_message.as_deref())?;
-        let mut answers = BTreeMap::new();
+        let mut results = BTreeMap::new();
         for topic in &response.responses {
-            for one in &topic.partitions {
-                let outcome = BrokerError::check(one.error_code, one.error_message.as_deref());
-                let name = TopicPartition::new(topic.name.detach(), one.partition_index);
-                answers.insert(name, outcome);
+            for entry in &topic.partitions {
+                let outcome = BrokerError::check(entry.error_code, entry.error_message.as_deref());
+                let name = TopicPartition::new(topic.name.detach(), entry.partition_index);
+                results.insert(name, outcome);
             }
         }
-        Ok(answers)
+        Ok(results)
     }
 
-    /// The partitions that are on their way to other brokers.
+    /// Lists the reassignments in progress.
     pub async fn list_reassignments(
         &self,
     ) -> Result<BTreeMap<TopicPartition, Reassignment>, AdminError> {
@@ -138,45 +140,45 @@ impl<I: Io> Admin<I> {
             ..Default::default()
         };
         let response = self
-            .ask_controller::<ListPartitionReassignmentsRequest>(request, |told| {
-                vec![told.error_code]
+            .call_controller::<ListPartitionReassignmentsRequest>(request, |response| {
+                vec![response.error_code]
             })
             .await?;
         BrokerError::check(response.error_code, response.error_message.as_deref())?;
         let mut moves = BTreeMap::new();
         for topic in &response.topics {
-            for one in &topic.partitions {
+            for entry in &topic.partitions {
                 let reassignment = Reassignment {
-                    replicas: one.replicas.clone(),
-                    adding: one.adding_replicas.clone(),
-                    removing: one.removing_replicas.clone(),
+                    replicas: entry.replicas.clone(),
+                    adding: entry.adding_replicas.clone(),
+                    removing: entry.removing_replicas.clone(),
                 };
-                let name = TopicPartition::new(topic.name.detach(), one.partition_index);
+                let name = TopicPartition::new(topic.name.detach(), entry.partition_index);
                 moves.insert(name, reassignment);
             }
         }
         Ok(moves)
     }
 
-    /// Forgets a broker that is gone for good.
+    /// Unregisters a broker that has been permanently removed.
     pub async fn unregister_broker(&self, broker_id: i32) -> Result<(), AdminError> {
         let request = |_| UnregisterBrokerRequest {
             broker_id,
             ..Default::default()
         };
-        let (_, response) = self.ask_any(request).await?;
+        let (_, response) = self.call_any_broker(request).await?;
         BrokerError::check(response.error_code, response.error_message.as_deref())?;
         Ok(())
     }
 }
 
-/// What is said of partitions, topic by topic.
+/// Groups per-partition values by topic.
 pub(super) fn by_topic<'a, T>(
     partitions: impl Iterator<Item = (&'a TopicPartition, T)>,
 ) -> BTreeMap<ottla_wire::Str, Vec<T>> {
     let mut topics: BTreeMap<_, Vec<T>> = BTreeMap::new();
-    for (name, said) in partitions {
-        topics.entry(name.topic.clone()).or_default().push(said);
+    for (name, value) in partitions {
+        topics.entry(name.topic.clone()).or_default().push(value);
     }
     topics
 }

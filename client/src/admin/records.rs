@@ -1,4 +1,4 @@
-//! Offsets of partitions, and deleting records.
+//! Lists offsets and deletes records.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +13,17 @@ use ottla_wire::{
 
 use super::Admin;
 use crate::{
-    client::{Lane, Retry},
+    client::{ConnectionKind, Retry},
     error::BrokerError,
     offsets::{PartitionError, PerPartition},
     types::{IsolationLevel, OffsetAndTimestamp, OffsetSpec, TopicPartition},
 };
 
 impl<I: Io> Admin<I> {
-    /// Offsets of partitions.
+    /// Looks up an offset of each partition on its leader.
     pub async fn list_offsets(
         &self,
-        wanted: &BTreeMap<TopicPartition, OffsetSpec>,
+        requested: &BTreeMap<TopicPartition, OffsetSpec>,
         isolation: IsolationLevel,
     ) -> PerPartition<OffsetAndTimestamp> {
         let deadline = self
@@ -32,11 +32,13 @@ impl<I: Io> Admin<I> {
             .now()
             .monotonic
             .after(self.client.config().api_timeout);
-        self.client.list_offsets(wanted, isolation, deadline).await
+        self.client
+            .list_offsets(requested, isolation, deadline)
+            .await
     }
 
-    /// Deletes the records before an offset (-1: all that can be read) of each partition. The answer
-    /// is the first offset that is left.
+    /// Deletes each partition's records before the given offset; -1 means the high watermark.
+    /// Returns the new log start offsets.
     pub async fn delete_records(
         &self,
         before: &BTreeMap<TopicPartition, i64>,
@@ -48,23 +50,27 @@ impl<I: Io> Admin<I> {
             .monotonic
             .after(self.client.config().api_timeout);
         let mut retry = Retry::until(&self.client, deadline);
-        let mut answers = PerPartition::new();
-        let mut open = before.clone();
+        let mut results = PerPartition::new();
+        let mut remaining = before.clone();
         loop {
-            for (leader, partitions) in self.client.by_leader(&open, deadline, &mut answers).await {
-                self.delete_records_of(leader, &partitions, &mut answers)
+            for (leader, partitions) in self
+                .client
+                .by_leader(&remaining, deadline, &mut results)
+                .await
+            {
+                self.delete_records_of(leader, &partitions, &mut results)
                     .await;
             }
-            let again = |p: &TopicPartition| {
-                answers
+            let should_retry = |p: &TopicPartition| {
+                results
                     .get(p)
                     .is_some_and(|a| a.as_ref().is_err_and(PartitionError::is_retriable))
             };
-            open.retain(|partition, _| again(partition));
-            if open.is_empty() || !retry.pause().await {
-                return answers;
+            remaining.retain(|partition, _| should_retry(partition));
+            if remaining.is_empty() || !retry.backoff().await {
+                return results;
             }
-            // If no broker answers now, the next round finds out by itself.
+            // A failed refresh is ignored: the next attempt reports the error.
             let _ = self
                 .client
                 .refresh_metadata(self.client.metadata().version)
@@ -76,7 +82,7 @@ impl<I: Io> Admin<I> {
         &self,
         leader: i32,
         before: &BTreeMap<TopicPartition, i64>,
-        answers: &mut PerPartition<i64>,
+        results: &mut PerPartition<i64>,
     ) {
         let mut topics: BTreeMap<Str, Vec<DeleteRecordsPartition>> = BTreeMap::new();
         for (partition, &offset) in before {
@@ -100,27 +106,32 @@ impl<I: Io> Admin<I> {
             timeout_ms,
             ..Default::default()
         };
-        let response = match self.client.call(leader, Lane::Main, i16::MAX, build).await {
+        let response = match self
+            .client
+            .call(leader, ConnectionKind::Main, i16::MAX, build)
+            .await
+        {
             Ok((_, response)) => response,
             Err(error) => {
                 for partition in before.keys() {
-                    answers.insert(partition.clone(), Err(error.clone().into()));
+                    results.insert(partition.clone(), Err(error.clone().into()));
                 }
                 return;
             }
         };
         for partition in before.keys() {
             let missing = BrokerError::new(ErrorCode::UnknownServerError);
-            answers.insert(partition.clone(), Err(missing.into()));
+            results.insert(partition.clone(), Err(missing.into()));
         }
         for topic in &response.topics {
-            for answer in &topic.partitions {
-                let partition = TopicPartition::new(topic.name.detach(), answer.partition_index);
-                let result = BrokerError::check(answer.error_code, None);
+            for response_partition in &topic.partitions {
+                let partition =
+                    TopicPartition::new(topic.name.detach(), response_partition.partition_index);
+                let result = BrokerError::check(response_partition.error_code, None);
                 let result = result
-                    .map(|()| answer.low_watermark)
+                    .map(|()| response_partition.low_watermark)
                     .map_err(PartitionError::Broker);
-                answers.insert(partition, result);
+                results.insert(partition, result);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! An admin of brokers as Apache Kafka's were before they kept their metadata themselves.
+//! Tests the admin client against mock brokers that behave like ZooKeeper-mode Apache Kafka.
 
 use bytes::Bytes;
 use ottla_io::real;
@@ -9,25 +9,25 @@ use ottla_wire::messages::{
 use super::*;
 use crate::{
     load::broker::{Broker, TOPIC, batch},
-    scripted::{self, Asked},
+    mock_broker::{self, ReceivedRequest},
     types::{IsolationLevel, OffsetSpec, TopicPartition},
 };
 
-/// What Apache Kafka 2.1 has of that.
-const APIS: scripted::Apis = &[(ApiKey::Metadata, 7), (ApiKey::CreateTopics, 3)];
+/// The versions that Apache Kafka 2.1 supports.
+const APIS: mock_broker::Apis = &[(ApiKey::Metadata, 7), (ApiKey::CreateTopics, 3)];
 
-/// Says that the only broker is the controller, at this port.
-fn controlled_from(asked: &Asked, port: u16) -> Bytes {
-    asked.answer(&MetadataResponse {
-        brokers: scripted::alone(2, port),
+/// A Metadata response with one broker, which is the controller and listens on `port`.
+fn metadata_with_controller(received: &ReceivedRequest, port: u16) -> Bytes {
+    received.respond(&MetadataResponse {
+        brokers: mock_broker::single_broker(2, port),
         cluster_id: Some("c".into()),
         controller_id: 2,
         ..Default::default()
     })
 }
 
-fn created(asked: &Asked, code: ErrorCode) -> Bytes {
-    asked.answer(&CreateTopicsResponse {
+fn created(received: &ReceivedRequest, code: ErrorCode) -> Bytes {
+    received.respond(&CreateTopicsResponse {
         topics: vec![CreatableTopicResult {
             name: "t".into(),
             error_code: code.code(),
@@ -38,13 +38,13 @@ fn created(asked: &Asked, code: ErrorCode) -> Bytes {
 }
 
 #[test]
-fn a_topic_is_made_by_the_controller_where_the_broker_that_is_asked_does_not_pass_it_on() {
+fn create_topic_retries_on_the_controller_after_not_controller() {
     real::run(|io| async move {
-        let made = |asked: &Asked| created(asked, ErrorCode::None);
-        let controller = scripted::start(&io, APIS, made).await;
-        let other = scripted::start(&io, APIS, move |asked| match asked.api {
-            ApiKey::Metadata => controlled_from(asked, controller),
-            _ => created(asked, ErrorCode::NotController),
+        let accept = |received: &ReceivedRequest| created(received, ErrorCode::None);
+        let controller = mock_broker::start(&io, APIS, accept).await;
+        let other = mock_broker::start(&io, APIS, move |received| match received.api {
+            ApiKey::Metadata => metadata_with_controller(received, controller),
+            _ => created(received, ErrorCode::NotController),
         })
         .await;
         let address = format!("127.0.0.1:{other}");
@@ -56,9 +56,12 @@ fn a_topic_is_made_by_the_controller_where_the_broker_that_is_asked_does_not_pas
 }
 
 #[test]
-fn a_cluster_is_described_by_brokers_that_have_no_request_for_that() {
+fn describe_cluster_falls_back_to_metadata_on_old_brokers() {
     real::run(|io| async move {
-        let port = scripted::start(&io, APIS, |asked| controlled_from(asked, asked.port)).await;
+        let port = mock_broker::start(&io, APIS, |received| {
+            metadata_with_controller(received, received.port)
+        })
+        .await;
         let admin = Admin::new(io, [format!("127.0.0.1:{port}")]).unwrap();
         let cluster = admin.describe_cluster().await.unwrap();
         assert_eq!((&*cluster.cluster_id, cluster.controller), ("c", Some(2)));
@@ -69,18 +72,18 @@ fn a_cluster_is_described_by_brokers_that_have_no_request_for_that() {
 }
 
 #[test]
-fn a_topic_that_a_broker_refused_to_tell_of_is_asked_for_again_by_the_next_operation() {
+fn next_operation_refreshes_metadata_after_topic_authorization_failure() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 1, vec![batch(0, 3)]).await;
         let address = format!("127.0.0.1:{}", broker.port);
         let admin = Admin::new(io, [address]).unwrap();
         let partition = TopicPartition::new(TOPIC, 0);
-        let wanted = BTreeMap::from([(partition.clone(), OffsetSpec::Latest)]);
-        for refused in [Some(ErrorCode::TopicAuthorizationFailed), None] {
-            broker.topic().refused = refused;
-            let answers = admin.list_offsets(&wanted, IsolationLevel::default());
-            let end = answers.await.remove(&partition).unwrap();
-            assert_eq!(end.is_err(), refused.is_some(), "{end:?}");
+        let requested = BTreeMap::from([(partition.clone(), OffsetSpec::Latest)]);
+        for error in [Some(ErrorCode::TopicAuthorizationFailed), None] {
+            broker.topic().refused = error;
+            let results = admin.list_offsets(&requested, IsolationLevel::default());
+            let end = results.await.remove(&partition).unwrap();
+            assert_eq!(end.is_err(), error.is_some(), "{end:?}");
         }
     })
     .unwrap();

@@ -25,16 +25,16 @@ use crate::{
 /// A topic to create.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewTopic {
-    /// Its name.
+    /// The topic name, unique in the cluster.
     pub name: Str,
-    /// How many partitions; -1 for the broker's `num.partitions`.
+    /// The partition count; -1 uses the broker's `num.partitions`.
     pub partitions: i32,
-    /// How many replicas of each; -1 for the broker's `default.replication.factor`.
+    /// Replicas per partition; -1 uses the broker's `default.replication.factor`.
     pub replication_factor: i16,
-    /// Which brokers hold which partition, the preferred leader first; if given, the two numbers
-    /// above must be -1.
+    /// Explicit replica assignments by partition, preferred leader first. If this is not empty,
+    /// `partitions` and `replication_factor` must be -1.
     pub assignments: BTreeMap<i32, Vec<i32>>,
-    /// Configuration, by key.
+    /// Topic-level configuration overrides.
     pub configs: BTreeMap<Str, Option<Str>>,
 }
 
@@ -88,19 +88,19 @@ impl NewTopic {
     }
 }
 
-/// What the broker says of a topic that it created.
+/// The broker's description of a newly created topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreatedTopic {
-    /// Its id.
+    /// The topic ID; zero if the broker does not report it.
     pub id: Uuid,
-    /// How many partitions it has; -1 where the broker does not tell.
+    /// The partition count; -1 if the broker does not report it.
     pub partitions: i32,
-    /// How many replicas each has; -1 where the broker does not tell.
+    /// Replicas per partition; -1 if the broker does not report it.
     pub replication_factor: i16,
 }
 
 impl<I: Io> Admin<I> {
-    /// Creates topics; with `validate_only` only says whether that would succeed.
+    /// Creates topics. With `validate_only` the request is checked but nothing is created.
     pub async fn create_topics(
         &self,
         topics: &[NewTopic],
@@ -114,11 +114,15 @@ impl<I: Io> Admin<I> {
             ..Default::default()
         };
         let response = self
-            .ask_controller::<CreateTopicsRequest>(build, |told| {
-                told.topics.iter().map(|one| one.error_code).collect()
+            .call_controller::<CreateTopicsRequest>(build, |response| {
+                response
+                    .topics
+                    .iter()
+                    .map(|entry| entry.error_code)
+                    .collect()
             })
             .await?;
-        let answer = |t: &ottla_wire::messages::create_topics_response::CreatableTopicResult| {
+        let to_result = |t: &ottla_wire::messages::create_topics_response::CreatableTopicResult| {
             BrokerError::check(t.error_code, t.error_message.as_deref()).map(|()| CreatedTopic {
                 id: t.topic_id,
                 partitions: t.num_partitions,
@@ -128,7 +132,7 @@ impl<I: Io> Admin<I> {
         Ok(response
             .topics
             .iter()
-            .map(|t| (t.name.detach(), answer(t)))
+            .map(|t| (t.name.detach(), to_result(t)))
             .collect())
     }
 
@@ -138,7 +142,7 @@ impl<I: Io> Admin<I> {
         only(self.create_topics(&[topic], false).await?, &name)
     }
 
-    /// Deletes topics.
+    /// Deletes topics by name, with a result for each.
     pub async fn delete_topics(&self, names: &[Str]) -> Result<PerName<()>, AdminError> {
         let timeout_ms = self.timeout_ms();
         let build = |version: i16| {
@@ -158,18 +162,22 @@ impl<I: Io> Admin<I> {
             request
         };
         let response = self
-            .ask_controller::<DeleteTopicsRequest>(build, |told| {
-                told.responses.iter().map(|one| one.error_code).collect()
+            .call_controller::<DeleteTopicsRequest>(build, |response| {
+                response
+                    .responses
+                    .iter()
+                    .map(|entry| entry.error_code)
+                    .collect()
             })
             .await?;
         let name = |name: &Option<Str>| name.as_ref().map(Str::detach).unwrap_or_default();
-        let answers = response.responses.iter().map(|t| {
+        let results = response.responses.iter().map(|t| {
             (
                 name(&t.name),
                 BrokerError::check(t.error_code, t.error_message.as_deref()),
             )
         });
-        Ok(answers.collect())
+        Ok(results.collect())
     }
 
     /// Deletes one topic.
@@ -181,14 +189,14 @@ impl<I: Io> Admin<I> {
         )
     }
 
-    /// All topics, Kafka's own included (see [`Topic::is_internal`]), by name.
+    /// Lists all topics, sorted by name, including internal ones (see [`Topic::is_internal`]).
     pub async fn list_topics(&self) -> Result<Vec<Topic>, AdminError> {
         let response = self.metadata(None).await?;
         let metadata = Metadata::default().refreshed(&response, self.client.io.now().monotonic);
         Ok(metadata.topics.into_values().collect())
     }
 
-    /// Topics by name.
+    /// Returns the partitions, leaders and ISRs of the named topics.
     pub async fn describe_topics(&self, names: &[Str]) -> Result<PerName<Topic>, AdminError> {
         let response = self.metadata(Some(names)).await?;
         let metadata = Metadata::default().refreshed(&response, self.client.io.now().monotonic);
@@ -201,7 +209,7 @@ impl<I: Io> Admin<I> {
         Ok(found.chain(missing).collect())
     }
 
-    /// One topic.
+    /// Returns the partitions, leaders and ISRs of one topic.
     pub async fn describe_topic(&self, name: impl Into<Str>) -> Result<Topic, AdminError> {
         let name = name.into();
         only(
@@ -210,8 +218,8 @@ impl<I: Io> Admin<I> {
         )
     }
 
-    /// The replicas that are not in sync and may lead all the same, since they have all that is settled (KIP-966); by partition, where
-    /// there are any. Brokers before Apache Kafka 3.7 cannot say.
+    /// Returns the eligible leader replicas (KIP-966) of each partition that has any. They are
+    /// outside the ISR but hold all committed records. Requires Apache Kafka 3.7 or later.
     pub async fn eligible_leaders(
         &self,
         topic: impl Into<Str>,
@@ -231,7 +239,7 @@ impl<I: Io> Admin<I> {
                 }),
                 ..Default::default()
             };
-            let (_, response) = self.ask_any(build).await?;
+            let (_, response) = self.call_any_broker(build).await?;
             for topic in response.topics {
                 BrokerError::check(topic.error_code, None)?;
                 for partition in topic.partitions {
@@ -241,15 +249,15 @@ impl<I: Io> Admin<I> {
                     }
                 }
             }
-            // It always goes on: a broker that did not would be asked for ever.
+            // Require the cursor to advance, or a faulty broker would cause an endless loop.
             let cursor = response.next_cursor.map(|cursor| cursor.partition_index);
             next = cursor.filter(|next| *next > partition_index);
         }
         Ok(eligible)
     }
 
-    /// Raises a topic's number of partitions to `total`. `assignments` may say which brokers hold
-    /// each new one.
+    /// Increases a topic's partition count to `total`. `assignments` optionally lists the replicas
+    /// of each new partition.
     pub async fn create_partitions(
         &self,
         topic: impl Into<Str>,
@@ -259,11 +267,11 @@ impl<I: Io> Admin<I> {
         let topic = topic.into();
         let timeout_ms = self.timeout_ms();
         let assignments = assignments.map(|lists| {
-            let one = |broker_ids| CreatePartitionsAssignment {
+            let entry = |broker_ids| CreatePartitionsAssignment {
                 broker_ids,
                 ..Default::default()
             };
-            lists.into_iter().map(one).collect::<Vec<_>>()
+            lists.into_iter().map(entry).collect::<Vec<_>>()
         });
         let build = |_| CreatePartitionsRequest {
             topics: vec![CreatePartitionsTopic {
@@ -276,17 +284,21 @@ impl<I: Io> Admin<I> {
             ..Default::default()
         };
         let response = self
-            .ask_controller::<CreatePartitionsRequest>(build, |told| {
-                told.results.iter().map(|one| one.error_code).collect()
+            .call_controller::<CreatePartitionsRequest>(build, |response| {
+                response
+                    .results
+                    .iter()
+                    .map(|entry| entry.error_code)
+                    .collect()
             })
             .await?;
-        let answers = response.results.iter().map(|t| {
+        let results = response.results.iter().map(|t| {
             (
                 t.name.detach(),
                 BrokerError::check(t.error_code, t.error_message.as_deref()),
             )
         });
-        only(answers.collect(), &topic)
+        only(results.collect(), &topic)
     }
 
     pub(super) async fn metadata(
@@ -294,11 +306,11 @@ impl<I: Io> Admin<I> {
         names: Option<&[Str]>,
     ) -> Result<MetadataResponse, RequestError> {
         let topics = names.map(|names| {
-            let one = |name: &Str| MetadataRequestTopic {
+            let entry = |name: &Str| MetadataRequestTopic {
                 name: Some(name.clone()),
                 ..Default::default()
             };
-            names.iter().map(one).collect::<Vec<_>>()
+            names.iter().map(entry).collect::<Vec<_>>()
         });
         let mut retry = crate::client::Retry::new(&self.client);
         loop {
@@ -306,7 +318,7 @@ impl<I: Io> Admin<I> {
                 Err(RequestError::Connect(error)) if retry.failures() >= super::CONNECT_TRIES => {
                     return Err(error.into());
                 }
-                Err(error) if error.is_retriable() && retry.pause().await => {}
+                Err(error) if error.is_retriable() && retry.backoff().await => {}
                 done => return done,
             }
         }

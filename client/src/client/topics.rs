@@ -1,8 +1,8 @@
-//! What the metadata is about: the topics that somebody uses, or all.
+//! Metadata refresh, and the set of topics that it requests.
 //!
-//! Asking for a topic may create it, where broker and client allow that. It is meant for topics that
-//! are new to this client; one that was deleted must not come back only because its name is still
-//! known here. A topic that nobody uses any more is asked for no longer.
+//! A metadata request may auto-create a topic if both broker and client allow it. The client allows
+//! it only for topics that are new to it, so that a cached name does not recreate a deleted topic.
+//! Idle topics are dropped from the request.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -20,35 +20,35 @@ use crate::{
     sync::lock,
 };
 
-/// How long a topic that nobody uses is still asked for, beyond the longest time between two refreshes:
-/// who uses topics says so before each.
-const IDLE: Duration = Duration::from_secs(300);
+/// An unused topic stays in the request for this long plus `metadata.max.age.ms`. Producers and
+/// consumers mark their topics as used before each refresh.
+const TOPIC_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The first version of Metadata in which leader epochs are to be gone by. Brokers before Apache Kafka 2.4 tell an old one for as
-/// long as a partition is on its way to other brokers, and refuse whoever names it.
+/// The first Metadata version with reliable leader epochs. Brokers before Apache Kafka 2.4 report a
+/// stale epoch during a reassignment, and reject requests that carry it.
 const RELIABLE_EPOCHS: i16 = 9;
 
-/// What a refresh asks for.
+/// The topics that a refresh requests.
 #[derive(Debug, Default)]
 pub(super) struct Interest {
-    topics: BTreeMap<Str, Use>,
-    /// A refresh asks for all topics; since which version of the metadata.
+    topics: BTreeMap<Str, TopicUsage>,
+    /// The metadata version since which refreshes request all topics.
     all_since: Option<u64>,
 }
 
 #[derive(Debug)]
-struct Use {
+struct TopicUsage {
     last: Instant,
-    /// Somebody wants it to be there, and it was not seen since.
+    /// A caller needs the topic, and no response has listed it since. It may be auto-created.
     awaited: bool,
 }
 
 impl Interest {
     fn watch(&mut self, topic: &Str, now: Instant, awaited: bool) {
         match self.topics.get_mut(topic) {
-            Some(known) => known.last = now,
+            Some(entry) => entry.last = now,
             None => {
-                let first = Use { last: now, awaited };
+                let first = TopicUsage { last: now, awaited };
                 self.topics.insert(topic.detach(), first);
             }
         }
@@ -56,76 +56,77 @@ impl Interest {
 
     fn wait_for(&mut self, topic: &Str, now: Instant) {
         self.watch(topic, now, true);
-        if let Some(known) = self.topics.get_mut(topic) {
-            known.awaited = true;
+        if let Some(entry) = self.topics.get_mut(topic) {
+            entry.awaited = true;
         }
     }
 
-    fn forget_idle(&mut self, now: Instant, idle: Duration) {
-        self.topics.retain(|_, known| now.since(known.last) < idle);
+    fn remove_idle(&mut self, now: Instant, idle: Duration) {
+        self.topics.retain(|_, entry| now.since(entry.last) < idle);
     }
 
-    fn seen(&mut self, metadata: &Metadata) {
-        for (topic, known) in &mut self.topics {
-            known.awaited &= !metadata.topics.contains_key(topic);
+    fn on_metadata(&mut self, metadata: &Metadata) {
+        for (topic, entry) in &mut self.topics {
+            entry.awaited &= !metadata.topics.contains_key(topic);
         }
     }
 
-    /// The topics to ask for; `None` is all.
-    fn wanted(&self) -> Option<Vec<Str>> {
+    /// The topics to request; `None` means all.
+    fn requested(&self) -> Option<Vec<Str>> {
         let named = || self.topics.keys().cloned().collect();
         self.all_since.is_none().then(named)
     }
 
     fn awaited(&self) -> Vec<Str> {
-        let awaited = self.topics.iter().filter(|(_, known)| known.awaited);
+        let awaited = self.topics.iter().filter(|(_, entry)| entry.awaited);
         awaited.map(|(topic, _)| topic.clone()).collect()
     }
 }
 
 impl<I: Io> Client<I> {
-    /// Adds a topic to those that a refresh asks for, or has it stay among them.
+    /// Adds a topic to future refreshes, or resets its idle timer.
     pub(crate) fn watch_topic(&self, topic: &Str) {
         let is_new = !self.metadata().topics.contains_key(topic);
         let now = self.io.now().monotonic;
-        lock(&self.shared.known.interest).watch(topic, now, is_new);
+        lock(&self.shared.cache.interest).watch(topic, now, is_new);
     }
 
-    /// Has a refresh ask for all topics, or only for those that are watched.
+    /// Selects whether refreshes request all topics or only the watched ones.
     pub(crate) fn watch_all_topics(&self, all: bool) {
         let since = all.then(|| self.metadata().version);
-        lock(&self.shared.known.interest).all_since = since;
+        lock(&self.shared.cache.interest).all_since = since;
     }
 
-    /// Whether the metadata is old enough to be refreshed, or is not about what it should be.
+    /// Whether the metadata has reached its maximum age, or predates a switch to all topics.
     pub(crate) fn metadata_is_old(&self) -> bool {
         let metadata = self.metadata();
         let age = self.io.now().monotonic.since(metadata.refreshed_at);
-        let all_since = lock(&self.shared.known.interest).all_since;
+        let all_since = lock(&self.shared.cache.interest).all_since;
         age >= self.shared.config.metadata_max_age || all_since == Some(metadata.version)
     }
 
-    /// Asks a broker for the metadata of the topics of interest. Callers at the same time share one
-    /// request: `seen` is the version that the caller found wanting.
+    /// Refreshes the metadata of the topics in use. `seen` is the [`Metadata::version`] that the
+    /// caller found stale. If the cache is already newer, no request is sent, so concurrent callers
+    /// share one request.
     pub async fn refresh_metadata(&self, seen: u64) -> Result<Arc<Metadata>, RequestError> {
-        let mut refresh = self.shared.known.refresh.lock().await;
-        let known = self.metadata();
-        if known.version > seen {
-            return Ok(known);
+        let mut refresh = self.shared.cache.refresh.lock().await;
+        let cached = self.metadata();
+        if cached.version > seen {
+            return Ok(cached);
         }
         if refresh.failures > 0 {
-            self.io.sleep(self.retry_wait(refresh.failures - 1)).await;
+            self.io.sleep(self.retry_delay(refresh.failures - 1)).await;
         }
-        match self.ask_for_metadata().await {
+        match self.request_metadata().await {
             Ok(response) => {
                 refresh.failures = 0;
                 let now = self.io.now().monotonic;
                 let refreshed = {
-                    let mut metadata = lock(&self.shared.known.metadata);
+                    let mut metadata = lock(&self.shared.cache.metadata);
                     *metadata = Arc::new(metadata.refreshed(&response, now));
                     Arc::clone(&metadata)
                 };
-                lock(&self.shared.known.interest).seen(&refreshed);
+                lock(&self.shared.cache.interest).on_metadata(&refreshed);
                 Ok(refreshed)
             }
             Err(error) => {
@@ -135,32 +136,35 @@ impl<I: Io> Client<I> {
         }
     }
 
-    async fn ask_for_metadata(&self) -> Result<MetadataResponse, RequestError> {
+    async fn request_metadata(&self) -> Result<MetadataResponse, RequestError> {
         let config = &self.shared.config;
-        let (wanted, mut awaited) = {
-            let mut interest = lock(&self.shared.known.interest);
-            interest.forget_idle(self.io.now().monotonic, IDLE + config.metadata_max_age);
-            (interest.wanted(), interest.awaited())
+        let (requested, mut awaited) = {
+            let mut interest = lock(&self.shared.cache.interest);
+            interest.remove_idle(
+                self.io.now().monotonic,
+                TOPIC_IDLE_TIMEOUT + config.metadata_max_age,
+            );
+            (interest.requested(), interest.awaited())
         };
         if !config.allow_auto_create_topics {
             awaited.clear();
         }
-        // One request allows it for all of its topics or for none.
-        let all_awaited = wanted.as_ref().is_some_and(|w| w.len() == awaited.len());
+        // The auto-creation flag applies to a whole request, so new topics need their own.
+        let all_awaited = requested.as_ref().is_some_and(|w| w.len() == awaited.len());
         if !awaited.is_empty() && !all_awaited {
             self.fetch_metadata(Some(named(awaited)), true).await?;
         }
-        self.fetch_metadata(wanted.map(named), all_awaited).await
+        self.fetch_metadata(requested.map(named), all_awaited).await
     }
 
-    /// One metadata request; `None` asks for all topics.
+    /// Sends one Metadata request; `None` requests all topics.
     pub(crate) async fn fetch_metadata(
         &self,
         topics: Option<Vec<MetadataRequestTopic>>,
         allow_auto_topic_creation: bool,
     ) -> Result<MetadataResponse, RequestError> {
         let build = |version: i16| MetadataRequest {
-            // Version 0 has no null: there an empty list is all topics. Nothing that old is met.
+            // Version 0 has no null and uses an empty list for all topics. It is obsolete.
             topics: if version == 0 {
                 Some(topics.clone().unwrap_or_default())
             } else {
@@ -169,10 +173,10 @@ impl<I: Io> Client<I> {
             allow_auto_topic_creation: allow_auto_topic_creation || version < 4,
             ..MetadataRequest::default()
         };
-        // A broker that has just started knows neither topics nor brokers, itself included.
-        let knows = |response: &MetadataResponse| !response.brokers.is_empty();
-        let answer = self.call_any_that_knows(i16::MAX, build, knows);
-        let (version, mut response) = answer.await?;
+        // A broker that has just started returns no topics and no brokers, not even itself.
+        let is_usable = |response: &MetadataResponse| !response.brokers.is_empty();
+        let call = self.call_any_until(i16::MAX, build, is_usable);
+        let (version, mut response) = call.await?;
         if version < RELIABLE_EPOCHS {
             let topics = response.topics.iter_mut();
             let partitions = topics.flat_map(|topic| topic.partitions.iter_mut());
@@ -181,8 +185,8 @@ impl<I: Io> Client<I> {
         Ok(response)
     }
 
-    /// A topic's metadata, waiting until it is known (a broker may be creating it just now) or until
-    /// `deadline`.
+    /// Waits until the metadata lists the topic's partitions, or until `deadline`. A broker may
+    /// still be creating the topic.
     pub(crate) async fn wait_for_topic(
         &self,
         topic: &Str,
@@ -193,9 +197,9 @@ impl<I: Io> Client<I> {
         loop {
             let metadata = self.metadata();
             match metadata.topics.get(topic) {
-                Some(known) if !known.partitions.is_empty() => return Ok(metadata),
+                Some(entry) if !entry.partitions.is_empty() => return Ok(metadata),
                 Some(_) => {}
-                None => lock(&self.shared.known.interest).wait_for(topic, self.io.now().monotonic),
+                None => lock(&self.shared.cache.interest).wait_for(topic, self.io.now().monotonic),
             }
             let left = deadline.since(self.io.now().monotonic);
             let error = match self
@@ -206,7 +210,7 @@ impl<I: Io> Client<I> {
                 Some(Ok(metadata)) => {
                     let topic_error = metadata.topic_errors.get(topic).copied();
                     match topic_error {
-                        // Brokers that make it just now know its name first, and its partitions later.
+                        // During creation a broker reports the topic before its partitions.
                         None if metadata.partition(topic, 0).is_some() => continue,
                         Some(code) if !code.is_retriable() => {
                             return Err(TopicError::Broker(BrokerError::new(code)));
@@ -222,7 +226,7 @@ impl<I: Io> Client<I> {
                 Some(Err(error)) => TopicError::Request(error),
                 None => return Err(TopicError::TimedOut),
             };
-            let wait = self.retry_wait(failures);
+            let wait = self.retry_delay(failures);
             failures += 1;
             if deadline.since(self.io.now().monotonic) <= wait {
                 return Err(error);
@@ -240,17 +244,17 @@ fn named(topics: Vec<Str>) -> Vec<MetadataRequestTopic> {
     topics.into_iter().map(one).collect()
 }
 
-/// Why a topic's metadata could not be had.
+/// Why a topic's metadata is unavailable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TopicError {
-    /// No broker answered.
+    /// The Metadata request got no usable response.
     #[error(transparent)]
     Request(RequestError),
-    /// A broker says why.
+    /// The broker returned an error for the topic.
     #[error(transparent)]
     Broker(BrokerError),
-    /// No answer in time.
-    #[error("no metadata in time")]
+    /// The deadline passed before a response arrived.
+    #[error("timed out waiting for metadata")]
     TimedOut,
 }
 
@@ -269,18 +273,18 @@ mod tests {
     use crate::{
         client::ClientConfig,
         metadata::Topic,
-        scripted::{self, Asked},
+        mock_broker::{self, ReceivedRequest},
     };
 
-    /// The answer of a broker that knows a topic, of which the partition is led by it in epoch 5.
-    fn led(asked: &Asked) -> Bytes {
+    /// A Metadata response with one partition, led by this broker in epoch 5.
+    fn metadata_response(received: &ReceivedRequest) -> Bytes {
         let partition = MetadataResponsePartition {
             leader_id: 1,
             leader_epoch: 5,
             ..Default::default()
         };
-        asked.answer(&MetadataResponse {
-            brokers: scripted::alone(1, asked.port),
+        received.respond(&MetadataResponse {
+            brokers: mock_broker::single_broker(1, received.port),
             topics: vec![MetadataResponseTopic {
                 name: Some("t".into()),
                 partitions: vec![partition],
@@ -291,30 +295,31 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_epoch_is_left_out_where_the_broker_may_tell_an_old_one_while_partitions_move() {
+    fn leader_epoch_is_ignored_before_metadata_v9() {
         for (apis, epoch) in [
             (&[(ApiKey::Metadata, 8)], -1),
             (&[(ApiKey::Metadata, 9)], 5),
         ] {
-            let known = real::run(|io| async move {
-                let port = scripted::start(&io, apis, led).await;
+            let metadata = real::run(|io| async move {
+                let port = mock_broker::start(&io, apis, metadata_response).await;
                 let address = format!("127.0.0.1:{port}");
                 let client = Client::new(io, [address], ClientConfig::default()).unwrap();
                 client.refresh_metadata(0).await.unwrap()
             });
-            assert_eq!(known.unwrap().leader("t", 0), Some((1, epoch)));
+            assert_eq!(metadata.unwrap().leader("t", 0), Some((1, epoch)));
         }
     }
 
     #[test]
-    fn what_a_broker_says_that_has_just_started_and_knows_nobody_is_no_metadata() {
+    fn metadata_response_without_brokers_is_not_cached() {
         real::run(|io| async move {
             let is_up = AtomicBool::new(false);
-            let answer = move |asked: &Asked| match is_up.swap(true, Ordering::Relaxed) {
-                false => asked.answer(&MetadataResponse::default()),
-                true => led(asked),
-            };
-            let port = scripted::start(&io, &[(ApiKey::Metadata, 12)], answer).await;
+            let handler =
+                move |received: &ReceivedRequest| match is_up.swap(true, Ordering::Relaxed) {
+                    false => received.respond(&MetadataResponse::default()),
+                    true => metadata_response(received),
+                };
+            let port = mock_broker::start(&io, &[(ApiKey::Metadata, 12)], handler).await;
             let address = format!("127.0.0.1:{port}");
             let client = Client::new(io, [address], ClientConfig::default()).unwrap();
             let first = client.refresh_metadata(0).await;
@@ -327,29 +332,29 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_that_was_seen_is_awaited_again_only_by_who_waits_for_it_and_forgotten_unused() {
+    fn deleted_topic_is_awaited_only_on_request_and_expires_when_idle() {
         let topic = Str::from_static("t");
         let mut interest = Interest::default();
         interest.watch(&topic, Instant(0), true);
         assert_eq!(interest.awaited(), ["t"]);
-        let there = Topic {
+        let existing = Topic {
             name: topic.clone(),
             id: ottla_wire::Uuid::ZERO,
             is_internal: false,
             partitions: Vec::new(),
         };
-        interest.seen(&Metadata {
-            topics: [(topic.clone(), there)].into(),
+        interest.on_metadata(&Metadata {
+            topics: [(topic.clone(), existing)].into(),
             ..Metadata::default()
         });
-        // It is deleted, and still used.
-        interest.seen(&Metadata::default());
+        // The topic is deleted but still in use.
+        interest.on_metadata(&Metadata::default());
         interest.watch(&topic, Instant(1), true);
         assert_eq!(interest.awaited(), [""; 0]);
-        assert_eq!(interest.wanted(), Some(vec![topic.clone()]));
+        assert_eq!(interest.requested(), Some(vec![topic.clone()]));
         interest.wait_for(&topic, Instant(1));
         assert_eq!(interest.awaited(), ["t"]);
-        interest.forget_idle(Instant(1).after(IDLE), IDLE);
-        assert_eq!(interest.wanted(), Some(Vec::new()));
+        interest.remove_idle(Instant(1).after(TOPIC_IDLE_TIMEOUT), TOPIC_IDLE_TIMEOUT);
+        assert_eq!(interest.requested(), Some(Vec::new()));
     }
 }

@@ -1,4 +1,4 @@
-//! Committing, and asking for what was committed.
+//! Commits offsets and fetches committed offsets.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,35 +19,35 @@ use crate::{
     types::{OffsetAndMetadata, TopicPartition},
 };
 
-/// Offsets that were refused for now, each with why.
-type Refused = BTreeMap<TopicPartition, BrokerError>;
+/// The partitions whose commit failed with a retriable error.
+type RetriableErrors = BTreeMap<TopicPartition, BrokerError>;
 
-/// How often a topic that the coordinator does not know is tried: it may be new, or deleted.
-const TRIES_OF_A_MISSING_TOPIC: u32 = 5;
+/// Commit attempts for a topic unknown to the coordinator, which may be new or deleted.
+const UNKNOWN_TOPIC_MAX_ATTEMPTS: u32 = 5;
 
 impl<I: Io> Consumer<I> {
-    /// Commits what the polls so far returned.
+    /// Commits the offsets of the records returned by polls so far.
     pub async fn commit(&self) -> Result<(), ConsumerError> {
         let offsets = lock(&self.inner.state).positions(None);
         self.commit_offsets(offsets).await
     }
 
-    /// Commits these offsets.
+    /// Commits the given offsets, retrying until `default.api.timeout.ms`.
     pub async fn commit_offsets(
         &self,
         offsets: BTreeMap<TopicPartition, OffsetAndMetadata>,
     ) -> Result<(), ConsumerError> {
         let commit = {
             let mut state = lock(&self.inner.state);
-            state.commits.overtaken(&offsets);
+            state.commits.supersede(&offsets);
             begin(&self.inner, &state, offsets)?
         };
         let _in_order = self.inner.committing.lock().await;
         commit_all(&self.client, commit).await
     }
 
-    /// Begins to commit what the polls so far returned, and does not wait. It is tried once; a
-    /// failure is logged, and the next commit makes up for it.
+    /// Like [`Self::commit`], but does not wait or retry. A failure is logged, and the next commit
+    /// covers the same records.
     pub fn commit_async(&self) {
         {
             let mut state = lock(&self.inner.state);
@@ -55,7 +55,7 @@ impl<I: Io> Consumer<I> {
             if offsets.is_empty() {
                 return;
             }
-            // Between two generations nothing can be committed; the next call does it.
+            // No commit is possible during a rebalance. The next call covers these offsets.
             let Ok(commit) = begin(&self.inner, &state, offsets) else {
                 return;
             };
@@ -69,7 +69,7 @@ impl<I: Io> Consumer<I> {
             .spawn_detached("consumer-commit", Box::pin(task));
     }
 
-    /// The committed offsets of partitions; those without one are left out.
+    /// Fetches committed offsets. Partitions without one are omitted.
     pub async fn committed(
         &self,
         partitions: &[TopicPartition],
@@ -88,7 +88,7 @@ impl<I: Io> Consumer<I> {
     }
 }
 
-/// A commit as who we are now: a later generation must not commit for an earlier one.
+/// Binds the offsets to the current generation, so that they are not committed under a later one.
 fn begin(
     inner: &Inner,
     state: &State,
@@ -105,18 +105,18 @@ fn begin(
             instance_id: inner.config.group_instance_id.clone(),
         }
     } else if member.topics.is_empty() {
-        Committer::outside(group)
+        Committer::non_member(group)
     } else {
-        let between = BrokerError::new(ErrorCode::RebalanceInProgress);
-        return Err(ConsumerError::CommitFenced(between));
+        let rebalancing = BrokerError::new(ErrorCode::RebalanceInProgress);
+        return Err(ConsumerError::CommitFenced(rebalancing));
     };
     Ok(Commit { committer, offsets })
 }
 
-/// Makes the commits that nobody waits for, until there are none or the consumer is closed.
+/// Sends async commits until none is pending or the consumer is closed.
 async fn run_async<I: Io>(client: Client<I>, inner: Arc<Inner>) {
     loop {
-        let one = async {
+        let commit_next = async {
             let _in_order = inner.committing.lock().await;
             let mut commit = lock(&inner.state).commits.next()?;
             let coordinator = client.wait_for_coordinator(&commit.committer.group).await;
@@ -127,14 +127,14 @@ async fn run_async<I: Io>(client: Client<I>, inner: Arc<Inner>) {
         };
         let done = tokio::select! {
             biased;
-            // The close commits what is newer.
+            // `close` commits newer offsets.
             () = inner.closed.wait() => None,
-            done = one => done,
+            done = commit_next => done,
         };
         match done {
             None => return,
-            Some(Ok(refused)) => {
-                for (partition, error) in refused {
+            Some(Ok(retriable)) => {
+                for (partition, error) in retriable {
                     tracing::warn!(%partition, %error, "an offset could not be committed");
                 }
             }
@@ -143,8 +143,8 @@ async fn run_async<I: Io>(client: Client<I>, inner: Arc<Inner>) {
     }
 }
 
-/// Tries until all is committed, refused for good, or there is no more time. Partitions that are not
-/// there are given up sooner: a member that has to let go of them holds its whole group up.
+/// Retries until all offsets are committed, an error is fatal, or the deadline passes. Unknown
+/// partitions fail sooner, because a member that is revoking them blocks the group's rebalance.
 async fn commit_all<I: Io>(client: &Client<I>, mut commit: Commit) -> Result<(), ConsumerError> {
     let mut retry = Retry::new(client);
     let (mut tries, mut missing) = (0, None);
@@ -154,12 +154,12 @@ async fn commit_all<I: Io>(client: &Client<I>, mut commit: Commit) -> Result<(),
             .await
             .map_err(ConsumerError::Commit)?;
         let failed = match attempt(client, coordinator, &mut commit).await {
-            Ok(mut refused) => {
-                refused.retain(|_, error| error.code == ErrorCode::UnknownTopicOrPartition);
-                tries += u32::from(!refused.is_empty());
-                if tries >= TRIES_OF_A_MISSING_TOPIC {
-                    commit.offsets.retain(|p, _| !refused.contains_key(p));
-                    missing = refused.into_values().next().or(missing);
+            Ok(mut retriable) => {
+                retriable.retain(|_, error| error.code == ErrorCode::UnknownTopicOrPartition);
+                tries += u32::from(!retriable.is_empty());
+                if tries >= UNKNOWN_TOPIC_MAX_ATTEMPTS {
+                    commit.offsets.retain(|p, _| !retriable.contains_key(p));
+                    missing = retriable.into_values().next().or(missing);
                 }
                 if commit.offsets.is_empty() {
                     break;
@@ -171,7 +171,7 @@ async fn commit_all<I: Io>(client: &Client<I>, mut commit: Commit) -> Result<(),
             }
             Err(error) => return Err(error),
         };
-        if !retry.pause().await {
+        if !retry.backoff().await {
             return Err(failed);
         }
     }
@@ -180,22 +180,23 @@ async fn commit_all<I: Io>(client: &Client<I>, mut commit: Commit) -> Result<(),
     })
 }
 
-/// One request. What it committed is taken from the offsets; what is left was refused for now.
+/// Sends one request and removes the committed offsets from `commit`. The remaining offsets had
+/// retriable errors.
 async fn attempt<I: Io>(
     client: &Client<I>,
     coordinator: i32,
     commit: &mut Commit,
-) -> Result<Refused, ConsumerError> {
+) -> Result<RetriableErrors, ConsumerError> {
     let Commit { committer, offsets } = commit;
-    let answers = commit::commit(client, coordinator, committer, offsets).await?;
-    let mut for_now = Refused::new();
-    for (partition, answer) in answers {
-        match answer {
+    let results = commit::commit(client, coordinator, committer, offsets).await?;
+    let mut retriable = RetriableErrors::new();
+    for (partition, result) in results {
+        match result {
             Ok(()) => {
                 offsets.remove(&partition);
             }
             Err(error) if error.code.is_retriable() => {
-                for_now.insert(partition, error);
+                retriable.insert(partition, error);
             }
             Err(error)
                 if matches!(
@@ -210,5 +211,5 @@ async fn attempt<I: Io>(
             Err(error) => return Err(ConsumerError::Commit(GroupError::Broker(error))),
         }
     }
-    Ok(for_now)
+    Ok(retriable)
 }

@@ -7,21 +7,21 @@ use ottla_wire::Str;
 use super::assignor::Assignor;
 use crate::{client::ClientConfig, types::IsolationLevel};
 
-/// Where to begin in a partition without a committed offset, or whose offset is not there any more.
+/// Where to start when a partition has no committed offset, or the offset is out of range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoOffsetReset {
-    /// At the first record.
+    /// At the log start offset.
     Earliest,
-    /// Behind the last record.
+    /// After the last record.
     Latest,
-    /// Nowhere: [`Consumer::poll`](super::Consumer::poll) fails.
+    /// Do not reset: [`Consumer::poll`](super::Consumer::poll) returns an error.
     None,
 }
 
 /// Settings of a consumer, with Kafka's names and defaults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerConfig {
-    /// What producer, consumer and admin have in common.
+    /// Connection, timeout and retry settings.
     pub client: ClientConfig,
     /// `group.id`; needed to subscribe and to commit.
     pub group_id: Option<Str>,
@@ -31,42 +31,44 @@ pub struct ConsumerConfig {
     /// `partition.assignment.strategy`. Members keep their partitions during a rebalance if all of
     /// these are cooperative.
     pub assignors: Vec<Assignor>,
-    /// `session.timeout.ms`: without a heartbeat for this long the member is thought dead.
+    /// `session.timeout.ms`: the coordinator removes a member after this long without a heartbeat.
     pub session_timeout: Duration,
-    /// `heartbeat.interval.ms`.
+    /// `heartbeat.interval.ms`: also bounds how soon the member learns of a rebalance.
     pub heartbeat_interval: Duration,
     /// `max.poll.interval.ms`: a member that does not poll for this long leaves the group.
     pub max_poll_interval: Duration,
-    /// `max.poll.records`: the most that one poll returns.
+    /// `max.poll.records`: the maximum number of records that one poll returns.
     pub max_poll_records: usize,
-    /// `enable.auto.commit`: whether what earlier polls returned is committed now and then, when
-    /// partitions are revoked, and at the close.
+    /// `enable.auto.commit`: commits the offsets of polled records periodically, on revocation and
+    /// on close.
     pub auto_commit: bool,
-    /// `auto.commit.interval.ms`.
+    /// `auto.commit.interval.ms`: the minimum time between auto-commits, which polls trigger.
     pub auto_commit_interval: Duration,
-    /// `auto.offset.reset`.
+    /// `auto.offset.reset`: where to start without a valid committed offset.
     pub auto_offset_reset: AutoOffsetReset,
-    /// `isolation.level`.
+    /// `isolation.level`: whether records of open and aborted transactions are returned.
     pub isolation_level: IsolationLevel,
-    /// `check.crcs`.
+    /// `check.crcs`: whether to verify the checksum of each batch.
     pub check_crcs: bool,
-    /// `fetch.min.bytes`: a broker waits for this much ...
+    /// `fetch.min.bytes`: the broker delays a Fetch response until it has this much data.
     pub fetch_min_bytes: i32,
-    /// `fetch.max.wait.ms`: ... but not longer than this.
+    /// `fetch.max.wait.ms`: the longest that the broker waits for `fetch_min_bytes`.
     pub fetch_max_wait: Duration,
-    /// `fetch.max.bytes`.
+    /// `fetch.max.bytes`: the size limit of a Fetch response. The first batch may exceed it.
     pub fetch_max_bytes: i32,
-    /// `max.partition.fetch.bytes`.
+    /// `max.partition.fetch.bytes`: the size limit per partition in a Fetch response.
     pub max_partition_fetch_bytes: i32,
-    /// The most that a compressed batch may unpack to. One with more is not damaged: reading stops there, and nothing is said of where
-    /// the next one begins. Memory is taken for what really comes out.
+    /// The maximum decompressed size of a batch. A larger batch stops the partition with an error
+    /// that has no next offset, because its records are intact. Memory is allocated only for the
+    /// actual size.
     pub max_batch_bytes: usize,
-    /// `client.rack`.
+    /// `client.rack`: lets the leader redirect fetches to a nearby follower (KIP-392).
     pub client_rack: Option<Str>,
 }
 
 impl ConsumerConfig {
-    /// Of a member of a group. Where the group has committed nothing it reads from the log's beginning, as whoever counts wants to.
+    /// Default settings for a member of `group_id`, except that partitions without a committed
+    /// offset start at the beginning, so that no record is missed.
     #[must_use]
     pub fn of_group(group_id: impl Into<Str>) -> Self {
         Self {

@@ -1,8 +1,8 @@
-//! The records in what a broker sent for one partition.
+//! Decodes the records of one partition in a Fetch response.
 //!
-//! Batches are unpacked one at a time, when their records are wanted. With `read_committed` the
-//! records of aborted transactions are left out: the broker lists them, and a marker in the log says
-//! where each ends (KIP-98). Control batches are never shown, but move the position.
+//! Batches are decompressed lazily, one at a time. With `read_committed`, records of aborted
+//! transactions are skipped: the broker lists the transactions, and an abort marker ends each
+//! (KIP-98). Control batches are never returned, but advance the position.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -27,36 +27,35 @@ pub(crate) struct Aborted {
     pub(crate) first_offset: i64,
 }
 
-/// What was fetched of one partition and not yet handed out.
+/// Fetched data of one partition that polls have not yet returned.
 #[derive(Debug)]
 pub(crate) struct Fetched {
     pub(crate) partition: TopicPartition,
     batches: Batches<Bytes>,
     records: VecDeque<ConsumerRecord>,
-    /// The offset to go on with, once `records` is empty.
+    /// The position once `records` is empty.
     next_offset: i64,
     next_epoch: i32,
-    /// Aborted transactions that begin later than what was unpacked, by offset.
+    /// Aborted transactions that start after the decoded batches, in offset order.
     aborted: VecDeque<Aborted>,
     aborting: BTreeSet<i64>,
     read_committed: bool,
     check_crcs: bool,
     max_batch_bytes: usize,
-    /// Whether the last batch is good, but unpacks to more than that.
+    /// Whether the last batch exceeded `max_batch_bytes`, rather than being corrupt.
     is_too_large: bool,
     failed: bool,
 }
 
-/// How to read what was fetched.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ReadRules {
+pub(crate) struct DecodeOptions {
     pub(crate) read_committed: bool,
     pub(crate) check_crcs: bool,
     pub(crate) max_batch_bytes: usize,
 }
 
-/// What is wrong with a batch, and where the one behind it begins, as far as that is known.
-type Damage = (BatchFault, Option<i64>);
+/// A batch's fault, and the base offset of the next batch if known.
+type Corruption = (BatchFault, Option<i64>);
 
 impl Fetched {
     pub(crate) fn new(
@@ -64,7 +63,7 @@ impl Fetched {
         offset: i64,
         records: Bytes,
         mut aborted: Vec<Aborted>,
-        rules: ReadRules,
+        options: DecodeOptions,
     ) -> Self {
         aborted.sort_by_key(|a| a.first_offset);
         Self {
@@ -75,16 +74,16 @@ impl Fetched {
             next_epoch: -1,
             aborted: aborted.into(),
             aborting: BTreeSet::new(),
-            read_committed: rules.read_committed,
-            check_crcs: rules.check_crcs,
-            max_batch_bytes: rules.max_batch_bytes,
+            read_committed: options.read_committed,
+            check_crcs: options.check_crcs,
+            max_batch_bytes: options.max_batch_bytes,
             is_too_large: false,
             failed: false,
         }
     }
 
-    /// The offset behind the last whole batch of some fetched bytes and that batch's leader epoch,
-    /// from their headers alone; where reading began if there is none.
+    /// The offset after the last complete batch and that batch's leader epoch, read from the
+    /// headers only. Returns `from` if there is no complete batch.
     pub(crate) fn end_of(from: (i64, i32), records: &Bytes) -> (i64, i32) {
         batches(records.clone())
             .map_while(Result::ok)
@@ -92,13 +91,13 @@ impl Fetched {
             .fold(from, |end, next| if next.0 > end.0 { next } else { end })
     }
 
-    /// Moves up to `max` records to `out`. Gives the position behind them (offset and leader epoch);
-    /// an error says that what follows the position is damaged.
+    /// Moves up to `max` records to `out`. Returns the new position (offset and leader epoch), and
+    /// an error if the batch at that position is corrupt.
     pub(crate) fn take(
         &mut self,
         max: usize,
         out: &mut Vec<ConsumerRecord>,
-    ) -> (i64, i32, Result<(), Damage>) {
+    ) -> (i64, i32, Result<(), Corruption>) {
         let mut left = max;
         let mut position = (self.next_offset, self.next_epoch);
         if let Some(first) = self.records.front() {
@@ -114,7 +113,7 @@ impl Fetched {
                 }
                 continue;
             }
-            match self.unpack() {
+            match self.decode_next_batch() {
                 Ok(true) => {
                     position = self
                         .records
@@ -124,29 +123,29 @@ impl Fetched {
                         })
                 }
                 Ok(false) => break,
-                Err(damage) => {
+                Err(corruption) => {
                     self.failed = true;
-                    return (position.0, position.1, Err(damage));
+                    return (position.0, position.1, Err(corruption));
                 }
             }
         }
         (position.0, position.1, Ok(()))
     }
 
-    /// Whether all has been handed out.
+    /// Whether no records remain.
     pub(crate) fn is_done(&mut self) -> bool {
         self.failed
             || (self.records.is_empty() && self.batches.clone().next().is_none_or(|b| b.is_err()))
     }
 
-    /// Unpacks the next batch; `false` if there is none. A batch that was cut short by the broker's
-    /// limit is the end.
-    fn unpack(&mut self) -> Result<bool, Damage> {
+    /// Decodes the next batch; `false` if there is none. A batch truncated by the fetch size limit
+    /// counts as the end.
+    fn decode_next_batch(&mut self) -> Result<bool, Corruption> {
         let batch = match self.batches.next() {
             None => return Ok(false),
             Some(Err(error)) => {
-                let cut = matches!(error, ottla_wire::records::BatchError::TooShort { .. });
-                return if cut {
+                let is_partial = matches!(error, ottla_wire::records::BatchError::TooShort { .. });
+                return if is_partial {
                     Ok(false)
                 } else {
                     Err((error.into(), None))
@@ -156,23 +155,24 @@ impl Fetched {
         };
         match self.open(&batch) {
             Ok(()) => Ok(true),
-            Err(fault) => Err((fault, self.behind(&batch))),
+            Err(fault) => Err((fault, self.resume_offset(&batch))),
         }
     }
 
-    /// Where the batch behind a damaged one begins. A header whose checksum is wrong is believed where its count and its offsets
-    /// say the same. Behind one that is too large nobody is to go on as if its records were lost.
-    fn behind(&self, batch: &BatchView) -> Option<i64> {
+    /// The offset at which to resume after a corrupt batch. A header with a bad CRC is trusted if
+    /// its record count matches its offset delta. An oversized batch gives `None`, so that the
+    /// application does not skip intact records.
+    fn resume_offset(&self, batch: &BatchView) -> Option<i64> {
         if self.is_too_large {
             return None;
         }
         let header = batch.header();
         let (count, last) = (header.records_count, header.last_offset_delta);
-        let is_sound = || batch.check_crc().is_ok() || i64::from(count) == i64::from(last) + 1;
+        let is_trusted = || batch.check_crc().is_ok() || i64::from(count) == i64::from(last) + 1;
         let following = self.batches.clone().next().and_then(Result::ok);
         let next = match following {
             Some(following) => Some(following.base_offset()),
-            None => is_sound().then(|| batch.next_offset()),
+            None => is_trusted().then(|| batch.next_offset()),
         };
         next.filter(|next| *next > self.next_offset)
     }
@@ -190,10 +190,10 @@ impl Fetched {
             self.aborting
                 .extend(self.aborted.pop_front().map(|a| a.producer_id));
         }
-        let wanted = batch.next_offset() > self.next_offset;
+        let has_new_records = batch.next_offset() > self.next_offset;
         if header.attributes.is_control() {
             self.end_transaction(batch)?;
-        } else if wanted && !self.is_aborted(batch) {
+        } else if has_new_records && !self.is_aborted(batch) {
             self.read(batch)?;
         }
         self.next_offset = self.next_offset.max(batch.next_offset());
@@ -223,8 +223,8 @@ impl Fetched {
     }
 
     fn payload(&mut self, batch: &BatchView) -> Result<Bytes, BatchFault> {
-        let unpacked = batch.records(self.max_batch_bytes);
-        unpacked.map_err(|error| {
+        let decompressed = batch.records(self.max_batch_bytes);
+        decompressed.map_err(|error| {
             self.is_too_large = matches!(error, CompressionError::TooLarge { .. });
             BatchFault::Compression {
                 detail: error.to_string(),
@@ -236,7 +236,7 @@ impl Fetched {
         let payload = self.payload(batch)?;
         let header = batch.header();
         let timestamp_type = header.attributes.timestamp_type();
-        // What the header says is bounded by what the payload can hold.
+        // The header's count is untrusted, so cap the allocation by the payload size.
         let count = usize::try_from(header.records_count).unwrap_or(0);
         let mut read = VecDeque::with_capacity(count.min(payload.len() / 7 + 1));
         for record in RecordIter::new(header, &payload) {
@@ -248,7 +248,7 @@ impl Fetched {
             for h in record.headers.iter() {
                 let key = Str::from_utf8(slice_of(&payload, h.key));
                 headers.push(Header {
-                    // What is not text is shown as Kafka's own consumer does.
+                    // Replace invalid UTF-8, as the Java consumer does.
                     key: key.unwrap_or_else(|_| String::from_utf8_lossy(h.key).into_owned().into()),
                     value: h.value.map(|v| slice_of(&payload, v)),
                 });
@@ -290,15 +290,15 @@ mod tests {
         batch.build().to_vec()
     }
 
-    /// The offsets of the records that bytes have, the first record's header, and what is said of damage.
+    /// Returns the decoded offsets, the first record's header key, and any error's resume offset.
     fn read(bytes: Vec<u8>) -> (Vec<i64>, Option<Str>, Result<(), Option<i64>>) {
-        let rules = ReadRules {
+        let options = DecodeOptions {
             read_committed: true,
             check_crcs: true,
             max_batch_bytes: 1 << 20,
         };
         let partition = TopicPartition::new("t", 0);
-        let mut fetched = Fetched::new(partition, 3, bytes.into(), Vec::new(), rules);
+        let mut fetched = Fetched::new(partition, 3, bytes.into(), Vec::new(), options);
         let mut records = Vec::new();
         let (_, _, result) = fetched.take(100, &mut records);
         let header = records.first().map(|record| record.headers[0].key.clone());
@@ -307,21 +307,21 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_batch_is_told_with_the_offset_of_the_next_as_far_as_that_is_known() {
+    fn corrupt_batch_error_has_the_resume_offset_if_known() {
         let (good, mut torn) = (batch(3, b"h"), batch(5, b"h"));
         *torn.last_mut().unwrap() ^= 1;
-        // Compaction has left a hole behind it.
+        // Compaction has left an offset gap after the corrupt batch.
         let between = [good.clone(), torn.clone(), batch(9, b"h")].concat();
         assert_eq!(read(between).2, Err(Some(9)));
         let (offsets, _, result) = read([good.clone(), torn.clone()].concat());
         assert_eq!((offsets, result), (vec![3, 4], Err(Some(7))));
-        // The last offset of the batch is not its own, and nothing follows that says so.
+        // The last offset delta is corrupt too, and no later batch gives the resume offset.
         torn[26] ^= 8;
         assert_eq!(read([good, torn].concat()).2, Err(None));
     }
 
     #[test]
-    fn a_good_batch_that_unpacks_to_more_than_it_may_is_told_without_the_offset_of_the_next() {
+    fn oversized_batch_error_has_no_resume_offset() {
         let mut large = BatchBuilder::new().base_offset(5);
         let zeros = vec![0; 2 << 20];
         large.push(5, None, Some(&zeros)).unwrap();
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_headers_key_that_is_no_text_does_not_stop_a_reader() {
+    fn header_key_with_invalid_utf8_is_decoded_lossily() {
         let (offsets, header, result) = read(batch(3, b"a\xff"));
         assert_eq!((offsets, result), (vec![3, 4], Ok(())));
         assert_eq!(header.as_deref(), Some("a\u{fffd}"));

@@ -1,4 +1,4 @@
-//! Fetching: one request at a time to each leader, for all of its partitions that have room.
+//! The fetcher: keeps at most one Fetch request in flight per broker.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,11 +19,11 @@ use ottla_wire::{
 use super::{
     Inner, State,
     config::AutoOffsetReset,
-    fetched::{Aborted, Fetched, ReadRules},
+    fetched::{Aborted, DecodeOptions, Fetched},
     record::{BatchFault, ConsumerError},
 };
 use crate::{
-    client::{Client, Lane},
+    client::{Client, ConnectionKind},
     error::{BrokerError, RequestError},
     metadata::Metadata,
     offsets::PartitionError,
@@ -31,37 +31,37 @@ use crate::{
     types::{IsolationLevel, OffsetSpec, TopicPartition},
 };
 
-/// Fetched pieces of one partition that may wait to be handed out.
-const BUFFERED_MAX: usize = 2;
+/// The maximum number of buffered responses per partition.
+const MAX_BUFFERED_RESPONSES: usize = 2;
 
-/// From this version of Fetch on a leader says where its log diverges from what was fetched.
+/// The first Fetch version in which the leader reports a diverging epoch.
 const LAST_FETCHED_EPOCH: i16 = 12;
 
-/// A topic that is not there may never be: it is asked for as seldom as something that failed so often.
-const FAILURES_OF_A_MISSING_TOPIC: u32 = 10;
+/// A missing topic may never be created, so its refreshes use the back-off for this many failures.
+const MISSING_TOPIC_BACKOFF_STEP: u32 = 10;
 
-/// A partition in a fetch: what it was when it was asked for.
+/// A partition's state when its Fetch request was built.
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct PartitionRequest {
     offset: i64,
-    /// The leader epoch of what was fetched before it.
+    /// The leader epoch of the last fetched batch.
     epoch: i32,
     version: u64,
-    served: u64,
-    /// Whether a replica is asked that does not lead, as far as this consumer knows.
+    last_served: u64,
+    /// Whether the request goes to a follower, according to the cached metadata.
     follower: bool,
 }
 
-/// Starts a fetch from each leader that has none under way and something to fetch.
+/// Sends a Fetch request to each broker that has fetchable partitions and no request in flight.
 ///
-/// A leader that has a partition with enough fetched waits until the application has taken some of
-/// it: a fetch without that partition would wait at the broker for the others' next record, and the
-/// partition with it, which may be empty again by then.
+/// A broker is skipped while one of its partitions has a full buffer. A request without that
+/// partition could block on the broker waiting for the others, and starve the partition once its
+/// buffer drains.
 pub(super) fn start<I: Io>(client: &Client<I>, inner: &Arc<Inner>) {
     let (metadata, now) = (client.metadata(), client.io.now().monotonic);
-    let mut by_node: BTreeMap<i32, BTreeMap<TopicPartition, Asked>> = BTreeMap::new();
+    let mut by_node: BTreeMap<i32, BTreeMap<TopicPartition, PartitionRequest>> = BTreeMap::new();
     let mut unknown = false;
-    let mut made_anew = Vec::new();
+    let mut recreated = Vec::new();
     {
         let mut state = lock(&inner.state);
         let State {
@@ -74,59 +74,59 @@ pub(super) fn start<I: Io>(client: &Client<I>, inner: &Arc<Inner>) {
             if p.position.is_none() || p.paused || p.fetching {
                 continue;
             }
-            if p.is_of_another_topic(metadata.topic_id(&partition.topic)) {
-                // What was fetched of the old one is handed out first.
+            if p.is_topic_recreated(metadata.topic_id(&partition.topic)) {
+                // Return the buffered records of the old topic first.
                 if p.buffered == 0 {
-                    made_anew.push(partition.clone());
+                    recreated.push(partition.clone());
                 }
                 continue;
             }
             let known = metadata.leader(&partition.topic, partition.partition);
-            let Some((leader, _)) = known.filter(|(_, epoch)| !p.has_later_leader(*epoch, now))
+            let Some((leader, _)) = known.filter(|(_, epoch)| !p.is_stale_leader(*epoch, now))
             else {
                 unknown = true;
                 continue;
             };
-            // Now and then the leader is asked again which one is the nearest.
-            p.nearest.take_if(|(_, until)| *until <= now);
-            let node = p.nearest.map_or(leader, |(node, _)| node);
-            if p.buffered >= BUFFERED_MAX {
+            // The preferred read replica expires, so that the leader can select again.
+            p.preferred_replica.take_if(|(_, until)| *until <= now);
+            let node = p.preferred_replica.map_or(leader, |(node, _)| node);
+            if p.buffered >= MAX_BUFFERED_RESPONSES {
                 full.insert(node);
             } else if !fetching.contains(&node) {
-                let asked = Asked {
+                let requested = PartitionRequest {
                     offset: p.fetch_offset,
                     epoch: p.fetch_epoch,
                     version: p.version,
-                    served: p.served,
+                    last_served: p.last_served,
                     follower: node != leader,
                 };
                 by_node
                     .entry(node)
                     .or_default()
-                    .insert(partition.clone(), asked);
+                    .insert(partition.clone(), requested);
             }
         }
         by_node.retain(|node, _| !full.contains(node));
-        for (node, asked) in &by_node {
+        for (node, requested) in &by_node {
             fetching.insert(*node);
-            for partition in asked.keys() {
+            for partition in requested.keys() {
                 if let Some(p) = partitions.get_mut(partition) {
                     p.fetching = true;
                 }
             }
         }
         let may_reset = inner.config.auto_offset_reset != AutoOffsetReset::None;
-        for partition in &made_anew {
-            state.topic_made_anew(partition, may_reset);
+        for partition in &recreated {
+            state.on_topic_recreated(partition, may_reset);
             inner.poll_wake.notify_one();
         }
-        // Whoever divided a topic that was not there has to hear when it is.
-        let counts = state.led_counts.as_ref();
+        // The group leader must notice when a subscribed topic is created.
+        let counts = state.leader_partition_counts.as_ref();
         let missing = counts.is_some_and(|counts| counts.values().any(|count| *count == 0));
         let failures = if unknown {
             0
         } else {
-            FAILURES_OF_A_MISSING_TOPIC
+            MISSING_TOPIC_BACKOFF_STEP
         };
         unknown |= missing || client.metadata_is_old();
         if unknown && !std::mem::replace(&mut state.refreshing, true) {
@@ -135,8 +135,8 @@ pub(super) fn start<I: Io>(client: &Client<I>, inner: &Arc<Inner>) {
             io.spawn_detached(
                 "consumer-metadata",
                 Box::pin(async move {
-                    client.io.sleep(client.retry_wait(failures)).await;
-                    // If it fails it is asked for again as long as it is needed.
+                    client.io.sleep(client.retry_delay(failures)).await;
+                    // After a failure, the next poll starts another refresh if it still needs one.
                     let _ = refresh(&client, &inner, seen).await;
                     lock(&inner.state).refreshing = false;
                     inner.poll_wake.notify_one();
@@ -144,8 +144,8 @@ pub(super) fn start<I: Io>(client: &Client<I>, inner: &Arc<Inner>) {
             );
         }
     }
-    for (node, asked) in by_node {
-        let task = fetch(client.clone(), Arc::clone(inner), node, asked);
+    for (node, requested) in by_node {
+        let task = fetch(client.clone(), Arc::clone(inner), node, requested);
         client.io.spawn_detached("consumer-fetch", Box::pin(task));
     }
 }
@@ -154,34 +154,36 @@ async fn fetch<I: Io>(
     client: Client<I>,
     inner: Arc<Inner>,
     node: i32,
-    asked: BTreeMap<TopicPartition, Asked>,
+    requested: BTreeMap<TopicPartition, PartitionRequest>,
 ) {
-    let answer = tokio::select! {
+    let result = tokio::select! {
         biased;
-        answer = request(&client, &inner, node, &asked) => Some(answer),
+        result = request(&client, &inner, node, &requested) => Some(result),
         () = inner.closed.wait() => None,
     };
     let mut stale = false;
     let mut failed = false;
     {
         let mut state = lock(&inner.state);
-        for partition in asked.keys() {
+        for partition in requested.keys() {
             if let Some(p) = state.partitions.get_mut(partition) {
                 p.fetching = false;
-                if !matches!(answer, Some(Ok(_))) {
-                    p.nearest = None;
+                if !matches!(result, Some(Ok(_))) {
+                    p.preferred_replica = None;
                 }
             }
         }
-        match &answer {
-            Some(Ok(response)) => stale = take(&client, &inner, &mut state, response, &asked),
+        match &result {
+            Some(Ok(response)) => {
+                stale = on_response(&client, &inner, &mut state, response, &requested)
+            }
             Some(Err(_)) => failed = true,
             None => {}
         }
     }
     if failed || stale {
-        client.io.sleep(client.retry_wait(0)).await;
-        // If it fails the next fetch finds out.
+        client.io.sleep(client.retry_delay(0)).await;
+        // A failed refresh is ignored: the next fetch triggers another.
         let _ = refresh(&client, &inner, client.metadata().version).await;
     }
     lock(&inner.state).fetching.remove(&node);
@@ -192,32 +194,34 @@ async fn request<I: Io>(
     client: &Client<I>,
     inner: &Inner,
     node: i32,
-    asked: &BTreeMap<TopicPartition, Asked>,
+    requested: &BTreeMap<TopicPartition, PartitionRequest>,
 ) -> Result<FetchResponse, RequestError> {
     let config = &inner.config;
     let metadata = client.metadata();
     let id_of = |topic: &str| metadata.topic_id(topic);
-    // A broker gives in the order in which it is asked, until its answer is full.
-    let mut in_turn: Vec<_> = asked.iter().collect();
-    in_turn.sort_by_key(|(_, asked)| asked.served);
+    // The broker fills the response in request order, so list the least recently served first.
+    let mut ordered: Vec<_> = requested.iter().collect();
+    ordered.sort_by_key(|(_, requested)| requested.last_served);
     let mut topics: Vec<(Str, Vec<FetchPartition>)> = Vec::new();
-    for (partition, asked) in in_turn {
+    for (partition, requested) in ordered {
         let leader = metadata.leader(&partition.topic, partition.partition);
-        let wanted = FetchPartition {
+        let fetch_partition = FetchPartition {
             partition: partition.partition,
             current_leader_epoch: leader.map_or(-1, |(_, epoch)| epoch),
-            fetch_offset: asked.offset,
-            // The leader tells if its log is another than what was fetched.
-            last_fetched_epoch: asked.epoch,
+            fetch_offset: requested.offset,
+            // Lets the leader detect that its log has diverged from the fetched records.
+            last_fetched_epoch: requested.epoch,
             partition_max_bytes: config.max_partition_fetch_bytes,
             ..Default::default()
         };
         match topics.last_mut() {
-            Some((topic, partitions)) if *topic == partition.topic => partitions.push(wanted),
-            _ => topics.push((partition.topic.clone(), vec![wanted])),
+            Some((topic, partitions)) if *topic == partition.topic => {
+                partitions.push(fetch_partition)
+            }
+            _ => topics.push((partition.topic.clone(), vec![fetch_partition])),
         }
     }
-    // From version 13 on topics go by their ids.
+    // Version 13 and later identify topics by ID.
     let cap = if topics.iter().all(|(t, _)| !id_of(t).is_zero()) {
         i16::MAX
     } else {
@@ -249,12 +253,12 @@ async fn request<I: Io>(
     };
     let timeout = client.config().request_timeout + config.fetch_max_wait;
     Ok(client
-        .call_within(node, Lane::Fetch, cap, timeout, build)
+        .call_within(node, ConnectionKind::Fetch, cap, timeout, build)
         .await?
         .1)
 }
 
-/// Refreshes the metadata, which is to be about all that is used here.
+/// Refreshes the metadata of all topics that this consumer uses.
 pub(super) async fn refresh<I: Io>(
     client: &Client<I>,
     inner: &Inner,
@@ -265,13 +269,13 @@ pub(super) async fn refresh<I: Io>(
     client.refresh_metadata(seen).await
 }
 
-/// Takes what came; says whether the metadata is stale.
-fn take<I: Io>(
+/// Applies a Fetch response. Returns whether the metadata is stale.
+fn on_response<I: Io>(
     client: &Client<I>,
     inner: &Inner,
     state: &mut State,
     response: &FetchResponse,
-    asked: &BTreeMap<TopicPartition, Asked>,
+    requested: &BTreeMap<TopicPartition, PartitionRequest>,
 ) -> bool {
     let mut stale = ErrorCode::from(response.error_code) != ErrorCode::None;
     let metadata = client.metadata();
@@ -282,46 +286,46 @@ fn take<I: Io>(
         };
         for data in &topic.partitions {
             let partition = TopicPartition::new(name.clone(), data.partition_index);
-            let Some(asked) = asked.get(&partition) else {
+            let Some(requested) = requested.get(&partition) else {
                 continue;
             };
-            // A seek or a rebalance since then makes the answer worthless.
+            // Discard the data if a seek or a rebalance happened since the request.
             if state
                 .partitions
                 .get(&partition)
-                .is_some_and(|p| p.version == asked.version)
+                .is_some_and(|p| p.version == requested.version)
             {
-                stale |= take_partition(client, inner, state, partition, data, *asked);
+                stale |= on_partition_data(client, inner, state, partition, data, *requested);
             }
         }
     }
     stale
 }
 
-fn take_partition<I: Io>(
+fn on_partition_data<I: Io>(
     client: &Client<I>,
     inner: &Inner,
     state: &mut State,
     partition: TopicPartition,
     data: &PartitionData,
-    Asked {
+    PartitionRequest {
         offset,
         epoch,
         follower,
         ..
-    }: Asked,
+    }: PartitionRequest,
 ) -> bool {
-    let served = state.new_version();
+    let last_served = state.new_version();
     let Some(p) = state.partitions.get_mut(&partition) else {
         return false;
     };
     let code = ErrorCode::from(data.error_code);
     if code != ErrorCode::None {
-        tracing::debug!(%partition, offset, epoch, follower, ?code, "a partition is not given");
+        tracing::debug!(%partition, offset, epoch, follower, ?code, "fetch failed for partition");
     }
     if follower && code != ErrorCode::None {
-        // Whatever it is, the leader knows better.
-        p.nearest = None;
+        // On any follower error, go back to the leader.
+        p.preferred_replica = None;
         return code != ErrorCode::OffsetOutOfRange;
     }
     match code {
@@ -331,7 +335,7 @@ fn take_partition<I: Io>(
             match OffsetSpec::for_reset(inner.config.auto_offset_reset) {
                 Some(spec) => p.out_of_range(offset, spec),
                 None => {
-                    // Found again by the next fetch, if the application goes on without a seek.
+                    // Unless the application seeks, the next fetch reports this again.
                     let error = ConsumerError::OffsetOutOfRange {
                         partition: partition.clone(),
                         offset,
@@ -341,16 +345,16 @@ fn take_partition<I: Io>(
             }
             return false;
         }
-        // Another replica may have it whole, if it comes to lead.
+        // Another replica may have an intact copy and become leader.
         ErrorCode::CorruptMessage => {
-            return state.found_damage(&partition, offset, BatchFault::Refused);
+            return state.on_corrupt_batch(&partition, offset, BatchFault::Refused);
         }
         code if code.is_retriable() => {
             let (leader, epoch) = (
                 data.current_leader.leader_id,
                 data.current_leader.leader_epoch,
             );
-            return !client.learn_leader(&partition.topic, partition.partition, leader, epoch);
+            return !client.update_leader(&partition.topic, partition.partition, leader, epoch);
         }
         ErrorCode::UnknownServerError => return true,
         code => {
@@ -371,7 +375,7 @@ fn take_partition<I: Io>(
     if data.preferred_read_replica >= 0 {
         let until = client.io.now().monotonic;
         let until = until.after(client.config().metadata_max_age);
-        p.nearest = Some((data.preferred_read_replica, until));
+        p.preferred_replica = Some((data.preferred_read_replica, until));
         return false;
     }
     p.high_watermark = data.high_watermark;
@@ -380,11 +384,11 @@ fn take_partition<I: Io>(
     };
     if let Some(Err(error @ BatchError::TooShort { .. })) = batches(records.clone()).next() {
         if follower {
-            p.nearest = None;
+            p.preferred_replica = None;
             return true;
         }
-        // The first batch comes whole, however long it is (KIP-74): the length of this one is damaged.
-        return state.found_damage(&partition, offset, error.into());
+        // The first batch is always returned whole (KIP-74), so its length field is corrupt.
+        return state.on_corrupt_batch(&partition, offset, error.into());
     }
     let aborted = data.aborted_transactions.iter().flatten();
     let aborted = aborted
@@ -394,16 +398,16 @@ fn take_partition<I: Io>(
         })
         .collect();
     let config = &inner.config;
-    let rules = ReadRules {
+    let options = DecodeOptions {
         read_committed: config.isolation_level == IsolationLevel::ReadCommitted,
         check_crcs: config.check_crcs,
         max_batch_bytes: config.max_batch_bytes,
     };
     (p.fetch_offset, p.fetch_epoch) = Fetched::end_of((offset, p.fetch_epoch), records);
     p.buffered += 1;
-    p.served = served;
+    p.last_served = last_served;
     let version = p.version;
-    let fetched = Fetched::new(partition, offset, records.clone(), aborted, rules);
+    let fetched = Fetched::new(partition, offset, records.clone(), aborted, options);
     state.buffer.push_back((version, fetched));
     false
 }

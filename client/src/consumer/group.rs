@@ -1,4 +1,4 @@
-//! The task of a group member: does what `Member` says.
+//! The group membership task, which performs the actions of the `Member` state machine.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +25,7 @@ use super::{
     record::ConsumerError,
 };
 use crate::{
-    client::{Client, Lane},
+    client::{Client, ConnectionKind},
     coordinator::GroupError,
     error::BrokerError,
     sync::lock,
@@ -51,7 +51,7 @@ pub(super) async fn run<I: Io>(client: Client<I>, inner: Arc<Inner>, group: Str)
             let action = state.member.next(now);
             (action, state.member.pending().is_some())
         };
-        // Only then: a poll that is woken wakes this task, and the two would never rest.
+        // Wake the poll only if needed: a poll wakes this task, so they could spin.
         if waits_for_poll {
             task.inner.poll_wake.notify_one();
         }
@@ -68,9 +68,9 @@ pub(super) async fn run<I: Io>(client: Client<I>, inner: Arc<Inner>, group: Str)
         match done {
             Ok(()) => failures = 0,
             Err(error) => {
-                let wait = task.client.retry_wait(failures);
+                let wait = task.client.retry_delay(failures);
                 failures = failures.saturating_add(1);
-                task.failed(error, wait);
+                task.on_error(error, wait);
                 task.inner.poll_wake.notify_one();
             }
         }
@@ -117,18 +117,20 @@ impl<I: Io> Task<I> {
         }
     }
 
-    fn failed(&self, error: GroupError, wait: Duration) {
+    fn on_error(&self, error: GroupError, wait: Duration) {
         let now = self.client.io.now().monotonic;
         let mut state = lock(&self.inner.state);
-        let goes_on = match &error {
-            GroupError::Broker(refusal) => state.member.on_refused(refusal.code, now, wait),
+        let is_recoverable = match &error {
+            GroupError::Broker(broker_error) => {
+                state.member.on_error_code(broker_error.code, now, wait)
+            }
             GroupError::Request(failure) if failure.is_retriable() => {
                 state.member.on_no_coordinator(now, wait);
                 true
             }
             GroupError::Request(_) => false,
         };
-        if !goes_on {
+        if !is_recoverable {
             state.member.on_left();
             state.member.subscribe(BTreeSet::new(), now);
             let group = self.group.clone();
@@ -155,18 +157,18 @@ impl<I: Io> Task<I> {
             group_instance_id: self.inner.config.group_instance_id.clone(),
             ..Default::default()
         };
-        // No answer within the session time-out is as bad as none at all.
+        // A response after the session timeout is useless.
         let timeout = self
             .client
             .config()
             .request_timeout
             .min(self.inner.config.session_timeout);
-        let lane = Lane::Coordinator;
-        let answer = self
+        let kind = ConnectionKind::Coordinator;
+        let call = self
             .client
-            .call_within(coordinator, lane, i16::MAX, timeout, build)
+            .call_within(coordinator, kind, i16::MAX, timeout, build)
             .await?;
-        BrokerError::check(answer.1.error_code, None)?;
+        BrokerError::check(call.1.error_code, None)?;
         lock(&self.inner.state)
             .member
             .on_heartbeat(self.client.io.now().monotonic);
@@ -178,7 +180,7 @@ impl<I: Io> Task<I> {
         let (topics, protocols) = self.protocols();
         let config = &self.inner.config;
         let ms = |d: Duration| i32::try_from(d.as_millis()).unwrap_or(i32::MAX);
-        // The coordinator answers when all have joined, or the rebalance time-out has passed.
+        // The coordinator responds once all members have joined or the rebalance timeout expires.
         let timeout = config.max_poll_interval + JOIN_SLACK;
         let response = loop {
             let build = |_| JoinGroupRequest {
@@ -191,10 +193,14 @@ impl<I: Io> Task<I> {
                 protocols: protocols.clone(),
                 ..Default::default()
             };
-            let answer = self
-                .client
-                .call_within(coordinator, Lane::Join, i16::MAX, timeout, build);
-            let (_, response) = answer.await?;
+            let call = self.client.call_within(
+                coordinator,
+                ConnectionKind::Join,
+                i16::MAX,
+                timeout,
+                build,
+            );
+            let (_, response) = call.await?;
             if ErrorCode::from(response.error_code) != ErrorCode::MemberIdRequired {
                 break response;
             }
@@ -209,7 +215,7 @@ impl<I: Io> Task<I> {
             .member
             .on_member_id(member_id.clone());
         let assignments = if response.leader == response.member_id {
-            self.lead(&response).await?
+            self.assign_as_leader(&response).await?
         } else {
             Vec::new()
         };
@@ -222,7 +228,7 @@ impl<I: Io> Task<I> {
         Ok(())
     }
 
-    /// What this member says when it joins, for each assignor.
+    /// The subscribed topics, and the JoinGroup protocol entry for each assignor.
     fn protocols(&self) -> (BTreeSet<Str>, Vec<JoinGroupRequestProtocol>) {
         let config = &self.inner.config;
         let state = lock(&self.inner.state);
@@ -250,10 +256,9 @@ impl<I: Io> Task<I> {
         )
     }
 
-    /// The leader's part: watches the topics of all, and divides their partitions among the members.
-    /// A static leader that came back is told to leave the division as it is, and watches all the
-    /// same (KIP-814).
-    async fn lead(
+    /// Acts as group leader: watches all members' topics and computes the assignment. A returning
+    /// static leader skips the assignment but still watches the topics (KIP-814).
+    async fn assign_as_leader(
         &self,
         response: &JoinGroupResponse,
     ) -> Result<Vec<SyncGroupRequestAssignment>, GroupError> {
@@ -280,7 +285,7 @@ impl<I: Io> Task<I> {
         };
         let counts: BTreeMap<Str, i32> =
             topics.into_iter().map(|t| (t.clone(), count(&t))).collect();
-        lock(&self.inner.state).led_counts = Some(counts.clone());
+        lock(&self.inner.state).leader_partition_counts = Some(counts.clone());
         if response.skip_assignment {
             return Ok(Vec::new());
         }
@@ -303,7 +308,7 @@ impl<I: Io> Task<I> {
         assignments: Vec<SyncGroupRequestAssignment>,
     ) -> Result<BTreeSet<TopicPartition>, GroupError> {
         if joined.leader != joined.member_id {
-            lock(&self.inner.state).led_counts = None;
+            lock(&self.inner.state).leader_partition_counts = None;
         }
         let build = |version: i16| SyncGroupRequest {
             group_id: self.group.clone(),
@@ -315,9 +320,11 @@ impl<I: Io> Task<I> {
             assignments,
             ..Default::default()
         };
-        // As at Kafka's client: if the leader takes longer, it asks again.
-        let answer = self.client.call(coordinator, Lane::Join, i16::MAX, build);
-        let (_, response) = answer.await?;
+        // As in the Java client, this times out and rejoins if the leader is too slow.
+        let call = self
+            .client
+            .call(coordinator, ConnectionKind::Join, i16::MAX, build);
+        let (_, response) = call.await?;
         BrokerError::check(response.error_code, None)?;
         let assigned = protocol::decode_assignment(&response.assignment);
         let assigned =
@@ -325,7 +332,7 @@ impl<I: Io> Task<I> {
         Ok(assigned.into_iter().collect())
     }
 
-    /// Leaves; a static member stays, so that it can come back.
+    /// Sends LeaveGroup. A static member does not, so that it can return without a rebalance.
     async fn leave(&self) {
         let (coordinator, member_id, _) = self.ids();
         let is_static = self.inner.config.group_instance_id.is_some();
@@ -349,11 +356,11 @@ impl<I: Io> Task<I> {
                     ..Default::default()
                 }
             };
-            // If it does not get through, the session times out.
-            let lane = Lane::Coordinator;
+            // If the request fails, the session timeout removes the member.
+            let kind = ConnectionKind::Coordinator;
             let _ = self
                 .client
-                .call_within(coordinator, lane, i16::MAX, LEAVE_TIMEOUT, build)
+                .call_within(coordinator, kind, i16::MAX, LEAVE_TIMEOUT, build)
                 .await;
         }
         lock(&self.inner.state).member.on_left();
@@ -361,7 +368,6 @@ impl<I: Io> Task<I> {
     }
 }
 
-/// What a join may take beyond the rebalance time-out, on the way and at the broker.
+/// Added to the rebalance timeout for network and broker delays in JoinGroup.
 const JOIN_SLACK: Duration = Duration::from_secs(5);
-/// How long the way out may take.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);

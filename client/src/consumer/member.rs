@@ -1,16 +1,16 @@
 //! A member of a classic group, as a pure state machine (KIP-62, KIP-394, KIP-429).
 //!
-//! The task asks [`Member::next`] what to do, does it, and tells the machine what came of it. What
-//! the application must do (letting go of partitions, taking new ones) is a [`Rebalance`] that a poll
-//! picks up; no new generation is joined before an eager member has let go of everything.
+//! The group task calls [`Member::next`], performs the action, and reports the result. Assignment
+//! changes become a [`Rebalance`], which the next poll applies. An eager member does not rejoin
+//! until it has revoked all partitions.
 //!
-//! | state | leaves it when |
+//! | state | ends when |
 //! | --- | --- |
-//! | `Unjoined` | it joins: JoinGroup, then SyncGroup |
-//! | `Stable` | a heartbeat says that the group rebalances, or what is subscribed to changes |
+//! | `Unjoined` | JoinGroup and SyncGroup succeed |
+//! | `Stable` | a heartbeat reports a rebalance, or the subscription changes |
 //!
-//! An unknown member or generation means that others may hold our partitions already: they are
-//! *lost*, nothing may be committed for them any more.
+//! After an unknown member ID or illegal generation, other members may already own the partitions.
+//! They are *lost*, and their offsets must not be committed.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -19,7 +19,6 @@ use ottla_wire::{ErrorCode, Str};
 
 use crate::types::TopicPartition;
 
-/// What a member must know of the settings.
 #[derive(Clone, Debug)]
 pub(crate) struct MemberConfig {
     pub(crate) cooperative: bool,
@@ -28,29 +27,26 @@ pub(crate) struct MemberConfig {
     pub(crate) max_poll_interval: Duration,
 }
 
-/// What the task is to do.
+/// The next action of the group task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Find the coordinator.
     FindCoordinator,
-    /// Join, and sync.
+    /// Send JoinGroup, then SyncGroup.
     Join,
-    /// Send a heartbeat.
     Heartbeat,
-    /// Leave the group.
     Leave,
-    /// Nothing until then, or until something happens.
+    /// Wait for an event, or until the deadline.
     Wait(Option<Instant>),
 }
 
-/// What the application is to do before the member goes on.
+/// An assignment change that a poll must apply before the member continues.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rebalance {
-    /// To be let go of.
+    /// Still owned, so their offsets can be committed before release.
     pub(crate) revoked: BTreeSet<TopicPartition>,
-    /// Gone already.
+    /// Possibly owned by another member already.
     pub(crate) lost: BTreeSet<TopicPartition>,
-    /// To be read from now on.
+    /// Newly assigned.
     pub(crate) assigned: BTreeSet<TopicPartition>,
 }
 
@@ -60,7 +56,6 @@ impl Rebalance {
     }
 }
 
-/// See the module's documentation.
 #[derive(Debug)]
 pub(crate) struct Member {
     config: MemberConfig,
@@ -72,8 +67,8 @@ pub(crate) struct Member {
     stable: bool,
     rejoin: bool,
     leaving: bool,
-    /// The application polls too rarely; joined again at its next poll.
-    asleep: bool,
+    /// `max.poll.interval.ms` was exceeded. The member rejoins at the next poll.
+    poll_timed_out: bool,
     pending: Option<Rebalance>,
     retry_at: Instant,
     heartbeat_at: Instant,
@@ -92,7 +87,7 @@ impl Member {
             stable: false,
             rejoin: false,
             leaving: false,
-            asleep: false,
+            poll_timed_out: false,
             pending: None,
             retry_at: Instant(0),
             heartbeat_at: Instant(0),
@@ -100,20 +95,20 @@ impl Member {
         }
     }
 
-    /// The application wants these topics now; none is the end of membership.
+    /// Replaces the subscription. An empty set leaves the group.
     pub(crate) fn subscribe(&mut self, topics: BTreeSet<Str>, now: Instant) {
         self.rejoin |= self.topics != topics;
         if topics.is_empty() {
-            // Also if topics are wanted again before it has left: the application has let go of all
-            // that it held, and only a new membership gives it anew.
+            // Leave even if the application resubscribes first. It has dropped all its partitions,
+            // and only a new membership assigns them again.
             self.leaving = true;
-            self.drop_untaken();
+            self.drop_unapplied();
         }
         self.topics = topics;
         self.polled_at = now;
     }
 
-    /// The application wants nothing any more and has let go of all that it held, which this gives.
+    /// Clears the subscription. Returns the partitions that the application held.
     pub(crate) fn unsubscribe(&mut self, now: Instant) -> BTreeSet<TopicPartition> {
         self.subscribe(BTreeSet::new(), now);
         let mut held = std::mem::take(&mut self.owned);
@@ -123,38 +118,38 @@ impl Member {
         held
     }
 
-    /// Whether the application has nothing of the group's.
+    /// Whether the member owns no partitions and has no pending rebalance.
     pub(crate) fn holds_nothing(&self) -> bool {
         self.owned.is_empty() && self.pending.is_none()
     }
 
-    /// What was given and not yet taken will not be.
-    fn drop_untaken(&mut self) {
+    /// Drops assigned partitions that no poll has applied yet.
+    fn drop_unapplied(&mut self) {
         if let Some(pending) = &mut self.pending {
-            let untaken = std::mem::take(&mut pending.assigned);
-            self.owned.retain(|p| !untaken.contains(p));
+            let unapplied = std::mem::take(&mut pending.assigned);
+            self.owned.retain(|p| !unapplied.contains(p));
         }
         self.pending = self.pending.take().filter(|p| !p.is_empty());
     }
 
-    /// The application polls. True if that gives the task something to do.
+    /// Records a poll. Returns whether to wake the group task.
     pub(crate) fn polled(&mut self, now: Instant) -> bool {
         self.polled_at = now;
-        std::mem::take(&mut self.asleep)
+        std::mem::take(&mut self.poll_timed_out)
     }
 
-    /// What the application must do first.
+    /// The assignment change that the next poll must apply.
     pub(crate) fn pending(&self) -> Option<&Rebalance> {
         self.pending.as_ref()
     }
 
-    /// The application has let go of what it had to. Gives what it may take now: nothing if the
-    /// member lost its place meanwhile, because somebody else may have it already.
+    /// Completes the revocations of `done` and returns the partitions to add. Returns none if the
+    /// member was fenced meanwhile, because another member may own them.
     pub(crate) fn rebalanced(&mut self, done: &Rebalance) -> BTreeSet<TopicPartition> {
         match self.pending.take() {
             Some(pending) if pending == *done => pending.assigned,
             Some(mut other) => {
-                // What it has let go of is not to be let go of again.
+                // Do not report partitions as lost that the application has already released.
                 let gone = |p: &_| done.revoked.contains(p) || done.lost.contains(p);
                 other.lost.retain(|p| !gone(p));
                 self.pending = Some(other).filter(|p| !p.is_empty());
@@ -169,12 +164,11 @@ impl Member {
         self.stable
     }
 
-    /// Something about the topics changed that the leader must divide anew.
+    /// Requests a rebalance because topic metadata has changed.
     pub(crate) fn request_rejoin(&mut self) {
         self.rejoin = true;
     }
 
-    /// What to do now.
     pub(crate) fn next(&mut self, now: Instant) -> Action {
         let joined = !self.member_id.is_empty();
         if self.leaving {
@@ -183,16 +177,16 @@ impl Member {
             }
             self.leaving = false;
         }
-        if self.topics.is_empty() || self.asleep {
+        if self.topics.is_empty() || self.poll_timed_out {
             return Action::Wait(None);
         }
-        let poll_by = self.polled_at.after(self.config.max_poll_interval);
-        if now >= poll_by {
-            self.asleep = true;
+        let poll_deadline = self.polled_at.after(self.config.max_poll_interval);
+        if now >= poll_deadline {
+            self.poll_timed_out = true;
             if joined && !self.config.is_static {
                 return Action::Leave;
             }
-            self.forget(false);
+            self.reset_generation(false);
             return Action::Wait(None);
         }
         if now < self.retry_at {
@@ -205,15 +199,15 @@ impl Member {
             return Action::Join;
         }
         if !self.stable {
-            return Action::Wait(Some(poll_by));
+            return Action::Wait(Some(poll_deadline));
         }
         if now >= self.heartbeat_at {
             return Action::Heartbeat;
         }
-        Action::Wait(Some(self.heartbeat_at.min(poll_by)))
+        Action::Wait(Some(self.heartbeat_at.min(poll_deadline)))
     }
 
-    /// Whether nothing must be let go of first; sees to it if something must.
+    /// Whether the member can join now. Schedules any revocation that must happen first.
     fn may_join(&mut self) -> bool {
         if self.pending.is_some() {
             return false;
@@ -238,12 +232,11 @@ impl Member {
         false
     }
 
-    /// The coordinator is this broker.
     pub(crate) fn on_coordinator(&mut self, node: i32) {
         self.coordinator = Some(node);
     }
 
-    /// Joined and synced: this is ours now.
+    /// Applies the assignment after JoinGroup and SyncGroup succeeded.
     pub(crate) fn on_joined(
         &mut self,
         member_id: Str,
@@ -257,7 +250,7 @@ impl Member {
         self.stable = true;
         self.rejoin = self.topics != *subscribed;
         self.heartbeat_at = now.after(self.config.heartbeat_interval);
-        // Who is on the way out takes nothing any more.
+        // A leaving member accepts no partitions.
         let assigned = if self.leaving {
             BTreeSet::new()
         } else {
@@ -265,7 +258,7 @@ impl Member {
         };
         let revoked: BTreeSet<_> = self.owned.difference(&assigned).cloned().collect();
         let added: BTreeSet<_> = assigned.difference(&self.owned).cloned().collect();
-        // What is let go of is for others: they get it in the next round.
+        // Rejoin, so that a second rebalance assigns the revoked partitions to others.
         self.rejoin |= self.config.cooperative && !revoked.is_empty();
         self.owned = assigned;
         let change = Rebalance {
@@ -278,23 +271,23 @@ impl Member {
         }
     }
 
-    /// The coordinator gives this id to join with (KIP-394).
+    /// Stores the member ID that the coordinator assigned (KIP-394).
     pub(crate) fn on_member_id(&mut self, member_id: Str) {
         self.member_id = member_id;
     }
 
-    /// A heartbeat came through.
+    /// Schedules the next heartbeat after a successful one.
     pub(crate) fn on_heartbeat(&mut self, now: Instant) {
         self.heartbeat_at = now.after(self.config.heartbeat_interval);
     }
 
-    /// A join, sync, heartbeat or commit was refused. `false`: for good.
-    pub(crate) fn on_refused(&mut self, code: ErrorCode, now: Instant, wait: Duration) -> bool {
+    /// Handles an error code from the coordinator. Returns `false` if the error is fatal.
+    pub(crate) fn on_error_code(&mut self, code: ErrorCode, now: Instant, wait: Duration) -> bool {
         self.heartbeat_at = now.after(self.config.heartbeat_interval);
         match code {
             ErrorCode::RebalanceInProgress => self.rejoin = true,
-            ErrorCode::UnknownMemberId => self.forget(true),
-            ErrorCode::IllegalGeneration => self.forget(false),
+            ErrorCode::UnknownMemberId => self.reset_generation(true),
+            ErrorCode::IllegalGeneration => self.reset_generation(false),
             ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable => {
                 self.on_no_coordinator(now, wait);
             }
@@ -304,27 +297,27 @@ impl Member {
         true
     }
 
-    /// The coordinator does not answer, or is another.
+    /// The coordinator is unreachable or has moved.
     pub(crate) fn on_no_coordinator(&mut self, now: Instant, wait: Duration) {
         self.coordinator = None;
         self.retry_at = now.after(wait);
     }
 
-    /// Left, or tried to.
+    /// Called after LeaveGroup, whether or not it succeeded.
     pub(crate) fn on_left(&mut self) {
         self.leaving = false;
-        self.forget(true);
+        self.reset_generation(true);
     }
 
-    /// All that was ours may be somebody else's.
-    fn forget(&mut self, id_too: bool) {
-        if id_too {
+    /// Resets the generation and marks all owned partitions as lost.
+    fn reset_generation(&mut self, reset_member_id: bool) {
+        if reset_member_id {
             self.member_id = Str::new();
         }
         self.generation = -1;
         self.stable = false;
         let mut pending = self.pending.take().unwrap_or_default();
-        // What was never taken is not lost; what was to be let go of is.
+        // Partitions that no poll applied are not lost. Pending revocations are.
         let mut lost: BTreeSet<_> = self.owned.difference(&pending.assigned).cloned().collect();
         lost.append(&mut pending.revoked);
         lost.append(&mut pending.lost);
@@ -371,13 +364,13 @@ mod tests {
     }
 
     #[test]
-    fn an_eager_member_lets_go_of_everything_before_it_joins_again() {
+    fn eager_member_revokes_all_partitions_before_rejoining() {
         let mut member = member(false);
         assert_eq!(member.next(Instant(0)), Action::FindCoordinator);
         join(&mut member, &[0, 1], Instant(0));
         let later = Instant(0).after(Duration::from_secs(3));
         assert_eq!(member.next(later), Action::Heartbeat);
-        assert!(member.on_refused(ErrorCode::RebalanceInProgress, later, TICK));
+        assert!(member.on_error_code(ErrorCode::RebalanceInProgress, later, TICK));
         assert!(matches!(member.next(later), Action::Wait(_)));
         let pending = member.pending().cloned().unwrap();
         assert_eq!(pending.revoked, partitions(&[0, 1]));
@@ -386,10 +379,10 @@ mod tests {
     }
 
     #[test]
-    fn a_cooperative_member_keeps_reading_and_joins_again_when_it_gave_something_up() {
+    fn cooperative_member_keeps_partitions_and_rejoins_after_a_revocation() {
         let mut member = member(true);
         join(&mut member, &[0, 1], Instant(0));
-        assert!(member.on_refused(ErrorCode::RebalanceInProgress, Instant(1), TICK));
+        assert!(member.on_error_code(ErrorCode::RebalanceInProgress, Instant(1), TICK));
         assert_eq!(member.next(Instant(1)), Action::Join);
         let topics = member.topics.clone();
         member.on_joined("m".into(), 2, partitions(&[0]), &topics, Instant(1));
@@ -404,26 +397,26 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_member_loses_what_it_took_and_nothing_that_it_did_not() {
+    fn unknown_member_loses_only_applied_partitions() {
         let mut member = member(true);
         join(&mut member, &[0], Instant(0));
         let topics = member.topics.clone();
         member.on_joined("m".into(), 2, partitions(&[0, 1]), &topics, Instant(1));
-        assert!(member.on_refused(ErrorCode::UnknownMemberId, Instant(2), TICK));
+        assert!(member.on_error_code(ErrorCode::UnknownMemberId, Instant(2), TICK));
         assert_eq!(member.pending().unwrap().lost, partitions(&[0]));
         assert_eq!(member.member_id, "");
         assert!(!member.is_stable());
     }
 
     #[test]
-    fn what_was_lost_while_the_application_let_go_of_something_is_not_taken() {
+    fn assignment_is_dropped_if_the_member_is_fenced_during_revocation() {
         let mut member = member(true);
         join(&mut member, &[0, 1], Instant(0));
         let topics = member.topics.clone();
         member.on_joined("m".into(), 2, partitions(&[1, 2]), &topics, Instant(1));
         let change = member.pending().cloned().unwrap();
-        // The application commits for what is revoked; meanwhile the coordinator forgets the member.
-        assert!(member.on_refused(ErrorCode::UnknownMemberId, Instant(2), TICK));
+        // The coordinator removes the member while it commits the revoked partitions.
+        assert!(member.on_error_code(ErrorCode::UnknownMemberId, Instant(2), TICK));
         assert_eq!(member.rebalanced(&change), partitions(&[]));
         let lost = member.pending().cloned().unwrap();
         assert_eq!(lost.lost, partitions(&[1]));
@@ -433,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_wants_nothing_and_then_something_leaves_in_between() {
+    fn member_leaves_between_empty_subscription_and_resubscribe() {
         let mut member = member(true);
         join(&mut member, &[0], Instant(0));
         let topics = member.topics.clone();
@@ -449,12 +442,12 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_has_let_go_of_everything_loses_nothing_when_it_has_left() {
+    fn unsubscribed_member_loses_no_partitions_on_leaving() {
         let mut member = member(true);
         join(&mut member, &[0], Instant(0));
         let topics = member.topics.clone();
         member.on_joined("m".into(), 2, partitions(&[1, 2]), &topics, Instant(1));
-        // It was told neither that it must let go of the first, nor that it has two more.
+        // No poll has applied the revocation of 0 or the assignment of 1 and 2.
         assert_eq!(member.unsubscribe(Instant(1)), partitions(&[0]));
         assert!(member.holds_nothing());
         assert_eq!(member.next(Instant(1)), Action::Leave);
@@ -463,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_on_its_way_out_takes_nothing_that_a_late_join_gives() {
+    fn leaving_member_ignores_the_assignment_of_a_late_join() {
         let mut member = member(true);
         member.on_coordinator(1);
         assert_eq!(member.next(Instant(0)), Action::Join);
@@ -477,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_not_polled_leaves_and_comes_back_with_the_next_poll() {
+    fn member_leaves_after_max_poll_interval_and_rejoins_on_poll() {
         let mut member = member(false);
         join(&mut member, &[0], Instant(0));
         let late = Instant(0).after(Duration::from_secs(300));
@@ -493,9 +486,9 @@ mod tests {
     }
 
     #[test]
-    fn a_fenced_static_member_does_not_go_on() {
+    fn fenced_instance_id_is_fatal() {
         let mut member = member(false);
         join(&mut member, &[0], Instant(0));
-        assert!(!member.on_refused(ErrorCode::FencedInstanceId, Instant(1), TICK));
+        assert!(!member.on_error_code(ErrorCode::FencedInstanceId, Instant(1), TICK));
     }
 }

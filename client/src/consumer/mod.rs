@@ -1,9 +1,9 @@
-//! Reading records, alone or as a member of a group.
+//! The consumer, standalone or as a member of a group.
 //!
-//! A [`Consumer`] reads what it is [assigned](Consumer::assign), or what its group gives it for the
-//! topics that it [subscribes](Consumer::subscribe) to. Fetching, heartbeats and rebalances run in
-//! tasks of their own; [`Consumer::poll`] hands out what they brought, and may be dropped at any
-//! point. What is committed is what was *returned by* a poll, so each record is read at least once.
+//! A [`Consumer`] reads manually [assigned](Consumer::assign) partitions, or its share of the
+//! topics that it [subscribes](Consumer::subscribe) to. Fetches, heartbeats and rebalances run in
+//! background tasks. [`Consumer::poll`] returns the buffered records and is cancel-safe. Commits
+//! cover only records that a poll has *returned*, which gives at-least-once delivery.
 //!
 //! ```no_run
 //! # async fn example<I: ottla_io::Io>(io: I) -> Result<(), Box<dyn std::error::Error>> {
@@ -71,24 +71,24 @@ use crate::{
     types::{OffsetAndMetadata, OffsetAndTimestamp, OffsetSpec, TopicPartition},
 };
 
-/// Who a consumer is in its group.
+/// A consumer's identity in its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupMetadata {
-    /// The group.
+    /// The consumer's `group.id`.
     pub group: Str,
-    /// The generation in which the present assignment was given; -1 while there is none.
+    /// The generation of the current assignment; -1 if there is none.
     pub generation: i32,
-    /// The id that the coordinator gave; empty while there is none.
+    /// The member ID assigned by the coordinator; empty if there is none.
     pub member_id: Str,
-    /// `group.instance.id`.
+    /// The `group.instance.id` of a static member.
     pub instance_id: Option<Str>,
 }
 
-/// Told when the group gives or takes partitions. Called within [`Consumer::poll`],
-/// [`Consumer::unsubscribe`] and [`Consumer::close`].
+/// Callbacks for assignment changes. They run inside [`Consumer::poll`], [`Consumer::unsubscribe`]
+/// and [`Consumer::close`].
 pub trait RebalanceListener: Send + Sync {
-    /// These are to be given up; they are still ours. Gives offsets to commit before they are (with
-    /// auto-commit, those of the last poll are committed anyway).
+    /// Called before partitions are revoked, while the consumer still owns them. Returns offsets to
+    /// commit first. With auto-commit, the current positions are committed as well.
     fn revoked(
         &mut self,
         partitions: &BTreeSet<TopicPartition>,
@@ -97,23 +97,24 @@ pub trait RebalanceListener: Send + Sync {
         BTreeMap::new()
     }
 
-    /// These may be somebody else's already: nothing can be committed for them.
+    /// Called for partitions that another member may already own. Their offsets cannot be
+    /// committed.
     fn lost(&mut self, partitions: &BTreeSet<TopicPartition>) {
         let _ = partitions;
     }
 
-    /// These are ours from now on.
+    /// Called after partitions are added to the assignment.
     fn assigned(&mut self, partitions: &BTreeSet<TopicPartition>) {
         let _ = partitions;
     }
 }
 
-/// Reads records. See the module's documentation.
+/// Reads records from a cluster. See the [module documentation](self) for an example.
 pub struct Consumer<I: Io> {
     client: Client<I>,
     inner: Arc<Inner>,
     listener: Option<Box<dyn RebalanceListener>>,
-    /// Gives the topics that are subscribed to, where they were not named.
+    /// Set by a pattern subscription.
     pattern: Option<pattern::Pattern>,
     in_group: bool,
     commit_at: Instant,
@@ -127,16 +128,16 @@ impl<I: Io> fmt::Debug for Consumer<I> {
     }
 }
 
-/// What the consumer and its tasks have in common.
+/// State shared by the consumer and its background tasks.
 #[derive(Debug)]
 struct Inner {
     config: ConsumerConfig,
     state: Mutex<State>,
-    /// Something happened that a poll waits for.
+    /// Wakes a waiting poll.
     poll_wake: Notify,
-    /// Something happened that the group's task waits for.
+    /// Wakes the group task.
     group_wake: Notify,
-    /// Held by the one commit that is under way: they take effect in the order of their calls.
+    /// Held during a commit, so that commits take effect in call order.
     committing: tokio::sync::Mutex<()>,
     closed: Flag,
     group_left: Flag,
@@ -149,7 +150,7 @@ impl<I: Io> Drop for Consumer<I> {
 }
 
 impl<I: Io> Consumer<I> {
-    /// A consumer of the cluster that one of `bootstrap` (each `host:port`) belongs to.
+    /// Creates a consumer from `bootstrap` addresses (each `host:port`). It connects on first use.
     pub fn new<S: AsRef<str>>(
         io: I,
         bootstrap: impl IntoIterator<Item = S>,
@@ -159,10 +160,11 @@ impl<I: Io> Consumer<I> {
         Ok(Self::with_client(client, config))
     }
 
-    /// A member of a group that reads these topics, from their beginning where the group has committed nothing.
+    /// Creates a group member subscribed to `topics`. Partitions without a committed offset start
+    /// at the beginning.
     ///
     /// # Errors
-    /// When no address of `bootstrap` is one.
+    /// If `bootstrap` is empty or has an invalid address.
     pub fn of_group<S: AsRef<str>, T: Into<Str>>(
         io: I,
         bootstrap: impl IntoIterator<Item = S>,
@@ -175,7 +177,7 @@ impl<I: Io> Consumer<I> {
         Ok(consumer)
     }
 
-    /// A consumer over a client's connections, which has settings of its own.
+    /// Creates a consumer on an existing client, whose settings replace `config.client`.
     pub(crate) fn with_client(client: Client<I>, config: ConsumerConfig) -> Self {
         let now = client.io.now().monotonic;
         let member = Member::new(
@@ -207,13 +209,13 @@ impl<I: Io> Consumer<I> {
         }
     }
 
-    /// Has `listener` told of rebalances.
+    /// Sets the callbacks for assignment changes, replacing any earlier listener.
     pub fn set_rebalance_listener(&mut self, listener: impl RebalanceListener + 'static) {
         self.listener = Some(Box::new(listener));
     }
 
-    /// Reads these topics as a member of the group, which divides their partitions. Replaces what was
-    /// subscribed to before; an empty list leaves the group.
+    /// Subscribes to `topics` as a group member, replacing the previous subscription. An empty list
+    /// leaves the group.
     pub fn subscribe<S: Into<Str>>(
         &mut self,
         topics: impl IntoIterator<Item = S>,
@@ -223,11 +225,11 @@ impl<I: Io> Consumer<I> {
             self.unsubscribe();
             return Ok(());
         }
-        self.end_pattern();
+        self.clear_pattern();
         self.subscribe_to(topics)
     }
 
-    fn end_pattern(&mut self) {
+    fn clear_pattern(&mut self) {
         if self.pattern.take().is_some() {
             self.client.watch_all_topics(false);
         }
@@ -246,7 +248,7 @@ impl<I: Io> Consumer<I> {
         let now = self.client.io.now().monotonic;
         let mut state = lock(&self.inner.state);
         if state.member.holds_nothing() {
-            // What is read was assigned by hand.
+            // Any current partitions were assigned manually.
             state.partitions.clear();
         }
         state.member.subscribe(topics, now);
@@ -262,9 +264,9 @@ impl<I: Io> Consumer<I> {
         Ok(())
     }
 
-    /// Leaves the group and reads nothing any more.
+    /// Leaves the group and clears the assignment.
     pub fn unsubscribe(&mut self) {
-        self.end_pattern();
+        self.clear_pattern();
         let now = self.client.io.now().monotonic;
         let mut state = lock(&self.inner.state);
         let held = state.member.unsubscribe(now);
@@ -276,8 +278,8 @@ impl<I: Io> Consumer<I> {
         }
     }
 
-    /// Reads these partitions, whatever a group does. Those that were assigned before keep their
-    /// positions.
+    /// Replaces the assignment manually, without group coordination. Partitions that stay assigned
+    /// keep their positions.
     pub fn assign(&mut self, partitions: impl IntoIterator<Item = TopicPartition>) {
         let mut state = lock(&self.inner.state);
         let mut before = std::mem::take(&mut state.partitions);
@@ -291,14 +293,14 @@ impl<I: Io> Consumer<I> {
         self.inner.poll_wake.notify_one();
     }
 
-    /// The partitions that are read now.
+    /// The currently assigned partitions.
     #[must_use]
     pub fn assignment(&self) -> BTreeSet<TopicPartition> {
         lock(&self.inner.state).partitions.keys().cloned().collect()
     }
 
-    /// Who this consumer is in its group, as of its last poll; `None` outside of a group. Belongs to
-    /// [`Self::assignment`]: both change together, within a poll.
+    /// The consumer's group identity as of the last poll; `None` outside a group. It is consistent
+    /// with [`Self::assignment`], because a poll updates both together.
     #[must_use]
     pub fn group_metadata(&self) -> Option<GroupMetadata> {
         let config = &self.inner.config;
@@ -312,13 +314,13 @@ impl<I: Io> Consumer<I> {
         })
     }
 
-    /// Records, as soon as there are some; none after `timeout`.
+    /// Returns records as soon as any are available, or an empty list after `timeout`.
     pub async fn poll(&mut self, timeout: Duration) -> Result<Vec<ConsumerRecord>, ConsumerError> {
         let deadline = self.client.io.now().monotonic.after(timeout);
         loop {
             let now = self.client.io.now().monotonic;
             self.follow_pattern()?;
-            self.tend_group(now).await;
+            self.poll_group(now).await;
             if self.inner.config.auto_commit && now >= self.commit_at {
                 self.commit_at = now.after(self.inner.config.auto_commit_interval);
                 self.commit_async();
@@ -329,7 +331,7 @@ impl<I: Io> Consumer<I> {
             let taken =
                 lock(&self.inner.state).take(self.inner.config.max_poll_records, &mut records);
             if !records.is_empty() {
-                // What was taken made room.
+                // Prefetch into the buffer space just freed.
                 fetcher::start(&self.client, &self.inner);
                 return Ok(records);
             }
@@ -339,7 +341,7 @@ impl<I: Io> Consumer<I> {
                 return Ok(Vec::new());
             }
             let left = deadline.since(now);
-            // Time is up: the next round ends it.
+            // After a timeout, the next iteration returns.
             let _ = self
                 .client
                 .io
@@ -348,8 +350,8 @@ impl<I: Io> Consumer<I> {
         }
     }
 
-    /// Tells the group's task that the application is alive, and does what a rebalance asks for.
-    async fn tend_group(&mut self, now: Instant) {
+    /// Resets the poll timer and applies pending assignment changes.
+    async fn poll_group(&mut self, now: Instant) {
         if !self.in_group {
             return;
         }
@@ -363,8 +365,8 @@ impl<I: Io> Consumer<I> {
                     known.is_some_and(|n| i32::try_from(n).is_ok_and(|n| n != *count))
                 })
             };
-            if state.led_counts.as_ref().is_some_and(changed) {
-                state.led_counts = None;
+            if state.leader_partition_counts.as_ref().is_some_and(changed) {
+                state.leader_partition_counts = None;
                 state.member.request_rejoin();
                 wakes = true;
             }
@@ -397,10 +399,10 @@ impl<I: Io> Consumer<I> {
                 offsets.extend(listener.revoked(&change.revoked));
             }
             if !offsets.is_empty() {
-                // The whole group waits for this: not for longer than for a sign of its members.
-                let patience = self.inner.config.session_timeout;
+                // This commit blocks the group's rebalance, so limit it to the session timeout.
+                let max_wait = self.inner.config.session_timeout;
                 let committed = self.commit_offsets(offsets);
-                let committed = self.client.io.timeout(patience, committed).await;
+                let committed = self.client.io.timeout(max_wait, committed).await;
                 if let Err(error) = committed.unwrap_or(Err(ConsumerError::TimedOut)) {
                     tracing::warn!(%error, "offsets could not be committed before their partitions were revoked");
                 }
@@ -413,7 +415,7 @@ impl<I: Io> Consumer<I> {
         for gone in change.revoked.iter().chain(&change.lost) {
             state.partitions.remove(gone);
         }
-        // Asked only now: the member may have lost its place while the commit was under way.
+        // Check after the commit, because the member may have been fenced during it.
         let assigned = state.member.rebalanced(change);
         for new in &assigned {
             let version = state.new_version();
@@ -444,14 +446,14 @@ impl<I: Io> Consumer<I> {
         Ok(done)
     }
 
-    /// Goes on reading a partition at `offset`.
+    /// Sets the offset of the next record that a poll returns for an assigned partition.
     pub fn seek(&mut self, partition: &TopicPartition, offset: i64) -> Result<(), ConsumerError> {
-        self.seek_behind(partition, offset, -1)
+        self.seek_with_epoch(partition, offset, -1)
     }
 
-    /// As [`Self::seek`]. If what is before `offset` is not of the leader with this epoch any more, the log was truncated, and a
-    /// poll says so.
-    pub(crate) fn seek_behind(
+    /// Like [`Self::seek`], with the leader epoch of the record before `offset`. A poll reports
+    /// truncation if the leader's log does not match.
+    pub(crate) fn seek_with_epoch(
         &mut self,
         partition: &TopicPartition,
         offset: i64,
@@ -463,7 +465,7 @@ impl<I: Io> Consumer<I> {
         })
     }
 
-    /// Goes on reading a partition at its beginning, its end, or the first record of some time.
+    /// Seeks to the beginning, the end or a timestamp. The next poll looks up the offset.
     pub fn seek_to(
         &mut self,
         partition: &TopicPartition,
@@ -475,12 +477,12 @@ impl<I: Io> Consumer<I> {
         })
     }
 
-    /// Stops handing out records of a partition.
+    /// Stops returning records of a partition until [`Self::resume`]. The partition stays assigned.
     pub fn pause(&mut self, partition: &TopicPartition) -> Result<(), ConsumerError> {
         self.with_partition(partition, |p| p.paused = true)
     }
 
-    /// Hands out records of a partition again.
+    /// Resumes a partition that [`Self::pause`] stopped.
     pub fn resume(&mut self, partition: &TopicPartition) -> Result<(), ConsumerError> {
         self.with_partition(partition, |p| p.paused = false)
     }
@@ -491,7 +493,7 @@ impl<I: Io> Consumer<I> {
         Ok(position.map(|(offset, _)| offset))
     }
 
-    /// The same, with the epoch of the leader that wrote what is before it; -1 if that is not known.
+    /// The position and the leader epoch of the preceding record, which is -1 if unknown.
     pub(crate) fn position_and_epoch(
         &self,
         partition: &TopicPartition,
@@ -499,20 +501,20 @@ impl<I: Io> Consumer<I> {
         self.with_partition(partition, |p| p.position)
     }
 
-    /// The id of the topic that a partition is read from since the last seek; zero if that is not known.
+    /// The ID of the topic fetched from since the last seek; zero if unknown.
     pub(crate) fn topic_id(&self, partition: &TopicPartition) -> Result<Uuid, ConsumerError> {
         self.with_partition(partition, |p| p.topic_id())
     }
 
-    /// A partition's high watermark as the last fetch saw it; `None` before the first.
+    /// A partition's high watermark from the last Fetch response; `None` before the first.
     pub fn high_watermark(&self, partition: &TopicPartition) -> Result<Option<i64>, ConsumerError> {
         self.with_partition(partition, |p| Some(p.high_watermark).filter(|w| *w >= 0))
     }
 
-    /// Offsets of any partitions, assigned or not.
+    /// Looks up offsets of any partitions, assigned or not.
     pub async fn list_offsets(
         &self,
-        wanted: &BTreeMap<TopicPartition, OffsetSpec>,
+        requested: &BTreeMap<TopicPartition, OffsetSpec>,
     ) -> PerPartition<OffsetAndTimestamp> {
         let deadline = self
             .client
@@ -521,11 +523,11 @@ impl<I: Io> Consumer<I> {
             .monotonic
             .after(self.client.config().api_timeout);
         self.client
-            .list_offsets(wanted, self.inner.config.isolation_level, deadline)
+            .list_offsets(requested, self.inner.config.isolation_level, deadline)
             .await
     }
 
-    /// How many partitions a topic has, waiting until it is known.
+    /// Returns a topic's partition count, waiting up to `default.api.timeout.ms` for metadata.
     pub async fn partitions(&self, topic: &str) -> Result<i32, ConsumerError> {
         let deadline = self
             .client
@@ -542,14 +544,14 @@ impl<I: Io> Consumer<I> {
         Ok(i32::try_from(count).unwrap_or(i32::MAX))
     }
 
-    /// Commits what was read of partitions that are still ours when a rebalance has ended: others may have left the group just
-    /// now. It is not waited for longer than members take to hear of it.
+    /// Retries the final commit until a rebalance ends; other members may have just left. Waits at
+    /// most one heartbeat interval, which is how long members take to learn of a rebalance.
     async fn commit_once_joined(&self) -> Result<(), ConsumerError> {
         let io = &self.client.io;
-        let patience = self.inner.config.heartbeat_interval;
-        let deadline = io.now().monotonic.after(patience);
+        let max_wait = self.inner.config.heartbeat_interval;
+        let deadline = io.now().monotonic.after(max_wait);
         loop {
-            io.sleep(patience / 20).await;
+            io.sleep(max_wait / 20).await;
             let offsets = lock(&self.inner.state).positions(None);
             if offsets.is_empty() {
                 return Ok(());
@@ -564,7 +566,7 @@ impl<I: Io> Consumer<I> {
     /// Commits (with auto-commit on), leaves the group and closes the connections.
     pub async fn close(mut self) -> Result<(), ConsumerError> {
         let mut result = Ok(());
-        // Also what was read alone, under the name of a group.
+        // This includes manually assigned partitions if `group.id` is set.
         if self.inner.config.auto_commit && self.inner.config.group_id.is_some() {
             let offsets = lock(&self.inner.state).positions(None);
             if !offsets.is_empty() {
@@ -574,7 +576,7 @@ impl<I: Io> Consumer<I> {
                 }
             }
         }
-        // What was assigned by hand is not the group's to revoke.
+        // Manually assigned partitions are not reported as revoked.
         if self.in_group && !lock(&self.inner.state).member.holds_nothing() {
             let held: BTreeSet<TopicPartition> = self.assignment();
             if let Some(listener) = self.listener.as_mut().filter(|_| !held.is_empty()) {

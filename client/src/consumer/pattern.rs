@@ -1,4 +1,4 @@
-//! Subscribing to the topics whose names fit, now and later.
+//! Pattern subscriptions, which follow matching topics as they are created and deleted.
 
 use std::collections::BTreeSet;
 
@@ -8,49 +8,49 @@ use ottla_wire::Str;
 use super::{Consumer, record::ConsumerError};
 use crate::metadata::Metadata;
 
-/// Which topics are wanted, and in which version of the metadata they were last looked for.
+/// A topic name predicate, and the metadata version that it was last applied to.
 pub(super) struct Pattern {
-    wanted: Box<dyn Fn(&str) -> bool + Send + Sync>,
+    predicate: Box<dyn Fn(&str) -> bool + Send + Sync>,
     seen: Option<u64>,
 }
 
 impl Pattern {
-    /// The topics that fit, if they were not looked for in this metadata before. Kafka's own are never
-    /// among them.
-    fn fitting(&mut self, metadata: &Metadata) -> Option<BTreeSet<Str>> {
+    /// The matching topics, or `None` if this metadata version was already checked. Internal topics
+    /// never match.
+    fn matching(&mut self, metadata: &Metadata) -> Option<BTreeSet<Str>> {
         if metadata.version == 0 || self.seen.replace(metadata.version) == Some(metadata.version) {
             return None;
         }
         let topics = metadata.topics.values();
-        let fitting = topics.filter(|t| !t.is_internal && (self.wanted)(&t.name));
-        Some(fitting.map(|t| t.name.clone()).collect())
+        let matching = topics.filter(|t| !t.is_internal && (self.predicate)(&t.name));
+        Some(matching.map(|t| t.name.clone()).collect())
     }
 }
 
 impl<I: Io> Consumer<I> {
-    /// Reads the topics whose names fit, as a member of the group. Topics that are made later are
-    /// found within `metadata.max.age.ms`, those that are deleted are let go of. While none fits it is
-    /// no member. Replaces what was subscribed to before.
+    /// Subscribes to all topics whose names satisfy `predicate`, replacing the previous
+    /// subscription. New topics are found within `metadata.max.age.ms`, and deleted topics are
+    /// dropped. The consumer is not a group member while no topic matches.
     pub fn subscribe_matching(
         &mut self,
-        wanted: impl Fn(&str) -> bool + Send + Sync + 'static,
+        predicate: impl Fn(&str) -> bool + Send + Sync + 'static,
     ) -> Result<(), ConsumerError> {
         if self.inner.config.group_id.is_none() {
             return Err(ConsumerError::NoGroup);
         }
         self.client.watch_all_topics(true);
         self.pattern = Some(Pattern {
-            wanted: Box::new(wanted),
+            predicate: Box::new(predicate),
             seen: None,
         });
         self.inner.poll_wake.notify_one();
         Ok(())
     }
 
-    /// Subscribes to the topics that fit now, where that is not known yet.
+    /// Updates the subscription if the metadata has changed.
     pub(super) fn follow_pattern(&mut self) -> Result<(), ConsumerError> {
         let metadata = self.client.metadata();
-        let Some(topics) = self.pattern.as_mut().and_then(|p| p.fitting(&metadata)) else {
+        let Some(topics) = self.pattern.as_mut().and_then(|p| p.matching(&metadata)) else {
             return Ok(());
         };
         self.subscribe_to(topics)
@@ -84,16 +84,16 @@ mod tests {
     }
 
     #[test]
-    fn topics_that_fit_are_looked_for_once_in_each_metadata_and_never_among_kafkas_own() {
+    fn pattern_is_applied_once_per_metadata_version_and_skips_internal_topics() {
         let mut pattern = Pattern {
-            wanted: Box::new(|name| name.ends_with('a')),
+            predicate: Box::new(|name| name.ends_with('a')),
             seen: None,
         };
-        assert_eq!(pattern.fitting(&metadata(0, &[])), None);
+        assert_eq!(pattern.matching(&metadata(0, &[])), None);
         let first = metadata(1, &["a", "b", "__a"]);
-        assert_eq!(pattern.fitting(&first), Some(["a".into()].into()));
-        assert_eq!(pattern.fitting(&first), None);
+        assert_eq!(pattern.matching(&first), Some(["a".into()].into()));
+        assert_eq!(pattern.matching(&first), None);
         let second = metadata(2, &["b", "ba"]);
-        assert_eq!(pattern.fitting(&second), Some(["ba".into()].into()));
+        assert_eq!(pattern.matching(&second), Some(["ba".into()].into()));
     }
 }

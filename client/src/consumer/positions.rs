@@ -1,7 +1,7 @@
-//! Where to begin: committed offsets, else what `auto.offset.reset` says.
+//! Initializes positions from committed offsets, or else by `auto.offset.reset`.
 //!
-//! Each search asks once, and what it finds is read at once. What it does not find is looked for again
-//! with newer metadata, beside whatever else has no position by then.
+//! Each lookup makes one attempt, and resolved partitions become fetchable immediately. The rest
+//! are retried after a metadata refresh, together with any other partitions that lack a position.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -19,8 +19,8 @@ use crate::{
     types::{OffsetAndTimestamp, OffsetSpec, TopicPartition},
 };
 
-/// Partitions without a position: their versions, and what they were told to begin with.
-type Wanted = BTreeMap<TopicPartition, (u64, Option<OffsetSpec>)>;
+/// Partitions without a position, each with its state version and requested reset.
+type Unresolved = BTreeMap<TopicPartition, (u64, Option<OffsetSpec>)>;
 
 impl OffsetSpec {
     pub(super) fn for_reset(reset: AutoOffsetReset) -> Option<Self> {
@@ -32,63 +32,68 @@ impl OffsetSpec {
     }
 }
 
-/// Starts looking for the positions of partitions that have none, unless that is under way.
+/// Starts a lookup for partitions that have no position and no lookup in flight.
 pub(super) fn start<I: Io>(client: &Client<I>, inner: &Arc<Inner>) {
     let now = client.io.now().monotonic;
-    let mut wanted = Wanted::new();
+    let mut unresolved = Unresolved::new();
     let mut failures = 0;
     for (partition, p) in &mut lock(&inner.state).partitions {
-        if p.position.is_none() && !p.stuck && p.search.running != Some(p.version) {
-            p.search.running = Some(p.version);
-            p.search.since.get_or_insert(now);
-            failures = failures.max(p.search.failures);
-            wanted.insert(partition.clone(), (p.version, p.reset));
+        if p.position.is_none() && !p.needs_seek && p.lookup.running != Some(p.version) {
+            p.lookup.running = Some(p.version);
+            p.lookup.since.get_or_insert(now);
+            failures = failures.max(p.lookup.failures);
+            unresolved.insert(partition.clone(), (p.version, p.reset));
         }
     }
-    if !wanted.is_empty() {
-        let task = search(client.clone(), Arc::clone(inner), wanted, failures);
+    if !unresolved.is_empty() {
+        let task = lookup(client.clone(), Arc::clone(inner), unresolved, failures);
         client
             .io
             .spawn_detached("consumer-positions", Box::pin(task));
     }
 }
 
-async fn search<I: Io>(client: Client<I>, inner: Arc<Inner>, wanted: Wanted, failures: u32) {
+async fn lookup<I: Io>(
+    client: Client<I>,
+    inner: Arc<Inner>,
+    unresolved: Unresolved,
+    failures: u32,
+) {
     tokio::select! {
         biased;
-        () = find(&client, &inner, &wanted) => {}
+        () = find(&client, &inner, &unresolved) => {}
         () = inner.closed.wait() => return,
     }
     let mut is_done = true;
-    for partition in wanted.keys() {
-        with(&inner, &wanted, partition, |p| {
-            is_done &= p.stuck;
-            p.search.failures = p.search.failures.saturating_add(1);
+    for partition in unresolved.keys() {
+        update_if_current(&inner, &unresolved, partition, |p| {
+            is_done &= p.needs_seek;
+            p.lookup.failures = p.lookup.failures.saturating_add(1);
             None
         });
     }
     if !is_done {
-        client.io.sleep(client.retry_wait(failures)).await;
-        // If it fails the next search finds out.
+        client.io.sleep(client.retry_delay(failures)).await;
+        // A failed refresh is ignored: the next lookup reports the error.
         let _ = refresh(&client, &inner, client.metadata().version).await;
     }
-    for partition in wanted.keys() {
-        with(&inner, &wanted, partition, |p| {
-            p.search.running = None;
+    for partition in unresolved.keys() {
+        update_if_current(&inner, &unresolved, partition, |p| {
+            p.lookup.running = None;
             None
         });
     }
     inner.poll_wake.notify_one();
 }
 
-async fn find<I: Io>(client: &Client<I>, inner: &Inner, wanted: &Wanted) {
+async fn find<I: Io>(client: &Client<I>, inner: &Inner, unresolved: &Unresolved) {
     let mut specs: BTreeMap<TopicPartition, OffsetSpec> = BTreeMap::new();
-    let fresh: Vec<TopicPartition> = wanted
+    let fresh: Vec<TopicPartition> = unresolved
         .iter()
         .filter(|(_, (_, reset))| reset.is_none())
         .map(|(p, _)| p.clone())
         .collect();
-    for (partition, (_, reset)) in wanted {
+    for (partition, (_, reset)) in unresolved {
         specs.extend(reset.map(|spec| (partition.clone(), spec)));
     }
     let mut committed = BTreeMap::new();
@@ -96,7 +101,7 @@ async fn find<I: Io>(client: &Client<I>, inner: &Inner, wanted: &Wanted) {
         match commit::fetch_committed(client, group, Some(&fresh), true).await {
             Ok(found) => committed = found,
             Err(error) => {
-                // Without knowing what is committed nothing may be reset.
+                // Never reset an offset without knowing whether one is committed.
                 let group = group.clone();
                 let error = ConsumerError::Group { group, error };
                 lock(&inner.state).errors.push(error);
@@ -107,37 +112,37 @@ async fn find<I: Io>(client: &Client<I>, inner: &Inner, wanted: &Wanted) {
     let reset = OffsetSpec::for_reset(inner.config.auto_offset_reset);
     for partition in fresh {
         match (committed.get(&partition), reset) {
-            (Some(committed), _) => with(inner, wanted, &partition, |p| {
+            (Some(committed), _) => update_if_current(inner, unresolved, &partition, |p| {
                 p.move_to(committed.offset, committed.leader_epoch.unwrap_or(-1));
                 None
             }),
             (None, Some(spec)) => {
                 specs.insert(partition, spec);
             }
-            (None, None) => with(inner, wanted, &partition, |p| {
-                p.stuck = true;
+            (None, None) => update_if_current(inner, unresolved, &partition, |p| {
+                p.needs_seek = true;
                 Some(ConsumerError::NoOffset(partition.clone()))
             }),
         }
     }
     inner.poll_wake.notify_one();
     if !specs.is_empty() {
-        ask(client, inner, wanted, &specs).await;
+        reset_offsets(client, inner, unresolved, &specs).await;
     }
 }
 
-/// Asks the leaders, and begins with each partition as soon as its leader has answered.
-async fn ask<I: Io>(
+/// Sends ListOffsets, and sets each position as soon as its leader responds.
+async fn reset_offsets<I: Io>(
     client: &Client<I>,
     inner: &Inner,
-    wanted: &Wanted,
+    unresolved: &Unresolved,
     specs: &BTreeMap<TopicPartition, OffsetSpec>,
 ) {
     let isolation = inner.config.isolation_level;
-    let patience = client.config().api_timeout;
-    let deadline = client.io.now().monotonic.after(patience);
-    // No record may be as young as is asked for. Then reading begins at the end, as it was before the
-    // record was looked for: none that is written meanwhile is passed over.
+    let timeout = client.config().api_timeout;
+    let deadline = client.io.now().monotonic.after(timeout);
+    // A timestamp lookup may match no record, and then the position is the log end. Fetch the end
+    // offset first, so that records produced during the lookup are not skipped.
     let by_time = specs
         .iter()
         .filter(|(_, spec)| matches!(spec, OffsetSpec::MaxTimestamp | OffsetSpec::AtTimestamp(_)));
@@ -150,58 +155,58 @@ async fn ask<I: Io>(
             .list_offsets_once(&by_time, isolation, deadline, |round| ends.extend(round))
             .await;
     }
-    let take = |answers: PerPartition<OffsetAndTimestamp>| {
+    let on_results = |results: PerPartition<OffsetAndTimestamp>| {
         let now = client.io.now().monotonic;
-        for (partition, answer) in answers {
-            let answer = match (answer, ends.get(&partition)) {
+        for (partition, result) in results {
+            let result = match (result, ends.get(&partition)) {
                 (Ok(found), Some(end)) if found.offset < 0 => end.clone(),
-                (answer, _) => answer,
+                (result, _) => result,
             };
-            with(inner, wanted, &partition, |p| match answer {
+            update_if_current(inner, unresolved, &partition, |p| match result {
                 Ok(found) => {
                     p.found(found.offset.max(0));
                     None
                 }
-                Err(error) => failed(p, &partition, error, now, patience),
+                Err(error) => on_lookup_error(p, &partition, error, now, timeout),
             });
         }
         inner.poll_wake.notify_one();
     };
     client
-        .list_offsets_once(specs, isolation, deadline, take)
+        .list_offsets_once(specs, isolation, deadline, on_results)
         .await;
 }
 
-/// What passes is told only when it has lasted for `patience`.
-fn failed(
+/// Returns the error to report. A retriable error is reported only after it has lasted `timeout`.
+fn on_lookup_error(
     p: &mut PartitionState,
     partition: &TopicPartition,
     error: PartitionError,
     now: Instant,
-    patience: Duration,
+    timeout: Duration,
 ) -> Option<ConsumerError> {
-    let since = *p.search.since.get_or_insert(now);
-    if error.is_retriable() && now.since(since) < patience {
+    let since = *p.lookup.since.get_or_insert(now);
+    if error.is_retriable() && now.since(since) < timeout {
         return None;
     }
-    p.search.since = Some(now);
+    p.lookup.since = Some(now);
     let partition = partition.clone();
     Some(ConsumerError::Partition { partition, error })
 }
 
-/// Does something with a partition whose position is still looked for, unless the application or a
-/// rebalance was faster. Gives the error that is to be told of it, if there is one.
-fn with(
+/// Applies `f` to a partition unless a seek or a rebalance has superseded the lookup. An error
+/// returned by `f` is queued for the next poll.
+fn update_if_current(
     inner: &Inner,
-    wanted: &Wanted,
+    unresolved: &Unresolved,
     partition: &TopicPartition,
     f: impl FnOnce(&mut PartitionState) -> Option<ConsumerError>,
 ) {
     let mut state = lock(&inner.state);
-    let version = wanted.get(partition).map(|(version, _)| *version);
-    let sought = state.partitions.get_mut(partition);
-    let sought = sought.filter(|p| Some(p.version) == version && p.search.running == version);
-    if let Some(error) = sought.and_then(f) {
+    let version = unresolved.get(partition).map(|(version, _)| *version);
+    let current = state.partitions.get_mut(partition);
+    let current = current.filter(|p| Some(p.version) == version && p.lookup.running == version);
+    if let Some(error) = current.and_then(f) {
         state.fail(partition, error);
     }
 }

@@ -1,7 +1,7 @@
-//! What consumers of a classic group tell each other, in the bytes that Java's consumers write
-//! (`ConsumerProtocol`): a version in two bytes, then the subscription or the assignment.
+//! The classic consumer protocol, compatible with Java's `ConsumerProtocol`: a two-byte version,
+//! then the subscription or the assignment.
 //!
-//! A version newer than ours is read as ours: later versions only add fields at the end.
+//! A newer version is decoded as the latest known one, because versions only append fields.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,6 @@ use ottla_wire::{
 use super::assignor::Subscription;
 use crate::types::TopicPartition;
 
-/// Writes a member's subscription.
 pub(crate) fn encode_subscription(subscription: &Subscription) -> Result<Bytes, EncodeError> {
     let message = ConsumerProtocolSubscription {
         topics: subscription.topics.clone(),
@@ -37,7 +36,6 @@ pub(crate) fn encode_subscription(subscription: &Subscription) -> Result<Bytes, 
     versioned(&message)
 }
 
-/// Reads a member's subscription.
 pub(crate) fn decode_subscription(bytes: &Bytes) -> Result<Subscription, DecodeError> {
     let message: ConsumerProtocolSubscription = read(bytes)?;
     let mut owned = Vec::new();
@@ -59,7 +57,6 @@ pub(crate) fn decode_subscription(bytes: &Bytes) -> Result<Subscription, DecodeE
     })
 }
 
-/// Writes a member's assignment.
 pub(crate) fn encode_assignment(partitions: &[TopicPartition]) -> Result<Bytes, EncodeError> {
     let message = ConsumerProtocolAssignment {
         assigned_partitions: by_topic(partitions)
@@ -76,7 +73,7 @@ pub(crate) fn encode_assignment(partitions: &[TopicPartition]) -> Result<Bytes, 
     versioned(&message)
 }
 
-/// Reads a member's assignment; no bytes are no partitions.
+/// Empty input decodes to an empty assignment.
 pub(crate) fn decode_assignment(bytes: &Bytes) -> Result<Vec<TopicPartition>, DecodeError> {
     if bytes.is_empty() {
         return Ok(Vec::new());
@@ -126,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_subscription_comes_back() {
+    fn subscription_round_trips() {
         let subscription = Subscription {
             topics: vec!["a".into(), "b".into()],
             user_data: Some(Bytes::from_static(&[0, 0, 0, 7])),
@@ -141,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn an_assignment_in_version_0_as_an_old_leader_writes_it_is_read() {
+    fn version_0_assignment_is_decoded() {
         let bytes = [
             0, 0, // version
             0, 0, 0, 1, 0, 1, b't', 0, 0, 0, 2, 0, 0, 0, 1, 0, 0, 0, 0, // t: 1, 0
@@ -156,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_cut_short_are_an_error() {
+    fn truncated_assignment_is_an_error() {
         let bytes = encode_assignment(&[TopicPartition::new("t", 0)]).unwrap();
         for end in 1..bytes.len() {
             assert!(decode_assignment(&bytes.slice(..end)).is_err(), "{end}");

@@ -1,4 +1,4 @@
-//! What is read, and what can go wrong.
+//! Consumer records and errors.
 
 use std::{borrow::Cow, collections::BTreeSet};
 
@@ -16,22 +16,22 @@ use crate::{
     types::{Header, TopicPartition},
 };
 
-/// A record that was read.
+/// A record returned by a poll.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerRecord {
-    /// The topic.
+    /// The topic that the record was fetched from.
     pub topic: Str,
-    /// The partition.
+    /// The partition number within the topic.
     pub partition: i32,
-    /// Its offset.
+    /// The record's offset in the partition. Commit `offset + 1` to mark it as consumed.
     pub offset: i64,
-    /// Its timestamp, in milliseconds since the Unix epoch; -1 if it has none.
+    /// Milliseconds since the Unix epoch; -1 if the record has no timestamp.
     pub timestamp: i64,
-    /// Whose time that is.
+    /// Whether the producer or the broker set the timestamp.
     pub timestamp_type: TimestampType,
-    /// The epoch of the leader that appended it; -1 if that is not known.
+    /// The epoch of the leader that appended the record; -1 if unknown.
     pub leader_epoch: i32,
-    /// The key.
+    /// The key; `None` is null.
     pub key: Option<Bytes>,
     /// The value; `None` is a tombstone.
     pub value: Option<Bytes>,
@@ -40,13 +40,13 @@ pub struct ConsumerRecord {
 }
 
 impl ConsumerRecord {
-    /// The key as text: empty if there is none, and with `\u{fffd}` for what is not UTF-8.
+    /// The key as text; empty for a null key. Invalid UTF-8 is replaced with `\u{fffd}`.
     #[must_use]
     pub fn key_text(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(self.key.as_deref().unwrap_or_default())
     }
 
-    /// The value as text, as [`Self::key_text`] is the key.
+    /// The value as text, converted like [`Self::key_text`].
     #[must_use]
     pub fn value_text(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(self.value.as_deref().unwrap_or_default())
@@ -62,8 +62,8 @@ impl ConsumerRecord {
     }
 }
 
-/// Why reading failed. What was read before stays valid; after an error that concerns one partition
-/// the others can be read on.
+/// Why a consumer operation failed. Records returned earlier stay valid. An error for one partition
+/// does not stop the others.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConsumerError {
     /// Subscribing and committing need a `group.id`.
@@ -72,71 +72,71 @@ pub enum ConsumerError {
     /// The partition is not assigned to this consumer.
     #[error("{0} is not assigned to this consumer")]
     NotAssigned(TopicPartition),
-    /// There is neither a committed offset nor a rule where to begin.
+    /// The partition has no committed offset, and `auto.offset.reset` is `none`.
     #[error("{0} has no committed offset, and auto.offset.reset is none")]
     NoOffset(TopicPartition),
-    /// The offset is not in the log, and there is no rule where to go on.
+    /// The fetch offset is outside the log, and `auto.offset.reset` is `none`.
     #[error("offset {offset} of {partition} is out of range, and auto.offset.reset is none")]
     OffsetOutOfRange {
-        /// The partition.
+        /// The affected partition.
         partition: TopicPartition,
-        /// The offset that was to be read.
+        /// The rejected fetch offset.
         offset: i64,
     },
-    /// What had been read up to `position` was taken from the log by an unclean election (KIP-320).
+    /// An unclean election truncated records that were already consumed (KIP-320).
     #[error("the log of {partition} was truncated to {diverged_at}, the consumer is at {position}")]
     LogTruncated {
-        /// The partition.
+        /// The affected partition.
         partition: TopicPartition,
-        /// Where the consumer was.
+        /// The consumer's position.
         position: i64,
-        /// Up to where the log is what it was.
+        /// The first offset at which the leader's log differs from the consumed records.
         diverged_at: i64,
     },
-    /// A partition's leader refuses.
+    /// A request to the partition leader failed.
     #[error("{partition}: {error}")]
     Partition {
-        /// The partition.
+        /// The affected partition.
         partition: TopicPartition,
-        /// Why.
+        /// The request's error.
         error: PartitionError,
     },
-    /// A batch is damaged.
+    /// A batch is corrupt, or exceeds [`max_batch_bytes`](super::ConsumerConfig::max_batch_bytes).
     #[error("the batch at offset {offset} of {partition} is damaged: {fault}")]
     Corrupt {
-        /// The partition.
+        /// The affected partition.
         partition: TopicPartition,
-        /// Where the consumer is.
+        /// The consumer's position.
         offset: i64,
-        /// Where the batch behind it begins, as far as that is known: whoever can do without the damaged one seeks there.
+        /// The offset of the next batch, if known. Seek there to skip the corrupt batch.
         next: Option<i64>,
-        /// What is wrong.
+        /// The part of the batch that is invalid.
         fault: BatchFault,
     },
-    /// The group's coordinator refuses for good.
+    /// A request to the group coordinator failed permanently.
     #[error("group {group}: {error}")]
     Group {
-        /// The group.
+        /// The consumer's `group.id`.
         group: Str,
-        /// Why.
+        /// The request's error.
         error: GroupError,
     },
-    /// Topics that are subscribed to cannot be read.
-    #[error("topics {topics:?}: {error}")]
+    /// Metadata for these topics is unavailable.
+    #[error("topics {}: {error}", .topics.iter().map(|topic| &**topic).collect::<Vec<&str>>().join(", "))]
     Topics {
-        /// Their names.
+        /// The affected topics.
         topics: BTreeSet<Str>,
-        /// Why.
+        /// The metadata error.
         error: TopicError,
     },
-    /// Another member has the partitions now: what was read may be read again by it.
-    #[error("the commit came too late: the group has rebalanced ({0})")]
+    /// The group has rebalanced. The partitions' new owners may consume the records again.
+    #[error("the commit failed because the group has rebalanced ({0})")]
     CommitFenced(BrokerError),
-    /// A commit did not come through.
+    /// A commit failed for another reason.
     #[error("the commit failed: {0}")]
     Commit(GroupError),
-    /// There was no answer in time.
-    #[error("no answer in time")]
+    /// The operation did not complete before its deadline.
+    #[error("the operation timed out")]
     TimedOut,
 }
 
@@ -146,22 +146,22 @@ impl From<RequestError> for ConsumerError {
     }
 }
 
-/// What is wrong with a batch.
+/// Why a batch cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BatchFault {
-    /// Its header or its checksum.
+    /// The header or the checksum is invalid.
     #[error(transparent)]
     Batch(#[from] BatchError),
-    /// One of its records.
+    /// A record is malformed.
     #[error(transparent)]
     Record(#[from] RecordError),
-    /// What it is compressed with, or how.
+    /// Decompression failed.
     #[error("{detail}")]
     Compression {
-        /// What the codec says.
+        /// The codec's error message.
         detail: String,
     },
-    /// The broker has found it out, and does not give it.
-    #[error("the broker says CORRUPT_MESSAGE")]
+    /// The broker detected the corruption and returned `CORRUPT_MESSAGE`.
+    #[error("the broker returned CORRUPT_MESSAGE")]
     Refused,
 }

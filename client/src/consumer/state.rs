@@ -1,4 +1,4 @@
-//! What is read, how far it was read, and what waits to be handed out.
+//! The consumer's state: assigned partitions, positions and buffered records.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -19,54 +19,54 @@ use crate::{
     types::{OffsetAndMetadata, OffsetSpec, TopicPartition},
 };
 
-/// A partition that is read.
+/// The state of an assigned partition.
 #[derive(Debug)]
 pub(super) struct PartitionState {
-    /// Changes with each seek and assignment: what was asked for before is worthless then.
+    /// Changes with each seek and assignment, which invalidates earlier requests.
     pub(super) version: u64,
     pub(super) next_version: u64,
-    /// Offset and leader epoch behind what was handed out.
+    /// The offset after the last returned record, and that record's leader epoch.
     pub(super) position: Option<(i64, i32)>,
-    /// The offset behind what was fetched, and the leader epoch of what is before it; -1 if that is
-    /// not known.
+    /// The next offset to fetch. `fetch_epoch` is the preceding record's leader epoch, or -1.
     pub(super) fetch_offset: i64,
     pub(super) fetch_epoch: i32,
-    /// Where to look for a position; `None` is the committed offset.
+    /// The pending offset reset; `None` uses the committed offset.
     pub(super) reset: Option<OffsetSpec>,
-    /// Where it was when its leader said that there is no such offset, and the leader epoch of what is before that. It is asked for
-    /// once more: a log that was to start later starts where it did if its leader dies before that is written down.
-    refused: Option<(i64, i32)>,
-    /// It has no position, and there is no rule for one: a seek must give it.
-    pub(super) stuck: bool,
-    pub(super) search: Search,
-    /// The id of the topic that the position is in; zero as long as nothing was fetched from there.
+    /// The offset and epoch rejected as out of range, which are retried once. The log start offset
+    /// can move back if the leader fails before persisting it.
+    rejected: Option<(i64, i32)>,
+    /// There is no position and no reset policy, so the application must seek.
+    pub(super) needs_seek: bool,
+    pub(super) lookup: PositionLookup,
+    /// The topic ID that the position refers to; zero before the first fetch.
     topic_id: Uuid,
     pub(super) paused: bool,
     pub(super) fetching: bool,
-    /// When it was last given records, counted over all partitions: who has waited for the longest is asked for first.
-    pub(super) served: u64,
-    /// Pieces of it that wait to be handed out.
+    /// Orders partitions by when they last received records. The oldest is requested first.
+    pub(super) last_served: u64,
+    /// The number of buffered responses.
     pub(super) buffered: usize,
     pub(super) high_watermark: i64,
-    /// The replica that its leader sent this consumer to, and until when (KIP-392).
-    pub(super) nearest: Option<(i32, Instant)>,
-    /// Until when a leader of this partition that was followed by another one is not asked.
-    successor_until: Option<Instant>,
+    /// The preferred read replica and its expiry time (KIP-392).
+    pub(super) preferred_replica: Option<(i32, Instant)>,
+    /// The deadline until which fetches wait for metadata with a current leader epoch.
+    newer_leader_deadline: Option<Instant>,
 }
 
-/// The search for a partition's position.
+/// The progress of a partition's position lookup.
 #[derive(Debug, Default)]
-pub(super) struct Search {
-    /// The version of the partition for which one is under way.
+pub(super) struct PositionLookup {
+    /// The partition version for which a lookup is in flight.
     pub(super) running: Option<u64>,
-    /// Since when nothing was found, nor an error told.
+    /// When the lookup started, or last reported an error.
     pub(super) since: Option<Instant>,
-    /// How often nothing was found.
+    /// The number of failed attempts.
     pub(super) failures: u32,
 }
 
-/// How long to look for the successor of a leader. A topic that was made anew has none: its leaders begin again.
-const SUCCESSOR_WAIT: Duration = Duration::from_secs(10);
+/// How long to wait for a newer leader epoch. The wait is bounded because a recreated topic
+/// restarts its epochs.
+const NEWER_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl PartitionState {
     pub(super) fn new(version: u64) -> Self {
@@ -77,105 +77,106 @@ impl PartitionState {
             fetch_offset: 0,
             fetch_epoch: -1,
             reset: None,
-            refused: None,
-            stuck: false,
-            search: Search::default(),
+            rejected: None,
+            needs_seek: false,
+            lookup: PositionLookup::default(),
             topic_id: Uuid::ZERO,
             paused: false,
             fetching: false,
-            served: 0,
+            last_served: 0,
             buffered: 0,
             high_watermark: -1,
-            nearest: None,
-            successor_until: None,
+            preferred_replica: None,
+            newer_leader_deadline: None,
         }
     }
 
-    /// Whether what was read, here or by whoever committed it, was written under a later leader than the one of
-    /// `epoch`. Such a leader does not know yet that it leads no more, and says that the offset is not there
-    /// (KIP-320).
-    pub(super) fn has_later_leader(&mut self, epoch: i32, now: Instant) -> bool {
+    /// Whether the fetched or committed position has a later leader epoch than `epoch`. The leader
+    /// of `epoch` is then stale, and could wrongly report the offset as out of range (KIP-320).
+    pub(super) fn is_stale_leader(&mut self, epoch: i32, now: Instant) -> bool {
         if epoch < 0 || epoch >= self.fetch_epoch {
-            self.successor_until = None;
+            self.newer_leader_deadline = None;
             return false;
         }
         now < *self
-            .successor_until
-            .get_or_insert(now.after(SUCCESSOR_WAIT))
+            .newer_leader_deadline
+            .get_or_insert(now.after(NEWER_LEADER_TIMEOUT))
     }
 
-    /// Whether the topic was made anew under its name since this partition was read: the position means
-    /// nothing there. `id` is the topic's, zero if it is not known.
-    pub(super) fn is_of_another_topic(&mut self, id: Uuid) -> bool {
+    /// Whether the topic was recreated since the last fetch, which invalidates the position. `id`
+    /// is the current topic ID, or zero if unknown.
+    pub(super) fn is_topic_recreated(&mut self, id: Uuid) -> bool {
         if self.topic_id.is_zero() {
             self.topic_id = id;
         }
         !id.is_zero() && self.topic_id != id
     }
 
-    /// The id of the topic that it is read from since the last seek; zero as long as it is not known.
+    /// The ID of the topic fetched from since the last seek; zero if unknown.
     pub(super) fn topic_id(&self) -> Uuid {
         self.topic_id
     }
 
-    /// As [`Self::move_to`], by the application, who may know more of the topic than this consumer.
+    /// Like [`Self::move_to`], but clears the topic ID: the application may know of a recreation.
     pub(super) fn seek(&mut self, offset: i64, epoch: i32) {
         self.move_to(offset.max(0), epoch);
         self.topic_id = Uuid::ZERO;
     }
 
     pub(super) fn move_to(&mut self, offset: i64, epoch: i32) {
-        self.search = Search::default();
+        self.lookup = PositionLookup::default();
         self.position = Some((offset, epoch));
         self.fetch_offset = offset;
         self.fetch_epoch = epoch;
         self.buffered = 0;
-        self.stuck = false;
+        self.needs_seek = false;
         self.reset = None;
     }
 
     pub(super) fn reset_to(&mut self, spec: OffsetSpec) {
-        self.search = Search::default();
+        self.lookup = PositionLookup::default();
         self.topic_id = Uuid::ZERO;
         self.position = None;
         self.buffered = 0;
-        self.stuck = false;
+        self.needs_seek = false;
         self.reset = Some(spec);
-        self.refused = None;
+        self.rejected = None;
     }
 
-    /// Its leader says that there is no such offset: reading goes on where `spec` says, unless the offset is there again by then.
+    /// Handles `OFFSET_OUT_OF_RANGE`: resets to `spec`, unless the offset is in range again by
+    /// then.
     pub(super) fn out_of_range(&mut self, offset: i64, spec: OffsetSpec) {
         let (topic_id, epoch) = (self.topic_id, self.fetch_epoch);
-        let is_gone = self.refused.is_some_and(|(refused, _)| refused == offset);
+        let already_retried = self
+            .rejected
+            .is_some_and(|(rejected, _)| rejected == offset);
         self.reset_to(spec);
-        // In a topic that was made anew the offset would mean nothing, which shows by the id alone.
-        if !is_gone && !topic_id.is_zero() {
+        // Retry the offset only if the topic ID is known, since only the ID reveals a recreation.
+        if !already_retried && !topic_id.is_zero() {
             self.topic_id = topic_id;
-            self.refused = Some((offset, epoch));
+            self.rejected = Some((offset, epoch));
         }
     }
 
-    /// Reading begins at what was looked for.
+    /// Sets the position from a ListOffsets result.
     pub(super) fn found(&mut self, offset: i64) {
-        let may_be_there = match self.reset {
-            Some(OffsetSpec::Earliest) => self.refused.filter(|(refused, _)| offset <= *refused),
+        let retry_position = match self.reset {
+            Some(OffsetSpec::Earliest) => self.rejected.filter(|(rejected, _)| offset <= *rejected),
             _ => None,
         };
-        let (offset, epoch) = may_be_there.unwrap_or((offset, -1));
+        let (offset, epoch) = retry_position.unwrap_or((offset, -1));
         self.move_to(offset, epoch);
     }
 }
 
-/// Offsets that are to be committed, by whoever this consumer was when they were read.
+/// Offsets to commit, with the group identity under which they were consumed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Commit {
     pub(super) committer: Committer,
     pub(super) offsets: BTreeMap<TopicPartition, OffsetAndMetadata>,
 }
 
-/// The commits that nobody waits for: one is under way at a time, and of those that wait only the
-/// newest counts.
+/// Async commits. One is in flight at a time, and only the newest pending commit is kept.
 #[derive(Debug, Default)]
 pub(super) struct AsyncCommits {
     running: bool,
@@ -183,21 +184,21 @@ pub(super) struct AsyncCommits {
 }
 
 impl AsyncCommits {
-    /// Takes a commit; whether a task must be started that asks for [`Self::next`].
+    /// Queues a commit. Returns whether the caller must start a task that calls [`Self::next`].
     pub(super) fn add(&mut self, commit: Commit) -> bool {
         self.next = Some(commit);
         !std::mem::replace(&mut self.running, true)
     }
 
-    /// What the task commits next. It ends where there is nothing.
+    /// The next commit to send. The task must exit on `None`.
     pub(super) fn next(&mut self) -> Option<Commit> {
         let next = self.next.take().filter(|commit| !commit.offsets.is_empty());
         self.running = next.is_some();
         next
     }
 
-    /// These partitions are committed by a later call: what waits for them would take it back.
-    pub(super) fn overtaken(&mut self, by: &BTreeMap<TopicPartition, OffsetAndMetadata>) {
+    /// Drops pending offsets that a later commit covers, so that they cannot overwrite it.
+    pub(super) fn supersede(&mut self, by: &BTreeMap<TopicPartition, OffsetAndMetadata>) {
         if let Some(next) = &mut self.next {
             next.offsets
                 .retain(|partition, _| !by.contains_key(partition));
@@ -205,21 +206,20 @@ impl AsyncCommits {
     }
 }
 
-/// See the module's documentation.
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) member: Member,
-    /// Generation and member id as of the last rebalance that the application took part in.
+    /// The generation and member ID as of the last rebalance that a poll applied.
     pub(super) identity: (i32, Str),
     pub(super) partitions: BTreeMap<TopicPartition, PartitionState>,
     pub(super) buffer: VecDeque<(u64, Fetched)>,
-    /// Brokers with a fetch under way.
+    /// Brokers with a Fetch request in flight.
     pub(super) fetching: BTreeSet<i32>,
     pub(super) refreshing: bool,
     pub(super) errors: Errors,
     pub(super) commits: AsyncCommits,
-    /// As the group's leader: how many partitions each topic had when they were divided.
-    pub(super) led_counts: Option<BTreeMap<Str, i32>>,
+    /// On the group leader: each topic's partition count at the last assignment.
+    pub(super) leader_partition_counts: Option<BTreeMap<Str, i32>>,
     versions: u64,
 }
 
@@ -234,7 +234,7 @@ impl State {
             refreshing: false,
             errors: Errors::default(),
             commits: AsyncCommits::default(),
-            led_counts: None,
+            leader_partition_counts: None,
             versions: 0,
         }
     }
@@ -244,24 +244,24 @@ impl State {
         self.versions
     }
 
-    /// The topics that are read, subscribed to, or watched for the group.
+    /// The topics that are assigned, subscribed to, or watched as group leader.
     pub(super) fn topics(&self) -> BTreeSet<Str> {
         let read = self.partitions.keys().map(|p| &p.topic);
-        let led = self.led_counts.iter().flat_map(BTreeMap::keys);
+        let led = self.leader_partition_counts.iter().flat_map(BTreeMap::keys);
         let all = read.chain(&self.member.topics).chain(led);
         all.cloned().collect()
     }
 
-    /// Has the next poll tell of a partition's error, unless a seek or a rebalance is faster.
+    /// Queues a partition's error for the next poll. A seek or a rebalance cancels it.
     pub(super) fn fail(&mut self, partition: &TopicPartition, error: ConsumerError) {
         if let Some(p) = self.partitions.get(partition) {
-            self.errors.push_of(partition, p.version, error);
+            self.errors.push_for_partition(partition, p.version, error);
         }
     }
 
-    /// A leader does not give what comes at `offset`, or not whole. What was fetched before it is handed out first: then it is
-    /// asked for again. Whether the error is told now.
-    pub(super) fn found_damage(
+    /// Handles a corrupt batch at `offset`. If earlier records are still buffered, they are
+    /// returned first and the batch is fetched again. Returns whether the error was queued.
+    pub(super) fn on_corrupt_batch(
         &mut self,
         partition: &TopicPartition,
         offset: i64,
@@ -281,18 +281,18 @@ impl State {
         is_next
     }
 
-    /// The topic of a partition was made anew: nothing of it was read yet. Without a rule where to go on
-    /// a seek must say so.
-    pub(super) fn topic_made_anew(&mut self, partition: &TopicPartition, may_reset: bool) {
+    /// Resets a partition of a recreated topic to the beginning. Without a reset policy, the
+    /// application gets an error and must seek.
+    pub(super) fn on_topic_recreated(&mut self, partition: &TopicPartition, may_reset: bool) {
         let version = self.new_version();
         let Some(p) = self.partitions.get_mut(partition) else {
             return;
         };
         p.version = version;
         let offset = p.fetch_offset;
-        tracing::warn!(%partition, offset, "the topic was made anew");
+        tracing::warn!(%partition, offset, "topic was recreated; discarding the consumer's position");
         p.reset_to(OffsetSpec::Earliest);
-        p.stuck = !may_reset;
+        p.needs_seek = !may_reset;
         if !may_reset {
             let error = ConsumerError::OffsetOutOfRange {
                 partition: partition.clone(),
@@ -302,7 +302,7 @@ impl State {
         }
     }
 
-    /// Moves up to `max` records to `out` and the positions behind them, or tells of an error.
+    /// Moves up to `max` records to `out` and advances the positions, or returns a pending error.
     pub(super) fn take(
         &mut self,
         max: usize,
@@ -327,8 +327,8 @@ impl State {
             let (offset, epoch, result) = fetched.take(max - out.len(), out);
             p.position = Some((offset, epoch));
             if let Err((fault, next)) = result {
-                // The application sees the error each time it comes here, until it seeks. What was asked for behind it does
-                // not count.
+                // The error repeats until the application seeks. The new version invalidates
+                // fetches past the corrupt batch.
                 self.versions += 1;
                 p.version = self.versions;
                 p.fetch_offset = offset;
@@ -342,11 +342,11 @@ impl State {
                     next,
                     fault,
                 };
-                self.errors.push_of(&partition, p.version, error);
+                self.errors.push_for_partition(&partition, p.version, error);
             } else if fetched.is_done() {
                 p.buffered = p.buffered.saturating_sub(1);
             } else {
-                // There is no more room: its later pieces are not looked at.
+                // `out` is full, so the loop ends before this partition's later responses.
                 kept.push_back((version, fetched));
             }
         }
@@ -355,14 +355,14 @@ impl State {
         if out.is_empty() {
             self.errors.next(&self.partitions).map_or(Ok(()), Err)
         } else {
-            self.errors.let_records_pass();
+            self.errors.on_records_returned();
             Ok(())
         }
     }
 
-    /// A leader says that its log is what was fetched only up to `end`, the end of `epoch` there: an
-    /// unclean election took the rest (KIP-320). What was fetched beyond that is forgotten; if it was
-    /// handed out already, reading goes on at `end` or, without a rule for that, not at all.
+    /// Handles a diverging epoch after an unclean election (KIP-320): the leader's log matches only
+    /// up to `end`, where `epoch` ends. Discards the buffered records. If the position is past
+    /// `end`, it resets to `end`, or reports an error if there is no reset policy.
     pub(super) fn diverged(
         &mut self,
         partition: &TopicPartition,
@@ -381,9 +381,9 @@ impl State {
             p.move_to(position, position_epoch.min(epoch));
         } else if may_reset {
             p.move_to(end, epoch);
-            tracing::warn!(%partition, position, end, "the log was truncated");
+            tracing::warn!(%partition, position, end, "log truncation detected; resetting the position to the divergence offset");
         } else {
-            // Found again by the next fetch, if the application goes on without a seek.
+            // Unless the application seeks, the next fetch reports this again.
             p.move_to(position, position_epoch);
             let error = ConsumerError::LogTruncated {
                 partition: partition.clone(),
@@ -394,7 +394,7 @@ impl State {
         }
     }
 
-    /// What was handed out, as offsets to commit.
+    /// The positions as offsets to commit, optionally limited to the partitions in `of`.
     pub(super) fn positions(
         &self,
         of: Option<&BTreeSet<TopicPartition>>,
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_fetched_beyond_a_truncated_log_is_forgotten_and_fetched_anew() {
+    fn buffered_records_are_refetched_after_truncation() {
         let (mut state, partition) = reading((5, 2), (10, 3));
         state.diverged(&partition, (7, 2), false);
         let p = &state.partitions[&partition];
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_position_beyond_a_truncated_log_goes_to_its_end_or_is_an_error_without_a_rule() {
+    fn position_past_truncation_resets_or_fails_without_a_reset_policy() {
         let (mut state, partition) = reading((9, 3), (10, 3));
         state.diverged(&partition, (7, 2), false);
         let truncated = ConsumerError::LogTruncated {
@@ -467,69 +467,69 @@ mod tests {
     }
 
     #[test]
-    fn what_a_leader_cannot_give_is_told_when_all_before_it_was_handed_out() {
+    fn corruption_is_reported_after_buffered_records_are_returned() {
         let (mut state, partition) = reading((3, 1), (5, 1));
-        assert!(!state.found_damage(&partition, 5, BatchFault::Refused));
+        assert!(!state.on_corrupt_batch(&partition, 5, BatchFault::Refused));
         assert_eq!(state.errors.next(&state.partitions), None);
         state.partitions.get_mut(&partition).unwrap().buffered = 0;
-        assert!(state.found_damage(&partition, 5, BatchFault::Refused));
-        let told = ConsumerError::Corrupt {
+        assert!(state.on_corrupt_batch(&partition, 5, BatchFault::Refused));
+        let expected = ConsumerError::Corrupt {
             partition,
             offset: 5,
             next: None,
             fault: BatchFault::Refused,
         };
-        assert_eq!(state.errors.next(&state.partitions), Some(told));
+        assert_eq!(state.errors.next(&state.partitions), Some(expected));
     }
 
     #[test]
-    fn a_topic_made_anew_is_read_from_its_beginning_or_not_before_a_seek_without_a_rule() {
+    fn recreated_topic_resets_to_earliest_or_needs_a_seek_without_a_reset_policy() {
         let (old, new) = (Uuid::from_parts(0, 1), Uuid::from_parts(0, 2));
         for may_reset in [true, false] {
             let (mut state, partition) = reading((9, 3), (9, 3));
             let p = state.partitions.get_mut(&partition).unwrap();
-            assert!(!p.is_of_another_topic(old));
-            assert!(!p.is_of_another_topic(Uuid::ZERO));
-            assert!(p.is_of_another_topic(new));
-            state.topic_made_anew(&partition, may_reset);
+            assert!(!p.is_topic_recreated(old));
+            assert!(!p.is_topic_recreated(Uuid::ZERO));
+            assert!(p.is_topic_recreated(new));
+            state.on_topic_recreated(&partition, may_reset);
             let error = state.errors.next(&state.partitions);
             assert_eq!(error.is_none(), may_reset);
             let p = state.partitions.get_mut(&partition).unwrap();
             assert_eq!((p.position, p.reset), (None, Some(OffsetSpec::Earliest)));
-            assert_eq!(p.stuck, !may_reset);
+            assert_eq!(p.needs_seek, !may_reset);
             p.seek(1, -1);
-            assert!(!p.is_of_another_topic(new) && !p.stuck);
+            assert!(!p.is_topic_recreated(new) && !p.needs_seek);
         }
     }
 
     #[test]
-    fn a_leader_before_the_one_of_what_was_read_is_not_asked_until_no_other_is_found() {
+    fn leader_with_an_older_epoch_is_skipped_until_the_timeout() {
         let (mut state, partition) = reading((9, 3), (10, 3));
         let p = state.partitions.get_mut(&partition).unwrap();
         let after = |wait| Instant(0).after(wait);
-        assert!(!p.has_later_leader(-1, after(Duration::ZERO)));
-        assert!(p.has_later_leader(2, after(Duration::ZERO)));
-        assert!(p.has_later_leader(2, after(SUCCESSOR_WAIT / 2)));
-        assert!(!p.has_later_leader(3, after(SUCCESSOR_WAIT / 2)));
-        assert!(p.has_later_leader(2, after(SUCCESSOR_WAIT)));
-        assert!(!p.has_later_leader(2, after(SUCCESSOR_WAIT * 2)));
+        assert!(!p.is_stale_leader(-1, after(Duration::ZERO)));
+        assert!(p.is_stale_leader(2, after(Duration::ZERO)));
+        assert!(p.is_stale_leader(2, after(NEWER_LEADER_TIMEOUT / 2)));
+        assert!(!p.is_stale_leader(3, after(NEWER_LEADER_TIMEOUT / 2)));
+        assert!(p.is_stale_leader(2, after(NEWER_LEADER_TIMEOUT)));
+        assert!(!p.is_stale_leader(2, after(NEWER_LEADER_TIMEOUT * 2)));
     }
 
     #[test]
-    fn an_offset_that_is_out_of_range_is_asked_for_once_more_where_the_log_begins_before_it() {
+    fn out_of_range_offset_is_retried_once_if_the_log_starts_before_it() {
         let (mut state, partition) = reading((9, 3), (9, 3));
         let p = state.partitions.get_mut(&partition).unwrap();
-        assert!(!p.is_of_another_topic(Uuid::from_parts(0, 1)));
-        // The log began later for a moment.
+        assert!(!p.is_topic_recreated(Uuid::from_parts(0, 1)));
+        // The log start offset advanced only temporarily.
         p.out_of_range(9, OffsetSpec::Earliest);
         assert_eq!(p.position, None);
         p.found(4);
         assert_eq!((p.position, p.fetch_epoch), (Some((9, 3)), 3));
-        // It does not reach that far.
+        // The second rejection shows that the offset is past the log end.
         p.out_of_range(9, OffsetSpec::Earliest);
         p.found(4);
         assert_eq!((p.position, p.fetch_epoch), (Some((4, -1)), -1));
-        // It begins later.
+        // The log start offset is past the position.
         p.out_of_range(4, OffsetSpec::Earliest);
         p.found(20);
         assert_eq!(p.position, Some((20, -1)));
@@ -545,13 +545,13 @@ mod tests {
             (TopicPartition::new("t", partition), offset)
         };
         Commit {
-            committer: Committer::outside("g".into()),
+            committer: Committer::non_member("g".into()),
             offsets: offsets.iter().map(one).collect(),
         }
     }
 
     #[test]
-    fn of_the_commits_that_wait_for_one_under_way_only_the_newest_is_made() {
+    fn only_the_newest_pending_async_commit_is_sent() {
         let mut commits = AsyncCommits::default();
         assert!(commits.add(commit(&[(0, 1)])));
         assert_eq!(commits.next(), Some(commit(&[(0, 1)])));
@@ -563,13 +563,13 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_that_waits_takes_back_nothing_of_a_later_call() {
+    fn pending_async_commit_does_not_overwrite_a_later_commit() {
         let mut commits = AsyncCommits::default();
         commits.add(commit(&[(0, 1), (1, 1)]));
-        commits.overtaken(&commit(&[(0, 5)]).offsets);
+        commits.supersede(&commit(&[(0, 5)]).offsets);
         assert_eq!(commits.next(), Some(commit(&[(1, 1)])));
         commits.add(commit(&[(1, 2)]));
-        commits.overtaken(&commit(&[(1, 5)]).offsets);
+        commits.supersede(&commit(&[(1, 5)]).offsets);
         assert_eq!(commits.next(), None);
     }
 }

@@ -1,4 +1,4 @@
-//! A consumer of a broker that gives what it is told to.
+//! Tests the consumer against mock brokers.
 
 use bytes::Bytes;
 use ottla_io::real;
@@ -14,11 +14,11 @@ use ottla_wire::{
 use super::*;
 use crate::{
     load::broker::{Broker, TOPIC, batch, stretched},
-    scripted::{self, Asked},
+    mock_broker::{self, ReceivedRequest},
 };
 
-/// Whoever waits in vain for so long has failed.
-const LONG: Duration = Duration::from_secs(30);
+/// A poll timeout that expires only if the test fails.
+const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn offsets(polled: Result<Vec<ConsumerRecord>, ConsumerError>) -> Vec<i64> {
     let records = polled.unwrap();
@@ -26,7 +26,7 @@ fn offsets(polled: Result<Vec<ConsumerRecord>, ConsumerError>) -> Vec<i64> {
 }
 
 #[test]
-fn a_damaged_batch_is_told_after_what_is_before_it_until_the_application_seeks_behind_it() {
+fn corrupt_batch_fails_polls_after_earlier_records_until_a_seek_past_it() {
     for damaged in [stretched(2, 5), (5, Err(ErrorCode::CorruptMessage))] {
         let log = vec![batch(0, 2), damaged, batch(5, 7)];
         real::run(|io| async move {
@@ -39,31 +39,31 @@ fn a_damaged_batch_is_told_after_what_is_before_it_until_the_application_seeks_b
             let mut consumer = Consumer::new(io, [address], config).unwrap();
             let partition = TopicPartition::new(TOPIC, 0);
             consumer.assign([partition.clone()]);
-            assert_eq!(offsets(consumer.poll(LONG).await), [0, 1]);
+            assert_eq!(offsets(consumer.poll(POLL_TIMEOUT).await), [0, 1]);
             for _ in 0..2 {
-                let told = consumer.poll(LONG).await.unwrap_err().to_string();
-                let place = "the batch at offset 2 of t-0 is damaged: ";
-                assert!(told.starts_with(place), "{told}");
+                let message = consumer.poll(POLL_TIMEOUT).await.unwrap_err().to_string();
+                let prefix = "the batch at offset 2 of t-0 is damaged: ";
+                assert!(message.starts_with(prefix), "{message}");
             }
             assert_eq!(consumer.position(&partition).unwrap(), Some(2));
             consumer.seek(&partition, 5).unwrap();
-            assert_eq!(offsets(consumer.poll(LONG).await), [5, 6]);
+            assert_eq!(offsets(consumer.poll(POLL_TIMEOUT).await), [5, 6]);
             consumer.close().await.unwrap();
         })
         .unwrap();
     }
 }
 
-/// The answers of a broker whose partitions have no end, and of which the first that is asked for fills an answer.
-fn of_one_partition(asked: &Asked) -> Bytes {
-    if asked.api == ApiKey::Metadata {
+/// A broker with two endless partitions that returns records only for the first one requested.
+fn serve_first_partition_only(received: &ReceivedRequest) -> Bytes {
+    if received.api == ApiKey::Metadata {
         let led = |partition_index| MetadataResponsePartition {
             partition_index,
             leader_id: 1,
             ..Default::default()
         };
-        return asked.answer(&MetadataResponse {
-            brokers: scripted::alone(1, asked.port),
+        return received.respond(&MetadataResponse {
+            brokers: mock_broker::single_broker(1, received.port),
             topics: vec![MetadataResponseTopic {
                 name: Some(TOPIC.into()),
                 partitions: vec![led(0), led(1)],
@@ -72,20 +72,20 @@ fn of_one_partition(asked: &Asked) -> Bytes {
             ..Default::default()
         });
     }
-    let request: FetchRequest = asked.request();
-    let wanted = request.topics.iter().flat_map(|topic| &topic.partitions);
-    let given = wanted.enumerate().map(|(place, wanted)| {
-        let next = batch(wanted.fetch_offset, wanted.fetch_offset + 1).1;
+    let request: FetchRequest = received.request();
+    let requested = request.topics.iter().flat_map(|topic| &topic.partitions);
+    let returned = requested.enumerate().map(|(index, requested)| {
+        let next = batch(requested.fetch_offset, requested.fetch_offset + 1).1;
         PartitionData {
-            partition_index: wanted.partition,
-            records: next.ok().filter(|_| place == 0),
+            partition_index: requested.partition,
+            records: next.ok().filter(|_| index == 0),
             ..Default::default()
         }
     });
-    asked.answer(&FetchResponse {
+    received.respond(&FetchResponse {
         responses: vec![FetchableTopicResponse {
             topic: TOPIC.into(),
-            partitions: given.collect(),
+            partitions: returned.collect(),
             ..Default::default()
         }],
         ..Default::default()
@@ -93,10 +93,10 @@ fn of_one_partition(asked: &Asked) -> Bytes {
 }
 
 #[test]
-fn a_partition_has_its_turn_though_the_one_before_it_could_fill_every_answer() {
+fn partition_is_not_starved_by_one_that_fills_every_response() {
     real::run(|io| async move {
         let apis = &[(ApiKey::Metadata, 9), (ApiKey::Fetch, 11)];
-        let port = scripted::start(&io, apis, of_one_partition).await;
+        let port = mock_broker::start(&io, apis, serve_first_partition_only).await;
         let address = format!("127.0.0.1:{port}");
         let mut consumer = Consumer::new(io, [address], ConsumerConfig::default()).unwrap();
         let partitions = [0, 1].map(|partition| TopicPartition::new(TOPIC, partition));
@@ -106,7 +106,7 @@ fn a_partition_has_its_turn_though_the_one_before_it_could_fill_every_answer() {
         }
         let mut read = BTreeSet::new();
         for _ in 0..10 {
-            let records = consumer.poll(LONG).await.unwrap();
+            let records = consumer.poll(POLL_TIMEOUT).await.unwrap();
             read.extend(records.iter().map(|record| record.partition));
         }
         assert_eq!(read, BTreeSet::from([0, 1]));

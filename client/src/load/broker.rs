@@ -30,7 +30,7 @@ use ottla_wire::{
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::{scripted, sync::lock};
+use crate::{mock_broker, sync::lock};
 
 pub(crate) const TOPIC: &str = "t";
 
@@ -255,7 +255,7 @@ impl Broker {
             Some(code) => described.error_code = code as i16,
         }
         MetadataResponse {
-            brokers: scripted::alone(1, self.port),
+            brokers: mock_broker::single_broker(1, self.port),
             topics: vec![described],
             ..Default::default()
         }

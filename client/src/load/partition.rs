@@ -102,7 +102,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
             auto_offset_reset: AutoOffsetReset::None,
             ..options.consumer.clone()
         };
-        let mut consumer = Consumer::with_client(source.client.beside(), config);
+        let mut consumer = Consumer::with_client(source.client.with_shared_metadata(), config);
         consumer.assign([partition.clone()]);
         // Do not fetch until the start offset is known.
         let _ = consumer.pause(&partition);
@@ -280,7 +280,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
                 };
                 self.files = Some(Files::new(range, self.store.clone(), self.format.clone()));
                 if self.consumer.position(&self.partition)? != Some(start) {
-                    self.consumer.seek_behind(&self.partition, start, epoch)?;
+                    self.consumer.seek_with_epoch(&self.partition, start, epoch)?;
                 }
                 self.consumer.resume(&self.partition)?;
                 self.fill(None, target).await

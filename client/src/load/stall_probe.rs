@@ -22,7 +22,7 @@ use ottla_wire::{
 use super::{LoadError, LoadOptions};
 use crate::{
     BrokerError, Client, ConnectError, IsolationLevel, PartitionError, PerPartition,
-    TopicPartition, client::Lane,
+    TopicPartition, client::ConnectionKind,
 };
 
 /// After a corrupt batch, every offset is probed so that no valid record is skipped. The step grows
@@ -176,7 +176,7 @@ impl<'a, I: Io> StallProbe<'a, I> {
         };
         // Later Fetch versions identify topics only by ID.
         let cap = if topic_id.is_zero() { 12 } else { i16::MAX };
-        let call = self.client.call(leader, Lane::Fetch, cap, |_| request);
+        let call = self.client.call(leader, ConnectionKind::Fetch, cap, |_| request);
         let (_, response) = call.await.map_err(PartitionError::Request)?;
         BrokerError::check(response.error_code, None).map_err(PartitionError::Broker)?;
         let mut data = response.responses.into_iter().flat_map(|it| it.partitions);

@@ -1,11 +1,15 @@
-//! All that waits to be sent: batches of every partition, when they are ready, and in which requests
-//! they go.
+//! The record accumulator: holds each partition's batches and drains them into Produce requests.
 //!
-//! A pure machine: it is told the time, the leaders and the outcomes, and says what to send. A batch
-//! is ready when it has the size that is wanted or a later one exists, when it lingered long enough, when its producer is
-//! flushed or closed, when the buffer is full, or when it was sent before. Once one partition of a
-//! broker has a ready batch, all that waits for that broker goes with it. What is ready and has to wait, as the broker has
-//! enough to answer, goes on growing: the slower the answers, the larger the batches.
+//! This is a pure state machine. Its inputs are the time, the leaders and the outcomes of requests.
+//! A batch is ready when any of these holds:
+//!
+//! - It has reached `batch.size`, or a later batch exists.
+//! - `linger.ms` has elapsed.
+//! - The producer is flushing or closing, or the buffer is full.
+//! - It is a retry.
+//!
+//! One ready batch drains all partitions of the same broker. A ready batch keeps growing while its
+//! broker is at the in-flight limit, so slower responses give larger batches.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,18 +26,17 @@ use ottla_wire::{
 use super::{
     batch::{Batch, ProducerIdentity},
     delivery::Delivery,
-    partition::{Next, Outcome, PartitionQueue, Rules, SharedIdentity},
+    partition::{Next, Outcome, PartitionQueue, QueueConfig, SharedIdentity},
     record::SendFailure,
 };
 use crate::types::TopicPartition;
 
-/// What the accumulator must know of the producer's settings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AccumulatorConfig {
-    pub(crate) rules: Rules,
-    /// From this size on a batch is ready.
+    pub(crate) queue_config: QueueConfig,
+    /// A batch is ready at this size.
     pub(crate) batch_size: usize,
-    /// To this size it grows while it waits for its turn.
+    /// A ready batch may grow to this size while it waits to be sent.
     pub(crate) grown_size: usize,
     pub(crate) max_request_size: usize,
     pub(crate) linger: Duration,
@@ -43,44 +46,43 @@ pub(crate) struct AccumulatorConfig {
 
 /// A batch in a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Sending {
+pub(crate) struct DrainedBatch {
     pub(crate) partition: TopicPartition,
     pub(crate) number: u64,
     pub(crate) bytes: Bytes,
 }
 
-/// What is to be done now.
+/// The actions that the sender must take now.
 #[derive(Debug, Default)]
 pub(crate) struct Work {
-    /// Requests: the broker, and at most one batch of each partition.
-    pub(crate) requests: Vec<(i32, Vec<Sending>)>,
-    /// A batch waits for the producer to get an id.
+    /// Each request's broker and batches, with at most one batch per partition.
+    pub(crate) requests: Vec<(i32, Vec<DrainedBatch>)>,
+    /// A batch is waiting for a producer ID.
     pub(crate) needs_identity: bool,
     /// A partition with a batch has no known leader.
     pub(crate) needs_leader: bool,
-    /// When to ask again, if nothing happens before.
+    /// When to drain again if no event occurs first.
     pub(crate) next_at: Option<Instant>,
-    /// Bytes of `buffer.memory` that are free again.
+    /// Bytes of `buffer.memory` to release.
     pub(crate) freed: usize,
 }
 
-/// See the module's documentation.
 #[derive(Debug)]
 pub(crate) struct Accumulator {
     config: AccumulatorConfig,
     partitions: BTreeMap<TopicPartition, PartitionQueue>,
-    /// Those that are not empty.
+    /// The partitions that have batches.
     active: BTreeSet<TopicPartition>,
     identity: SharedIdentity,
     in_flight: BTreeMap<i32, usize>,
     flushing: usize,
-    /// Somebody waits for memory: send what there is.
-    pressed: bool,
-    /// Where the last round ended, so that the next begins behind it.
+    /// A caller is waiting for buffer memory, so all batches are ready.
+    memory_exhausted: bool,
+    /// The last partition drained. The next drain starts after it.
     cursor: Option<TopicPartition>,
 }
 
-/// A record as the accumulator takes it.
+/// A borrowed record to append.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RecordRef<'a> {
     pub(crate) timestamp: i64,
@@ -98,13 +100,13 @@ impl Accumulator {
             identity: SharedIdentity::default(),
             in_flight: BTreeMap::new(),
             flushing: 0,
-            pressed: false,
+            memory_exhausted: false,
             cursor: None,
         }
     }
 
-    /// Adds a record, which holds `memory` bytes until its batch is done. Says whether the sender
-    /// should look.
+    /// Appends a record, which holds `memory` bytes until its batch completes. Also returns whether
+    /// to wake the sender.
     pub(crate) fn append(
         &mut self,
         partition: &TopicPartition,
@@ -113,10 +115,10 @@ impl Accumulator {
         now: Instant,
     ) -> Result<(Delivery, bool), SendFailure> {
         if !self.partitions.contains_key(partition) {
-            let known = TopicPartition::new(partition.topic.detach(), partition.partition);
-            self.partitions.insert(known, PartitionQueue::default());
+            let key_copy = TopicPartition::new(partition.topic.detach(), partition.partition);
+            self.partitions.insert(key_copy, PartitionQueue::default());
         }
-        // It was put there just now if it was missing.
+        // The entry always exists: it was inserted above.
         let Some(queue) = self.partitions.get_mut(partition) else {
             return Err(SendFailure::Closed);
         };
@@ -141,12 +143,12 @@ impl Accumulator {
         if let Some((delivery, is_ready)) = queue.open_batch().and_then(&mut push) {
             return Ok((delivery, is_ready));
         }
-        let room = if value.map_or(0, <[u8]>::len) > ready {
+        let capacity = if value.map_or(0, <[u8]>::len) > ready {
             0
         } else {
             ready
         };
-        let Some((delivery, _)) = push(queue.add_batch(now, room)) else {
+        let Some((delivery, _)) = push(queue.add_batch(now, capacity)) else {
             queue.drop_empty_batch();
             let detail = "the record's timestamp or size does not fit".to_owned();
             return Err(SendFailure::Batch { detail });
@@ -161,18 +163,18 @@ impl Accumulator {
         Ok((delivery, true))
     }
 
-    /// The producer got an id (or a new one, when the epochs of the last were used up).
+    /// Sets the producer ID: the first one, or a new one after epoch exhaustion.
     pub(crate) fn set_identity(&mut self, identity: ProducerIdentity) {
         self.identity.current = Some(identity);
     }
 
-    /// Somebody waits for memory.
-    pub(crate) fn press(&mut self) {
-        self.pressed = true;
+    /// Makes all batches ready for the next drain, because a caller is waiting for memory.
+    pub(crate) fn on_memory_exhausted(&mut self) {
+        self.memory_exhausted = true;
     }
 
-    /// Begins a flush: everything is ready until [`Accumulator::end_flush`]. Gives what must be done
-    /// before it is over.
+    /// Makes all batches ready until [`Accumulator::end_flush`]. Returns the completions that the
+    /// flush must await.
     pub(crate) fn begin_flush(&mut self) -> Vec<std::sync::Arc<super::delivery::Completion>> {
         self.flushing += 1;
         let active = self.active.iter().filter_map(|p| self.partitions.get(p));
@@ -189,19 +191,19 @@ impl Accumulator {
         self.active.is_empty()
     }
 
-    /// Whether nothing waits and no request is under way.
+    /// Whether no batch is queued and no request is in flight.
     pub(crate) fn is_idle(&self) -> bool {
         self.is_empty() && self.in_flight.is_empty()
     }
 
-    /// Tells the ids that topics have now; zero where none is known.
+    /// Updates the topic IDs. `id_of` returns zero for an unknown ID.
     pub(crate) fn set_topic_ids(&mut self, id_of: impl Fn(&str) -> Uuid) {
         for (partition, queue) in &mut self.partitions {
             queue.set_topic_id(id_of(&partition.topic));
         }
     }
 
-    /// The topics that were written to since then.
+    /// The topics produced to at or after `since`.
     pub(crate) fn topics_since(&self, since: Instant) -> BTreeSet<Str> {
         let used = self
             .partitions
@@ -210,7 +212,7 @@ impl Accumulator {
         used.map(|(partition, _)| partition.topic.clone()).collect()
     }
 
-    /// What to do now. `leader` tells the broker that leads a partition.
+    /// Expires old batches and drains ready ones. `leader` returns a partition's leader.
     pub(crate) fn work(
         &mut self,
         now: Instant,
@@ -219,21 +221,21 @@ impl Accumulator {
         let mut work = Work::default();
         self.expire(now, &mut work);
         let sendable = self.sendable(now, leader, &mut work);
-        let mut requests: BTreeMap<i32, (usize, Vec<Sending>)> = BTreeMap::new();
+        let mut requests: BTreeMap<i32, (usize, Vec<DrainedBatch>)> = BTreeMap::new();
         for (partition, at, node) in sendable {
             let Some(queue) = self.partitions.get_mut(&partition) else {
                 continue;
             };
-            let (size, sendings) = requests.entry(node).or_default();
+            let (size, drained_batches) = requests.entry(node).or_default();
             let Some(batch_size) = queue.batches().nth(at).map(|b| b.size) else {
                 continue;
             };
-            if !sendings.is_empty() && *size + batch_size > self.config.max_request_size {
-                // The rest of this broker's goes with the next request.
+            if !drained_batches.is_empty() && *size + batch_size > self.config.max_request_size {
+                // This broker's remaining batches go in the next request.
                 work.next_at = Some(now);
                 continue;
             }
-            let Some(batch) = queue.send(at, self.config.rules) else {
+            let Some(batch) = queue.send(at, self.config.queue_config) else {
                 continue;
             };
             match batch.bytes(self.config.compression) {
@@ -241,7 +243,7 @@ impl Accumulator {
                     *size += bytes.len();
                     let number = batch.number;
                     self.cursor = Some(partition.clone());
-                    sendings.push(Sending {
+                    drained_batches.push(DrainedBatch {
                         partition,
                         number,
                         bytes,
@@ -259,17 +261,17 @@ impl Accumulator {
                 }
             }
         }
-        for (node, (_, sendings)) in requests {
-            if !sendings.is_empty() {
+        for (node, (_, drained_batches)) in requests {
+            if !drained_batches.is_empty() {
                 *self.in_flight.entry(node).or_default() += 1;
-                work.requests.push((node, sendings));
+                work.requests.push((node, drained_batches));
             }
         }
-        self.pressed = false;
+        self.memory_exhausted = false;
         work
     }
 
-    /// The batches that go now: partition, place in its queue, broker.
+    /// The batches to send now, as (partition, queue index, broker).
     fn sendable(
         &mut self,
         now: Instant,
@@ -278,20 +280,20 @@ impl Accumulator {
     ) -> Vec<(TopicPartition, usize, i32)> {
         let mut candidates = Vec::new();
         let mut ready_nodes: BTreeSet<i32> = BTreeSet::new();
-        let hurry = self.flushing > 0 || self.pressed;
-        let rules = self.config.rules;
-        let mut sooner = |at: Instant| work.next_at = Some(work.next_at.map_or(at, |n| n.min(at)));
+        let ignore_linger = self.flushing > 0 || self.memory_exhausted;
+        let queue_config = self.config.queue_config;
+        let mut wake_by = |at: Instant| work.next_at = Some(work.next_at.map_or(at, |n| n.min(at)));
         for partition in &self.active {
             let Some(queue) = self.partitions.get_mut(partition) else {
                 continue;
             };
             if let Some(oldest) = queue.oldest() {
-                sooner(oldest.after(self.config.delivery_timeout));
+                wake_by(oldest.after(self.config.delivery_timeout));
             }
-            let at = match queue.next(now, rules, &mut self.identity) {
+            let at = match queue.next(now, queue_config, &mut self.identity) {
                 Next::Send(at) => at,
                 Next::NotBefore(at) => {
-                    sooner(at);
+                    wake_by(at);
                     continue;
                 }
                 Next::NeedsIdentity => {
@@ -307,7 +309,7 @@ impl Accumulator {
             if self
                 .in_flight
                 .get(&node)
-                .is_some_and(|n| *n >= rules.max_in_flight)
+                .is_some_and(|n| *n >= queue_config.max_in_flight)
             {
                 continue;
             }
@@ -317,10 +319,10 @@ impl Accumulator {
             let lingers_until = batch.created.after(self.config.linger);
             let later = queue.batches().nth(at + 1).is_some();
             let full = later || batch.size >= self.config.batch_size || batch.attempts > 0;
-            if full || hurry || now >= lingers_until {
+            if full || ignore_linger || now >= lingers_until {
                 ready_nodes.insert(node);
             } else {
-                sooner(lingers_until);
+                wake_by(lingers_until);
             }
             candidates.push((partition.clone(), at, node));
         }
@@ -344,16 +346,16 @@ impl Accumulator {
                 work.freed += queue.expire(before).iter().map(|b| b.memory).sum::<usize>();
             }
         }
-        self.forget_empty();
+        self.deactivate_empty();
     }
 
-    fn forget_empty(&mut self) {
+    fn deactivate_empty(&mut self) {
         let partitions = &self.partitions;
         self.active
             .retain(|p| partitions.get(p).is_some_and(|q| !q.is_empty()));
     }
 
-    /// A request to `node` has ended.
+    /// Frees an in-flight slot of `node`.
     pub(crate) fn request_done(&mut self, node: i32) {
         if let Some(n) = self.in_flight.get_mut(&node) {
             *n -= 1;
@@ -363,7 +365,7 @@ impl Accumulator {
         }
     }
 
-    /// An attempt to send a batch ended. Gives the memory that is free again.
+    /// Applies the outcome of one send attempt. Returns the bytes of memory to release.
     pub(crate) fn on_outcome(
         &mut self,
         partition: &TopicPartition,
@@ -375,26 +377,26 @@ impl Accumulator {
         let Some(queue) = self.partitions.get_mut(partition) else {
             return 0;
         };
-        let done = queue.on_outcome(number, outcome, now, self.config.rules, wait);
+        let done = queue.on_outcome(number, outcome, now, self.config.queue_config, wait);
         if queue.is_empty() {
             self.active.remove(partition);
         }
         done.map_or(0, |batch| batch.memory)
     }
 
-    /// Whether anything of the partition waits or is on its way.
+    /// Whether the partition has queued or in-flight batches.
     pub(crate) fn has(&self, partition: &TopicPartition) -> bool {
         self.active.contains(partition)
     }
 
-    /// A newer leader of a partition is known.
+    /// Cancels the partition's retry back-off, because a newer leader is known.
     pub(crate) fn retry_now(&mut self, partition: &TopicPartition, now: Instant) {
         if let Some(queue) = self.partitions.get_mut(partition) {
             queue.retry_now(now);
         }
     }
 
-    /// Fails everything. Gives the memory that is free again.
+    /// Fails all batches. Returns the bytes of memory to release.
     pub(crate) fn fail_all(&mut self, reason: &SendFailure) -> usize {
         self.active.clear();
         let all = self
@@ -417,13 +419,13 @@ mod tests {
 
     const NOW: Instant = Instant(1);
 
-    /// What a record of 100 bytes takes in a batch.
+    /// The encoded size of a record with a 100-byte value.
     const RECORD: usize = 109;
 
-    /// Ready at two records, grown at eight.
+    /// Batches are ready at two records and can grow to eight.
     fn accumulator() -> Accumulator {
         Accumulator::new(AccumulatorConfig {
-            rules: Rules {
+            queue_config: QueueConfig {
                 idempotent: false,
                 max_in_flight: 1,
             },
@@ -436,7 +438,7 @@ mod tests {
         })
     }
 
-    /// Whether each of the records woke the sender.
+    /// Returns whether each append woke the sender.
     fn append(to: &mut Accumulator, partition: &TopicPartition, count: usize) -> Vec<bool> {
         let record = RecordRef {
             timestamp: 0,
@@ -448,23 +450,23 @@ mod tests {
         (0..count).map(|_| one()).collect()
     }
 
-    /// The one batch that is sent now, and how many records are in it.
+    /// Drains one batch, and returns its number and record count.
     fn send(from: &mut Accumulator) -> Option<(u64, i32)> {
-        let (_, mut sendings) = from.work(NOW, |_| Some(1)).requests.pop()?;
-        let sending = sendings.pop()?;
-        assert!(sendings.is_empty());
-        let batch = BatchView::new(&sending.bytes).unwrap();
-        Some((sending.number, batch.header().records_count))
+        let (_, mut drained_batches) = from.work(NOW, |_| Some(1)).requests.pop()?;
+        let drained = drained_batches.pop()?;
+        assert!(drained_batches.is_empty());
+        let batch = BatchView::new(&drained.bytes).unwrap();
+        Some((drained.number, batch.header().records_count))
     }
 
     #[test]
-    fn what_is_ready_grows_while_it_waits_and_never_again_to_what_a_broker_found_too_large() {
+    fn ready_batch_grows_while_blocked_but_stays_below_a_rejected_size() {
         let partition = TopicPartition::new(Str::from_static("t"), 0);
         let mut accumulator = accumulator();
         assert_eq!(append(&mut accumulator, &partition, 2), [true, true]);
         let (first, count) = send(&mut accumulator).unwrap();
         assert_eq!(count, 2);
-        // The sender is woken for a new batch and when it is ready, not for what comes on top.
+        // The sender is woken when a batch is created and when it becomes ready, but not after.
         let woken = append(&mut accumulator, &partition, 8);
         assert_eq!(
             woken,
@@ -484,8 +486,8 @@ mod tests {
         done(&mut accumulator, first, written());
         let (large, count) = send(&mut accumulator).unwrap();
         assert_eq!(count, 8);
-        let refused = BrokerError::new(ErrorCode::MessageTooLarge);
-        done(&mut accumulator, large, Outcome::Refused(refused));
+        let too_large = BrokerError::new(ErrorCode::MessageTooLarge);
+        done(&mut accumulator, large, Outcome::Rejected(too_large));
         append(&mut accumulator, &partition, 8);
         let mut counts = Vec::new();
         while let Some((number, count)) = send(&mut accumulator) {

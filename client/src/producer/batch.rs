@@ -1,4 +1,4 @@
-//! A batch on its way: its records, its place in the partition's sequence, and what is known of it.
+//! A producer batch: its records, sequence number and retry state.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ pub(crate) struct ProducerIdentity {
     pub(crate) epoch: i16,
 }
 
-/// The place of a batch in the order in which a broker must see them (KIP-98).
+/// The producer ID, epoch and base sequence of a batch (KIP-98).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sequence {
     pub(crate) identity: ProducerIdentity,
@@ -31,26 +31,27 @@ pub(crate) struct Sequence {
 /// Records that are sent together.
 #[derive(Debug)]
 pub(crate) struct Batch {
-    /// Orders a partition's batches, with room behind it for those that it may be split into.
+    /// Orders the batches of a partition. Numbers are spaced out to allow for splits.
     pub(crate) number: u64,
     records: Records,
     pub(crate) count: i32,
-    /// Its size as it was collected, uncompressed.
+    /// The uncompressed size in bytes.
     pub(crate) size: usize,
     /// Bytes of `buffer.memory` that it holds.
     pub(crate) memory: usize,
     pub(crate) created: Instant,
     pub(crate) completion: Arc<Completion>,
-    /// How often it was sent.
+    /// The number of send attempts so far.
     pub(crate) attempts: u32,
     pub(crate) sequence: Option<Sequence>,
-    /// How many batches of the partition had a sequence number before it.
+    /// How many batches of the partition were assigned a sequence before this one.
     pub(crate) numbered: u64,
-    pub(crate) on_wire: bool,
-    /// An attempt ended in a way that leaves open whether the batch was written.
+    pub(crate) in_flight: bool,
+    /// An earlier attempt may have been written.
     pub(crate) ambiguous: bool,
-    /// Its senders have been told that it failed; only its place in the sequence matters still.
-    pub(crate) given_up: bool,
+    /// The failure was already reported to the application. The batch remains only to determine
+    /// whether its sequence was written.
+    pub(crate) expired: bool,
     pub(crate) last_failure: Option<SendFailure>,
 }
 
@@ -58,14 +59,14 @@ pub(crate) struct Batch {
 enum Records {
     Open(BatchBuilder),
     Built(Bytes),
-    /// The builder failed; only met while the batch is being failed.
+    /// The builder failed. Seen only while the batch is being failed.
     Broken,
 }
 
 impl Batch {
-    pub(crate) fn new(number: u64, created: Instant, room: usize) -> Self {
-        // The header's room is part of the builder's buffer from the start.
-        let builder = BatchBuilder::with_buffer(BytesMut::with_capacity(room));
+    pub(crate) fn new(number: u64, created: Instant, capacity: usize) -> Self {
+        // The builder's buffer includes space for the header from the start.
+        let builder = BatchBuilder::with_buffer(BytesMut::with_capacity(capacity));
         Self {
             number,
             size: builder.size(),
@@ -77,15 +78,15 @@ impl Batch {
             attempts: 0,
             numbered: 0,
             sequence: None,
-            on_wire: false,
+            in_flight: false,
             ambiguous: false,
-            given_up: false,
+            expired: false,
             last_failure: None,
         }
     }
 
-    /// Adds a record if the batch is open and stays within `limit` bytes (any record fits into an
-    /// empty one). Gives its index.
+    /// Appends a record if the batch is open and stays within `limit` bytes. An empty batch accepts
+    /// any size. Returns the record's index.
     pub(crate) fn push(
         &mut self,
         limit: usize,
@@ -108,8 +109,8 @@ impl Batch {
         Some(i64::from(self.count) - 1)
     }
 
-    /// Two batches of half the records each, in the sequence where this one is; whoever waits for one
-    /// of its records waits for one of theirs from now on. `None` if nothing can be split.
+    /// Splits the batch into two halves that cover the same sequence range. Pending deliveries are
+    /// redirected to the halves. Returns `None` if the batch cannot be split.
     pub(crate) fn split(&self) -> Option<[Self; 2]> {
         let Records::Built(bytes) = &self.records else {
             return None;
@@ -156,7 +157,7 @@ impl Batch {
         matches!(self.records, Records::Open(_))
     }
 
-    /// The batch's bytes, with its sequence in the header; what is pushed later goes elsewhere.
+    /// Closes the batch to new records and returns its bytes, with the current sequence.
     pub(crate) fn bytes(&mut self, compression: Compression) -> Result<Bytes, SendError> {
         let bytes = match std::mem::replace(&mut self.records, Records::Broken) {
             Records::Open(builder) => {
@@ -171,9 +172,9 @@ impl Batch {
                         SendError::not_written(SendFailure::Batch { detail })
                     })?
             }
-            Records::Built(bytes) => stamped(bytes, self.sequence),
+            Records::Built(bytes) => with_sequence(bytes, self.sequence),
             Records::Broken => {
-                let detail = "it was given up before".to_owned();
+                let detail = "an earlier attempt to build it failed".to_owned();
                 return Err(SendError::not_written(SendFailure::Batch { detail }));
             }
         };
@@ -182,8 +183,8 @@ impl Batch {
     }
 }
 
-/// A built batch with another sequence, where it has another.
-fn stamped(bytes: Bytes, sequence: Option<Sequence>) -> Bytes {
+/// Rewrites the header of a built batch if its sequence has changed.
+fn with_sequence(bytes: Bytes, sequence: Option<Sequence>) -> Bytes {
     let (Some(sequence), Some(head)) = (sequence, bytes.first_chunk::<HEADER_LEN>()) else {
         return bytes;
     };
@@ -205,7 +206,7 @@ fn stamped(bytes: Bytes, sequence: Option<Sequence>) -> Bytes {
     let mut new = BytesMut::from(&bytes[..]);
     let mut head = [0; HEADER_LEN];
     header.write(&mut head);
-    // The checksum covers the header from the attributes on, at 21.
+    // The CRC covers everything from the attributes field, at byte 21.
     new[..HEADER_LEN].copy_from_slice(&head);
     header.crc = crc32c(&new[21..]);
     header.write(&mut head);
@@ -218,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_is_split_into_halves_that_are_next_to_each_other_in_the_sequence() {
+    fn split_gives_halves_with_consecutive_sequences() {
         let mut batch = Batch::new(64, Instant(0), 100);
         for i in 0..5u8 {
             let headers = [RecordHeader {
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_sent_again_under_another_sequence_is_valid_and_otherwise_the_same() {
+    fn resequenced_batch_is_valid_and_keeps_its_payload() {
         let mut batch = Batch::new(0, Instant(0), 100);
         for i in 0..3 {
             assert_eq!(batch.push(1000, 5, Some(b"k"), None, &[]), Some(i));

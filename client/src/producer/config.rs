@@ -5,17 +5,17 @@ use std::time::Duration;
 use ottla_wire::records::Compression;
 
 use super::accumulator::AccumulatorConfig;
-use super::partition::Rules;
+use super::partition::QueueConfig;
 use crate::client::ClientConfig;
 
-/// What must have happened before a record counts as acknowledged.
+/// When a record counts as acknowledged (`acks`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acks {
-    /// Nothing: it was written to the socket.
+    /// `acks=0`: once it is written to the socket.
     None,
-    /// The leader has written it.
+    /// `acks=1`: once the leader has appended it.
     Leader,
-    /// All in-sync replicas have it (and Ottla has it on disk).
+    /// `acks=all`: once all in-sync replicas have it. Ottla also syncs it to disk.
     All,
 }
 
@@ -32,24 +32,25 @@ impl Acks {
 /// Settings of a producer, with Kafka's names and defaults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerConfig {
-    /// What producer, consumer and admin have in common.
+    /// Connection, timeout and retry settings.
     pub client: ClientConfig,
-    /// `acks`.
+    /// `acks`: when a record counts as acknowledged.
     pub acks: Acks,
-    /// `enable.idempotence`; needs `acks=all`, and is off without it.
+    /// `enable.idempotence`. Ignored unless `acks` is [`Acks::All`].
     pub idempotent: bool,
-    /// `compression.type`.
+    /// `compression.type`: the codec applied to each batch.
     pub compression: Compression,
-    /// `batch.size`: when so many bytes of records are there, they are sent together. What has to wait for earlier
-    /// requests grows to a megabyte meanwhile; with 0 each record goes by itself.
+    /// `batch.size`: a batch is sent once it has this many bytes. While it waits for earlier
+    /// requests it can grow to 1 MB. 0 disables batching.
     pub batch_size: usize,
     /// `linger.ms`: how long to wait for a batch to fill.
     pub linger: Duration,
-    /// `buffer.memory`: bytes of records without an answer; a sender waits when it is full.
+    /// `buffer.memory`: the limit on unacknowledged record bytes. Sending blocks when it is
+    /// reached.
     pub buffer_memory: usize,
-    /// `max.request.size`.
+    /// `max.request.size`: limits the size of a request, and so of a record, in bytes.
     pub max_request_size: usize,
-    /// `max.block.ms`: how long a sender waits for room or metadata.
+    /// `max.block.ms`: how long sending may block for buffer memory or metadata.
     pub max_block: Duration,
     /// `delivery.timeout.ms`: how long a record may take, retries included.
     pub delivery_timeout: Duration,
@@ -79,10 +80,10 @@ impl Default for ProducerConfig {
     }
 }
 
-/// Brokers take batches of a little more by default (`message.max.bytes`).
+/// Slightly below the default `message.max.bytes` of brokers.
 const GROWN_SIZE_MAX: usize = 1_000_000;
 
-/// A broker knows the last five batches of a producer again (KIP-98).
+/// A broker deduplicates only the last five batches of a producer (KIP-98).
 const MAX_IN_FLIGHT: usize = 5;
 
 impl ProducerConfig {
@@ -92,15 +93,15 @@ impl ProducerConfig {
 
     pub(crate) fn accumulator(&self) -> AccumulatorConfig {
         let idempotent = self.is_idempotent();
-        let most = if idempotent {
+        let limit = if idempotent {
             MAX_IN_FLIGHT
         } else {
             usize::MAX
         };
         AccumulatorConfig {
-            rules: Rules {
+            queue_config: QueueConfig {
                 idempotent,
-                max_in_flight: self.max_in_flight.clamp(1, most),
+                max_in_flight: self.max_in_flight.clamp(1, limit),
             },
             batch_size: self.batch_size,
             grown_size: match self.batch_size {

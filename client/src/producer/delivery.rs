@@ -1,5 +1,5 @@
-//! How the senders of a batch's records learn what became of it: one shared cell a batch, not one
-//! channel a record.
+//! Delivery results. The records of a batch share one completion, which avoids a channel per
+//! record.
 
 use std::{
     future::Future,
@@ -12,16 +12,16 @@ use std::{
 use super::record::{RecordMetadata, SendError};
 use crate::{sync::lock, types::TopicPartition};
 
-/// What an acknowledged batch was told.
+/// The broker's acknowledgement of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Acked {
-    /// The first record's offset; -1 if not told.
+    /// The first record's offset; -1 if not reported.
     pub(crate) base_offset: i64,
-    /// The broker's time, where the topic is stamped with it; else -1.
+    /// The broker's timestamp if the topic uses `LogAppendTime`, otherwise -1.
     pub(crate) log_append_time: i64,
 }
 
-/// A batch's fate, once it is known.
+/// The eventual result of a batch.
 #[derive(Debug)]
 pub(crate) struct Completion {
     state: Mutex<State>,
@@ -34,19 +34,18 @@ enum State {
     Split(Split),
 }
 
-/// The batch is two now.
+/// The two batches that replaced a split batch.
 #[derive(Clone, Debug)]
 struct Split {
-    /// The index of the second's first record.
+    /// The index of the first record of the second half.
     at: i64,
     halves: [Arc<Completion>; 2],
 }
 
-/// What a completion says.
-enum Fate {
-    Known(Result<Acked, SendError>),
-    /// It is that of others.
-    Elsewhere(Split),
+enum Resolution {
+    Done(Result<Acked, SendError>),
+    /// The results are in the completions of the halves.
+    Split(Split),
 }
 
 impl Completion {
@@ -56,13 +55,12 @@ impl Completion {
         })
     }
 
-    /// Settles the fate; the first one stands.
-    pub(crate) fn settle(&self, result: Result<Acked, SendError>) {
+    /// Sets the result. Later calls have no effect.
+    pub(crate) fn complete(&self, result: Result<Acked, SendError>) {
         self.end(State::Done(result));
     }
 
-    /// From the record at `at` on the fate is that of the second of two batches, before that of the
-    /// first.
+    /// Redirects records before index `at` to the first half, and the rest to the second.
     pub(crate) fn split(&self, at: i64, halves: [Arc<Self>; 2]) {
         self.end(State::Split(Split { at, halves }));
     }
@@ -77,10 +75,10 @@ impl Completion {
         }
     }
 
-    fn poll(&self, cx: &mut Context<'_>) -> Poll<Fate> {
+    fn poll(&self, cx: &mut Context<'_>) -> Poll<Resolution> {
         match &mut *lock(&self.state) {
-            State::Done(result) => Poll::Ready(Fate::Known(result.clone())),
-            State::Split(split) => Poll::Ready(Fate::Elsewhere(split.clone())),
+            State::Done(result) => Poll::Ready(Resolution::Done(result.clone())),
+            State::Split(split) => Poll::Ready(Resolution::Split(split.clone())),
             State::Open(wakers) => {
                 if !wakers.iter().any(|w| w.will_wake(cx.waker())) {
                     wakers.push(cx.waker().clone());
@@ -90,21 +88,21 @@ impl Completion {
         }
     }
 
-    /// Completes once the fate of all its records is known.
+    /// Waits until every record of the batch has a result.
     pub(crate) async fn wait(self: &Arc<Self>) {
-        let mut left = vec![Arc::clone(self)];
-        while let Some(one) = left.pop() {
-            // The fate itself is for the records' senders.
-            if let Fate::Elsewhere(split) = std::future::poll_fn(|cx| one.poll(cx)).await {
-                left.extend(split.halves);
+        let mut pending = vec![Arc::clone(self)];
+        while let Some(completion) = pending.pop() {
+            // Errors are reported through each record's `Delivery`, not here.
+            if let Resolution::Split(split) = std::future::poll_fn(|cx| completion.poll(cx)).await {
+                pending.extend(split.halves);
             }
         }
     }
 }
 
-/// A future of one record's fate. Dropping it does not take the record back.
+/// A future for the result of one record. Dropping it does not cancel the send.
 #[derive(Debug)]
-#[must_use = "a delivery says whether the record was acknowledged"]
+#[must_use = "a delivery reports whether the record was acknowledged"]
 pub struct Delivery {
     completion: Arc<Completion>,
     index: i64,
@@ -127,7 +125,7 @@ impl Delivery {
         }
     }
 
-    /// The partition that the record was put in line for.
+    /// The partition that the record was queued for.
     #[must_use]
     pub fn partition(&self) -> &TopicPartition {
         &self.partition
@@ -138,11 +136,11 @@ impl Future for Delivery {
     type Output = Result<RecordMetadata, SendError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let fate = loop {
+        let result = loop {
             match self.completion.poll(cx) {
                 Poll::Pending => return Poll::Pending,
-                Poll::Ready(Fate::Known(fate)) => break fate,
-                Poll::Ready(Fate::Elsewhere(split)) => {
+                Poll::Ready(Resolution::Done(result)) => break result,
+                Poll::Ready(Resolution::Split(split)) => {
                     let [first, second] = split.halves;
                     if self.index < split.at {
                         self.completion = first;
@@ -153,7 +151,7 @@ impl Future for Delivery {
                 }
             }
         };
-        Poll::Ready(fate.map(|acked| RecordMetadata {
+        Poll::Ready(result.map(|acked| RecordMetadata {
             partition: self.partition.clone(),
             offset: if acked.base_offset < 0 {
                 -1

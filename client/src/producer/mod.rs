@@ -1,18 +1,18 @@
-//! Writing records.
+//! The producer.
 //!
-//! A [`Producer`] collects records into batches and sends them, several at once, in order. By
-//! default it is idempotent: whatever is tried again is written once, in the order in which it was
-//! queued, and an acknowledged record is durable.
+//! A [`Producer`] collects records into batches and pipelines them in order. By default it is
+//! idempotent: a retried record is written once, records are written in the order queued, and an
+//! acknowledged record is durable.
 //!
 //! ```no_run
 //! # async fn example<I: ottla_io::Io>(io: I) -> Result<(), Box<dyn std::error::Error>> {
 //! use ottla_client::producer::{Producer, Record};
 //!
 //! let producer = Producer::builder(io, ["127.0.0.1:9092"]).build()?;
-//! // One at a time: wait for each.
+//! // Send one record and wait for its acknowledgement.
 //! let written = producer.send(Record::to("orders").key("alice").value("3 apples")).await?;
 //! println!("offset {}", written.offset);
-//! // Many: queue them, then see what became of them.
+//! // For throughput, queue many records and then await their results.
 //! let mut deliveries = Vec::new();
 //! for n in 0..1000 {
 //!     deliveries.push(producer.queue(Record::to("orders").value(n.to_string())).await?);
@@ -25,13 +25,12 @@
 //! # }
 //! ```
 //!
-//! `accumulator` and `partition` hold the decisions, `sender` the task.
+//! Internally, `accumulator` and `partition` hold the logic, and `sender` performs the I/O.
 
 mod accumulator;
 mod batch;
 mod config;
 mod delivery;
-mod forsaken;
 mod murmur2;
 mod partition;
 mod partitioner;
@@ -39,6 +38,7 @@ mod record;
 #[cfg(test)]
 mod retries;
 mod sender;
+mod stale_leaders;
 #[cfg(test)]
 mod tests;
 
@@ -72,8 +72,8 @@ use crate::{
     types::TopicPartition,
 };
 
-/// Writes records. Cheap to clone; clones share everything. When the last clone is dropped without
-/// [`Producer::close`], what was not yet sent is given up.
+/// Sends records to a cluster. Cheap to clone; clones share all state. Dropping the last clone
+/// without [`Producer::close`] fails all unsent records.
 #[derive(Debug)]
 pub struct Producer<I: Io> {
     client: Client<I>,
@@ -89,7 +89,7 @@ impl<I: Io> Clone for Producer<I> {
     }
 }
 
-/// Ends the task when the last producer is gone.
+/// Stops the sender task when the last producer clone is dropped.
 #[derive(Debug)]
 struct Handle {
     inner: Arc<Inner>,
@@ -103,7 +103,7 @@ impl Drop for Handle {
     }
 }
 
-/// What producers and their task have in common.
+/// State shared by the producer clones and the sender task.
 #[derive(Debug)]
 struct Inner {
     config: ProducerConfig,
@@ -125,7 +125,7 @@ impl Inner {
     }
 }
 
-/// Makes a [`Producer`].
+/// Configures a [`Producer`]. Returned by [`Producer::builder`].
 #[derive(Debug)]
 pub struct ProducerBuilder<I: Io> {
     io: I,
@@ -148,38 +148,38 @@ macro_rules! setters {
 
 impl<I: Io> ProducerBuilder<I> {
     setters! {
-        /// What must have happened before a record counts as acknowledged.
+        /// When a record counts as acknowledged; [`Acks::All`] by default.
         acks: Acks;
-        /// Whether what is tried again is written once; on by default.
+        /// Whether the broker deduplicates retries; on by default.
         idempotent: bool;
-        /// How batches are compressed; not at all by default.
+        /// The compression codec; none by default.
         compression: Compression;
-        /// Bytes of records that are sent together.
+        /// The size in bytes at which a batch is sent.
         batch_size: usize;
         /// How long to wait for a batch to fill.
         linger: Duration;
-        /// Bytes of records without an answer; a sender waits when it is full.
+        /// The limit on unacknowledged record bytes. Sending blocks when it is reached.
         buffer_memory: usize;
-        /// The largest request.
+        /// The maximum request size in bytes.
         max_request_size: usize;
-        /// How long a sender waits for room or metadata.
+        /// How long sending may block for buffer memory or metadata.
         max_block: Duration;
         /// How long a record may take, retries included.
         delivery_timeout: Duration;
-        /// Requests without an answer to one broker.
+        /// The maximum in-flight requests per broker.
         max_in_flight: usize;
-        /// What producer, consumer and admin have in common.
+        /// Connection, timeout and retry settings.
         client: ClientConfig;
     }
 
-    /// All settings at once.
+    /// Replaces all settings, including those set earlier on this builder.
     #[must_use]
     pub fn config(mut self, config: ProducerConfig) -> Self {
         self.config = config;
         self
     }
 
-    /// The producer. Nothing is connected before the first record is sent.
+    /// Creates the producer. It connects when the first record is sent.
     pub fn build(self) -> Result<Producer<I>, ConnectError> {
         let Self {
             io,
@@ -211,7 +211,7 @@ impl<I: Io> ProducerBuilder<I> {
 }
 
 impl<I: Io> Producer<I> {
-    /// A producer to the cluster that one of `bootstrap` (each `host:port`) belongs to.
+    /// Starts building a producer from `bootstrap` addresses (each `host:port`).
     pub fn builder<S: AsRef<str>>(
         io: I,
         bootstrap: impl IntoIterator<Item = S>,
@@ -227,14 +227,14 @@ impl<I: Io> Producer<I> {
         }
     }
 
-    /// Sends a record and waits until it is acknowledged. Nothing happens before the future is
-    /// polled; records whose order matters are to be queued one after the other.
+    /// Sends a record and waits for its acknowledgement. Nothing is sent until the future is
+    /// polled, so use [`Self::queue`] to pipeline records in a defined order.
     pub async fn send(&self, record: Record) -> Result<RecordMetadata, SendError> {
         self.queue(record).await?.await
     }
 
-    /// Puts a record in line, waiting for room if the buffer is full. Records of one partition are
-    /// written in the order in which they were put in line. The [`Delivery`] says what became of it.
+    /// Queues a record, waiting for memory if the buffer is full. Records of one partition are
+    /// written in the order queued. Await the [`Delivery`] for the result.
     pub async fn queue(&self, record: Record) -> Result<Delivery, SendError> {
         let failed = SendError::not_written;
         let inner = &self.handle.inner;
@@ -247,7 +247,7 @@ impl<I: Io> Producer<I> {
             return Err(failed(SendFailure::TooLarge { size, max }));
         }
         let metadata = self.metadata_of(&record).await.map_err(failed)?;
-        self.take_memory(size).await.map_err(failed)?;
+        self.reserve_memory(size).await.map_err(failed)?;
         self.append(&metadata, record, size).map_err(|reason| {
             inner.memory.add_permits(size);
             failed(reason)
@@ -260,10 +260,10 @@ impl<I: Io> Producer<I> {
             .topics
             .get(&record.topic)
             .map(|t| t.partitions.len());
-        let wanted = record
+        let required_index = record
             .partition
             .map_or(0, |p| usize::try_from(p).unwrap_or(0));
-        if known.is_some_and(|n| wanted < n) {
+        if known.is_some_and(|n| required_index < n) {
             return Ok(metadata);
         }
         let deadline = self
@@ -273,7 +273,7 @@ impl<I: Io> Producer<I> {
             .monotonic
             .after(self.handle.inner.config.max_block);
         let refreshed = if known.is_some_and(|count| count > 0) {
-            // The topic may have got more partitions since.
+            // The topic may have gained partitions since the last refresh.
             self.client
                 .refresh_metadata(metadata.version)
                 .await
@@ -287,14 +287,14 @@ impl<I: Io> Producer<I> {
         })
     }
 
-    async fn take_memory(&self, size: usize) -> Result<(), SendFailure> {
+    async fn reserve_memory(&self, size: usize) -> Result<(), SendFailure> {
         let inner = &self.handle.inner;
         let permits = u32::try_from(size).unwrap_or(u32::MAX);
         if let Ok(permit) = inner.memory.try_acquire_many(permits) {
             permit.forget();
             return Ok(());
         }
-        lock(&inner.accumulator).press();
+        lock(&inner.accumulator).on_memory_exhausted();
         inner.wake.notify_one();
         let acquire = inner.memory.acquire_many(permits);
         match self
@@ -338,7 +338,7 @@ impl<I: Io> Producer<I> {
         };
         let partition = self.partition_of(metadata, &record, size)?;
         let mut accumulator = lock(&inner.accumulator);
-        // Checked under the lock, so that nothing is added behind the task's back.
+        // Check under the lock, so that no record is added after the sender's last drain.
         if inner.is_closing() || inner.is_aborted() {
             return Err(SendFailure::Closed);
         }
@@ -364,13 +364,13 @@ impl<I: Io> Producer<I> {
         let partition = match record.partition {
             Some(partition) => partition,
             None => {
-                let is_led = |p: i32| {
+                let has_leader = |p: i32| {
                     let known = usize::try_from(p).ok().and_then(|p| partitions.get(p));
                     known.is_some_and(|known| known.leader.is_some())
                 };
                 let key = record.key.as_deref();
                 let mut partitioner = lock(&self.handle.partitioner);
-                partitioner.choose(&record.topic, key, size, count, is_led)
+                partitioner.choose(&record.topic, key, size, count, has_leader)
             }
         };
         let partition = TopicPartition {
@@ -387,19 +387,19 @@ impl<I: Io> Producer<I> {
         }
     }
 
-    /// Sends what is in line at once, and waits until all of it has succeeded or failed.
+    /// Sends all queued records without lingering, and waits until each has succeeded or failed.
     pub async fn flush(&self) {
         let inner = &self.handle.inner;
         let completions = lock(&inner.accumulator).begin_flush();
-        // Ends the flush when this future is dropped, too.
-        let _flushing = Flushing(inner);
+        // The guard also ends the flush if this future is dropped.
+        let _flushing = FlushGuard(inner);
         inner.wake.notify_one();
         for completion in completions {
             completion.wait().await;
         }
     }
 
-    /// Takes no more records, sends what is in line, and closes the connections.
+    /// Rejects new records, flushes the queued ones, and closes the connections.
     pub async fn close(self) {
         let inner = &self.handle.inner;
         {
@@ -411,7 +411,7 @@ impl<I: Io> Producer<I> {
         inner.stopped.wait().await;
     }
 
-    /// How many partitions a topic has, waiting until it is known.
+    /// Returns a topic's partition count, waiting up to `max.block.ms` for metadata.
     pub async fn partitions(&self, topic: &str) -> Result<i32, TopicError> {
         let deadline = self
             .client
@@ -425,15 +425,15 @@ impl<I: Io> Producer<I> {
     }
 }
 
-struct Flushing<'a>(&'a Inner);
+struct FlushGuard<'a>(&'a Inner);
 
-impl Drop for Flushing<'_> {
+impl Drop for FlushGuard<'_> {
     fn drop(&mut self) {
         lock(&self.0.accumulator).end_flush();
     }
 }
 
-/// Bytes that a record takes at most in a batch of its own; what it is charged in `buffer.memory`.
+/// An upper bound on a record's encoded size, which is charged to `buffer.memory`.
 fn size_of_record(record: &Record) -> usize {
     let headers: usize = record
         .headers
@@ -445,5 +445,5 @@ fn size_of_record(record: &Record) -> usize {
     key + value + headers + RECORD_OVERHEAD
 }
 
-/// The lengths, deltas and attributes around a record, at their longest.
+/// The maximum size of a record's length, delta and attribute fields.
 const RECORD_OVERHEAD: usize = 36;

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hashes_are_those_of_the_java_client() {
+    fn hashes_match_the_java_client() {
         // From running org.apache.kafka.common.utils.Utils.murmur2 of Apache Kafka 4.3.0.
         for (text, hash) in VECTORS {
             assert_eq!(murmur2(text.as_bytes()) as i32, *hash, "{text:?}");

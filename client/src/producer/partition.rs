@@ -1,34 +1,34 @@
-//! One partition's batches, in order, and the sequence numbers that keep them so (KIP-98, KIP-360,
-//! KIP-480's five in flight).
+//! One partition's batch queue and its idempotent sequence numbers (KIP-98, KIP-360).
 //!
-//! A broker takes a producer's batches of a partition only in the order of their sequence numbers,
-//! and knows the last five again, so a batch may be sent again without being written twice, as long
-//! as it keeps its number and at most four have been written behind it. The rules here:
+//! A broker accepts a producer's batches only in sequence order, and deduplicates the last five. A
+//! retry is therefore safe if it keeps its sequence and at most four later batches were written.
+//! The rules:
 //!
-//! * A batch gets its number when it is first sent. While it may have been written it keeps it.
-//! * The first batch under an id and epoch goes alone: a broker that does not know the producer yet
-//!   takes any number, so one behind it could overtake it. So does the first one after a pause or to a
-//!   topic that was made anew: there the producer is forgotten.
-//! * A batch that is sent again must be the oldest without an answer, and goes alone.
-//! * A batch that is given up leaves a *gap*: no new numbers are handed out until the gap is closed.
-//!   If the batch was certainly not written, nothing behind it was either, and all that is left gets
-//!   new numbers under a bumped epoch. If it may have been written, the next one that may have been is
-//!   tried under its old number: success proves that the gap was written. `OUT_OF_ORDER_SEQUENCE_NUMBER`
-//!   proves only that it was not written so far: requests that were given up may still arrive, the
-//!   gap's first. So that batch is given up as well, and those that were never without an answer get
-//!   new numbers. No record is ever written twice.
+//! * A batch gets its sequence when first sent, and keeps it while it may have been written.
+//! * The first batch of a producer ID and epoch is sent alone. A broker without state for the
+//!   producer accepts any sequence, so a later batch could overtake it. The same applies after an
+//!   idle period or topic recreation, when the broker may have no producer state.
+//! * A retry must be the oldest unacknowledged batch, and is sent alone.
+//! * A failed batch leaves a *gap*, and no new sequences are assigned until the gap is closed. If
+//!   the batch was definitely not written, no later batch was either, and the remaining batches are
+//!   resequenced under a bumped epoch.
+//! * If the failed batch may have been written, the next ambiguous batch is retried with its old
+//!   sequence. Success proves that the gap was written. `OUT_OF_ORDER_SEQUENCE_NUMBER` proves only
+//!   that it is not written yet: timed-out requests may still arrive, starting with the gap's. That
+//!   batch therefore fails too, and the unambiguous batches are resequenced. No record is ever
+//!   written twice.
 //!
-//! | event | answer |
+//! | event | action |
 //! | --- | --- |
-//! | acknowledged (or known already) | done; older gaps are closed |
-//! | may be tried again | stays in its place, after a wait |
-//! | out of order behind a gap, and an earlier attempt had no answer | failed, may be written; gap |
-//! | out of order, and it is the oldest | it was not written: gap, new numbers for all |
-//! | out of order, and it is not | stays in its place |
-//! | too large, with several records | split: its halves take its place |
-//! | refused for good | failed; gap |
-//! | too old, not on its way | failed; gap if it had a number |
-//! | too old, on its way | failed for its senders; its answer still decides about the gap |
+//! | acknowledged, or a duplicate | complete; close older gaps |
+//! | retriable error | keep its position; retry after the back-off |
+//! | out of order after a gap, with an ambiguous earlier attempt | fail as possibly written; gap |
+//! | out of order, oldest batch | not written: resequence all batches |
+//! | out of order, not the oldest | keep its position |
+//! | too large, with several records | replace it with its two halves |
+//! | non-retriable error | fail; gap |
+//! | expired, not in flight | fail; gap if it had a sequence |
+//! | expired, in flight | report the failure; the response still determines the gap |
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -45,24 +45,23 @@ use super::{
 };
 use crate::error::BrokerError;
 
-/// How far the numbers of two batches are apart: one that is split needs a number for each of its
-/// parts, of which there are as many as records at the most. A batch of so many records is too large
-/// for any request by far, and a partition gets 2^40 batches.
+/// The spacing of batch numbers. Splitting needs at most one number per record, and a batch with
+/// this many records far exceeds any request size. This allows 2^40 batches per partition.
 const NUMBERS_PER_BATCH: u64 = 1 << 24;
 
-/// How long after an answer a broker is taken to know the producer still. Brokers forget those that
-/// write nothing (`producer.id.expiration.ms`, a day by default).
-const KNOWN_FOR: Duration = Duration::from_secs(60);
+/// How long after an acknowledgement the broker is assumed to retain the producer's state. Brokers
+/// expire idle producers (`producer.id.expiration.ms`, one day by default).
+const PRODUCER_STATE_TTL: Duration = Duration::from_secs(60);
 
-/// What became of one attempt to send a batch.
+/// The result of one attempt to send a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// The broker has it.
+    /// The broker acknowledged the batch.
     Acked(Acked),
-    /// The broker refused it.
-    Refused(BrokerError),
-    /// No answer. `may_be_written` says whether the broker may have got it; `retry` whether another
-    /// attempt makes sense.
+    /// The broker returned an error.
+    Rejected(BrokerError),
+    /// No usable response. `may_be_written`: the broker may have received the batch. `retry`: the
+    /// error is retriable.
     Failed {
         reason: SendFailure,
         may_be_written: bool,
@@ -70,22 +69,21 @@ pub(crate) enum Outcome {
     },
 }
 
-/// What the queue must know to decide.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Rules {
+pub(crate) struct QueueConfig {
     pub(crate) idempotent: bool,
     pub(crate) max_in_flight: usize,
 }
 
-/// The producer's id as all its partitions share it.
+/// The producer ID and latest epoch, shared by all partitions.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SharedIdentity {
-    /// `None` until a broker has given one.
+    /// `None` until InitProducerId succeeds.
     pub(crate) current: Option<ProducerIdentity>,
 }
 
 impl SharedIdentity {
-    /// An epoch that was not used before; none is left at the largest, then a new id is needed.
+    /// Bumps the epoch. Returns `None` if the epochs are exhausted and a new ID is needed.
     fn bump(&mut self) -> Option<ProducerIdentity> {
         let bumped = self.current.and_then(|current| {
             let epoch = current.epoch.checked_add(1)?;
@@ -96,41 +94,41 @@ impl SharedIdentity {
     }
 }
 
-/// The batches of one partition that have no answer yet.
+/// The incomplete batches of one partition.
 #[derive(Debug, Default)]
 pub(crate) struct PartitionQueue {
-    /// In the order of their numbers: first those that were sent, then those that were not.
+    /// Ordered by batch number, so sent batches precede unsent ones.
     batches: VecDeque<Batch>,
     next_number: u64,
     identity: Option<ProducerIdentity>,
     next_sequence: i32,
-    /// How many batches have got a sequence number so far.
+    /// The number of batches assigned a sequence so far.
     numbered: u64,
-    /// When a batch under `identity` was last acknowledged: the broker knew the sequence then.
+    /// The last acknowledgement under `identity`, when the broker had this producer's state.
     acked_at: Option<Instant>,
-    /// The topic's id, as far as it is known.
+    /// Zero if unknown.
     topic_id: Uuid,
-    /// Batches that were given up, and whether each was certainly not written.
+    /// Failed batches by number, and whether each was definitely not written.
     gaps: BTreeMap<u64, bool>,
-    /// The broker has lost what it knew of this producer: all that is left gets new numbers.
-    lost: bool,
+    /// The broker has lost this producer's state, so all remaining batches must be resequenced.
+    state_lost: bool,
     retry_at: Instant,
-    /// Half of what the broker found too large.
+    /// Half the size of the last batch that the broker rejected as too large.
     largest: Option<usize>,
 }
 
 /// Whether a batch can be sent now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// The one at this place, now.
+    /// Send the batch at this index now.
     Send(usize),
-    /// Not before this instant.
+    /// Back off until this instant.
     NotBefore(Instant),
-    /// Not before an answer.
+    /// Wait for a response.
     Wait,
-    /// Not before the producer has an id.
+    /// Wait for a producer ID.
     NeedsIdentity,
-    /// There is none.
+    /// The queue is empty.
     Empty,
 }
 
@@ -143,12 +141,12 @@ impl PartitionQueue {
         self.batches.iter()
     }
 
-    /// How large batches may be, if nothing but `most` were known of it.
-    pub(crate) fn largest(&self, most: usize) -> usize {
-        self.largest.map_or(most, |largest| largest.min(most))
+    /// The batch size limit: `limit`, or less after a batch was rejected as too large.
+    pub(crate) fn largest(&self, limit: usize) -> usize {
+        self.largest.map_or(limit, |largest| largest.min(limit))
     }
 
-    /// The topic has this id now. One that was made anew under its name knows no producer.
+    /// Updates the topic ID. A recreated topic has no producer state.
     pub(crate) fn set_topic_id(&mut self, id: Uuid) {
         if !id.is_zero() && self.topic_id != id {
             self.topic_id = id;
@@ -156,16 +154,17 @@ impl PartitionQueue {
         }
     }
 
-    /// Whether it has batches, or had some that were acknowledged since then.
+    /// Whether the queue has batches, or had one acknowledged at or after `since`.
     pub(crate) fn is_used_since(&self, since: Instant) -> bool {
         !self.is_empty() || self.acked_at.is_some_and(|at| at >= since)
     }
 
     fn is_established(&self, now: Instant) -> bool {
-        self.acked_at.is_some_and(|at| now.since(at) < KNOWN_FOR)
+        self.acked_at
+            .is_some_and(|at| now.since(at) < PRODUCER_STATE_TTL)
     }
 
-    /// The batch that takes new records.
+    /// The batch that accepts new records.
     pub(crate) fn open_batch(&mut self) -> Option<&mut Batch> {
         self.batches
             .back_mut()
@@ -173,68 +172,73 @@ impl PartitionQueue {
     }
 
     /// Adds an open batch.
-    pub(crate) fn add_batch(&mut self, now: Instant, room: usize) -> &mut Batch {
+    pub(crate) fn add_batch(&mut self, now: Instant, capacity: usize) -> &mut Batch {
         let number = self.next_number;
         self.next_number += NUMBERS_PER_BATCH;
-        self.batches.push_back(Batch::new(number, now, room));
+        self.batches.push_back(Batch::new(number, now, capacity));
         let last = self.batches.len() - 1;
         &mut self.batches[last]
     }
 
-    /// Takes back a batch that was added and got no record.
+    /// Removes the last batch if it is empty.
     pub(crate) fn drop_empty_batch(&mut self) {
         if self.batches.back().is_some_and(|b| b.count == 0) {
             self.batches.pop_back();
         }
     }
 
-    fn on_wire(&self) -> usize {
-        self.batches.iter().filter(|b| b.on_wire).count()
+    fn in_flight(&self) -> usize {
+        self.batches.iter().filter(|b| b.in_flight).count()
     }
 
-    /// Which batch goes next. Whether it is full enough is for the caller to say.
-    pub(crate) fn next(&mut self, now: Instant, rules: Rules, shared: &mut SharedIdentity) -> Next {
-        let Some(at) = self.batches.iter().position(|b| !b.on_wire) else {
+    /// Selects the next batch to send. The caller decides whether it is full enough.
+    pub(crate) fn next(
+        &mut self,
+        now: Instant,
+        queue_config: QueueConfig,
+        shared: &mut SharedIdentity,
+    ) -> Next {
+        let Some(at) = self.batches.iter().position(|b| !b.in_flight) else {
             return if self.batches.is_empty() {
                 Next::Empty
             } else {
                 Next::Wait
             };
         };
-        let on_wire = self.on_wire();
+        let in_flight = self.in_flight();
         if now < self.retry_at {
             return Next::NotBefore(self.retry_at);
         }
-        if on_wire >= rules.max_in_flight {
+        if in_flight >= queue_config.max_in_flight {
             return Next::Wait;
         }
-        if !rules.idempotent {
+        if !queue_config.idempotent {
             return Next::Send(at);
         }
-        if (self.lost || !self.gaps.is_empty()) && on_wire == 0 && !self.close_gap(shared) {
+        if (self.state_lost || !self.gaps.is_empty()) && in_flight == 0 && !self.close_gap(shared) {
             return Next::NeedsIdentity;
         }
         if self.batches[at].sequence.is_some() {
-            // Alone: while one behind it has no answer yet, its fate is unknown, and once this one
-            // is acknowledged new numbers would be handed out past it.
-            let alone = at == 0 && on_wire == 0;
+            // Retry alone. The outcome of a later in-flight batch is unknown, and once this one is
+            // acknowledged, new sequences would be assigned past it.
+            let alone = at == 0 && in_flight == 0;
             return if alone { Next::Send(0) } else { Next::Wait };
         }
-        // An old leader may have written one that has no answer yet, while the next one answers all that come behind it.
-        // It must still be known again when it is sent once more, and only the last few are.
-        let most = rules.max_in_flight as u64;
-        let mut unanswered = self.batches.iter().filter(|b| b.on_wire);
-        if unanswered.any(|oldest| self.numbered - oldest.numbered >= most) {
+        // An old leader may have written an in-flight batch while the new leader acknowledges later
+        // ones. Its retry must stay within the broker's deduplication window.
+        let limit = queue_config.max_in_flight as u64;
+        let mut outstanding = self.batches.iter().filter(|b| b.in_flight);
+        if outstanding.any(|oldest| self.numbered - oldest.numbered >= limit) {
             return Next::Wait;
         }
-        // No new numbers behind a gap, nor behind one that is being tried again.
-        let gap = self.lost || !self.gaps.is_empty();
+        // Assign no new sequences after a gap or while a retry is in flight.
+        let gap = self.state_lost || !self.gaps.is_empty();
         if gap
-            || (!self.is_established(now) && on_wire > 0)
+            || (!self.is_established(now) && in_flight > 0)
             || self
                 .batches
                 .front()
-                .is_some_and(|b| b.on_wire && b.attempts > 1)
+                .is_some_and(|b| b.in_flight && b.attempts > 1)
         {
             return Next::Wait;
         }
@@ -250,11 +254,11 @@ impl PartitionQueue {
         }
     }
 
-    /// Deals with gaps while nothing is on its way. `false` if a new producer id is needed for it.
+    /// Resolves gaps while nothing is in flight. Returns `false` if a new producer ID is needed.
     fn close_gap(&mut self, shared: &mut SharedIdentity) -> bool {
         let head = self.batches.front().filter(|b| b.sequence.is_some());
         if let Some(head) = head
-            && !self.lost
+            && !self.state_lost
         {
             let before = self.gaps.range(..head.number);
             let (mut seen, mut certain) = (false, false);
@@ -263,32 +267,32 @@ impl PartitionQueue {
                 certain |= *not_written;
             }
             if !seen || (!certain && head.ambiguous) {
-                // The head goes first, under its old number.
+                // Retry the head first, with its old sequence.
                 return true;
             }
         }
-        self.renumber(shared);
+        self.resequence(shared);
         self.identity.is_some()
     }
 
-    /// Starts at sequence 0 under a bumped epoch with all that is left.
-    fn renumber(&mut self, shared: &mut SharedIdentity) {
+    /// Bumps the epoch and restarts the remaining batches at sequence 0.
+    fn resequence(&mut self, shared: &mut SharedIdentity) {
         for batch in &mut self.batches {
             batch.sequence = None;
             batch.ambiguous = false;
         }
         self.gaps.clear();
-        self.lost = false;
+        self.state_lost = false;
         self.identity = shared.bump();
         self.next_sequence = 0;
         self.acked_at = None;
     }
 
-    /// The batch at this place goes on its way.
-    pub(crate) fn send(&mut self, at: usize, rules: Rules) -> Option<&mut Batch> {
+    /// Marks the batch at index `at` as in flight, and assigns its sequence if it has none.
+    pub(crate) fn send(&mut self, at: usize, queue_config: QueueConfig) -> Option<&mut Batch> {
         let identity = self.identity;
         let batch = self.batches.get_mut(at)?;
-        if rules.idempotent && batch.sequence.is_none() {
+        if queue_config.idempotent && batch.sequence.is_none() {
             batch.sequence = identity.map(|identity| Sequence {
                 identity,
                 base: self.next_sequence,
@@ -297,33 +301,33 @@ impl PartitionQueue {
             batch.numbered = self.numbered;
             self.numbered += 1;
         }
-        batch.on_wire = true;
+        batch.in_flight = true;
         batch.attempts += 1;
         Some(batch)
     }
 
-    /// An attempt ended. `wait` says how long to wait before another, after so many failures. Gives
-    /// the batch back if it is done with.
+    /// Applies the outcome of an attempt. `wait` maps a failure count to a back-off. Returns the
+    /// batch if it is complete.
     pub(crate) fn on_outcome(
         &mut self,
         number: u64,
         outcome: Outcome,
         now: Instant,
-        rules: Rules,
+        queue_config: QueueConfig,
         wait: impl FnOnce(u32) -> Duration,
     ) -> Option<Batch> {
         let at = self.batches.iter().position(|b| b.number == number)?;
-        self.batches[at].on_wire = false;
+        self.batches[at].in_flight = false;
         match outcome {
             Outcome::Acked(acked) => {
                 self.gaps = self.gaps.split_off(&number);
                 let batch = self.batches.remove(at)?;
-                // All that is on its way has the same identity: it changes only when nothing is.
+                // The identity cannot have changed: it changes only when nothing is in flight.
                 self.acked_at = Some(now);
-                batch.completion.settle(Ok(acked));
+                batch.completion.complete(Ok(acked));
                 Some(batch)
             }
-            Outcome::Refused(error) => self.on_refused(at, error, now, rules, wait),
+            Outcome::Rejected(error) => self.on_rejected(at, error, now, queue_config, wait),
             Outcome::Failed {
                 reason,
                 may_be_written,
@@ -331,25 +335,25 @@ impl PartitionQueue {
             } => {
                 self.batches[at].ambiguous |= may_be_written;
                 if retry {
-                    self.keep(at, reason, now, wait)
+                    self.schedule_retry(at, reason, now, wait)
                 } else {
-                    self.give_up(at, reason)
+                    self.fail(at, reason)
                 }
             }
         }
     }
 
-    fn on_refused(
+    fn on_rejected(
         &mut self,
         at: usize,
         error: BrokerError,
         now: Instant,
-        rules: Rules,
+        queue_config: QueueConfig,
         wait: impl FnOnce(u32) -> Duration,
     ) -> Option<Batch> {
         let code = error.code;
         let reason = SendFailure::Broker(error);
-        let out_of_order = rules.idempotent
+        let out_of_order = queue_config.idempotent
             && matches!(
                 code,
                 ErrorCode::OutOfOrderSequenceNumber
@@ -358,48 +362,48 @@ impl PartitionQueue {
             );
         if out_of_order {
             if self.may_still_arrive(at) {
-                return self.give_up(at, reason);
+                return self.fail(at, reason);
             }
             self.batches[at].ambiguous = false;
             if at > 0 {
-                // It waits for those before it anyway.
-                return self.keep(at, reason, now, |_| Duration::ZERO);
+                // No back-off is needed: the batch waits for its predecessors anyway.
+                return self.schedule_retry(at, reason, now, |_| Duration::ZERO);
             }
-            // The broker has lost what was before. This batch and all behind it are not written.
-            self.lost = true;
-            return self.keep(at, reason, now, wait);
+            // The broker lost the producer state. This batch and all later ones are unwritten.
+            self.state_lost = true;
+            return self.schedule_retry(at, reason, now, wait);
         }
         if code.is_retriable() {
-            // A leader may refuse after it has written: it lost its followers or its leadership.
+            // A leader can return an error after appending, if it lost its ISR or leadership.
             self.batches[at].ambiguous |= !matches!(
                 code,
                 ErrorCode::CorruptMessage | ErrorCode::NotEnoughReplicas
             );
-            return self.keep(at, reason, now, wait);
+            return self.schedule_retry(at, reason, now, wait);
         }
         if code == ErrorCode::MessageTooLarge && self.split(at) {
             return None;
         }
         self.batches[at].ambiguous |= code == ErrorCode::UnknownServerError;
-        self.give_up(at, reason)
+        self.fail(at, reason)
     }
 
-    /// Whether an earlier attempt to send this batch may be written yet, although the broker has just
-    /// said that it is out of order: that attempt and the batch of a gap before it may both be on their
-    /// way to the broker still, and would be in order there.
+    /// Whether an earlier attempt may still be written, although the broker just rejected the batch
+    /// as out of order. That attempt and a preceding gap's batch may both still be in transit, and
+    /// would arrive in order.
     fn may_still_arrive(&self, at: usize) -> bool {
         let batch = &self.batches[at];
         let mut before = self.gaps.range(..batch.number);
         batch.ambiguous && before.any(|(_, not_written)| !not_written)
     }
 
-    /// Halves a batch that is too large for the topic (KIP-126). Together the halves have the numbers
-    /// in the sequence that it had, so nothing changes for those behind it. `false` if it must be
-    /// given up: its senders were told so, or it may have been written as it was.
+    /// Splits a batch that is too large for the topic (KIP-126). The halves cover the same sequence
+    /// range, so later batches are unaffected. Returns `false` if the batch must fail: it has
+    /// expired, may have been written whole, or cannot be split.
     fn split(&mut self, at: usize) -> bool {
         let batch = &self.batches[at];
         let numbers = u64::from(batch.count.unsigned_abs());
-        if batch.given_up || batch.ambiguous || numbers > NUMBERS_PER_BATCH {
+        if batch.expired || batch.ambiguous || numbers > NUMBERS_PER_BATCH {
             return false;
         }
         let Some([first, second]) = batch.split() else {
@@ -411,16 +415,16 @@ impl PartitionQueue {
         true
     }
 
-    /// Leaves the batch in its place for another attempt, unless its senders were told of its failure.
-    fn keep(
+    /// Keeps the batch queued for a retry, unless its failure was already reported.
+    fn schedule_retry(
         &mut self,
         at: usize,
         reason: SendFailure,
         now: Instant,
         wait: impl FnOnce(u32) -> Duration,
     ) -> Option<Batch> {
-        if self.batches[at].given_up {
-            return self.give_up(at, reason);
+        if self.batches[at].expired {
+            return self.fail(at, reason);
         }
         let wait = wait(self.batches[at].attempts.saturating_sub(1));
         self.retry_at = self.retry_at.max(now.after(wait));
@@ -428,53 +432,52 @@ impl PartitionQueue {
         None
     }
 
-    fn give_up(&mut self, at: usize, reason: SendFailure) -> Option<Batch> {
+    fn fail(&mut self, at: usize, reason: SendFailure) -> Option<Batch> {
         let batch = self.batches.remove(at)?;
         if batch.sequence.is_some() {
             self.gaps.insert(batch.number, !batch.ambiguous);
         }
-        batch.completion.settle(Err(SendError {
+        batch.completion.complete(Err(SendError {
             may_be_written: batch.ambiguous,
             reason,
         }));
         Some(batch)
     }
 
-    /// Lets all leader changes be tried at once: a newer leader is known.
+    /// Cancels the retry back-off, because a newer leader is known.
     pub(crate) fn retry_now(&mut self, now: Instant) {
         self.retry_at = self.retry_at.min(now);
     }
 
-    /// Fails what was collected at or before `before`. Gives back what is done with.
+    /// Fails batches created at or before `before`. Returns the batches removed from the queue.
     pub(crate) fn expire(&mut self, before: Instant) -> Vec<Batch> {
         let mut done = Vec::new();
         let mut at = 0;
         while let Some(batch) = self.batches.get_mut(at) {
-            if batch.created > before || batch.given_up {
+            if batch.created > before || batch.expired {
                 at += 1;
                 continue;
             }
             let last = batch.last_failure.take().map(Box::new);
             let reason = SendFailure::TimedOut { last };
-            if batch.on_wire {
-                batch.given_up = true;
-                batch.completion.settle(Err(SendError {
+            if batch.in_flight {
+                batch.expired = true;
+                batch.completion.complete(Err(SendError {
                     may_be_written: true,
                     reason,
                 }));
                 at += 1;
             } else {
-                done.extend(self.give_up(at, reason));
+                done.extend(self.fail(at, reason));
             }
         }
         done
     }
 
-    /// Fails everything.
     pub(crate) fn fail_all(&mut self, reason: &SendFailure) -> Vec<Batch> {
         for batch in &self.batches {
-            let may_be_written = batch.ambiguous || batch.on_wire;
-            batch.completion.settle(Err(SendError {
+            let may_be_written = batch.ambiguous || batch.in_flight;
+            batch.completion.complete(Err(SendError {
                 may_be_written,
                 reason: reason.clone(),
             }));
@@ -482,11 +485,11 @@ impl PartitionQueue {
         self.batches.drain(..).collect()
     }
 
-    /// When the oldest batch that can still be failed was collected.
+    /// The creation time of the oldest batch that has not expired.
     pub(crate) fn oldest(&self) -> Option<Instant> {
         self.batches
             .iter()
-            .filter(|b| !b.given_up)
+            .filter(|b| !b.expired)
             .map(|b| b.created)
             .min()
     }

@@ -1,8 +1,8 @@
-//! Which partition a record goes to when its sender names none.
+//! The default partitioner, for records without an explicit partition.
 //!
-//! A keyed record goes where the Java client would put it (murmur2 of the key). Records without a
-//! key stick to one partition until about a batch's worth of bytes is there, then move to another
-//! (KIP-480, KIP-794): batches fill up, and over time every partition gets its share.
+//! A keyed record is hashed with murmur2, as in the Java client. Records without a key stick to one
+//! partition for about a batch's worth of bytes, then switch (KIP-480, KIP-794). This fills batches
+//! and spreads the load evenly over time.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use ottla_wire::Str;
 use super::murmur2::partition_for_key;
 use crate::random::SmallRng;
 
-/// The choice for records without a key, of every topic written to.
+/// Tracks the sticky partition of each topic.
 #[derive(Debug)]
 pub(crate) struct Partitioner {
     rng: SmallRng,
@@ -35,28 +35,31 @@ impl Partitioner {
         }
     }
 
-    /// The partition of a record of `bytes` bytes. `partitions` counts all of the topic's; `is_led`
-    /// tells whether one has a leader (if none has, any will do).
+    /// Chooses the partition for a record of size `bytes`. `partitions` is the topic's partition
+    /// count. Partitions for which `has_leader` holds are preferred, if there are any.
     pub(crate) fn choose(
         &mut self,
         topic: &Str,
         key: Option<&[u8]>,
         bytes: usize,
         partitions: i32,
-        is_led: impl Fn(i32) -> bool,
+        has_leader: impl Fn(i32) -> bool,
     ) -> i32 {
         if let Some(key) = key {
             return partition_for_key(key, partitions);
         }
-        // What goes to a partition without a leader waits, perhaps until it is too old.
-        let is_fit = |p: i32| p < partitions && (is_led(p) || !(0..partitions).any(&is_led));
+        // Records for a leaderless partition would wait, and might expire.
+        let is_usable =
+            |p: i32| p < partitions && (has_leader(p) || !(0..partitions).any(&has_leader));
         match self.sticky.get_mut(topic) {
-            Some(sticky) if sticky.bytes < self.switch_after_bytes && is_fit(sticky.partition) => {
+            Some(sticky)
+                if sticky.bytes < self.switch_after_bytes && is_usable(sticky.partition) =>
+            {
                 sticky.bytes += bytes;
                 sticky.partition
             }
             _ => {
-                let available: Vec<i32> = (0..partitions).filter(|p| is_led(*p)).collect();
+                let available: Vec<i32> = (0..partitions).filter(|p| has_leader(*p)).collect();
                 self.switch(topic, bytes, partitions, &available)
             }
         }
@@ -102,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_without_a_leader_are_passed_over_while_others_have_one() {
+    fn leaderless_partitions_are_skipped_while_others_have_a_leader() {
         let mut partitioner = Partitioner::new(1, 1);
         let topic = Str::from_static("t");
         for _ in 0..20 {
@@ -112,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_that_loses_its_leader_is_left_at_once_if_another_has_one() {
+    fn sticky_partition_switches_when_it_loses_its_leader() {
         let mut partitioner = Partitioner::new(1, 1000);
         let topic = Str::from_static("t");
         let first = partitioner.choose(&topic, None, 9, 3, |_| true);

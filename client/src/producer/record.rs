@@ -1,4 +1,4 @@
-//! What is sent, and what comes of it.
+//! Producer records, their results and their errors.
 
 use bytes::Bytes;
 use ottla_wire::Str;
@@ -12,11 +12,11 @@ use crate::{
 /// A record to send.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
-    /// The topic.
+    /// The destination topic.
     pub topic: Str,
-    /// The partition; `None` leaves it to the key, or to chance.
+    /// The destination partition. With `None`, the key's hash or the sticky partitioner decides.
     pub partition: Option<i32>,
-    /// The key.
+    /// The key, which determines the default partition and is used for compaction.
     pub key: Option<Bytes>,
     /// The value; `None` is a tombstone in a compacted topic.
     pub value: Option<Bytes>,
@@ -40,35 +40,35 @@ impl Record {
         Self::to(topic).key(key).value(value)
     }
 
-    /// With this key.
+    /// Sets the key, which determines the partition unless one is given.
     #[must_use]
     pub fn key(mut self, key: impl Into<Bytes>) -> Self {
         self.key = Some(key.into());
         self
     }
 
-    /// With this value.
+    /// Sets the value. A record without one is a tombstone.
     #[must_use]
     pub fn value(mut self, value: impl Into<Bytes>) -> Self {
         self.value = Some(value.into());
         self
     }
 
-    /// For this partition.
+    /// Sets the partition, bypassing the partitioner.
     #[must_use]
     pub fn partition(mut self, partition: i32) -> Self {
         self.partition = Some(partition);
         self
     }
 
-    /// With one more header.
+    /// Appends a header. Keys may repeat.
     #[must_use]
     pub fn header(mut self, key: impl Into<Str>, value: impl Into<Bytes>) -> Self {
         self.headers.push(Header::new(key, value));
         self
     }
 
-    /// With this timestamp, in milliseconds since the Unix epoch.
+    /// Sets the timestamp, in milliseconds since the Unix epoch.
     #[must_use]
     pub fn timestamp(mut self, timestamp: i64) -> Self {
         self.timestamp = Some(timestamp);
@@ -76,14 +76,14 @@ impl Record {
     }
 }
 
-/// Where an acknowledged record lies.
+/// The position of an acknowledged record in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordMetadata {
-    /// Its partition.
+    /// The partition that the record was written to.
     pub partition: TopicPartition,
-    /// Its offset; -1 where the broker does not tell (acks=0, or a repeated batch that it knew already).
+    /// The offset; -1 if the broker does not report it (`acks=0`, or a deduplicated retry).
     pub offset: i64,
-    /// Its timestamp: the one sent, or the broker's where the topic says so.
+    /// The producer's timestamp, or the broker's if the topic uses `LogAppendTime`.
     pub timestamp: i64,
 }
 
@@ -91,9 +91,9 @@ pub struct RecordMetadata {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}{}", if *.may_be_written { " (it may have been written)" } else { "" })]
 pub struct SendError {
-    /// Whether the record may be in the log all the same. If not, it is not there for certain.
+    /// Whether the record may be in the log despite the error. If `false`, it definitely is not.
     pub may_be_written: bool,
-    /// What went wrong.
+    /// The cause of the failure.
     pub reason: SendFailure,
 }
 
@@ -106,55 +106,55 @@ impl SendError {
     }
 }
 
-/// What kept a record from being acknowledged.
+/// The cause of a [`SendError`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendFailure {
-    /// A broker refused it.
+    /// The broker rejected the record.
     #[error(transparent)]
     Broker(BrokerError),
-    /// A request failed in a way that trying again cannot mend.
+    /// A request failed with a non-retriable error.
     #[error(transparent)]
     Request(RequestError),
-    /// The topic's metadata could not be had within `max.block.ms`.
+    /// The topic's metadata was not available within `max.block.ms`.
     #[error("topic {topic}: {error}")]
     Topic {
-        /// The topic.
+        /// The record's destination topic.
         topic: Str,
-        /// Why.
+        /// The metadata error.
         error: TopicError,
     },
     /// The topic has no such partition.
     #[error("{partition} does not exist: the topic has {partitions} partitions")]
     NoSuchPartition {
-        /// What was asked for.
+        /// The requested partition.
         partition: TopicPartition,
-        /// How many there are.
+        /// The topic's partition count.
         partitions: i32,
     },
     /// The record is larger than `max.request.size` or `buffer.memory` allows.
     #[error("the record has {size} bytes, at most {max} can be sent")]
     TooLarge {
-        /// Its size.
+        /// The record's estimated encoded size in bytes.
         size: usize,
-        /// What fits.
+        /// The smaller of the two limits, in bytes.
         max: usize,
     },
     /// `buffer.memory` was full for `max.block.ms`.
-    #[error("no room in the send buffer in time")]
+    #[error("timed out waiting for space in the send buffer")]
     BufferFull,
-    /// Not acknowledged within `delivery.timeout.ms`; the last failure, if there was one.
-    #[error("not acknowledged in time{}", .last.as_ref().map(|l| format!(": {l}")).unwrap_or_default())]
+    /// The record was not acknowledged within `delivery.timeout.ms`.
+    #[error("delivery timed out{}", .last.as_ref().map(|l| format!(": {l}")).unwrap_or_default())]
     TimedOut {
-        /// The last failure before.
+        /// The error of the last attempt, if any.
         last: Option<Box<SendFailure>>,
     },
     /// The records could not be put into a batch or compressed.
     #[error("the batch could not be built: {detail}")]
     Batch {
-        /// What the builder says.
+        /// The batch builder's error message.
         detail: String,
     },
-    /// The producer was closed first.
+    /// The producer was closed or dropped before the record was acknowledged.
     #[error("the producer is closed")]
     Closed,
 }

@@ -1,5 +1,5 @@
-//! What the producer decides when requests and responses are lost, delayed and refused, against a
-//! leader that keeps Kafka's rules for sequence numbers and a record of what it wrote.
+//! Tests the producer's retry logic with lost, delayed and rejected requests. A model leader
+//! applies Kafka's sequence rules and records what it wrote.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,10 +12,10 @@ use ottla_wire::{
 use proptest::prelude::*;
 
 use super::{
-    accumulator::{Accumulator, AccumulatorConfig, RecordRef, Sending},
+    accumulator::{Accumulator, AccumulatorConfig, DrainedBatch, RecordRef},
     batch::ProducerIdentity,
     delivery::{Acked, Delivery},
-    partition::{Outcome, Rules},
+    partition::{Outcome, QueueConfig},
     record::{RecordMetadata, SendError, SendFailure},
 };
 use crate::{
@@ -23,47 +23,50 @@ use crate::{
     types::TopicPartition,
 };
 
-/// What the leader of a partition knows of one producer id.
+/// The leader's state for one producer ID.
 #[derive(Debug)]
-struct Known {
+struct ProducerState {
     epoch: i16,
     /// The last five batches: first and last sequence, first offset.
     last: Vec<(i32, i32, i64)>,
-    /// It was forgotten, and is taken again only under a newer epoch.
-    forgotten: bool,
+    /// The state has expired, and only a newer epoch is accepted.
+    expired: bool,
 }
 
 /// The leader of one partition.
 #[derive(Debug, Default)]
 struct Leader {
     log: Vec<u32>,
-    producers: BTreeMap<i64, Known>,
+    producers: BTreeMap<i64, ProducerState>,
 }
 
 impl Leader {
-    fn produce(&mut self, sending: &Sending) -> Result<Acked, ErrorCode> {
-        let batch = BatchView::new(&sending.bytes).unwrap();
+    fn produce(&mut self, drained: &DrainedBatch) -> Result<Acked, ErrorCode> {
+        let batch = BatchView::new(&drained.bytes).unwrap();
         batch.validate_produced().unwrap();
         let header = *batch.header();
         let (first, count) = (header.base_sequence, header.records_count);
-        // Kafka takes a producer that it does not know with any sequence.
-        let known = self.producers.entry(header.producer_id).or_insert(Known {
-            epoch: header.producer_epoch,
-            last: Vec::new(),
-            forgotten: false,
-        });
-        if header.producer_epoch < known.epoch {
+        // Kafka accepts any sequence from an unknown producer.
+        let producer = self
+            .producers
+            .entry(header.producer_id)
+            .or_insert(ProducerState {
+                epoch: header.producer_epoch,
+                last: Vec::new(),
+                expired: false,
+            });
+        if header.producer_epoch < producer.epoch {
             return Err(ErrorCode::InvalidProducerEpoch);
         }
-        if header.producer_epoch > known.epoch {
+        if header.producer_epoch > producer.epoch {
             if first != 0 {
                 return Err(ErrorCode::OutOfOrderSequenceNumber);
             }
-            known.epoch = header.producer_epoch;
-            known.last.clear();
-            known.forgotten = false;
+            producer.epoch = header.producer_epoch;
+            producer.last.clear();
+            producer.expired = false;
         }
-        if known.forgotten {
+        if producer.expired {
             return Err(ErrorCode::UnknownProducerId);
         }
         let last = first + count - 1;
@@ -71,10 +74,10 @@ impl Leader {
             base_offset,
             log_append_time: -1,
         };
-        if let Some(same) = known.last.iter().find(|k| (k.0, k.1) == (first, last)) {
+        if let Some(same) = producer.last.iter().find(|k| (k.0, k.1) == (first, last)) {
             return Ok(acked(same.2));
         }
-        if known.last.last().is_some_and(|k| k.1 + 1 != first) {
+        if producer.last.last().is_some_and(|k| k.1 + 1 != first) {
             return Err(ErrorCode::OutOfOrderSequenceNumber);
         }
         let offset = self.log.len() as i64;
@@ -83,74 +86,73 @@ impl Leader {
             self.log
                 .push(u32::from_be_bytes(value[..4].try_into().unwrap()));
         }
-        known.last.push((first, last, offset));
-        if known.last.len() > 5 {
-            known.last.remove(0);
+        producer.last.push((first, last, offset));
+        if producer.last.len() > 5 {
+            producer.last.remove(0);
         }
         Ok(acked(offset))
     }
 }
 
-/// What happens next, drawn by proptest.
+/// A randomly generated event.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Append {
         partition: u8,
     },
     Work,
-    Pass {
+    AdvanceTime {
         ms: u32,
     },
     Arrive {
         which: u8,
-        fate: Fate,
+        result: RequestResult,
     },
-    /// A leader writes a request, and its answer takes its time.
+    /// The leader appends a request, but its response is delayed.
     Writes {
         which: u8,
     },
-    GhostArrives {
+    DelayedRequestArrives {
         which: u8,
     },
-    Forget {
+    ExpireProducers {
         partition: u8,
     },
 }
 
-/// What becomes of a request.
 #[derive(Clone, Copy, Debug)]
-enum Fate {
-    Answered,
+enum RequestResult {
+    Responded,
     NotSent,
     RequestLost,
     ResponseLost,
-    /// The client gave up on it; it still is on its way to the leader.
+    /// The client timed out, but the request may still reach the leader.
     TimedOut,
-    RefusedForNow,
-    WrittenAndRefused,
-    RefusedForGood,
+    RetriableError,
+    ErrorAfterAppend,
+    FatalError,
     TooLarge,
-    WrittenAndUnreadable,
+    UndecodableResponse,
 }
 
 struct Request {
     node: i32,
-    /// Its leader has written it, and no answer has come yet.
+    /// The leader has appended it, and the response is pending.
     written: bool,
-    sendings: Vec<Sending>,
+    drained_batches: Vec<DrainedBatch>,
 }
 
 struct World {
     now: Instant,
     accumulator: Accumulator,
     leaders: BTreeMap<TopicPartition, Leader>,
-    /// Requests that the client waits for.
+    /// Requests that the client is waiting for.
     wire: Vec<Request>,
-    /// Requests that it does not wait for any more.
-    ghosts: Vec<Request>,
+    /// Timed-out requests that may still arrive.
+    delayed: Vec<Request>,
     records: Vec<Delivery>,
     next_producer: i64,
-    /// Epochs run out soon, which no fence survives.
+    /// Epochs start near exhaustion. A new producer ID does not fence old requests.
     last_epochs: bool,
 }
 
@@ -163,7 +165,7 @@ fn partition(n: u8) -> TopicPartition {
 impl World {
     fn new(last_epochs: bool) -> Self {
         let accumulator = Accumulator::new(AccumulatorConfig {
-            rules: Rules {
+            queue_config: QueueConfig {
                 idempotent: true,
                 max_in_flight: 5,
             },
@@ -180,7 +182,7 @@ impl World {
             accumulator,
             leaders: (0..2).map(|n| (partition(n), Leader::default())).collect(),
             wire: Vec::new(),
-            ghosts: Vec::new(),
+            delayed: Vec::new(),
             records: Vec::new(),
             next_producer: 100,
             last_epochs,
@@ -202,15 +204,15 @@ impl World {
         self.records.push(appended.unwrap().0);
     }
 
-    /// Gives the time at which there is more to do.
+    /// Drains the accumulator and returns its next deadline.
     fn work(&mut self) -> Option<Instant> {
         let leader = |p: &TopicPartition| Some(1 + p.partition % 2);
         let work = self.accumulator.work(self.now, leader);
-        for (node, sendings) in work.requests {
+        for (node, drained_batches) in work.requests {
             self.wire.push(Request {
                 node,
                 written: false,
-                sendings,
+                drained_batches,
             });
         }
         if work.needs_identity {
@@ -225,24 +227,27 @@ impl World {
         work.next_at
     }
 
-    fn arrive(&mut self, which: u8, fate: Fate) {
+    fn arrive(&mut self, which: u8, result: RequestResult) {
         if self.wire.is_empty() {
             return;
         }
         let request = self.wire.remove(usize::from(which) % self.wire.len());
-        let fate = match fate {
-            Fate::NotSent | Fate::RefusedForNow | Fate::RefusedForGood | Fate::TooLarge
+        let result = match result {
+            RequestResult::NotSent
+            | RequestResult::RetriableError
+            | RequestResult::FatalError
+            | RequestResult::TooLarge
                 if request.written =>
             {
-                Fate::Answered
+                RequestResult::Responded
             }
-            fate => fate,
+            result => result,
         };
         let mut outcomes = Vec::new();
-        for sending in &request.sendings {
-            let leader = self.leaders.get_mut(&sending.partition).unwrap();
-            let outcome = outcome(leader, sending, fate);
-            outcomes.push((sending.partition.clone(), sending.number, outcome));
+        for drained in &request.drained_batches {
+            let leader = self.leaders.get_mut(&drained.partition).unwrap();
+            let outcome = outcome(leader, drained, result);
+            outcomes.push((drained.partition.clone(), drained.number, outcome));
         }
         self.accumulator.request_done(request.node);
         for (partition, number, outcome) in outcomes {
@@ -250,8 +255,8 @@ impl World {
             self.accumulator
                 .on_outcome(&partition, number, outcome, self.now, wait);
         }
-        if matches!(fate, Fate::TimedOut) && !self.last_epochs {
-            self.ghosts.push(request);
+        if matches!(result, RequestResult::TimedOut) && !self.last_epochs {
+            self.delayed.push(request);
         }
     }
 
@@ -261,31 +266,31 @@ impl World {
             return;
         };
         request.written = true;
-        for sending in &request.sendings {
-            // If it is asked for its answer later, it knows the batch again.
-            let leader = self.leaders.get_mut(&sending.partition).unwrap();
-            let _ = leader.produce(sending);
+        for drained in &request.drained_batches {
+            // When the response is generated later, the leader deduplicates the batch.
+            let leader = self.leaders.get_mut(&drained.partition).unwrap();
+            let _ = leader.produce(drained);
         }
     }
 
-    fn ghost_arrives(&mut self, which: u8) {
-        if self.ghosts.is_empty() {
+    fn deliver_delayed(&mut self, which: u8) {
+        if self.delayed.is_empty() {
             return;
         }
-        let ghost = self.ghosts.remove(usize::from(which) % self.ghosts.len());
-        for sending in &ghost.sendings {
-            // Nobody waits for the answer.
+        let request = self.delayed.remove(usize::from(which) % self.delayed.len());
+        for drained in &request.drained_batches {
+            // The client has stopped waiting for the response.
             let _ = self
                 .leaders
-                .get_mut(&sending.partition)
+                .get_mut(&drained.partition)
                 .unwrap()
-                .produce(sending);
+                .produce(drained);
         }
     }
 
-    /// A leader forgets its producers. If it had written what nobody knows of yet, no client could
-    /// keep that from being written twice; so it does that only when it has not.
-    fn forget(&mut self, of: u8) {
+    /// Expires the leader's producer state, but only if every written record has a result.
+    /// Otherwise no client could prevent a duplicate.
+    fn expire_producers(&mut self, of: u8) {
         let leader = self.leaders.get_mut(&partition(of)).unwrap();
         let records = &mut self.records;
         let open = |id: &u32| (&mut records[*id as usize]).now_or_never().is_none();
@@ -293,7 +298,7 @@ impl World {
             leader
                 .producers
                 .values_mut()
-                .for_each(|known| known.forgotten = true);
+                .for_each(|producer| producer.expired = true);
         }
     }
 
@@ -303,36 +308,36 @@ impl World {
             Step::Work => {
                 self.work();
             }
-            Step::Pass { ms } => {
+            Step::AdvanceTime { ms } => {
                 self.now = self.now.after(Duration::from_millis(u64::from(ms)));
             }
-            Step::Arrive { which, fate } => self.arrive(which, fate),
+            Step::Arrive { which, result } => self.arrive(which, result),
             Step::Writes { which } => self.write(which),
-            Step::GhostArrives { which } => self.ghost_arrives(which),
-            Step::Forget { partition } => self.forget(partition),
+            Step::DelayedRequestArrives { which } => self.deliver_delayed(which),
+            Step::ExpireProducers { partition } => self.expire_producers(partition),
         }
     }
 
-    /// From now on nothing goes wrong.
+    /// Runs to completion without further faults.
     fn finish(&mut self) {
-        while !self.ghosts.is_empty() {
-            self.ghost_arrives(0);
+        while !self.delayed.is_empty() {
+            self.deliver_delayed(0);
         }
         let flushed = self.accumulator.begin_flush();
         for _ in 0..10_000 {
             let next = self.work();
             if !self.wire.is_empty() {
-                self.arrive(0, Fate::Answered);
+                self.arrive(0, RequestResult::Responded);
             } else if self.accumulator.is_empty() {
                 break;
             } else {
-                let next = next.expect("what waits for nothing hangs");
+                let next = next.expect("batches are queued without a deadline");
                 self.now = self.now.max(next);
             }
         }
         assert!(
             self.accumulator.is_empty(),
-            "it hangs: {:?}",
+            "the accumulator did not drain: {:?}",
             self.accumulator
         );
         for completion in flushed {
@@ -342,8 +347,13 @@ impl World {
 
     fn results(&mut self) -> Vec<(TopicPartition, Result<RecordMetadata, SendError>)> {
         let all = self.records.iter_mut();
-        all.map(|d| (d.partition().clone(), d.now_or_never().expect("settled")))
-            .collect()
+        all.map(|d| {
+            (
+                d.partition().clone(),
+                d.now_or_never().expect("every delivery is complete"),
+            )
+        })
+        .collect()
     }
 
     fn check(&mut self) {
@@ -368,38 +378,38 @@ impl World {
     }
 }
 
-fn outcome(leader: &mut Leader, sending: &Sending, fate: Fate) -> Outcome {
-    let refused = |code| Outcome::Refused(BrokerError::new(code));
+fn outcome(leader: &mut Leader, drained: &DrainedBatch, result: RequestResult) -> Outcome {
+    let rejected = |code| Outcome::Rejected(BrokerError::new(code));
     let failed = |error: RequestError| Outcome::Failed {
         may_be_written: error.may_have_been_done(),
         retry: error.is_retriable(),
         reason: SendFailure::Request(error),
     };
-    let answered = |answer: Result<Acked, ErrorCode>| match answer {
+    let responded = |result: Result<Acked, ErrorCode>| match result {
         Ok(acked) => Outcome::Acked(acked),
-        Err(code) => refused(code),
+        Err(code) => rejected(code),
     };
-    match fate {
-        Fate::Answered => answered(leader.produce(sending)),
-        Fate::NotSent => failed(RequestError::NotSent),
-        Fate::RequestLost => failed(RequestError::Lost),
-        Fate::ResponseLost => {
-            let _ = leader.produce(sending);
+    match result {
+        RequestResult::Responded => responded(leader.produce(drained)),
+        RequestResult::NotSent => failed(RequestError::NotSent),
+        RequestResult::RequestLost => failed(RequestError::Lost),
+        RequestResult::ResponseLost => {
+            let _ = leader.produce(drained);
             failed(RequestError::Lost)
         }
-        Fate::TimedOut => failed(RequestError::TimedOut {
+        RequestResult::TimedOut => failed(RequestError::TimedOut {
             api: ottla_wire::messages::ApiKey::Produce,
             timeout: Duration::from_secs(30),
         }),
-        Fate::RefusedForNow => refused(ErrorCode::NotEnoughReplicas),
-        Fate::WrittenAndRefused => match leader.produce(sending) {
-            Ok(_) => refused(ErrorCode::NotEnoughReplicasAfterAppend),
-            Err(code) => refused(code),
+        RequestResult::RetriableError => rejected(ErrorCode::NotEnoughReplicas),
+        RequestResult::ErrorAfterAppend => match leader.produce(drained) {
+            Ok(_) => rejected(ErrorCode::NotEnoughReplicasAfterAppend),
+            Err(code) => rejected(code),
         },
-        Fate::RefusedForGood => refused(ErrorCode::InvalidRecord),
-        Fate::TooLarge => refused(ErrorCode::MessageTooLarge),
-        Fate::WrittenAndUnreadable => {
-            let _ = leader.produce(sending);
+        RequestResult::FatalError => rejected(ErrorCode::InvalidRecord),
+        RequestResult::TooLarge => rejected(ErrorCode::MessageTooLarge),
+        RequestResult::UndecodableResponse => {
+            let _ = leader.produce(drained);
             Outcome::Failed {
                 reason: SendFailure::Closed,
                 may_be_written: true,
@@ -409,18 +419,18 @@ fn outcome(leader: &mut Leader, sending: &Sending, fate: Fate) -> Outcome {
     }
 }
 
-fn fates() -> impl Strategy<Value = Fate> {
+fn request_results() -> impl Strategy<Value = RequestResult> {
     prop_oneof![
-        6 => Just(Fate::Answered),
-        1 => Just(Fate::NotSent),
-        1 => Just(Fate::RequestLost),
-        2 => Just(Fate::ResponseLost),
-        1 => Just(Fate::TimedOut),
-        1 => Just(Fate::RefusedForNow),
-        1 => Just(Fate::WrittenAndRefused),
-        1 => Just(Fate::RefusedForGood),
-        1 => Just(Fate::TooLarge),
-        1 => Just(Fate::WrittenAndUnreadable),
+        6 => Just(RequestResult::Responded),
+        1 => Just(RequestResult::NotSent),
+        1 => Just(RequestResult::RequestLost),
+        2 => Just(RequestResult::ResponseLost),
+        1 => Just(RequestResult::TimedOut),
+        1 => Just(RequestResult::RetriableError),
+        1 => Just(RequestResult::ErrorAfterAppend),
+        1 => Just(RequestResult::FatalError),
+        1 => Just(RequestResult::TooLarge),
+        1 => Just(RequestResult::UndecodableResponse),
     ]
 }
 
@@ -428,11 +438,11 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         8 => (0..2u8).prop_map(|partition| Step::Append { partition }),
         6 => Just(Step::Work),
-        3 => prop_oneof![4 => 1..300u32, 1 => 10_000..130_000u32].prop_map(|ms| Step::Pass { ms }),
-        8 => (0..8u8, fates()).prop_map(|(which, fate)| Step::Arrive { which, fate }),
+        3 => prop_oneof![4 => 1..300u32, 1 => 10_000..130_000u32].prop_map(|ms| Step::AdvanceTime { ms }),
+        8 => (0..8u8, request_results()).prop_map(|(which, result)| Step::Arrive { which, result }),
         2 => (0..8u8).prop_map(|which| Step::Writes { which }),
-        1 => any::<u8>().prop_map(|which| Step::GhostArrives { which }),
-        1 => (0..2u8).prop_map(|partition| Step::Forget { partition }),
+        1 => any::<u8>().prop_map(|which| Step::DelayedRequestArrives { which }),
+        1 => (0..2u8).prop_map(|partition| Step::ExpireProducers { partition }),
     ];
     prop::collection::vec(step, 1..200)
 }
@@ -441,7 +451,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn records_are_written_once_in_order_and_failures_tell_the_truth(
+    fn records_are_written_once_in_order_and_errors_are_accurate(
         steps in steps(),
         last_epochs in prop::bool::weighted(0.1),
     ) {
@@ -455,7 +465,7 @@ proptest! {
 }
 
 #[test]
-fn a_batch_out_of_order_behind_a_gap_is_failed_while_requests_given_up_may_still_arrive() {
+fn out_of_order_batch_after_a_gap_fails_while_timed_out_requests_may_arrive() {
     let mut world = World::new(false);
     let append = |world: &mut World| {
         world.append(0);
@@ -464,22 +474,22 @@ fn a_batch_out_of_order_behind_a_gap_is_failed_while_requests_given_up_may_still
     append(&mut world);
     world.work();
     world.work();
-    world.arrive(0, Fate::Answered);
-    // Two batches on their way, which the client gives up waiting for and the leader gets much later.
+    world.arrive(0, RequestResult::Responded);
+    // Two requests time out, and reach the leader much later.
     append(&mut world);
     world.work();
     append(&mut world);
     world.work();
-    world.arrive(0, Fate::TimedOut);
-    world.arrive(0, Fate::TimedOut);
-    assert_eq!(world.ghosts.len(), 2);
-    // The first is too old; the second is tried again, and is out of order still.
+    world.arrive(0, RequestResult::TimedOut);
+    world.arrive(0, RequestResult::TimedOut);
+    assert_eq!(world.delayed.len(), 2);
+    // The first batch expires. The second is retried and is still out of order.
     world.now = Instant(1)
         .after(DELIVERY_TIMEOUT)
         .after(Duration::from_millis(1_500));
     world.append(0);
     world.work();
-    world.arrive(0, Fate::Answered);
+    world.arrive(0, RequestResult::Responded);
     world.finish();
     let results = world.results();
     let failed = |n: usize| results[n].1.as_ref().is_err_and(|e| e.may_be_written);
@@ -489,39 +499,39 @@ fn a_batch_out_of_order_behind_a_gap_is_failed_while_requests_given_up_may_still
 }
 
 #[test]
-fn a_batch_whose_answer_takes_long_is_still_known_to_the_broker_when_it_is_sent_again() {
+fn retry_after_a_slow_response_stays_in_the_deduplication_window() {
     let mut world = World::new(false);
     let send = |world: &mut World| {
         world.append(0);
         world.now = world.now.after(Duration::from_secs(1));
-        // The first time it asks for an id.
+        // The first drain only requests a producer ID.
         world.work();
         world.work();
     };
     send(&mut world);
-    world.arrive(0, Fate::Answered);
+    world.arrive(0, RequestResult::Responded);
     send(&mut world);
     world.write(0);
-    // The next leader answers at once.
+    // The new leader responds immediately.
     for _ in 0..8 {
         send(&mut world);
         if world.wire.len() > 1 {
-            world.arrive(1, Fate::Answered);
+            world.arrive(1, RequestResult::Responded);
         }
     }
-    world.arrive(0, Fate::ResponseLost);
+    world.arrive(0, RequestResult::ResponseLost);
     world.finish();
     world.check();
 }
 
 #[test]
-fn after_a_pause_or_in_a_topic_made_anew_no_batch_overtakes_the_first() {
-    for made_anew in [false, true] {
+fn first_batch_after_idling_or_topic_recreation_is_not_overtaken() {
+    for recreated in [false, true] {
         let mut world = World::new(false);
         let send = |world: &mut World| {
             world.append(0);
             world.now = world.now.after(Duration::from_secs(1));
-            // The first time it asks for an id.
+            // The first drain only requests a producer ID.
             world.work();
             world.work();
         };
@@ -529,8 +539,8 @@ fn after_a_pause_or_in_a_topic_made_anew_no_batch_overtakes_the_first() {
         world.accumulator.set_topic_ids(id(1));
         send(&mut world);
         world.accumulator.set_topic_ids(id(1));
-        world.arrive(0, Fate::Answered);
-        if made_anew {
+        world.arrive(0, RequestResult::Responded);
+        if recreated {
             world.accumulator.set_topic_ids(id(2));
         } else {
             world.now = world.now.after(Duration::from_secs(120));
@@ -539,9 +549,9 @@ fn after_a_pause_or_in_a_topic_made_anew_no_batch_overtakes_the_first() {
         leader.producers.clear();
         send(&mut world);
         send(&mut world);
-        // The first goes to a leader that has just lost the partition, the second would find the next.
-        world.arrive(0, Fate::RefusedForNow);
-        world.arrive(0, Fate::Answered);
+        // The first batch goes to the old leader, and the second would reach the new one.
+        world.arrive(0, RequestResult::RetriableError);
+        world.arrive(0, RequestResult::Responded);
         world.finish();
         world.check();
     }

@@ -1,4 +1,4 @@
-//! The producer's task: asks the accumulator what to send, sends it, and tells it what became of it.
+//! The sender task: drains the accumulator, sends the requests, and reports their outcomes to it.
 
 use std::{collections::BTreeMap, future::Future, pin::Pin, sync::Arc, time::Duration};
 
@@ -14,15 +14,15 @@ use ottla_wire::{
 
 use super::{
     Acks, Inner,
-    accumulator::{Accumulator, Sending, Work},
+    accumulator::{Accumulator, DrainedBatch, Work},
     batch::ProducerIdentity,
     delivery::Acked,
-    forsaken::Forsaken,
     partition::Outcome,
     record::SendFailure,
+    stale_leaders::StaleLeaders,
 };
 use crate::{
-    client::{Client, Lane},
+    client::{Client, ConnectionKind},
     error::{BrokerError, RequestError},
     sync::lock,
     types::TopicPartition,
@@ -30,30 +30,30 @@ use crate::{
 
 type Running<T> = FuturesUnordered<Pin<Box<dyn Future<Output = T> + Send>>>;
 
-/// Something that the task has waited for.
+/// The completion of a request.
 enum Event {
     Produced {
         node: i32,
         outcomes: Vec<(TopicPartition, u64, Outcome)>,
         new_leaders: Vec<TopicPartition>,
-        /// The version of the metadata by which it went to the wrong place, perhaps.
+        /// The metadata version that routed the request, if it may be stale.
         stale: Option<u64>,
     },
-    Identity(Result<ProducerIdentity, Trouble>),
+    Identity(Result<ProducerIdentity, InitProducerIdError>),
     Metadata,
 }
 
-enum Trouble {
-    Again,
+enum InitProducerIdError {
+    Retriable,
     Fatal(SendFailure),
 }
 
 /// Runs until the producer is closed and nothing is left to send.
 pub(super) async fn run<I: Io>(client: Client<I>, inner: Arc<Inner>) {
     let mut running: Running<Event> = FuturesUnordered::new();
-    let (mut identity_asked, mut metadata_asked) = (false, false);
+    let (mut identity_requested, mut metadata_requested) = (false, false);
     let mut identity_failures = 0;
-    let mut forsaken = Forsaken::default();
+    let mut stale_leaders = StaleLeaders::default();
     let mut topics_seen = 0;
     loop {
         let now = client.io.now().monotonic;
@@ -65,9 +65,9 @@ pub(super) async fn run<I: Io>(client: Client<I>, inner: Arc<Inner>) {
             if std::mem::replace(&mut topics_seen, metadata.version) != metadata.version {
                 accumulator.set_topic_ids(|topic| metadata.topic_id(topic));
             }
-            forsaken.look(&mut accumulator, now, leader);
+            stale_leaders.retry_moved(&mut accumulator, now, leader);
             let work = accumulator.work(now, leader);
-            // Metadata and ids that are on their way are for nobody any more.
+            // Pending Metadata and InitProducerId requests are not needed after this.
             if inner.is_closing() && accumulator.is_idle() {
                 break;
             }
@@ -81,23 +81,23 @@ pub(super) async fn run<I: Io>(client: Client<I>, inner: Arc<Inner>) {
             freed,
         } = work;
         inner.memory.add_permits(freed);
-        for (node, sendings) in requests {
+        for (node, drained_batches) in requests {
             running.push(Box::pin(produce(
                 client.clone(),
                 Arc::clone(&inner),
                 node,
-                sendings,
+                drained_batches,
             )));
         }
-        if needs_identity && !identity_asked {
-            identity_asked = true;
-            let wait = (identity_failures > 0).then(|| client.retry_wait(identity_failures - 1));
+        if needs_identity && !identity_requested {
+            identity_requested = true;
+            let wait = (identity_failures > 0).then(|| client.retry_delay(identity_failures - 1));
             running.push(Box::pin(init_producer_id(client.clone(), wait)));
         }
-        let seeks_leader = needs_leader || !forsaken.is_empty();
-        if (seeks_leader || client.metadata_is_old()) && !metadata_asked {
-            metadata_asked = true;
-            let wait = seeks_leader.then(|| client.retry_wait(0));
+        let awaits_leader = needs_leader || !stale_leaders.is_empty();
+        if (awaits_leader || client.metadata_is_old()) && !metadata_requested {
+            metadata_requested = true;
+            let wait = awaits_leader.then(|| client.retry_delay(0));
             let refresh = refresh(client.clone(), Arc::clone(&inner), metadata.version, wait);
             running.push(Box::pin(refresh));
         }
@@ -111,19 +111,19 @@ pub(super) async fn run<I: Io>(client: Client<I>, inner: Arc<Inner>) {
             biased;
             Some(event) = running.next() => match event {
                 Event::Produced { node, outcomes, new_leaders, stale } => {
-                    forsaken.note(node, &outcomes);
-                    produced(&client, &inner, node, outcomes, &new_leaders);
-                    if let (Some(seen), false) = (stale, metadata_asked) {
-                        metadata_asked = true;
+                    stale_leaders.on_outcomes(node, &outcomes);
+                    on_produce_response(&client, &inner, node, outcomes, &new_leaders);
+                    if let (Some(seen), false) = (stale, metadata_requested) {
+                        metadata_requested = true;
                         let refresh = refresh(client.clone(), Arc::clone(&inner), seen, None);
                         running.push(Box::pin(refresh));
                     }
                 }
                 Event::Identity(result) => {
-                    identity_asked = false;
-                    identity_failures = take_identity(&inner, result, identity_failures);
+                    identity_requested = false;
+                    identity_failures = on_init_producer_id(&inner, result, identity_failures);
                 }
-                Event::Metadata => metadata_asked = false,
+                Event::Metadata => metadata_requested = false,
             },
             () = inner.wake.notified() => {}
             () = timer => {}
@@ -134,22 +134,26 @@ pub(super) async fn run<I: Io>(client: Client<I>, inner: Arc<Inner>) {
     }
     let freed = lock(&inner.accumulator).fail_all(&SendFailure::Closed);
     inner.memory.add_permits(freed);
-    // One of them may be connecting, which the close would wait for.
+    // Drop the futures first: `close` would wait for one that is connecting.
     drop(running);
     client.close().await;
     inner.stopped.set();
 }
 
-fn take_identity(inner: &Inner, result: Result<ProducerIdentity, Trouble>, failures: u32) -> u32 {
+fn on_init_producer_id(
+    inner: &Inner,
+    result: Result<ProducerIdentity, InitProducerIdError>,
+    failures: u32,
+) -> u32 {
     let mut accumulator = lock(&inner.accumulator);
     match result {
         Ok(identity) => {
             accumulator.set_identity(identity);
             0
         }
-        Err(Trouble::Again) => failures.saturating_add(1),
-        Err(Trouble::Fatal(reason)) => {
-            // What is sent later asks again.
+        Err(InitProducerIdError::Retriable) => failures.saturating_add(1),
+        Err(InitProducerIdError::Fatal(reason)) => {
+            // The next record triggers a new InitProducerId request.
             let freed = accumulator.fail_all(&reason);
             inner.memory.add_permits(freed);
             0
@@ -157,7 +161,7 @@ fn take_identity(inner: &Inner, result: Result<ProducerIdentity, Trouble>, failu
     }
 }
 
-fn produced<I: Io>(
+fn on_produce_response<I: Io>(
     client: &Client<I>,
     inner: &Inner,
     node: i32,
@@ -169,7 +173,7 @@ fn produced<I: Io>(
     accumulator.request_done(node);
     let mut freed = 0;
     for (partition, number, outcome) in outcomes {
-        let wait = |failures| client.retry_wait(failures);
+        let wait = |failures| client.retry_delay(failures);
         freed += accumulator.on_outcome(&partition, number, outcome, now, wait);
     }
     for partition in new_leaders {
@@ -189,7 +193,7 @@ async fn refresh<I: Io>(
     }
     let used = lock(&inner.accumulator).topics_since(client.metadata().refreshed_at);
     used.iter().for_each(|topic| client.watch_topic(topic));
-    // If it fails it is asked for again as long as it is needed.
+    // After a failure, the sender loop requests another refresh if it still needs one.
     let _ = client.refresh_metadata(seen).await;
     Event::Metadata
 }
@@ -210,37 +214,37 @@ async fn init_producer_id<I: Io>(client: Client<I>, wait: Option<Duration>) -> E
                 id: response.producer_id,
                 epoch: response.producer_epoch,
             }),
-            Err(error) if error.code.is_retriable() => Err(Trouble::Again),
-            Err(error) => Err(Trouble::Fatal(SendFailure::Broker(error))),
+            Err(error) if error.code.is_retriable() => Err(InitProducerIdError::Retriable),
+            Err(error) => Err(InitProducerIdError::Fatal(SendFailure::Broker(error))),
         },
-        Err(error) if error.is_retriable() => Err(Trouble::Again),
-        Err(error) => Err(Trouble::Fatal(SendFailure::Request(error))),
+        Err(error) if error.is_retriable() => Err(InitProducerIdError::Retriable),
+        Err(error) => Err(InitProducerIdError::Fatal(SendFailure::Request(error))),
     };
     Event::Identity(result)
 }
 
-/// One produce request.
+/// Sends one Produce request.
 async fn produce<I: Io>(
     client: Client<I>,
     inner: Arc<Inner>,
     node: i32,
-    sendings: Vec<Sending>,
+    drained_batches: Vec<DrainedBatch>,
 ) -> Event {
     let metadata = client.metadata();
     let id_of = |topic: &str| metadata.topic_id(topic);
     let mut topics: BTreeMap<Str, Vec<PartitionProduceData>> = BTreeMap::new();
-    for sending in &sendings {
+    for drained in &drained_batches {
         let data = PartitionProduceData {
-            index: sending.partition.partition,
-            records: Some(sending.bytes.clone()),
+            index: drained.partition.partition,
+            records: Some(drained.bytes.clone()),
             ..Default::default()
         };
         topics
-            .entry(sending.partition.topic.clone())
+            .entry(drained.partition.topic.clone())
             .or_default()
             .push(data);
     }
-    // From version 13 on topics go by their ids.
+    // Version 13 and later identify topics by ID.
     let all_have_ids = topics.keys().all(|topic| !id_of(topic).is_zero());
     let cap = if all_have_ids { i16::MAX } else { 12 };
     let acks = inner.config.acks;
@@ -263,10 +267,10 @@ async fn produce<I: Io>(
     };
     let result = send(&client, node, acks, cap, build).await;
     let new_leaders = match &result {
-        Ok(Some(response)) => learn(&client, response),
+        Ok(Some(response)) => apply_leader_hints(&client, response),
         _ => Vec::new(),
     };
-    let outcomes: Vec<_> = sendings
+    let outcomes: Vec<_> = drained_batches
         .into_iter()
         .map(|s| {
             let outcome = outcome(&result, &s.partition, id_of(&s.partition.topic));
@@ -274,12 +278,13 @@ async fn produce<I: Io>(
         })
         .collect();
     let moved = |o: &Outcome| match o {
-        Outcome::Refused(error) => error.code.is_retriable(),
+        Outcome::Rejected(error) => error.code.is_retriable(),
         Outcome::Failed { retry, .. } => *retry,
         Outcome::Acked(_) => false,
     };
-    // The outcomes are told at once: until then what failed counts as on its way, and what is behind it
-    // would overtake it on a new connection, further than the broker remembers.
+    // Report the outcomes before refreshing metadata. Until then a failed batch counts as in
+    // flight, and later batches could overtake it on a new connection, beyond the deduplication
+    // window.
     let stale = outcomes
         .iter()
         .any(|(p, _, o)| moved(o) && !new_leaders.contains(p))
@@ -292,7 +297,7 @@ async fn produce<I: Io>(
     }
 }
 
-/// `None` is the success of a request without a response.
+/// Returns `None` on success with `acks=0`, which has no response.
 async fn send<I: Io>(
     client: &Client<I>,
     node: i32,
@@ -301,7 +306,7 @@ async fn send<I: Io>(
     build: impl FnOnce(i16) -> ProduceRequest + Send,
 ) -> Result<Option<ProduceResponse>, RequestError> {
     if acks == Acks::None {
-        let connection = client.connection(node, Lane::Main).await?;
+        let connection = client.connection(node, ConnectionKind::Main).await?;
         let timeout = client.config().request_timeout;
         connection
             .send_only(&client.io, cap, timeout, build)
@@ -309,14 +314,20 @@ async fn send<I: Io>(
         return Ok(None);
     }
     let cap = cap.min(ProduceRequest::MAX_VERSION);
-    Ok(Some(client.call(node, Lane::Main, cap, build).await?.1))
+    Ok(Some(
+        client.call(node, ConnectionKind::Main, cap, build).await?.1,
+    ))
 }
 
-/// Takes what the response tells of newer leaders (KIP-951); gives their partitions. What was passed on to one is no reason to go
-/// there: the next request would overtake those on their way.
-fn learn<I: Io>(client: &Client<I>, response: &ProduceResponse) -> Vec<TopicPartition> {
+/// Applies the leader hints in the response (KIP-951) and returns the updated partitions. A hint
+/// without an error is ignored: the batch was forwarded, and a request sent directly to the new
+/// leader could overtake those in flight.
+fn apply_leader_hints<I: Io>(
+    client: &Client<I>,
+    response: &ProduceResponse,
+) -> Vec<TopicPartition> {
     let metadata = client.metadata();
-    let mut learned = Vec::new();
+    let mut updated = Vec::new();
     for topic in &response.responses {
         let name = match metadata.topic_name(topic.topic_id) {
             Some(name) if !topic.topic_id.is_zero() => name,
@@ -324,13 +335,13 @@ fn learn<I: Io>(client: &Client<I>, response: &ProduceResponse) -> Vec<TopicPart
         };
         for p in &topic.partition_responses {
             let (leader, epoch) = (p.current_leader.leader_id, p.current_leader.leader_epoch);
-            let is_refused = p.error_code != ErrorCode::None as i16;
-            if is_refused && leader >= 0 && client.learn_leader(name, p.index, leader, epoch) {
-                learned.push(TopicPartition::new(name.clone(), p.index));
+            let is_error = p.error_code != ErrorCode::None as i16;
+            if is_error && leader >= 0 && client.update_leader(name, p.index, leader, epoch) {
+                updated.push(TopicPartition::new(name.clone(), p.index));
             }
         }
     }
-    learned
+    updated
 }
 
 fn outcome(
@@ -361,17 +372,17 @@ fn outcome(
             id == topic_id
         }
     };
-    let answer = response
+    let entry = response
         .responses
         .iter()
         .filter(|t| same_topic(&t.name, t.topic_id))
         .flat_map(|t| &t.partition_responses)
         .find(|p| p.index == partition.partition);
-    let Some(answer) = answer else {
-        // The peer misbehaves; whether it wrote the batch is anybody's guess.
+    let Some(entry) = entry else {
+        // A protocol violation. Whether the batch was written is unknown.
         let reason = SendFailure::Broker(BrokerError {
             code: ErrorCode::UnknownServerError,
-            message: Some("the broker's answer leaves the partition out".to_owned()),
+            message: Some("the broker's response omits the partition".to_owned()),
         });
         return Outcome::Failed {
             reason,
@@ -380,22 +391,22 @@ fn outcome(
         };
     };
     let acked = Acked {
-        base_offset: answer.base_offset,
-        log_append_time: answer.log_append_time_ms,
+        base_offset: entry.base_offset,
+        log_append_time: entry.log_append_time_ms,
     };
-    match ErrorCode::from(answer.error_code) {
+    match ErrorCode::from(entry.error_code) {
         ErrorCode::None => Outcome::Acked(acked),
         ErrorCode::DuplicateSequenceNumber => Outcome::Acked(Acked {
             base_offset: -1,
             log_append_time: -1,
         }),
         code => {
-            let mut message = answer.error_message.as_deref();
-            if let Some(record) = answer.record_errors.first() {
+            let mut message = entry.error_message.as_deref();
+            if let Some(record) = entry.record_errors.first() {
                 message = record.batch_index_error_message.as_deref().or(message);
             }
             let message = message.map(str::to_owned);
-            Outcome::Refused(BrokerError { code, message })
+            Outcome::Rejected(BrokerError { code, message })
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A producer to a broker that answers what it is told to.
+//! Tests the producer against a mock broker.
 
 use std::sync::atomic::AtomicUsize;
 
@@ -12,24 +12,24 @@ use ottla_wire::{
 };
 
 use super::*;
-use crate::scripted;
+use crate::mock_broker;
 
 #[test]
-fn a_record_waits_for_the_partitions_of_a_topic_that_its_broker_is_still_making() {
+fn queue_waits_for_the_partitions_of_a_topic_being_created() {
     real::run(|io| async move {
-        let answers = AtomicUsize::new(0);
-        let port = scripted::start(&io, &[(ApiKey::Metadata, 7)], move |asked| {
+        let responses = AtomicUsize::new(0);
+        let port = mock_broker::start(&io, &[(ApiKey::Metadata, 7)], move |received| {
             let mut topic = MetadataResponseTopic {
                 error_code: ErrorCode::LeaderNotAvailable.code(),
                 name: Some("t".into()),
                 ..Default::default()
             };
-            if answers.fetch_add(1, Ordering::Relaxed) > 3 {
+            if responses.fetch_add(1, Ordering::Relaxed) > 3 {
                 topic.error_code = 0;
                 topic.partitions = vec![MetadataResponsePartition::default()];
             }
-            asked.answer(&MetadataResponse {
-                brokers: scripted::alone(0, asked.port),
+            received.respond(&MetadataResponse {
+                brokers: mock_broker::single_broker(0, received.port),
                 topics: vec![topic],
                 ..Default::default()
             })
@@ -37,7 +37,7 @@ fn a_record_waits_for_the_partitions_of_a_topic_that_its_broker_is_still_making(
         .await;
         let address = format!("127.0.0.1:{port}");
         let producer = Producer::builder(io, [address]).build().unwrap();
-        // Another record has asked for it.
+        // Simulates an earlier record that already requested the topic's metadata.
         producer.client.refresh_metadata(0).await.unwrap();
         let queued = producer.queue(Record::to("t")).await;
         assert!(queued.is_ok(), "{queued:?}");

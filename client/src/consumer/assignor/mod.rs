@@ -1,7 +1,7 @@
-//! How the leader of a classic group divides the partitions among the members.
+//! Partition assignors, which the leader of a classic group runs.
 //!
-//! Both follow the rules of Java's assignors of the same names and use their bytes, so that members of
-//! both kinds may share a group, whoever leads it. They are functions of their arguments alone.
+//! Both follow the rules and wire format of the Java assignors of the same names, so a group can
+//! mix Java and Rust members with either as leader. They are pure functions.
 
 #[cfg(test)]
 mod properties;
@@ -17,39 +17,39 @@ use ottla_wire::Str;
 
 use crate::types::TopicPartition;
 
-/// What a member says when it joins.
+/// The metadata that a member sends in JoinGroup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subscription {
-    /// The topics that it wants to read.
+    /// The subscribed topics.
     pub topics: Vec<Str>,
-    /// Bytes for the assignor.
+    /// Assignor-specific data.
     pub user_data: Option<Bytes>,
-    /// The partitions that it holds (KIP-429).
+    /// The partitions that the member owns (KIP-429).
     pub owned: Vec<TopicPartition>,
-    /// The generation in which it got them; -1 if that is not known (KIP-792).
+    /// The generation in which `owned` was assigned; -1 if unknown (KIP-792).
     pub generation: i32,
-    /// Its rack.
+    /// The member's `client.rack`.
     pub rack: Option<Str>,
-    /// Its static id; not part of the bytes that it sends.
+    /// The member's `group.instance.id`. Not part of the encoded subscription.
     pub instance_id: Option<Str>,
 }
 
 /// Partitions for each member, by member id.
 pub type Assignment = BTreeMap<Str, Vec<TopicPartition>>;
 
-/// The rules by which partitions are divided.
+/// A partition assignment strategy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Assignor {
-    /// Each topic by itself: consecutive partitions, in the order of the members' ids. A rebalance
-    /// takes all partitions away first.
+    /// Assigns consecutive partitions of each topic, in member ID order. It is eager: a rebalance
+    /// first revokes all partitions.
     Range,
-    /// Even over all topics, and as few moves as possible. A partition that moves is given to its new
-    /// owner only once the old one has let go of it, in a second rebalance (KIP-429).
+    /// Balances across all topics with as few moves as possible. A moved partition is assigned in a
+    /// second rebalance, after its old owner has revoked it (KIP-429).
     CooperativeSticky,
 }
 
 impl Assignor {
-    /// The name under which members agree on it.
+    /// The protocol name used in JoinGroup.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -58,7 +58,7 @@ impl Assignor {
         }
     }
 
-    /// The assignor of that name.
+    /// Looks up an assignor by its protocol name.
     #[must_use]
     pub fn by_name(name: &str) -> Option<Self> {
         [Self::Range, Self::CooperativeSticky]
@@ -72,7 +72,7 @@ impl Assignor {
         self == Self::CooperativeSticky
     }
 
-    /// Divides the partitions of `counts` (how many each topic has) among `members`.
+    /// Assigns partitions to `members`. `counts` has the partition count of each topic.
     #[must_use]
     pub fn assign(
         self,

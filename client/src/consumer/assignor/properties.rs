@@ -1,4 +1,4 @@
-//! What every assignment must be, whoever joins with whatever they say.
+//! Property tests for the assignors, with random members and subscriptions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,31 +15,31 @@ fn topic(n: usize) -> Str {
     format!("t{n}").into()
 }
 
-/// Topics with partitions; members that each want some of them. `same` has all want all.
+/// Generates partition counts and members. With `same`, every member subscribes to every topic.
 fn groups(same: bool) -> impl Strategy<Value = (Counts, Members)> {
     let counts = prop::collection::vec(0..7i32, 1..5);
-    let wants = prop::collection::vec(any::<u8>(), 1..7);
-    (counts, wants).prop_map(move |(counts, wants)| {
+    let subscriptions = prop::collection::vec(any::<u8>(), 1..7);
+    (counts, subscriptions).prop_map(move |(counts, subscriptions)| {
         let counts: Counts = (0..).map(topic).zip(counts).collect();
-        let member = |(i, wants): (usize, u8)| {
-            let wanted = counts
+        let member = |(i, subscriptions): (usize, u8)| {
+            let subscribed = counts
                 .keys()
                 .enumerate()
-                .filter(|(at, _)| same || wants & (1 << at) != 0);
+                .filter(|(at, _)| same || subscriptions & (1 << at) != 0);
             let subscription = Subscription {
-                topics: wanted.map(|(_, t)| t.clone()).collect(),
+                topics: subscribed.map(|(_, t)| t.clone()).collect(),
                 generation: -1,
                 ..Subscription::default()
             };
             (format!("m{i}").into(), subscription)
         };
-        let members = wants.into_iter().enumerate().map(member).collect();
+        let members = subscriptions.into_iter().enumerate().map(member).collect();
         (counts, members)
     })
 }
 
-/// The members come back, holding what they were given.
-fn holding(members: &Members, assignment: &Assignment, generation: i32) -> Members {
+/// The members as they rejoin, owning their `assignment`.
+fn with_owned(members: &Members, assignment: &Assignment, generation: i32) -> Members {
     let mut members = members.clone();
     for (id, member) in &mut members {
         member.owned = assignment.get(id).cloned().unwrap_or_default();
@@ -48,33 +48,41 @@ fn holding(members: &Members, assignment: &Assignment, generation: i32) -> Membe
     members
 }
 
-fn all_wanted(counts: &Counts, members: &Members) -> BTreeSet<TopicPartition> {
-    let wanted: BTreeSet<&Str> = members.values().flat_map(|m| &m.topics).collect();
+fn subscribed_partitions(counts: &Counts, members: &Members) -> BTreeSet<TopicPartition> {
+    let subscribed: BTreeSet<&Str> = members.values().flat_map(|m| &m.topics).collect();
     let partitions = |(t, n): (&Str, &i32)| {
         let t = t.clone();
         (0..*n).map(move |p| TopicPartition::new(t.clone(), p))
     };
     counts
         .iter()
-        .filter(|(t, _)| wanted.contains(t))
+        .filter(|(t, _)| subscribed.contains(t))
         .flat_map(partitions)
         .collect()
 }
 
-/// Each partition that somebody wants has one reader, who wants it.
+/// Checks that each subscribed partition is assigned to exactly one of its subscribers.
 fn check_complete(counts: &Counts, members: &Members, assignment: &Assignment) {
-    let given: Vec<&TopicPartition> = assignment.values().flatten().collect();
-    let distinct: BTreeSet<TopicPartition> = given.iter().map(|p| (*p).clone()).collect();
-    assert_eq!(given.len(), distinct.len(), "given twice: {assignment:?}");
-    assert_eq!(distinct, all_wanted(counts, members), "{assignment:?}");
+    let assigned: Vec<&TopicPartition> = assignment.values().flatten().collect();
+    let distinct: BTreeSet<TopicPartition> = assigned.iter().map(|p| (*p).clone()).collect();
+    assert_eq!(
+        assigned.len(),
+        distinct.len(),
+        "assigned twice: {assignment:?}"
+    );
+    assert_eq!(
+        distinct,
+        subscribed_partitions(counts, members),
+        "{assignment:?}"
+    );
     assert!(assignment.keys().eq(members.keys()));
     for (id, partitions) in assignment {
-        let wants = &members[id].topics;
-        assert!(partitions.iter().all(|p| wants.contains(&p.topic)));
+        let subscriptions = &members[id].topics;
+        assert!(partitions.iter().all(|p| subscriptions.contains(&p.topic)));
     }
 }
 
-/// No partition can go to somebody who has at least two fewer.
+/// Checks that no partition could move to a member with at least two fewer.
 fn check_balanced(members: &Members, assignment: &Assignment) {
     for (from, partitions) in assignment {
         for partition in partitions {
@@ -89,36 +97,36 @@ fn check_balanced(members: &Members, assignment: &Assignment) {
     }
 }
 
-/// As many as members with differing subscriptions may need; two are enough where all read the same.
+/// The limit for differing subscriptions. Identical subscriptions need at most two rounds.
 const ROUNDS: usize = 4;
 
-/// Cooperative rounds until nobody has to give anything up; how many there were.
-fn settle(counts: &Counts, members: &Members, generation: i32) -> (Assignment, usize) {
+/// Runs cooperative rebalances until none revokes a partition. Also returns the round count.
+fn converge(counts: &Counts, members: &Members, generation: i32) -> (Assignment, usize) {
     let mut members = members.clone();
     for round in 1..=ROUNDS {
         let now = Assignor::CooperativeSticky.assign(counts, &members);
-        for (id, given) in &now {
+        for (id, assigned) in &now {
             for (other, member) in members.iter().filter(|(other, _)| *other != id) {
                 assert!(
-                    !given.iter().any(|p| member.owned.contains(p)),
-                    "{id} was given what {other} still holds"
+                    !assigned.iter().any(|p| member.owned.contains(p)),
+                    "{id} was assigned a partition that {other} still owns"
                 );
             }
         }
-        let gives_up =
+        let must_revoke =
             |(id, member): (&Str, &Subscription)| member.owned.iter().any(|p| !now[id].contains(p));
-        let again = members.iter().any(gives_up);
+        let again = members.iter().any(must_revoke);
         if !again {
             return (now, round);
         }
-        members = holding(&members, &now, generation + round as i32);
+        members = with_owned(&members, &now, generation + round as i32);
     }
-    panic!("it does not settle: {members:?}");
+    panic!("the assignment does not converge: {members:?}");
 }
 
 proptest! {
     #[test]
-    fn range_gives_every_partition_to_one_who_wants_it_in_runs_of_like_length(
+    fn range_assigns_every_partition_to_a_subscriber_in_even_ranges(
         (counts, members) in prop_oneof![groups(true), groups(false)],
     ) {
         let assignment = Assignor::Range.assign(&counts, &members);
@@ -132,7 +140,7 @@ proptest! {
                     of_topic.map(|p| p.partition).collect()
                 })
                 .collect();
-            // Runs of the members in their order make up the topic in its order, the longer first.
+            // The members' ranges cover the topic in order, with longer ranges first.
             prop_assert!(runs.concat().is_sorted());
             prop_assert!(runs.windows(2).all(|two| two[0].len() >= two[1].len()));
             let (longest, shortest) = (runs.first(), runs.last());
@@ -150,23 +158,23 @@ proptest! {
         let sets = |a: &Assignment| -> Vec<BTreeSet<TopicPartition>> {
             a.values().map(|p| p.iter().cloned().collect()).collect()
         };
-        let again = sticky::assign(&counts, &holding(&members, &first, 1));
+        let again = sticky::assign(&counts, &with_owned(&members, &first, 1));
         prop_assert_eq!(sets(&first), sets(&again));
     }
 
     #[test]
-    fn when_a_member_goes_the_others_keep_what_they_have(
+    fn remaining_members_keep_their_partitions_when_one_leaves(
         (counts, members) in groups(true),
-        who in any::<prop::sample::Index>(),
+        pick in any::<prop::sample::Index>(),
     ) {
-        let (first, _) = settle(&counts, &members, 1);
-        let mut left = holding(&members, &first, 10);
-        let gone = left.keys().nth(who.index(left.len())).cloned().unwrap();
+        let (first, _) = converge(&counts, &members, 1);
+        let mut left = with_owned(&members, &first, 10);
+        let gone = left.keys().nth(pick.index(left.len())).cloned().unwrap();
         left.remove(&gone);
         if left.is_empty() {
             return Ok(());
         }
-        let (second, _) = settle(&counts, &left, 10);
+        let (second, _) = converge(&counts, &left, 10);
         check_complete(&counts, &left, &second);
         check_balanced(&left, &second);
         for (id, member) in &left {
@@ -175,39 +183,39 @@ proptest! {
     }
 
     #[test]
-    fn when_members_come_and_topics_grow_it_settles_complete_and_balanced(
+    fn sticky_converges_balanced_after_a_join_and_new_partitions(
         (counts, members) in prop_oneof![groups(true), groups(false)],
         grown in 0..4i32,
-        newcomer_wants in any::<u8>(),
+        new_member_topics in any::<u8>(),
     ) {
-        let (first, rounds) = settle(&counts, &members, 1);
+        let (first, rounds) = converge(&counts, &members, 1);
         prop_assert_eq!(rounds, 1);
-        let mut more = holding(&members, &first, 10);
+        let mut more = with_owned(&members, &first, 10);
         let counts: Counts = counts.into_iter().map(|(t, n)| (t, n + grown)).collect();
-        let wanted = counts.keys().enumerate();
-        let wanted = wanted.filter(|(at, _)| newcomer_wants & (1 << at) != 0);
+        let subscribed = counts.keys().enumerate();
+        let subscribed = subscribed.filter(|(at, _)| new_member_topics & (1 << at) != 0);
         more.insert("new".into(), Subscription {
-            topics: wanted.map(|(_, t)| t.clone()).collect(),
+            topics: subscribed.map(|(_, t)| t.clone()).collect(),
             generation: -1,
             ..Subscription::default()
         });
-        let (second, rounds) = settle(&counts, &more, 10);
-        let mut wanted = more.values().map(|m| &m.topics);
-        let first = wanted.next();
-        let same = wanted.all(|topics| Some(topics) == first);
+        let (second, rounds) = converge(&counts, &more, 10);
+        let mut subscribed = more.values().map(|m| &m.topics);
+        let first = subscribed.next();
+        let same = subscribed.all(|topics| Some(topics) == first);
         prop_assert!(rounds <= if same { 2 } else { ROUNDS }, "{rounds} rounds");
         check_complete(&counts, &more, &second);
         check_balanced(&more, &second);
     }
 
     #[test]
-    fn what_members_wrongly_claim_to_hold_changes_nothing_of_that(
+    fn sticky_is_complete_and_balanced_despite_invalid_ownership_claims(
         (counts, mut members) in prop_oneof![groups(true), groups(false)],
         claims in prop::collection::vec((any::<prop::sample::Index>(), 0..6usize, 0..9i32, -1..3i32), 0..30),
     ) {
         let ids: Vec<Str> = members.keys().cloned().collect();
-        for (who, of, partition, generation) in claims {
-            let member = members.get_mut(&ids[who.index(ids.len())]).unwrap();
+        for (pick, of, partition, generation) in claims {
+            let member = members.get_mut(&ids[pick.index(ids.len())]).unwrap();
             member.owned.push(TopicPartition::new(topic(of), partition));
             member.generation = generation;
         }

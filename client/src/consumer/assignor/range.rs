@@ -1,4 +1,4 @@
-//! The range assignor: each topic's partitions in order, dealt out in runs of nearly equal length.
+//! The range assignor: splits each topic's partitions into consecutive ranges of nearly equal size.
 
 use std::collections::BTreeMap;
 
@@ -12,31 +12,31 @@ pub(super) fn assign(
     members: &BTreeMap<Str, Subscription>,
 ) -> Assignment {
     let mut assignment: Assignment = members.keys().map(|id| (id.clone(), Vec::new())).collect();
-    // Static members come first, by their static id, so that a restart (which changes the member
-    // id) changes nothing.
+    // Static members sort first, by instance ID, so that a restart (which changes the member ID)
+    // does not change the assignment.
     let mut ordered: Vec<(&Str, &Subscription)> = members.iter().collect();
     ordered.sort_by_key(|(id, s)| match &s.instance_id {
         Some(instance) => (0, instance, *id),
         None => (1, *id, *id),
     });
     for (topic, &count) in counts {
-        let readers: Vec<&Str> = ordered
+        let subscribers: Vec<&Str> = ordered
             .iter()
             .filter(|(_, s)| s.topics.contains(topic))
             .map(|(id, _)| *id)
             .collect();
-        let Ok(readers_len) = i32::try_from(readers.len()) else {
+        let Ok(subscriber_count) = i32::try_from(subscribers.len()) else {
             continue;
         };
-        if readers_len == 0 {
+        if subscriber_count == 0 {
             continue;
         }
-        let (each, extra) = (count / readers_len, count % readers_len);
+        let (each, extra) = (count / subscriber_count, count % subscriber_count);
         let mut next = 0;
-        for (i, reader) in (0..readers_len).zip(readers) {
+        for (i, subscriber) in (0..subscriber_count).zip(subscribers) {
             let run = next..next + each + i32::from(i < extra);
             next = run.end;
-            if let Some(partitions) = assignment.get_mut(reader) {
+            if let Some(partitions) = assignment.get_mut(subscriber) {
                 partitions.extend(run.map(|p| TopicPartition::new(topic.clone(), p)));
             }
         }

@@ -1,9 +1,8 @@
-//! The cooperative sticky assignor (KIP-54, KIP-429): even shares, and as few moves as possible.
+//! The cooperative sticky assignor (KIP-54, KIP-429): balanced, with as few moves as possible.
 //!
-//! With equal subscriptions everybody keeps what they hold up to an even share, and the rest is dealt
-//! out in order, as Java does it. With differing subscriptions the rest
-//! goes to the least loaded reader, and partitions move from the more to the less loaded until no
-//! move helps.
+//! With identical subscriptions, each member keeps its partitions up to its quota, and the rest are
+//! assigned in order, as in Java. With differing subscriptions, each unowned partition goes to its
+//! least loaded subscriber. Partitions then move to less loaded members until no move helps.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,8 +12,8 @@ use ottla_wire::Str;
 use super::{Assignment, Subscription};
 use crate::types::TopicPartition;
 
-/// Assigns, then takes from each member what another still holds: that one must let go of it first,
-/// which causes the rebalance in which it is given.
+/// Assigns, then withholds each partition that another member still owns. The owner revokes it and
+/// rejoins, and that second rebalance assigns it.
 pub(super) fn assign_cooperatively(
     counts: &BTreeMap<Str, i32>,
     members: &BTreeMap<Str, Subscription>,
@@ -31,7 +30,7 @@ pub(super) fn assign_cooperatively(
     assignment
 }
 
-/// Assigns evenly, keeping what members hold where that is fair.
+/// Computes a balanced assignment that keeps owned partitions where possible.
 pub(super) fn assign(
     counts: &BTreeMap<Str, i32>,
     members: &BTreeMap<Str, Subscription>,
@@ -47,14 +46,14 @@ pub(super) fn assign(
             let count = counts.get(topic).copied().unwrap_or(0);
             partitions.extend((0..count).map(|p| TopicPartition::new(topic.clone(), p)));
         }
-        assign_equals(partitions, owned)
+        assign_uniform(partitions, owned)
     } else {
-        assign_unequals(counts, members, owned)
+        assign_general(counts, members, owned)
     }
 }
 
-/// What each member holds, as far as it still exists, is still subscribed to, and is claimed by no
-/// other member of the same or a later generation.
+/// Each member's owned partitions that still exist, are still subscribed to, and are not claimed by
+/// another member of the same or a later generation.
 fn valid_owners(counts: &BTreeMap<Str, i32>, members: &BTreeMap<Str, Subscription>) -> Assignment {
     let mut claims: BTreeMap<&TopicPartition, Vec<(i32, &Str)>> = BTreeMap::new();
     for (member, subscription) in members {
@@ -78,7 +77,7 @@ fn valid_owners(counts: &BTreeMap<Str, i32>, members: &BTreeMap<Str, Subscriptio
         let owner = match claimants[..] {
             [(_, owner)] => owner,
             [(newest, owner), (next, _), ..] if newest > next => owner,
-            // Two claim it with equal right: neither can be believed.
+            // Two members claim it in the same generation, so neither claim is trusted.
             _ => continue,
         };
         if let Some(partitions) = owned.get_mut(owner) {
@@ -88,7 +87,7 @@ fn valid_owners(counts: &BTreeMap<Str, i32>, members: &BTreeMap<Str, Subscriptio
     owned
 }
 
-/// Consumers before KIP-792 tell their generation in the assignor's own bytes.
+/// Consumers before KIP-792 send their generation in the assignor's user data.
 fn generation(subscription: &Subscription) -> i32 {
     if subscription.generation >= 0 {
         return subscription.generation;
@@ -100,13 +99,13 @@ fn generation(subscription: &Subscription) -> i32 {
     bytes.map_or(-1, |b| i32::from_be_bytes(*b))
 }
 
-/// The bytes in which such consumers expect it.
+/// Encodes the generation as user data for consumers before KIP-792.
 pub(crate) fn user_data(generation: i32) -> Bytes {
     Bytes::copy_from_slice(&generation.to_be_bytes())
 }
 
-/// All read the same topics: everybody gets the rounded-down share, and as many as needed one more.
-fn assign_equals(partitions: Vec<TopicPartition>, owned: Assignment) -> Assignment {
+/// Identical subscriptions: each member gets the rounded-down quota, and some get one more.
+fn assign_uniform(partitions: Vec<TopicPartition>, owned: Assignment) -> Assignment {
     let members = owned.len().max(1);
     let (min, remainder) = (partitions.len() / members, partitions.len() % members);
     let mut above_min = 0;
@@ -127,7 +126,7 @@ fn assign_equals(partitions: Vec<TopicPartition>, owned: Assignment) -> Assignme
     }
     let kept: BTreeSet<TopicPartition> = assignment.values().flatten().cloned().collect();
     for partition in partitions.into_iter().filter(|p| !kept.contains(p)) {
-        // In turn among those below their share; then one more each, while there is a remainder.
+        // Round-robin among members below the quota, then one more each for the remainder.
         let Some(member) = below.pop_front().or_else(|| at_min.pop_front()) else {
             break;
         };
@@ -144,16 +143,16 @@ fn assign_equals(partitions: Vec<TopicPartition>, owned: Assignment) -> Assignme
     assignment
 }
 
-/// Members read different topics.
-fn assign_unequals(
+/// Handles differing subscriptions.
+fn assign_general(
     counts: &BTreeMap<Str, i32>,
     members: &BTreeMap<Str, Subscription>,
     owned: Assignment,
 ) -> Assignment {
-    let mut readers: BTreeMap<&Str, Vec<&Str>> = BTreeMap::new();
+    let mut subscribers: BTreeMap<&Str, Vec<&Str>> = BTreeMap::new();
     for (member, subscription) in members {
         for topic in subscription.topics.iter().collect::<BTreeSet<_>>() {
-            readers.entry(topic).or_default().push(member);
+            subscribers.entry(topic).or_default().push(member);
         }
     }
     let mut owner: BTreeMap<TopicPartition, Str> = BTreeMap::new();
@@ -163,25 +162,25 @@ fn assign_unequals(
         owner.extend(partitions.into_iter().map(|p| (p, member.clone())));
     }
     let before = owner.clone();
-    let mut open: Vec<TopicPartition> = Vec::new();
+    let mut unassigned: Vec<TopicPartition> = Vec::new();
     for (topic, count) in counts
         .iter()
-        .filter(|(topic, _)| readers.contains_key(topic))
+        .filter(|(topic, _)| subscribers.contains_key(topic))
     {
-        open.extend((0..*count).map(|p| TopicPartition::new(topic.clone(), p)));
+        unassigned.extend((0..*count).map(|p| TopicPartition::new(topic.clone(), p)));
     }
-    let mut all = open.clone();
-    open.retain(|p| !owner.contains_key(p));
-    // Those with the fewest possible readers first: the others leave more room to even out.
-    open.sort_by_key(|p| readers.get(&p.topic).map_or(0, Vec::len));
-    for partition in open {
-        if let Some(reader) = least_loaded(&readers, &load, &partition) {
-            *load.entry(reader.clone()).or_default() += 1;
-            owner.insert(partition, reader);
+    let mut all = unassigned.clone();
+    unassigned.retain(|p| !owner.contains_key(p));
+    // Assign partitions with the fewest subscribers first. The rest are easier to balance.
+    unassigned.sort_by_key(|p| subscribers.get(&p.topic).map_or(0, Vec::len));
+    for partition in unassigned {
+        if let Some(subscriber) = least_loaded(&subscribers, &load, &partition) {
+            *load.entry(subscriber.clone()).or_default() += 1;
+            owner.insert(partition, subscriber);
         }
     }
-    all.sort_by_key(|p| readers.get(&p.topic).map_or(0, Vec::len));
-    balance(&all, &readers, &before, &mut owner, &mut load);
+    all.sort_by_key(|p| subscribers.get(&p.topic).map_or(0, Vec::len));
+    balance(&all, &subscribers, &before, &mut owner, &mut load);
     let mut assignment: Assignment = members.keys().map(|m| (m.clone(), Vec::new())).collect();
     for (partition, member) in owner {
         assignment.entry(member).or_default().push(partition);
@@ -190,22 +189,22 @@ fn assign_unequals(
 }
 
 fn least_loaded(
-    readers: &BTreeMap<&Str, Vec<&Str>>,
+    subscribers: &BTreeMap<&Str, Vec<&Str>>,
     load: &BTreeMap<Str, usize>,
     partition: &TopicPartition,
 ) -> Option<Str> {
-    let readers = readers.get(&partition.topic)?;
-    readers
+    let subscribers = subscribers.get(&partition.topic)?;
+    subscribers
         .iter()
         .min_by_key(|r| (load.get(**r), **r))
         .map(|r| (*r).clone())
 }
 
-/// Moves partitions while one can go to a reader with at least two fewer. Each move makes the sum of
-/// the squared loads smaller, so this ends.
+/// Moves partitions while one has a subscriber with at least two fewer than its owner. Each move
+/// reduces the sum of squared loads, so the loop terminates.
 fn balance(
     all: &[TopicPartition],
-    readers: &BTreeMap<&Str, Vec<&Str>>,
+    subscribers: &BTreeMap<&Str, Vec<&Str>>,
     before: &BTreeMap<TopicPartition, Str>,
     owner: &mut BTreeMap<TopicPartition, Str>,
     load: &mut BTreeMap<Str, usize>,
@@ -214,7 +213,7 @@ fn balance(
         |load: &BTreeMap<Str, usize>, member: &Str| load.get(member).copied().unwrap_or(0);
     loop {
         let mut moved = false;
-        // What is new here moves before what was here already.
+        // Move newly assigned partitions before previously owned ones.
         for new_only in [true, false] {
             for partition in all {
                 let Some(from) = owner.get(partition).cloned() else {
@@ -223,13 +222,13 @@ fn balance(
                 if new_only && before.get(partition) == Some(&from) {
                     continue;
                 }
-                let Some(to) = least_loaded(readers, load, partition) else {
+                let Some(to) = least_loaded(subscribers, load, partition) else {
                     continue;
                 };
                 if load_of(load, &from) < load_of(load, &to) + 2 {
                     continue;
                 }
-                // Back to where it was, if that helps as well.
+                // Prefer the previous owner if that also improves the balance.
                 let back = before
                     .get(partition)
                     .filter(|b| load_of(load, b) + 2 <= load_of(load, &from));

@@ -1,5 +1,5 @@
-//! Partitions whose leader has failed a producer: it looks for the next leader until there is one, and
-//! does not wait for its next try to notice.
+//! Partitions whose leader failed a Produce request. The sender refreshes metadata until it finds a
+//! new leader, instead of waiting for the next retry.
 
 use std::collections::BTreeMap;
 
@@ -9,19 +9,19 @@ use ottla_wire::ErrorCode;
 use super::{accumulator::Accumulator, partition::Outcome};
 use crate::types::TopicPartition;
 
-/// Each such partition with the node that led it.
+/// Maps each such partition to the leader that failed.
 #[derive(Debug, Default)]
-pub(super) struct Forsaken(BTreeMap<TopicPartition, i32>);
+pub(super) struct StaleLeaders(BTreeMap<TopicPartition, i32>);
 
-impl Forsaken {
+impl StaleLeaders {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// What became of the batches that were sent to `node`.
-    pub(super) fn note(&mut self, node: i32, outcomes: &[(TopicPartition, u64, Outcome)]) {
+    /// Updates the set from the outcomes of a request to `node`.
+    pub(super) fn on_outcomes(&mut self, node: i32, outcomes: &[(TopicPartition, u64, Outcome)]) {
         for (partition, _, outcome) in outcomes {
-            if no_leader_there(outcome) {
+            if indicates_stale_leader(outcome) {
                 self.0.insert(partition.clone(), node);
             } else {
                 self.0.remove(partition);
@@ -29,8 +29,8 @@ impl Forsaken {
         }
     }
 
-    /// What has another leader by now is tried again at once.
-    pub(super) fn look(
+    /// Cancels the retry back-off of each partition that has a new leader.
+    pub(super) fn retry_moved(
         &mut self,
         accumulator: &mut Accumulator,
         now: Instant,
@@ -46,10 +46,10 @@ impl Forsaken {
     }
 }
 
-fn no_leader_there(outcome: &Outcome) -> bool {
+fn indicates_stale_leader(outcome: &Outcome) -> bool {
     match outcome {
         Outcome::Failed { retry, .. } => *retry,
-        Outcome::Refused(error) => matches!(
+        Outcome::Rejected(error) => matches!(
             error.code,
             ErrorCode::NotLeaderOrFollower
                 | ErrorCode::LeaderNotAvailable

@@ -1,4 +1,4 @@
-//! A broker for tests that gives the answers it is told to.
+//! A mock broker for tests, whose responses come from a closure.
 
 use std::{io, sync::Arc};
 
@@ -17,11 +17,11 @@ use ottla_wire::{
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// The APIs that a broker has, each with its newest version.
+/// The supported APIs, each with its maximum version.
 pub(crate) type Apis = &'static [(ApiKey, i16)];
 
-/// The brokers of a cluster that is this one alone, as its metadata names them.
-pub(crate) fn alone(node_id: i32, port: u16) -> Vec<MetadataResponseBroker> {
+/// The Metadata broker list of a single-broker cluster.
+pub(crate) fn single_broker(node_id: i32, port: u16) -> Vec<MetadataResponseBroker> {
     vec![MetadataResponseBroker {
         node_id,
         host: "127.0.0.1".into(),
@@ -30,17 +30,16 @@ pub(crate) fn alone(node_id: i32, port: u16) -> Vec<MetadataResponseBroker> {
     }]
 }
 
-/// A request.
-pub(crate) struct Asked {
+pub(crate) struct ReceivedRequest {
     pub(crate) api: ApiKey,
     version: i16,
     correlation_id: i32,
     frame: Bytes,
-    /// Where it came to.
+    /// The mock broker's port.
     pub(crate) port: u16,
 }
 
-impl Asked {
+impl ReceivedRequest {
     fn read(frame: Bytes, port: u16) -> Self {
         let short = |at: usize| i16::from_be_bytes([frame[at], frame[at + 1]]);
         let (api, version) = (ApiKey::try_from(short(0)).unwrap(), short(2));
@@ -55,7 +54,7 @@ impl Asked {
         }
     }
 
-    /// What it says.
+    /// Decodes the request body.
     pub(crate) fn request<M: Message>(&self) -> M {
         let mut body = Decoder::new(self.frame.clone());
         let version = self.api.request_header_version(self.version);
@@ -63,8 +62,8 @@ impl Asked {
         M::decode(&mut body, self.version).unwrap()
     }
 
-    /// The bytes of this answer to it.
-    pub(crate) fn answer<M: Message>(&self, response: &M) -> Bytes {
+    /// Encodes the response frame for this request.
+    pub(crate) fn respond<M: Message>(&self, response: &M) -> Bytes {
         let header = ResponseHeader {
             correlation_id: self.correlation_id,
             ..Default::default()
@@ -77,21 +76,21 @@ impl Asked {
     }
 }
 
-/// Starts a broker; gives its port. `answer` is asked for everything but the APIs that there are.
+/// Starts a mock broker and returns its port. `handler` serves every request except ApiVersions.
 pub(crate) async fn start(
     io: &RealIo,
     apis: Apis,
-    answer: impl Fn(&Asked) -> Bytes + Send + Sync + 'static,
+    handler: impl Fn(&ReceivedRequest) -> Bytes + Send + Sync + 'static,
 ) -> u16 {
     let any = ([127, 0, 0, 1], 0).into();
     let listener = io.net().listen(any).await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    let (answer, spawner) = (Arc::new(answer), io.clone());
+    let (handler, spawner) = (Arc::new(handler), io.clone());
     let accept = async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let answer = Arc::clone(&answer);
-            // It ends with the client.
-            let served = async move { drop(serve(stream, apis, &*answer).await) };
+            let handler = Arc::clone(&handler);
+            // Ends when the client disconnects.
+            let served = async move { drop(serve(stream, apis, &*handler).await) };
             spawner.spawn_detached("connection", Box::pin(served));
         }
     };
@@ -99,19 +98,19 @@ pub(crate) async fn start(
     port
 }
 
-async fn serve<A: Fn(&Asked) -> Bytes + Send + Sync>(
+async fn serve<A: Fn(&ReceivedRequest) -> Bytes + Send + Sync>(
     mut stream: impl Stream,
     apis: Apis,
-    answer: &A,
+    handler: &A,
 ) -> io::Result<()> {
     let port = stream.local_addr()?.port();
     loop {
         let mut frame = vec![0; stream.read_u32().await? as usize];
         stream.read_exact(&mut frame).await?;
-        let asked = Asked::read(frame.into(), port);
-        let response = match asked.api {
-            ApiKey::ApiVersions => asked.answer(&versions(apis)),
-            _ => answer(&asked),
+        let received = ReceivedRequest::read(frame.into(), port);
+        let response = match received.api {
+            ApiKey::ApiVersions => received.respond(&versions(apis)),
+            _ => handler(&received),
         };
         stream.write_all(&response).await?;
     }
