@@ -479,7 +479,7 @@ fn start_reports_a_port_in_use() {
         assert!(matches!(error, StartError::Listen { .. }));
         let message = error.to_string();
         let expected = format!(
-            "listener PLAINTEXT: {} is taken by another process",
+            "listener PLAINTEXT: {} is already in use by another process",
             env.address
         );
         assert_eq!(message, expected);

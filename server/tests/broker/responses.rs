@@ -116,7 +116,7 @@ fn appended_produce_releases_its_frame_while_it_waits_for_a_follower() {
             _held: held,
         });
         let request = dispatch::read_header(frame, &Arc::new(info)).unwrap();
-        let mut pending = dispatch::answer(broker, request);
+        let mut pending = dispatch::handle(broker, request);
         tokio::select! {
             biased;
             reply = &mut pending => panic!("completed without a follower fetch: {reply:?}"),
@@ -341,7 +341,10 @@ fn transaction_requests_find_no_transactions_and_no_coordinator() {
         let found = &call(&env, &mut stream, 6, &find).await.coordinators[0];
         assert_eq!(found.error_code, not_found);
         let message = found.error_message.as_deref().unwrap_or_default();
-        assert!(message.contains("no transactions"), "{message}");
+        assert!(
+            message.contains("does not support transactions"),
+            "{message}"
+        );
         env
     });
 }

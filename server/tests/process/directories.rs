@@ -102,7 +102,7 @@ fn port_in_use_fails_startup_with_one_line_and_releases_the_log_dir() {
     let data = dir.path().join("other");
     assert_one_line_error(
         failed_start(&data, &[&listeners]),
-        "taken by another process",
+        "already in use by another process",
     );
     assert!(
         Process::start(&data, free_port(), &[])

@@ -160,7 +160,7 @@ fn controller_unreachable_at_its_advertised_address_is_not_added_as_a_voter() {
             "advertised.listeners=PLAINTEXT://127.0.0.1:{clients},CONTROLLER://127.0.0.1:1"
         );
         let unreachable = start_another(dir.path(), &all, NODES, &[wrong]);
-        wait_for_log(&io, &unreachable, "does not answer where").await;
+        wait_for_log(&io, &unreachable, "The new voter is not reachable").await;
         assert_eq!(quorum(&peer).await.unwrap().1, voters);
     })
     .unwrap();
