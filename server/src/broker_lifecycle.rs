@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use ottla_core::{
     controller::{Request, RequestError, Response, SelfRegistration, clock_field},
-    limits::{BROKER_FENCED_HEARTBEAT, BROKER_LEAVE_MAX, BROKER_REGISTRATION_RETRY},
+    limits::{BROKER_FENCED_HEARTBEAT, BROKER_REGISTRATION_RETRY, CONTROLLED_SHUTDOWN_TIMEOUT},
     metadata::{Endpoint, SupportedVersions},
     time::Instant,
 };
@@ -131,7 +131,11 @@ impl BrokerLifecycle {
         self.shutting_down.send_replace(true);
         let mut stopped = self.stopped.clone();
         let done = async { stopped.wait_for(|stopped| *stopped).await.is_ok() };
-        if io.timeout(BROKER_LEAVE_MAX, done).await.is_none() {
+        if io
+            .timeout(CONTROLLED_SHUTDOWN_TIMEOUT, done)
+            .await
+            .is_none()
+        {
             tracing::warn!(
                 "controlled shutdown timed out; stopping anyway. Leadership will move when the controller fences this broker"
             );

@@ -10,3 +10,4 @@ pub(crate) mod log;
 pub(crate) mod log_moving;
 mod partition;
 mod replication;
+pub(crate) mod limits;

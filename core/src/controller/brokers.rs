@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     config::Value,
-    limits::{BROKER_LOST_GRACE, FENCING_RETRY_DELAY},
+    limits::{BROKER_RECONNECT_GRACE, FENCING_RETRY_DELAY},
     metadata::{Endpoint, SupportedVersions, TopicImage},
     time::{Duration, Instant, Now},
 };
@@ -115,7 +115,7 @@ impl Controller {
         } else if session.is_disconnected {
             session.expires_at = session
                 .expires_at
-                .min(now.monotonic.after(BROKER_LOST_GRACE));
+                .min(now.monotonic.after(BROKER_RECONNECT_GRACE));
         }
     }
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use ottla_wire::{ErrorCode, RawTaggedField};
 
 use super::RequestError;
-use crate::{limits::CLOCKS_APART_MAX, time::Timestamp};
+use crate::{limits::CLOCK_SKEW_MAX, time::Timestamp};
 
 /// The field's tag, far from the tags that Kafka assigns.
 const CLOCK_TAG: u32 = 0x6f74;
@@ -45,7 +45,7 @@ pub(super) fn ahead(fields: &[RawTaggedField], now: Timestamp) -> Option<i64> {
 /// Whether a clock that is `ahead` of the controller's is outvoted, given the skews of the other
 /// unfenced brokers.
 pub(super) fn is_wrong(ahead: i64, others: impl Iterator<Item = i64>) -> bool {
-    let agree = |a: i64, b: i64| a.abs_diff(b) <= CLOCKS_APART_MAX.as_millis() as u64;
+    let agree = |a: i64, b: i64| a.abs_diff(b) <= CLOCK_SKEW_MAX.as_millis() as u64;
     // The controller and the broker each count for their own clock.
     let (mut with_controller, mut with_broker) = (1, 1);
     for other in others {

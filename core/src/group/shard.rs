@@ -22,7 +22,7 @@ use super::{
     writes::{Change, Completion, Pending, Write},
 };
 use crate::{
-    limits::{GROUP_APPEND_BYTES_MAX, GROUP_TIMER_LATE},
+    limits::{GROUP_APPEND_BYTES_MAX, GROUP_PAUSE_THRESHOLD},
     time::{Duration, Instant, Now, Timestamp},
 };
 
@@ -142,7 +142,7 @@ impl GroupShard {
         // An overdue timer means that the broker stalled. Check on every input, because a queued
         // request may arrive before the timer.
         let due = self.timers.next().map(|(at, _)| at);
-        if due.is_some_and(|at| now.monotonic.since(at) > GROUP_TIMER_LATE) {
+        if due.is_some_and(|at| now.monotonic.since(at) > GROUP_PAUSE_THRESHOLD) {
             self.renew_sessions(now);
         }
         match input {

@@ -10,7 +10,7 @@ use alloc::{collections::BTreeMap, vec::Vec};
 
 use crate::{
     batch::{BatchHeader, EndTxnMarker, Origin},
-    limits::{PRODUCER_BATCHES_KEPT, PRODUCERS_EVICTED_AT_ONCE, PRODUCERS_PER_PARTITION_MAX},
+    limits::{PRODUCER_BATCHES_RETAINED, PRODUCERS_EVICTED_AT_ONCE, PRODUCERS_PER_PARTITION_MAX},
     marks,
     time::{Duration, Timestamp},
 };
@@ -65,7 +65,7 @@ pub struct ProducerEntry {
     pub last_timestamp: i64,
     /// The first offset of the open transaction, if any.
     pub current_txn_first_offset: Option<i64>,
-    recent: [BatchMetadata; PRODUCER_BATCHES_KEPT],
+    recent: [BatchMetadata; PRODUCER_BATCHES_RETAINED],
     recent_count: u8,
 }
 
@@ -75,7 +75,7 @@ impl ProducerEntry {
         coordinator_epoch: -1,
         last_timestamp: -1,
         current_txn_first_offset: None,
-        recent: [BatchMetadata::NONE; PRODUCER_BATCHES_KEPT],
+        recent: [BatchMetadata::NONE; PRODUCER_BATCHES_RETAINED],
         recent_count: 0,
     };
 
@@ -138,7 +138,7 @@ impl ProducerEntry {
 
     fn push_batch(&mut self, batch: BatchMetadata) {
         let count = usize::from(self.recent_count);
-        if count == PRODUCER_BATCHES_KEPT {
+        if count == PRODUCER_BATCHES_RETAINED {
             self.recent.copy_within(1.., 0);
             self.recent[count - 1] = batch;
         } else {
@@ -150,7 +150,7 @@ impl ProducerEntry {
     fn set_epoch(&mut self, epoch: i16) {
         if self.producer_epoch != epoch {
             self.producer_epoch = epoch;
-            self.recent = [BatchMetadata::NONE; PRODUCER_BATCHES_KEPT];
+            self.recent = [BatchMetadata::NONE; PRODUCER_BATCHES_RETAINED];
             self.recent_count = 0;
         }
     }

@@ -7,7 +7,7 @@ use super::{
     QueryError,
 };
 use crate::{
-    limits::SYNC_ROUND,
+    limits::BACKGROUND_SYNC_INTERVAL,
     log::Effect,
     marks,
     time::{Instant, Now},
@@ -279,7 +279,7 @@ impl Partition {
             .oldest_unsynced
             .filter(|_| self.sync_in_flight.is_none())?;
         match self.config.flush {
-            FlushPolicy::Synced => Some(oldest.next_multiple_of(SYNC_ROUND)),
+            FlushPolicy::Synced => Some(oldest.next_multiple_of(BACKGROUND_SYNC_INTERVAL)),
             FlushPolicy::Written { interval, .. } => Some(oldest.after(interval?)),
         }
     }

@@ -12,7 +12,7 @@ pub enum FlushPolicy {
     /// A sync starts immediately if an acks=all producer or a consumer at the log end is waiting.
     /// Records that arrive during a sync share the next one (group commit). Other records are
     /// synced with those of all other partitions in the next periodic round
-    /// ([`SYNC_ROUND`](crate::limits::SYNC_ROUND)).
+    /// ([`BACKGROUND_SYNC_INTERVAL`](crate::limits::SYNC_ROUND)).
     Synced,
     /// Durable once written, and synced when either limit is reached. Kafka's default sets neither
     /// limit and leaves flushing to the operating system.

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use super::{Condition, Output, Partition};
 use crate::{
-    limits::ISR_REFUSED_DELAY,
+    limits::ALTER_PARTITION_BACKOFF,
     replication::Policy,
     time::{Instant, Now},
 };
@@ -160,7 +160,7 @@ impl Partition {
             }
             IsrAnswer::Refused => {
                 self.isr.proposed = None;
-                self.isr.backoff_until = Some(now.monotonic.after(ISR_REFUSED_DELAY));
+                self.isr.backoff_until = Some(now.monotonic.after(ALTER_PARTITION_BACKOFF));
             }
             // The change may or may not be committed. Keep the maximal ISR until the metadata
             // update.

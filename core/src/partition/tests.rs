@@ -14,7 +14,7 @@ use proptest::prelude::*;
 
 use self::world::{Action, World, action};
 use super::*;
-use crate::{limits::SYNC_ROUND, log::FileName, time::Duration};
+use crate::{limits::BACKGROUND_SYNC_INTERVAL, log::FileName, time::Duration};
 
 mod metadata;
 mod replicas;
@@ -38,7 +38,7 @@ proptest! {
         let end = |world: &World| world.partition.offsets().high_watermark;
         let log_end = world.partition.log().log_end();
         prop_assert!(end(&world) == log_end || !world.partition.has_sync_waiter());
-        world.pass(SYNC_ROUND);
+        world.pass(BACKGROUND_SYNC_INTERVAL);
         prop_assert_eq!(end(&world), log_end);
         let from = world.ticket();
         world.step(Input::Close { from });
@@ -125,9 +125,12 @@ fn sync_is_periodic_without_waiters_and_immediate_with_one() {
     let due = world.partition.next_timer();
     assert_eq!(
         due,
-        Some((Instant::default().after(SYNC_ROUND), TimerReason::Flush))
+        Some((
+            Instant::default().after(BACKGROUND_SYNC_INTERVAL),
+            TimerReason::Flush
+        ))
     );
-    world.pass(SYNC_ROUND);
+    world.pass(BACKGROUND_SYNC_INTERVAL);
     assert_eq!(end(&world), 1);
     world.append(Acks::Leader);
     world.run_until_idle();
@@ -646,6 +649,6 @@ fn replica_rejected_by_the_controller_does_not_block_another_from_the_isr() {
     world.step(Input::IsrAnswered { to, answer });
     world.step(fetched(2));
     assert_eq!(world.proposal, None);
-    world.pass(crate::limits::ISR_REFUSED_DELAY);
+    world.pass(crate::limits::ALTER_PARTITION_BACKOFF);
     assert_eq!(world.proposal.take().unwrap().isr, [(0, -1), (2, 7)]);
 }

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::{Election, ElectionResponse, ElectionState, LogEnd, Output, ReplicaKey, Request, Role};
 use crate::{
-    limits::EPOCH_LEAP_MAX,
+    limits::EPOCH_JUMP_MAX,
     time::{Duration, Instant},
 };
 
@@ -17,7 +17,7 @@ impl Election {
         out: &mut Vec<Output>,
     ) -> ElectionResponse {
         let epoch = request.epoch();
-        if epoch.saturating_sub(self.state.epoch) > EPOCH_LEAP_MAX {
+        if epoch.saturating_sub(self.state.epoch) > EPOCH_JUMP_MAX {
             // Accepting it could exhaust the epochs and prevent future elections.
             tracing::error!(
                 epoch,

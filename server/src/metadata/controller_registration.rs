@@ -3,7 +3,7 @@
 
 use ottla_core::{
     controller::{Request, broker_features},
-    limits::{OWN_VOTE_INTERVAL, OWN_VOTE_PAUSE},
+    limits::{VOTER_AUTO_JOIN_BACKOFF, VOTER_AUTO_JOIN_INTERVAL},
     metadata::SupportedVersions,
 };
 use ottla_io::Io;
@@ -73,8 +73,8 @@ pub(super) async fn run<I: Io>(
             }
         }
         io.sleep(match is_new || is_due {
-            true => OWN_VOTE_PAUSE,
-            false => OWN_VOTE_INTERVAL,
+            true => VOTER_AUTO_JOIN_BACKOFF,
+            false => VOTER_AUTO_JOIN_INTERVAL,
         })
         .await;
     }

@@ -14,7 +14,7 @@ use std::{
 
 use ottla_core::{
     controller::Reachability,
-    limits::{PROBE_DELAY, REPLICA_ANSWER_MAX},
+    limits::{PROBE_DELAY, REPLICA_RESPONSE_TIMEOUT},
     metadata::Endpoint,
 };
 use ottla_io::{Io, Net};
@@ -89,7 +89,7 @@ async fn reach<I: Io>(
 async fn first_accepting<I: Io>(io: &I, endpoint: &Endpoint) -> Option<SocketAddr> {
     let addresses = io.net().resolve(&endpoint.host, endpoint.port).await.ok()?;
     for address in addresses {
-        let connected = io.timeout(REPLICA_ANSWER_MAX, io.net().connect(address));
+        let connected = io.timeout(REPLICA_RESPONSE_TIMEOUT, io.net().connect(address));
         if matches!(connected.await, Some(Ok(_))) {
             return Some(address);
         }
@@ -123,7 +123,8 @@ pub(super) fn probe_for_exits<I: Io>(io: &I, shared: &Arc<Shared<I>>, only: Opti
         };
         let task_io = io.clone();
         let probe = async move {
-            let refused = task_io.timeout(REPLICA_ANSWER_MAX, until_refused(&task_io, address));
+            let refused =
+                task_io.timeout(REPLICA_RESPONSE_TIMEOUT, until_refused(&task_io, address));
             if refused.await.is_some() {
                 report(true);
             }

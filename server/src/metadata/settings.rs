@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use ottla_core::{
     config::{Entries, listeners},
-    limits::CONTROLLER_LOST_PATIENCE,
+    limits::DISCONNECT_ELECTION_DELAY_MAX,
     metadata::Endpoint,
     quorum::Timing,
 };
@@ -126,7 +126,7 @@ impl ClusterSettings {
             timing: Timing {
                 election: config.get_ms("controller.quorum.election.timeout.ms"),
                 fetch: config.get_ms("controller.quorum.fetch.timeout.ms"),
-                lost: CONTROLLER_LOST_PATIENCE,
+                lost: DISCONNECT_ELECTION_DELAY_MAX,
             },
             request_timeout: config.get_ms("controller.quorum.request.timeout.ms"),
             heartbeat_interval: config.get_ms("broker.heartbeat.interval.ms"),

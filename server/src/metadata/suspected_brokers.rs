@@ -10,7 +10,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use ottla_core::{limits::LEADER_MISSED, time::Instant};
+use ottla_core::{limits::LEADER_SUSPICION_PERIOD, time::Instant};
 
 /// The broker epoch and expiry time of each suspicion. A broker with a different epoch has
 /// restarted and is not suspected.
@@ -21,7 +21,7 @@ impl SuspectedBrokers {
     /// Suspects a broker that closed its connection or did not respond.
     pub(super) fn insert(&self, now: Instant, id: i32, epoch: i64) {
         let mut suspected = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        suspected.insert(id, (epoch, now.after(LEADER_MISSED)));
+        suspected.insert(id, (epoch, now.after(LEADER_SUSPICION_PERIOD)));
     }
 
     /// Whether the broker is suspected in this epoch, so that its leaderships may be about to move.
@@ -39,11 +39,11 @@ mod tests {
     #[test]
     fn suspicion_expires_and_does_not_apply_to_a_new_broker_epoch() {
         let suspected = SuspectedBrokers::default();
-        let (begun, soon) = (Instant(1), Instant(1).after(LEADER_MISSED / 2));
+        let (begun, soon) = (Instant(1), Instant(1).after(LEADER_SUSPICION_PERIOD / 2));
         suspected.insert(begun, 1, 7);
         assert!(suspected.contains(soon, 1, 7));
         assert!(!suspected.contains(soon, 2, 7));
         assert!(!suspected.contains(soon, 1, 8));
-        assert!(!suspected.contains(begun.after(LEADER_MISSED), 1, 7));
+        assert!(!suspected.contains(begun.after(LEADER_SUSPICION_PERIOD), 1, 7));
     }
 }

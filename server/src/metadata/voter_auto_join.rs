@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ottla_core::{
     controller::RequestError,
-    limits::{OWN_VOTE_INTERVAL, OWN_VOTE_PAUSE},
+    limits::{VOTER_AUTO_JOIN_BACKOFF, VOTER_AUTO_JOIN_INTERVAL},
     quorum::ReplicaKey,
 };
 use ottla_io::Io;
@@ -44,8 +44,8 @@ pub(super) async fn run<I: Io>(io: I, metadata: Metadata<I>, settings: AutoJoinS
         // A node that has just started does not know the voters yet.
         let is_current = change.is_none() && quorum.voters().iter().next().is_some();
         let delay = match is_current {
-            true => OWN_VOTE_INTERVAL,
-            false => OWN_VOTE_PAUSE,
+            true => VOTER_AUTO_JOIN_INTERVAL,
+            false => VOTER_AUTO_JOIN_BACKOFF,
         };
         if let Some(change) = change {
             let changed = async {

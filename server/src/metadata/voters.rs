@@ -2,7 +2,9 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use ottla_core::{controller::RequestError, limits::VOTER_CHECK_PAUSE, quorum::ReplicaKey};
+use ottla_core::{
+    controller::RequestError, limits::VOTER_CATCH_UP_POLL_INTERVAL, quorum::ReplicaKey,
+};
 use ottla_io::Io;
 use ottla_wire::{ErrorCode, records::ControlRecord};
 use tokio::sync::oneshot;
@@ -80,7 +82,7 @@ impl<I: Io> Metadata<I> {
                     .any(|one| one.key == replica && one.log_end >= end)
             };
             while !reached_end() {
-                io.sleep(VOTER_CHECK_PAUSE).await;
+                io.sleep(VOTER_CATCH_UP_POLL_INTERVAL).await;
             }
         };
         io.timeout(timeout, reached_end)

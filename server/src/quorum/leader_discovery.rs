@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ottla_core::limits::CONTROLLER_SEARCH_PAUSE;
+use ottla_core::limits::LEADER_DISCOVERY_BACKOFF;
 use ottla_io::Io;
 use ottla_wire::messages::FetchRequest;
 
@@ -21,7 +21,7 @@ pub(super) async fn run<I: Io>(quorum: Quorum<I>) {
                 quorum.shared.leader_unknown.notified().await;
             }
             quorum.poll_for_leader(address).await;
-            io.sleep(CONTROLLER_SEARCH_PAUSE).await;
+            io.sleep(LEADER_DISCOVERY_BACKOFF).await;
         }
         if quorum.state().is_stopped {
             return;

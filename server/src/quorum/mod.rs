@@ -25,7 +25,7 @@ use std::{
 use ottla_client::{Peer, RequestError};
 use ottla_core::{
     controller::Seed,
-    limits::VOTER_ROOM_MIN,
+    limits::VOTER_FREE_BYTES_MIN,
     partition::Ticket,
     quorum::{
         Election, ElectionResponse, ElectionState, Input, LogEnd, Output, ReplicaKey, Request,
@@ -575,7 +575,7 @@ impl<I: Io> Quorum<I> {
         // While the reserve is in use, free space is for operations that reclaim space. A leader in
         // that state would hand over leadership immediately.
         !self.shared.storage.is_metadata_dir_low_on_space()
-            && free.map_or(true, |free| free >= VOTER_ROOM_MIN)
+            && free.map_or(true, |free| free >= VOTER_FREE_BYTES_MIN)
     }
 
     /// Hands leadership to another voter, if there is one, because this node cannot write now.

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, mem, time::Duration};
 
 use ottla_core::{
-    limits::REPLICA_REFUSED_MIN,
+    limits::REPLICA_ERROR_BACKOFF_MIN,
     partition::{ReplicaFetch, TopicPartition},
 };
 
@@ -59,7 +59,9 @@ impl FetchQueue {
     ) -> Option<Duration> {
         let backoffs = names.map(|name| {
             let last = self.backoffs.get(name);
-            let backoff = last.map_or(REPLICA_REFUSED_MIN, |last| *last * 2).min(max);
+            let backoff = last
+                .map_or(REPLICA_ERROR_BACKOFF_MIN, |last| *last * 2)
+                .min(max);
             self.backoffs.insert(name.clone(), backoff);
             backoff
         });
@@ -107,9 +109,9 @@ mod tests {
         let (new, old) = (TopicPartition::new("new", 0), TopicPartition::new("old", 0));
         let mut queue = FetchQueue::default();
         let mut rejected = |names: &[&TopicPartition]| {
-            let max = REPLICA_REFUSED_MIN * 5;
+            let max = REPLICA_ERROR_BACKOFF_MIN * 5;
             let backoff = queue.next_backoff(names.iter().copied(), max)?;
-            Some(backoff.as_millis() / REPLICA_REFUSED_MIN.as_millis())
+            Some(backoff.as_millis() / REPLICA_ERROR_BACKOFF_MIN.as_millis())
         };
         let old_alone = [(); 4].map(|()| rejected(&[&old]));
         assert_eq!(old_alone, [1, 2, 4, 5].map(Some));
@@ -117,6 +119,6 @@ mod tests {
         assert_eq!(rejected(&[]), None);
         queue.reset_backoff(&old);
         let backoff = queue.next_backoff([&old].into_iter(), Duration::MAX);
-        assert_eq!(backoff, Some(REPLICA_REFUSED_MIN));
+        assert_eq!(backoff, Some(REPLICA_ERROR_BACKOFF_MIN));
     }
 }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use ottla_client::RequestError;
-use ottla_core::{limits::REPLICA_ANSWER_MAX, time::Instant};
+use ottla_core::{limits::REPLICA_RESPONSE_TIMEOUT, time::Instant};
 
 /// How often the configured size is halved at most. The result is about one batch, or a few.
 const HALVINGS_MAX: u32 = 10;
@@ -67,7 +67,7 @@ impl AdaptiveFetchSize {
 
 /// After a response within this time, one of twice the size would not time out.
 const FAST_RESPONSE_MAX: Duration =
-    Duration::from_millis(REPLICA_ANSWER_MAX.as_millis() as u64 / 2);
+    Duration::from_millis(REPLICA_RESPONSE_TIMEOUT.as_millis() as u64 / 2);
 
 #[cfg(test)]
 mod tests {
@@ -84,12 +84,12 @@ mod tests {
         for _ in 0..40 {
             let request = fetch_size.next(now, CONFIGURED);
             let took = Duration::from_secs_f64(f64::from(request.bytes) / rate as f64);
-            now = now.after(took.min(REPLICA_ANSWER_MAX));
+            now = now.after(took.min(REPLICA_RESPONSE_TIMEOUT));
             let timed_out = RequestError::TimedOut {
                 api: ApiKey::Fetch,
-                timeout: REPLICA_ANSWER_MAX,
+                timeout: REPLICA_RESPONSE_TIMEOUT,
             };
-            let result = match took < REPLICA_ANSWER_MAX {
+            let result = match took < REPLICA_RESPONSE_TIMEOUT {
                 true => Ok(request.bytes as usize),
                 false => Err(&timed_out),
             };
@@ -112,7 +112,7 @@ mod tests {
         let (fetch_size, now) = (AdaptiveFetchSize::default(), Instant::default());
         let timed_out = RequestError::TimedOut {
             api: ApiKey::Fetch,
-            timeout: REPLICA_ANSWER_MAX,
+            timeout: REPLICA_RESPONSE_TIMEOUT,
         };
         for request in [
             fetch_size.next(now, CONFIGURED),

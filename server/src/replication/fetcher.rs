@@ -30,7 +30,7 @@ use futures_util::{
 use ottla_client::{Peer, RequestError};
 use ottla_core::{
     fetch::FetchSessionHandler,
-    limits::{REPLICA_ANSWER_MAX, REPLICA_LANES, REPLICA_RETRY_MIN},
+    limits::{REPLICA_FETCH_CONNECTIONS, REPLICA_RESPONSE_TIMEOUT, REPLICA_RETRY_MIN},
     partition::{Found, LeaderLog, ReplicaFetch, TopicPartition},
     time::Instant,
 };
@@ -164,8 +164,9 @@ impl<I: Io> Fetcher<I> {
             session: (has_session && number == SESSION).then(FetchSessionHandler::default),
             backoff: REPLICA_RETRY_MIN,
         };
-        let mut free: BTreeMap<u32, FetchConnection<I>> =
-            (0..REPLICA_LANES).map(|n| (n, connection(n))).collect();
+        let mut free: BTreeMap<u32, FetchConnection<I>> = (0..REPLICA_FETCH_CONNECTIONS)
+            .map(|n| (n, connection(n)))
+            .collect();
         let mut in_flight = FuturesUnordered::new();
         while !self.is_stopped.load(Ordering::Acquire) {
             while let Some((number, connection)) = free.pop_first() {
@@ -342,7 +343,7 @@ impl<I: Io> Fetcher<I> {
             Source::Controller(_) => Some(metadata.cluster_id().clone()),
             Source::Broker(_) => None,
         };
-        let timeout = wait + REPLICA_ANSWER_MAX;
+        let timeout = wait + REPLICA_RESPONSE_TIMEOUT;
         let Some(session) = &mut connection.session else {
             let build = |version| FetchRequest {
                 cluster_id,
@@ -391,7 +392,7 @@ impl<I: Io> Fetcher<I> {
                 &host,
                 port,
                 &name,
-                REPLICA_ANSWER_MAX,
+                REPLICA_RESPONSE_TIMEOUT,
             )
         };
         Ok(connection.peer.insert(cached.unwrap_or_else(new)).clone())
@@ -586,7 +587,7 @@ impl<I: Io> Fetcher<I> {
             ..Default::default()
         };
         let peer = connection.peer.as_ref()?;
-        let response = peer.call::<ListOffsetsRequest>(REPLICA_ANSWER_MAX, |_| request);
+        let response = peer.call::<ListOffsetsRequest>(REPLICA_RESPONSE_TIMEOUT, |_| request);
         let (_, response) = response.await.ok()?;
         let list_offset = response.topics.first()?.partitions.first()?;
         (list_offset.error_code == ErrorCode::None as i16).then_some(list_offset.offset)

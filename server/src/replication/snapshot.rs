@@ -4,7 +4,7 @@ use std::{mem, sync::PoisonError};
 
 use bytes::Bytes;
 use ottla_core::{
-    limits::{REPLICA_ANSWER_MAX, SNAPSHOT_PART_BYTES_MAX},
+    limits::{REPLICA_RESPONSE_TIMEOUT, SNAPSHOT_PART_BYTES_MAX},
     partition::{Found, LeaderLog},
 };
 use ottla_io::Io;
@@ -66,7 +66,7 @@ impl<I: Io> Fetcher<I> {
         loop {
             let size = self.fetch_size.next(self.now(), PART_BYTES_MAX);
             let request = self.snapshot_request(entry, id, position, size.bytes);
-            let result = peer.call::<FetchSnapshotRequest>(REPLICA_ANSWER_MAX, |_| request);
+            let result = peer.call::<FetchSnapshotRequest>(REPLICA_RESPONSE_TIMEOUT, |_| request);
             let result = result.await.map(|(_, response)| only_part(response));
             let got = result.as_ref().map(|part| {
                 let part = part.as_ref();

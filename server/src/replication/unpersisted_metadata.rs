@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use ottla_core::{
-    limits::REPLICA_ANSWER_MAX,
+    limits::REPLICA_RESPONSE_TIMEOUT,
     partition::{Found, LeaderLog, ReplicaFetch},
     quorum::LogEnd,
 };
@@ -103,7 +103,9 @@ impl<I: Io> Fetcher<I> {
             cluster_id,
             ..fetch_request(version, no_replica, &fetches, bytes, Duration::ZERO)
         };
-        let result = peer.call::<FetchRequest>(REPLICA_ANSWER_MAX, build).await;
+        let result = peer
+            .call::<FetchRequest>(REPLICA_RESPONSE_TIMEOUT, build)
+            .await;
         let got = result.as_ref().map(|(_, response)| bytes_in(response));
         self.fetch_size.on_response(self.now(), size, got);
         let (_, response) = result.ok()?;

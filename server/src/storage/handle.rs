@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use ottla_core::{
     batch::Batches,
-    limits::SETTLE_MAX,
+    limits::LOG_END_SYNC_TIMEOUT,
     log::{
         AbortedPlan, FileName, Start,
         index::{
@@ -387,7 +387,11 @@ impl<I: Io> PartitionHandle<I> {
         if let Ok(Some(last)) = uncommitted {
             let committed = self.wait_beyond(last, Isolation::ReadUncommitted);
             // The caller's following query reports any error or timeout.
-            let _ = self.hosted.io.timeout(SETTLE_MAX, committed).await;
+            let _ = self
+                .hosted
+                .io
+                .timeout(LOG_END_SYNC_TIMEOUT, committed)
+                .await;
         }
     }
 
@@ -407,7 +411,7 @@ impl<I: Io> PartitionHandle<I> {
         let io = &self.hosted.io;
         let started = io.now().monotonic;
         while !self.query(|machine| machine.is_leadership_confirmed_since(started))? {
-            if io.now().monotonic >= started.after(SETTLE_MAX) {
+            if io.now().monotonic >= started.after(LOG_END_SYNC_TIMEOUT) {
                 return Err(QueryError::EndUnknown);
             }
             io.sleep(CONFIRM_INTERVAL).await;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use ottla_core::{
-    limits::READERS_FOLLOWED_MAX,
+    limits::CACHED_READ_POSITIONS_MAX,
     log::Effect,
     partition::{
         Answer, AppendError, EffectId, Input, Output, Partition, PartitionConfig, QueryError,
@@ -364,7 +364,7 @@ impl ReplicaState {
 
     /// Caches the file position at which a fetcher that read up to `offset` will continue.
     pub(super) fn cache_read_position(&mut self, offset: i64, segment: i64, position: u64) {
-        if self.read_positions.len() == READERS_FOLLOWED_MAX {
+        if self.read_positions.len() == CACHED_READ_POSITIONS_MAX {
             self.read_positions.pop_front();
         }
         self.read_positions.push_back((offset, segment, position));

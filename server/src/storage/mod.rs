@@ -45,7 +45,7 @@ use std::{
 
 use futures_util::future::join_all;
 use ottla_core::{
-    limits::{PARTITION_CUT_MAX, PARTITION_CUT_PAUSE},
+    limits::{TRUNCATION_POLL_INTERVAL, TRUNCATION_WAIT_MAX},
     partition::{Answer, Input},
     time::Instant,
 };
@@ -506,11 +506,11 @@ impl<I: Io> Storage<I> {
         };
         let all_are_open = async {
             while is_truncating() {
-                io.sleep(PARTITION_CUT_PAUSE).await;
+                io.sleep(TRUNCATION_POLL_INTERVAL).await;
             }
         };
         // The timeout bounds the wait for a failed disk.
-        let _ = io.timeout(PARTITION_CUT_MAX, all_are_open).await;
+        let _ = io.timeout(TRUNCATION_WAIT_MAX, all_are_open).await;
     }
 
     fn handle(&self, hosted: Arc<HostedPartition<I>>) -> PartitionHandle<I> {

@@ -12,7 +12,7 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use ottla_core::{
-    limits::{RESERVE_DELAY, RESERVE_INTERVAL, RESERVE_INTERVALS_MISLED},
+    limits::{RESERVE_DELAY, RESERVE_INTERVAL, RESERVE_RETRY_INTERVALS},
     random::SplitMix,
 };
 use ottla_io::{Disk, File, Io, OpenMode};
@@ -122,8 +122,7 @@ impl Reserves {
         io.sleep(RESERVE_DELAY).await;
         for round in 0_u32.. {
             for reserve in &self.all {
-                if round.is_multiple_of(RESERVE_INTERVALS_MISLED) || !reserve.free_space_is_wrong()
-                {
+                if round.is_multiple_of(RESERVE_RETRY_INTERVALS) || !reserve.free_space_is_wrong() {
                     reserve.create(io).await;
                 }
             }

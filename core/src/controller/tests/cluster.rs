@@ -368,7 +368,7 @@ fn after_a_full_power_loss_the_last_broker_to_return_does_not_lead_with_an_empty
         broker_id: last,
         is_gone: true,
     });
-    cluster.fixture.now.monotonic = cluster.now().after(limits::BROKER_LOST_GRACE);
+    cluster.fixture.now.monotonic = cluster.now().after(limits::BROKER_RECONNECT_GRACE);
     cluster.start_on(last, false, Uuid::from_parts(8000, 1));
     cluster.check();
     let topic = cluster.fixture.controller.image().topic("t").unwrap();
@@ -533,7 +533,7 @@ fn exited_broker_is_fenced_after_the_grace_period_unless_it_heartbeats() {
     assert_eq!(
         due,
         (
-            cluster.now().after(limits::BROKER_LOST_GRACE),
+            cluster.now().after(limits::BROKER_RECONNECT_GRACE),
             TimerReason::Session
         )
     );

@@ -134,7 +134,7 @@ fn refused_connection_does_not_fence_a_broker_that_sends_heartbeats() {
         broker_id: 2,
         is_gone: true,
     });
-    cluster.fixture.now.monotonic = cluster.now().after(limits::BROKER_LOST_GRACE);
+    cluster.fixture.now.monotonic = cluster.now().after(limits::BROKER_RECONNECT_GRACE);
     cluster.fixture.step(Input::Timer);
     cluster.fixture.commit_all();
     let image = cluster.fixture.controller.image();

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::join_all;
 use ottla_core::{
-    limits::{MOVE_TOLD_MAX, PARTITION_REOPEN_DELAY_MAX, PARTITION_REOPEN_DELAY_MIN},
+    limits::{MOVE_ASSIGNMENT_TIMEOUT, PARTITION_REOPEN_DELAY_MAX, PARTITION_REOPEN_DELAY_MIN},
     log::{
         Log,
         moving::{self, CopyChunk, MOVE_MARKER_FILE, MoveMarker, StableRange},
@@ -289,7 +289,7 @@ impl<I: Io> Mover<I> {
         }
         drop(shared);
         let io = &self.hosted.io;
-        let due = io.now().monotonic.after(MOVE_TOLD_MAX);
+        let due = io.now().monotonic.after(MOVE_ASSIGNMENT_TIMEOUT);
         self.pending.state().is_reported = true;
         self.hosted
             .location()

@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use ottla_core::{limits::PARTITION_HELD_MAX, partition::Input};
+use ottla_core::{limits::MOVE_WRITE_PAUSE_MAX, partition::Input};
 use ottla_io::{Disk, Io};
 
 use super::{
@@ -68,14 +68,18 @@ impl<I: Io> Mover<I> {
         );
         // From here on, DeleteRecords waits until it can checkpoint in the partition's final
         // directory.
-        let checkpoint_lock = io.timeout(PARTITION_HELD_MAX, before.checkpoint_lock.lock());
+        let checkpoint_lock = io.timeout(MOVE_WRITE_PAUSE_MAX, before.checkpoint_lock.lock());
         let Some(_checkpoint_guard) = checkpoint_lock.await else {
             return Err(AttemptError::retry(
                 "timed out waiting for a checkpoint write",
             ));
         };
         let pause_guard = self.hosted.pause_writes(future_dir.reopen_count);
-        let Some(pause_guard) = io.timeout(PARTITION_HELD_MAX, pause_guard).await.flatten() else {
+        let Some(pause_guard) = io
+            .timeout(MOVE_WRITE_PAUSE_MAX, pause_guard)
+            .await
+            .flatten()
+        else {
             self.hosted.state().pause_request = None;
             // Let the effects that were queued meanwhile start.
             self.hosted.wakeup.notify_one();
@@ -89,7 +93,7 @@ impl<I: Io> Mover<I> {
             ));
         }
         let rest = self.copy_rest(&from, &future_dir.dir);
-        match io.timeout(PARTITION_HELD_MAX, rest).await {
+        match io.timeout(MOVE_WRITE_PAUSE_MAX, rest).await {
             Some(Ok(())) => {}
             Some(Err(AttemptError::Retry(error))) => return Err(AttemptError::Restart(error)),
             Some(Err(error)) => return Err(error),
@@ -147,6 +151,6 @@ pub(super) async fn with_timeout<I: Io>(
     io: &I,
     work: impl Future<Output = io::Result<()>> + Send,
 ) -> io::Result<()> {
-    let done = io.timeout(PARTITION_HELD_MAX, work).await;
+    let done = io.timeout(MOVE_WRITE_PAUSE_MAX, work).await;
     done.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
 }
