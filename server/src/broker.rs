@@ -1,8 +1,8 @@
-//! The broker: everything that a node holds, put together.
+//! The broker: assembles the components of a node.
 //!
-//! [`Broker::start`] opens what is on disk, in the order in which one part needs the other, and
-//! only then listens; [`RunningBroker::shutdown`] takes the same steps backwards. Handlers get the
-//! [`Broker`] and find all they need in it.
+//! [`Broker::start`] opens the components in dependency order and binds the listeners last.
+//! [`RunningBroker::shutdown`] stops them in reverse order. Handlers reach every component through
+//! the [`Broker`].
 
 use std::{
     future::Future,
@@ -11,15 +11,15 @@ use std::{
     sync::{Arc, Mutex, Once},
 };
 
-use ottla_core::{limits::FAREWELL, metadata::Endpoint, replication::Throttle};
+use ottla_core::{limits::SHUTDOWN_LINGER, metadata::Endpoint, replication::Throttle};
 use ottla_io::Io;
 use ottla_wire::Str;
 
 use crate::{
+    broker_lifecycle::BrokerLifecycle,
     coordinator::Groups,
     dispatch::LargeRequests,
-    handlers::{Creations, client_quotas, fetch::FetchSessions},
-    broker_lifecycle::BrokerLifecycle,
+    handlers::{AutoTopicCreation, describe_client_quotas, fetch::FetchSessions},
     metadata::{self, Metadata},
     metrics::{Metrics, partitions::Partitions},
     net::{Network, ResponseMemory},
@@ -29,11 +29,11 @@ use crate::{
     validation::Validation,
 };
 
-/// What a node holds.
+/// The components of a node, shared by all request handlers.
 pub struct Broker<I: Io> {
-    /// The world.
+    /// The I/O backend: clock, network, disk and tasks.
     pub io: I,
-    /// What it was told.
+    /// The static configuration that the node started with.
     pub settings: BrokerSettings,
     /// The log directories and the partitions in them.
     pub storage: Storage<I>,
@@ -41,22 +41,22 @@ pub struct Broker<I: Io> {
     pub metadata: Metadata<I>,
     /// The groups that this node coordinates.
     pub groups: Groups<I>,
-    /// What readers asked for before.
+    /// The cache of incremental fetch sessions (KIP-227).
     pub fetch_sessions: FetchSessions,
-    /// What answers to clients' fetches may hold.
+    /// The memory budget for fetch responses to consumers.
     pub(crate) response_memory: ResponseMemory,
-    /// What answers to other replicas may hold: writes wait for those, and must not wait for slow
-    /// readers.
+    /// The memory budget for fetch responses to followers. Produce requests wait for followers, so
+    /// slow consumers must not block them.
     pub(crate) replica_memory: ResponseMemory,
     /// Validates produced batches.
     pub(crate) validation: Validation,
-    /// Topics that are being made because clients asked for them.
-    pub(crate) creations: Creations,
+    /// Automatic topic creations in flight.
+    pub(crate) auto_topic_creation: AutoTopicCreation,
     /// The threads for large requests.
     pub(crate) large_requests: LargeRequests,
-    /// Keeps to `leader.replication.throttled.rate`.
+    /// Enforces `leader.replication.throttled.rate`.
     pub(crate) throttle: Mutex<Throttle>,
-    /// What is counted.
+    /// The node's metrics registry.
     pub metrics: Metrics,
 }
 
@@ -64,7 +64,7 @@ pub struct Broker<I: Io> {
 pub struct RunningBroker<I: Io> {
     broker: Arc<Broker<I>>,
     network: Network,
-    /// None where this node is all of its cluster, or no broker.
+    /// `None` on a standalone node and on a node without the broker role.
     lifecycle: Option<BrokerLifecycle>,
 }
 
@@ -74,17 +74,17 @@ pub enum StartError {
     /// The log directories cannot be used.
     #[error(transparent)]
     Storage(#[from] OpenError),
-    /// The metadata cannot be loaded or its quorum not be taken up.
+    /// The metadata cannot be loaded, or the quorum cannot be started.
     #[error(transparent)]
     Metadata(#[from] metadata::StartError),
-    /// A listener's host name says nothing.
+    /// A listener's host name cannot be resolved.
     #[error("listener {listener}: the host {host} cannot be resolved: {source}")]
     Resolve {
         /// The listener's name.
         listener: Arc<str>,
         /// The host name.
         host: String,
-        /// What the resolver said.
+        /// The resolver's error.
         source: io::Error,
     },
     /// A listener cannot be bound.
@@ -92,22 +92,22 @@ pub enum StartError {
     Listen {
         /// The listener's name.
         listener: Arc<str>,
-        /// Its address.
+        /// The address to bind.
         address: SocketAddr,
-        /// What the network said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
 fn bind_reason(address: &SocketAddr, source: &io::Error) -> String {
     match source.kind() {
-        io::ErrorKind::AddrInUse => format!("{address} is taken by another process"),
-        _ => format!("{address} cannot be listened on: {source}"),
+        io::ErrorKind::AddrInUse => format!("{address} is already in use by another process"),
+        _ => format!("cannot listen on {address}: {source}"),
     }
 }
 
 impl<I: Io> Broker<I> {
-    /// Opens the log directories and listens.
+    /// Opens the log directories, loads the metadata and binds the listeners.
     ///
     /// # Errors
     /// When a log directory cannot be used or a listener cannot be bound. Nothing is left running.
@@ -122,11 +122,13 @@ impl<I: Io> Broker<I> {
             }
         };
         let groups = Groups::new(io.clone(), storage.clone(), settings.groups.clone());
-        let followed_by = groups.clone();
-        metadata.add_listener(move |image, delta| followed_by.publish(image, delta));
-        // Only now a node of a cluster knows what that has.
-        let told = Once::new();
-        metadata.add_listener(move |image, _| told.call_once(|| client_quotas::warn_of_quotas(image)));
+        let listener_groups = groups.clone();
+        metadata.add_listener(move |image, delta| listener_groups.publish(image, delta));
+        // A cluster node knows the cluster's quotas only once the first image is published.
+        let warned = Once::new();
+        metadata.add_listener(move |image, _| {
+            warned.call_once(|| describe_client_quotas::warn_of_quotas(image))
+        });
         let node_id = settings.node_id;
         metadata.add_listener(move |image, delta| {
             metadata::config_warnings::warn_of_configs(node_id, image, delta);
@@ -150,7 +152,7 @@ impl<I: Io> Broker<I> {
             response_memory: ResponseMemory::new(),
             replica_memory: ResponseMemory::new(),
             validation: Validation::default(),
-            creations: Creations::default(),
+            auto_topic_creation: AutoTopicCreation::default(),
             large_requests: LargeRequests::default(),
             throttle: Mutex::default(),
             metrics,
@@ -169,7 +171,7 @@ impl<I: Io> Broker<I> {
         }
     }
 
-    /// Registers with the controllers of a cluster, and copies what this node follows from then on.
+    /// On a cluster node, starts replication and registers the broker with the controller.
     fn join(self: &Arc<Self>, endpoints: Vec<Endpoint>) -> Option<BrokerLifecycle> {
         let cluster = self.settings.metadata.cluster.clone()?;
         let (io, metadata) = (&self.io, self.metadata.clone());
@@ -179,7 +181,7 @@ impl<I: Io> Broker<I> {
         is_broker.then(|| BrokerLifecycle::start(io, metadata, cluster, endpoints, epoch))
     }
 
-    /// Listens. Where an advertised port was left to the system, clients are told the one it chose.
+    /// Binds the listeners. An advertised port of 0 is replaced with the bound port.
     async fn listen(self: &Arc<Self>) -> Result<(Network, Vec<Endpoint>), StartError> {
         let network = Network::start(self).await?;
         let mut endpoints = self.settings.metadata.endpoints.clone();
@@ -197,7 +199,7 @@ impl<I: Io> Broker<I> {
             }
         }
         if self.metadata.quorum().is_some() {
-            // It says so when it registers.
+            // A cluster node reports its endpoints when it registers.
             return Ok((network, endpoints));
         }
         match self.metadata.advertise(endpoints.clone()).await {
@@ -211,7 +213,7 @@ impl<I: Io> Broker<I> {
 }
 
 impl<I: Io> RunningBroker<I> {
-    /// What it holds.
+    /// The components of the running node.
     #[must_use]
     pub fn broker(&self) -> &Arc<Broker<I>> {
         &self.broker
@@ -223,9 +225,9 @@ impl<I: Io> RunningBroker<I> {
         self.network.addresses()
     }
 
-    /// Completes, with the reason, when the node cannot go on: its metadata can no longer be
-    /// changed, or its cluster does not take it in. It must then be shut down, and recovers when it
-    /// starts again.
+    /// Completes with the reason when the node fails fatally: it cannot update its metadata, or the
+    /// cluster rejects its registration. The caller must then shut it down. It recovers at the next
+    /// start.
     pub fn failed(&self) -> impl Future<Output = Arc<str>> + Send + use<I> {
         let mut failed = self.broker.metadata.failed();
         async move {
@@ -233,29 +235,30 @@ impl<I: Io> RunningBroker<I> {
             let reason = failed.ok().and_then(|reason| reason.clone());
             match reason {
                 Some(reason) => reason,
-                // Nobody is left who could fail.
+                // The metadata was dropped, so no failure can follow.
                 None => std::future::pending().await,
             }
         }
     }
 
-    /// Goes on answering for as long as producers may not know who leads instead: a connection that
-    /// ends tells them less.
-    async fn say_farewell(&self) {
+    /// Keeps serving while producers may not know the new leaders. An error response with a leader
+    /// hint helps them more than a closed connection.
+    async fn linger_after_resignation(&self) {
         let Broker { io, storage, .. } = &*self.broker;
         if let Some(resigned_at) = storage.last_resignation() {
-            io.sleep_until(resigned_at.after(FAREWELL)).await;
+            io.sleep_until(resigned_at.after(SHUTDOWN_LINGER)).await;
         }
     }
 
-    /// Stops: no more connections, the requests under way end (within a bound), and everything is
-    /// written and marked as cleanly shut down.
+    /// Shuts down cleanly: stops accepting connections, waits a bounded time for requests in
+    /// flight, flushes the logs and writes the clean shutdown marker.
     pub async fn shutdown(self) {
         if let Some(lifecycle) = &self.lifecycle {
             lifecycle.shut_down(&self.broker.io).await;
-            self.say_farewell().await;
+            self.linger_after_resignation().await;
         }
-        // Members that wait for a rebalance are told to look elsewhere, or they would hold this up.
+        // Fail pending rebalance requests first, or they would delay the shutdown. Their members
+        // then look for another coordinator.
         self.broker.groups.shutdown();
         let metadata = &self.broker.metadata;
         if let Some(quorum) = metadata.quorum() {
@@ -265,7 +268,7 @@ impl<I: Io> RunningBroker<I> {
         self.broker.groups.shutdown();
         let epoch = match &self.lifecycle {
             Some(lifecycle) => lifecycle.epoch(),
-            // It has registered itself when it started.
+            // A standalone node registered itself at start-up.
             None => metadata.quorum().is_none().then(|| metadata.broker_epoch()),
         };
         match epoch {

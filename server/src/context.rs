@@ -1,4 +1,4 @@
-//! What a handler knows about the request beside its body.
+//! The header and connection data that a handler receives with a request.
 
 use std::{
     net::SocketAddr,
@@ -11,68 +11,71 @@ use std::{
 use ottla_core::time::Instant;
 use ottla_wire::{Str, messages::ApiKey};
 
-/// One request's circumstances.
+/// The header fields and the connection of one request.
 #[derive(Clone, Debug)]
 pub struct RequestContext {
-    /// Which API it asks for.
+    /// The requested API.
     pub api_key: ApiKey,
-    /// In which version; its answer is in the same.
+    /// The version of the request, and of its response.
     pub api_version: i16,
-    /// The number that its answer carries.
+    /// The id that the response must echo.
     pub correlation_id: i32,
-    /// What the client calls itself.
+    /// The `client.id` in the request header.
     pub client_id: Option<Str>,
-    /// The connection it came over.
+    /// The connection that received the request.
     pub connection: Arc<ConnectionInfo>,
 }
 
 impl RequestContext {
-    /// The client's address, as Kafka shows it (`/127.0.0.1`), also where a listener for IPv6 has accepted it.
+    /// The client's address in Kafka's format (`/127.0.0.1`). An IPv4-mapped IPv6 address is shown
+    /// as IPv4.
     #[must_use]
     pub fn client_host(&self) -> String {
         format!("/{}", self.connection.peer.ip().to_canonical())
     }
 
-    /// What the client calls itself, or nothing.
+    /// The `client.id`, or an empty string if it is null.
     #[must_use]
     pub fn client_id(&self) -> &str {
         self.client_id.as_deref().unwrap_or_default()
     }
 }
 
-/// What is known of a connection.
+/// The state of a connection that its requests share.
 #[derive(Debug)]
 pub struct ConnectionInfo {
-    /// Its number, in the order of acceptance over all listeners.
+    /// A sequence number, in order of acceptance over all listeners.
     pub id: u64,
     /// When it was accepted.
     pub since: Instant,
     /// The name of the listener that accepted it (`PLAINTEXT`).
     pub listener: Arc<str>,
-    /// Whether it is a listener of the controller's.
+    /// Whether that listener is a controller listener.
     pub is_for_controllers: bool,
-    /// The broker whose heartbeats come over it.
+    /// The broker that sends heartbeats over this connection, if any.
     pub broker_id: OnceLock<i32>,
     /// The client's address.
     pub peer: SocketAddr,
-    /// The address of ours that the client used.
+    /// The local address that the client connected to.
     pub local: SocketAddr,
-    /// The client library and its version, once its ApiVersions request told (KIP-511).
+    /// The client library and its version, set by the first ApiVersions request (KIP-511).
     pub client_software: OnceLock<ClientSoftware>,
-    /// When the last answer was given here that a replica waits for before it fetches again.
+    /// The monotonic time, in nanoseconds, of the last Fetch or ApiVersions response. A follower
+    /// waits for that response before it sends its next fetch.
     pub fetch_answered: AtomicU64,
 }
 
 impl ConnectionInfo {
-    /// An answer goes out at `now`.
-    pub(crate) fn answered(&self, api: ApiKey, now: Instant) {
+    /// Records that a response is sent at `now`.
+    pub(crate) fn on_response(&self, api: ApiKey, now: Instant) {
         if matches!(api, ApiKey::Fetch | ApiKey::ApiVersions) {
             self.fetch_answered.store(now.0, Ordering::Release);
         }
     }
 
-    /// A time after which the fetch was sent that is being answered, if it is a replica's: they have one at a time under way on a
-    /// connection. When it was read says nothing of that, since this process may have stood still.
+    /// A lower bound on the time when a follower sent the current fetch. A follower has one fetch
+    /// in flight per connection. The receive time is no such bound, because this process may have
+    /// been paused.
     pub(crate) fn fetch_sent_after(&self) -> Instant {
         Instant(self.fetch_answered.load(Ordering::Acquire))
     }
@@ -81,9 +84,9 @@ impl ConnectionInfo {
 /// A client library.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientSoftware {
-    /// Its name (`librdkafka`).
+    /// The library's name, such as `librdkafka`.
     pub name: String,
-    /// Its version.
+    /// The library's version, such as `2.15.0`.
     pub version: String,
 }
 
@@ -106,22 +109,22 @@ mod tests {
     }
 
     #[test]
-    fn a_replicas_fetch_was_sent_after_the_last_answer_that_it_waits_for() {
+    fn fetch_sent_after_is_the_time_of_the_last_fetch_or_api_versions_response() {
         let connection = connection("10.0.0.5:1");
         assert_eq!(connection.fetch_sent_after(), Instant(0));
         for (api, at, sent_after) in [
             (ApiKey::ApiVersions, 1, 1),
             (ApiKey::Fetch, 5, 5),
-            // Whoever asks for something else as well does not wait for that.
+            // A follower does not wait for other responses before it fetches.
             (ApiKey::OffsetForLeaderEpoch, 9, 5),
         ] {
-            connection.answered(api, Instant(at));
+            connection.on_response(api, Instant(at));
             assert_eq!(connection.fetch_sent_after(), Instant(sent_after));
         }
     }
 
     #[test]
-    fn a_client_of_ipv4_is_shown_as_one_though_the_listener_is_of_ipv6() {
+    fn client_host_shows_an_ipv4_mapped_address_as_ipv4() {
         let host = |peer: &str| {
             let context = RequestContext {
                 api_key: ApiKey::JoinGroup,

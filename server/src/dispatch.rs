@@ -1,12 +1,12 @@
-//! From a frame to a handler and back: the table of APIs.
+//! The API table: decodes a frame, calls its handler and encodes the response.
 //!
-//! `apis!` below is the one place that says which APIs this broker speaks, in which versions, and
-//! who answers them. An API is advertised exactly when it has a line there, so nothing is advertised
-//! that has no handler. Versions are those of Apache Kafka 4.3.0.
+//! `apis!` below is the only list of the supported APIs, their versions and their handlers. An API
+//! is advertised exactly when it has a row there, so every advertised API has a handler. Versions
+//! are those of Apache Kafka 4.3.0.
 //!
-//! A request that cannot be read gets what Kafka gives: the connection is closed, because a client
-//! and a broker that disagree about where a frame's fields lie have nothing more to say to each
-//! other. ApiVersions alone is answered in any version, in the form of version 0 (KIP-35).
+//! A malformed request closes the connection, as in Kafka: client and broker disagree about the
+//! frame's layout, so neither can continue. Only ApiVersions gets a response in any version,
+//! encoded as version 0 (KIP-35).
 //!
 //! Every request has a limit on its entries (`limited`), and a large request is processed on a
 //! separate thread (`large`). Both apply here, so handlers need no checks of their own.
@@ -29,86 +29,95 @@ use ottla_wire::{
 };
 
 pub(crate) use self::large::LargeRequests;
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::dispatch::*;
 use crate::{
     broker::Broker,
     context::{ConnectionInfo, RequestContext},
     handlers::{
-        acls, alter_replica_log_dirs, api_versions, client_quotas, configs_admin, controller,
-        delete_groups, delete_records, describe_cluster, describe_configs, describe_groups,
+        add_raft_voter, allocate_producer_ids, alter_client_quotas, alter_configs, alter_partition,
+        alter_partition_reassignments, alter_replica_log_dirs, alter_user_scram_credentials,
+        api_versions, assign_replicas_to_dirs, begin_quorum_epoch, broker_heartbeat,
+        broker_registration, controller_registration, create_acls, create_partitions,
+        create_topics, delete_acls, delete_groups, delete_records, delete_topics, describe_acls,
+        describe_client_quotas, describe_cluster, describe_configs, describe_groups,
         describe_log_dirs, describe_producers, describe_quorum, describe_topic_partitions,
-        envelope, fetch, fetch_snapshot, find_coordinator, heartbeat, init_producer_id, join_group,
-        leave_group, list_groups, list_offsets, metadata, offset_commit, offset_delete,
-        offset_fetch, offset_for_leader_epoch, partitions_admin, produce, quorum, raft_voters,
-        scram_credentials, sync_group, topics_admin, transactions, unregister_broker,
-        update_features, write_txn_markers,
+        describe_transactions, describe_user_scram_credentials, elect_leaders, end_quorum_epoch,
+        envelope, fetch, fetch_snapshot, find_coordinator, heartbeat, incremental_alter_configs,
+        init_producer_id, join_group, leave_group, list_config_resources, list_groups,
+        list_offsets, list_partition_reassignments, list_transactions, metadata, offset_commit,
+        offset_delete, offset_fetch, offset_for_leader_epoch, produce, remove_raft_voter,
+        sync_group, unregister_broker, update_features, update_raft_voter, vote, write_txn_markers,
     },
 };
 
-/// A request on its way to an answer.
-pub type Answering = Pin<Box<dyn Future<Output = Result<Answer, RequestError>> + Send>>;
+/// A request in flight, which resolves to its outcome.
+pub type ResponseFuture =
+    Pin<Box<dyn Future<Output = Result<RequestOutcome, RequestError>> + Send>>;
 
-/// What becomes of a request.
+/// The action that a connection takes when a request completes.
 #[derive(Debug)]
-pub enum Answer {
-    /// These bytes: a frame, its length before it.
+pub enum RequestOutcome {
+    /// Send this frame, which includes its length prefix.
     Respond(Pieces),
-    /// Nothing: the client asked for no answer (a produce request with acks=0).
+    /// Send nothing: the client expects no response (Produce with acks=0).
     Silence,
-    /// The connection ends: the only way to tell a client that wants no answer that it failed.
+    /// Close the connection. This is the only way to report a failure to a client that expects no
+    /// response.
     Close,
 }
 
-/// Why a request cannot be answered. Its connection is closed.
+/// Why a request gets no response. The broker closes its connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// The frame is too short to say what it asks for.
-    #[error("a frame of {len} bytes is no request")]
+    /// The frame is too short for an API key and version.
+    #[error("a frame of {len} bytes is too short for a request header")]
     NoHeader {
         /// The frame's length.
         len: usize,
     },
-    /// There is no such API.
+    /// The protocol does not define the API key.
     #[error(transparent)]
     UnknownApi(#[from] UnknownApiKey),
-    /// This broker does not have the API.
+    /// This listener does not support the API.
     #[error("{api} is not served here")]
     ApiNotServed {
         /// The API.
         api: ApiKey,
     },
-    /// This broker has the API in other versions.
+    /// This broker supports the API only in other versions.
     #[error("{api} version {version} is not served here, only {min} to {max}")]
     VersionNotServed {
         /// The API.
         api: ApiKey,
-        /// The version asked for.
+        /// The requested version.
         version: i16,
-        /// The oldest here.
+        /// The oldest supported version.
         min: i16,
-        /// The newest here.
+        /// The newest supported version.
         max: i16,
     },
-    /// Its header cannot be read.
+    /// The request header is malformed.
     #[error("the header of {api} version {version} cannot be read: {error}")]
     BadHeader {
         /// The API.
         api: ApiKey,
         /// The version.
         version: i16,
-        /// What is wrong.
+        /// The decoder's error.
         error: DecodeError,
     },
-    /// Its body cannot be read.
+    /// The request body is malformed.
     #[error("{api} version {version} cannot be read: {error}")]
     BadBody {
         /// The API.
         api: ApiKey,
         /// The version.
         version: i16,
-        /// What is wrong.
+        /// The decoder's error.
         error: DecodeError,
     },
-    /// It exceeds a limit, and no response can report that.
+    /// The request exceeds a limit, and no response can report that.
     #[error("{api} version {version} is rejected: it has more than {max} {counted}")]
     OverLimit {
         /// The API.
@@ -120,33 +129,33 @@ pub enum RequestError {
         /// What the limit counts.
         counted: &'static str,
     },
-    /// The answer cannot be written: a fault of ours.
-    #[error("the answer to {api} version {version} cannot be written: {error}")]
+    /// The response cannot be encoded, which is a bug in the broker.
+    #[error("the response to {api} version {version} cannot be encoded: {error}")]
     BadAnswer {
         /// The API.
         api: ApiKey,
         /// The version.
         version: i16,
-        /// What is wrong.
+        /// The encoder's error.
         error: EncodeError,
     },
 }
 
-/// A request whose header is read and whose API and version are served.
+/// A request with a decoded header and a supported API and version.
 #[derive(Debug)]
 pub struct Request {
-    /// Its circumstances.
+    /// The header fields and the connection.
     pub context: RequestContext,
-    /// Reads its body.
+    /// Positioned at the start of the body.
     body: Decoder,
-    /// An ApiVersions request in a version that is not served.
+    /// Whether this is an ApiVersions request in an unsupported version.
     unsupported_api_versions: bool,
 }
 
-/// Reads a frame's header.
+/// Decodes a frame's request header.
 ///
 /// # Errors
-/// When the frame is no request that this broker serves.
+/// When the header is malformed, or its API or version is not supported.
 pub fn read_header(
     frame: Bytes,
     connection: &Arc<ConnectionInfo>,
@@ -157,7 +166,7 @@ pub fn read_header(
     };
     let api = ApiKey::try_from(i16::from_be_bytes([key_high, key_low]))?;
     let version = i16::from_be_bytes([version_high, version_low]);
-    let served = line(api).filter(|_| is_on(api, connection.is_for_controllers));
+    let served = version_ranges(api).filter(|_| is_served_on(api, connection.is_for_controllers));
     let served = served.ok_or(RequestError::ApiNotServed { api })?;
     let is_served = served.served.contains(&version);
     if !is_served && api != ApiKey::ApiVersions {
@@ -169,7 +178,7 @@ pub fn read_header(
             max,
         });
     }
-    // No frame is charged with more than that (`net::memory`), so what is read of it may not take more.
+    // `net::memory` charges a frame at most `FRAME_BYTES_MAX`, so decoding must not allocate more.
     let budget = frame.len().saturating_mul(ALLOCATION_FACTOR);
     let budget = budget.saturating_add(ALLOCATION_FLOOR).min(FRAME_BYTES_MAX);
     let mut body = Decoder::with_budget(frame, budget);
@@ -193,7 +202,7 @@ pub fn read_header(
             api_key: api,
             api_version: if is_served { version } else { 0 },
             correlation_id: header.correlation_id,
-            // It is kept until the answer, and must not keep the frame.
+            // The client id lives until the response, and must not keep the frame alive.
             client_id: header.client_id.as_ref().map(Str::detach),
             connection: Arc::clone(connection),
         },
@@ -203,57 +212,63 @@ pub fn read_header(
 }
 
 /// Starts to process a request. Its handler does not run before the future's first poll.
-pub fn answer<I: Io>(broker: &Arc<Broker<I>>, request: Request) -> Answering {
-    start(broker, request).answering
+pub fn handle<I: Io>(broker: &Arc<Broker<I>>, request: Request) -> ResponseFuture {
+    start(broker, request).future
 }
 
 /// A request that is being processed.
 pub(crate) struct Started {
-    pub(crate) answering: Answering,
+    pub(crate) future: ResponseFuture,
     /// Whether it is processed on a separate thread. Its handler then runs later than the first
     /// poll, so the connection must not start another request before this one has completed.
     pub(crate) is_large: bool,
 }
 
-/// Like [`answer`], for a connection, which has to keep its requests in order.
+/// Like [`handle`], for a connection, which has to keep its requests in order.
 pub(crate) fn start<I: Io>(broker: &Arc<Broker<I>>, request: Request) -> Started {
     if request.unsupported_api_versions {
         let response = api_versions::unsupported_version(&request.context);
-        return Started::completed(encode(&request.context, &response).map(Answer::Respond));
+        return Started::completed(
+            encode(&request.context, &response).map(RequestOutcome::Respond),
+        );
     }
     route(Arc::clone(broker), request)
 }
 
 impl Started {
-    fn completed(result: Result<Answer, RequestError>) -> Self {
+    fn completed(result: Result<RequestOutcome, RequestError>) -> Self {
         Self {
-            answering: Box::pin(std::future::ready(result)),
+            future: Box::pin(std::future::ready(result)),
             is_large: false,
         }
     }
 }
 
-struct Line {
+struct VersionRanges {
     /// The versions with a handler.
     served: RangeInclusive<i16>,
-    /// The versions that are told to clients: see Produce.
+    /// The versions that ApiVersions reports. They differ from `served` only for Produce.
     advertised: RangeInclusive<i16>,
 }
 
-/// Makes the table's look-ups. A line is `Api: its request, versions that are told, handler;`, with
-/// `silent_if`, for an API where some requests want no answer, and what then closes the connection; or `left_if`, for answers
-/// that nobody waits for, as their client has left the connection.
+/// Generates the lookups for the API table. A row is
+/// `Api: request type, advertised versions, handler;` with optional clauses:
+///
+/// - `silent_if` selects requests that expect no response, and `close_if` the results that then
+///   close the connection.
+/// - `stale_if` selects responses to requests from a connection that the client has abandoned. They
+///   close the connection too.
 macro_rules! apis {
     ($(
         $api:ident: $request:ident, $min:literal..=$max:literal, $handler:path
-        $(, silent_if $silent:expr, close_if $failed:expr)? $(, left_if $left:expr)?;
+        $(, silent_if $silent:expr, close_if $failed:expr)? $(, stale_if $is_stale:expr)?;
     )*) => {
         /// Every API in the table.
         pub(crate) const SERVED: &[ApiKey] = &[$(ApiKey::$api),*];
 
-        fn line(api: ApiKey) -> Option<Line> {
+        fn version_ranges(api: ApiKey) -> Option<VersionRanges> {
             match api {
-                $(ApiKey::$api => Some(Line {
+                $(ApiKey::$api => Some(VersionRanges {
                     served: i16::max($min, messages::$request::MIN_VERSION)..=$max,
                     advertised: $min..=$max,
                 }),)*
@@ -269,13 +284,13 @@ macro_rules! apis {
                     let response = $handler(&broker, &context, request).await;
                     $(if silent {
                         let failed: fn(&ResponseTo<messages::$request>) -> bool = $failed;
-                        return Ok(if failed(&response) { Answer::Close } else { Answer::Silence });
+                        return Ok(if failed(&response) { RequestOutcome::Close } else { RequestOutcome::Silence });
                     })?
-                    $(let left: fn(&ResponseTo<messages::$request>) -> bool = $left;
-                    if left(&response) {
-                        return Ok(Answer::Close);
+                    $(let is_stale: fn(&ResponseTo<messages::$request>) -> bool = $is_stale;
+                    if is_stale(&response) {
+                        return Ok(RequestOutcome::Close);
                     })?
-                    Ok(Answer::Respond(encode(&context, &response)?))
+                    Ok(RequestOutcome::Respond(encode(&context, &response)?))
                 })),)*
                 #[allow(unreachable_patterns, reason = "the table may come to hold every API")]
                 api => Started::completed(Err(RequestError::ApiNotServed { api })),
@@ -285,7 +300,7 @@ macro_rules! apis {
         #[cfg(test)]
         fn for_every_version(check: &mut impl tests::Check) {
             $(assert_eq!(<messages::$request as ApiRequest>::KEY, ApiKey::$api);
-            for version in line(ApiKey::$api).unwrap().served {
+            for version in version_ranges(ApiKey::$api).unwrap().served {
                 check.version::<messages::$request>(version);
             })*
         }
@@ -298,85 +313,85 @@ apis! {
     Fetch: FetchRequest, 4..=18, fetch::handle;
     ListOffsets: ListOffsetsRequest, 1..=11, list_offsets::handle;
     Metadata: MetadataRequest, 0..=13, metadata::handle;
-    OffsetCommit: OffsetCommitRequest, 2..=10, offset_commit::handle, left_if offset_commit::is_late;
+    OffsetCommit: OffsetCommitRequest, 2..=10, offset_commit::handle, stale_if offset_commit::is_late;
     OffsetFetch: OffsetFetchRequest, 1..=10, offset_fetch::handle;
     FindCoordinator: FindCoordinatorRequest, 0..=6, find_coordinator::handle;
-    JoinGroup: JoinGroupRequest, 0..=9, join_group::handle, left_if join_group::is_late;
+    JoinGroup: JoinGroupRequest, 0..=9, join_group::handle, stale_if join_group::is_late;
     Heartbeat: HeartbeatRequest, 0..=4, heartbeat::handle;
     LeaveGroup: LeaveGroupRequest, 0..=5, leave_group::handle;
     SyncGroup: SyncGroupRequest, 0..=5, sync_group::handle;
     DescribeGroups: DescribeGroupsRequest, 0..=6, describe_groups::handle;
     ListGroups: ListGroupsRequest, 0..=5, list_groups::handle;
     ApiVersions: ApiVersionsRequest, 0..=4, api_versions::handle;
-    CreateTopics: CreateTopicsRequest, 2..=7, topics_admin::create_topics;
-    DeleteTopics: DeleteTopicsRequest, 1..=6, topics_admin::delete_topics;
+    CreateTopics: CreateTopicsRequest, 2..=7, create_topics::handle;
+    DeleteTopics: DeleteTopicsRequest, 1..=6, delete_topics::handle;
     DeleteRecords: DeleteRecordsRequest, 0..=2, delete_records::handle;
     InitProducerId: InitProducerIdRequest, 0..=5, init_producer_id::handle;
     OffsetForLeaderEpoch: OffsetForLeaderEpochRequest, 2..=4, offset_for_leader_epoch::handle;
     WriteTxnMarkers: WriteTxnMarkersRequest, 1..=2, write_txn_markers::handle;
-    DescribeAcls: DescribeAclsRequest, 1..=3, acls::describe;
-    CreateAcls: CreateAclsRequest, 1..=3, acls::create;
-    DeleteAcls: DeleteAclsRequest, 1..=3, acls::delete;
+    DescribeAcls: DescribeAclsRequest, 1..=3, describe_acls::handle;
+    CreateAcls: CreateAclsRequest, 1..=3, create_acls::handle;
+    DeleteAcls: DeleteAclsRequest, 1..=3, delete_acls::handle;
     DescribeConfigs: DescribeConfigsRequest, 1..=4, describe_configs::handle;
-    AlterConfigs: AlterConfigsRequest, 0..=2, configs_admin::alter_configs;
+    AlterConfigs: AlterConfigsRequest, 0..=2, alter_configs::handle;
     AlterReplicaLogDirs: AlterReplicaLogDirsRequest, 1..=2, alter_replica_log_dirs::handle;
     DescribeLogDirs: DescribeLogDirsRequest, 1..=5, describe_log_dirs::handle;
-    CreatePartitions: CreatePartitionsRequest, 0..=3, topics_admin::create_partitions;
+    CreatePartitions: CreatePartitionsRequest, 0..=3, create_partitions::handle;
     DeleteGroups: DeleteGroupsRequest, 0..=2, delete_groups::handle;
-    ElectLeaders: ElectLeadersRequest, 0..=2, partitions_admin::elect_leaders;
-    IncrementalAlterConfigs: IncrementalAlterConfigsRequest, 0..=1, configs_admin::incremental_alter_configs;
-    AlterPartitionReassignments: AlterPartitionReassignmentsRequest, 0..=1, partitions_admin::alter_reassignments;
-    ListPartitionReassignments: ListPartitionReassignmentsRequest, 0..=0, partitions_admin::list_reassignments;
+    ElectLeaders: ElectLeadersRequest, 0..=2, elect_leaders::handle;
+    IncrementalAlterConfigs: IncrementalAlterConfigsRequest, 0..=1, incremental_alter_configs::handle;
+    AlterPartitionReassignments: AlterPartitionReassignmentsRequest, 0..=1, alter_partition_reassignments::handle;
+    ListPartitionReassignments: ListPartitionReassignmentsRequest, 0..=0, list_partition_reassignments::handle;
     OffsetDelete: OffsetDeleteRequest, 0..=0, offset_delete::handle;
-    DescribeClientQuotas: DescribeClientQuotasRequest, 0..=1, client_quotas::describe;
-    AlterClientQuotas: AlterClientQuotasRequest, 0..=1, client_quotas::alter;
-    DescribeUserScramCredentials: DescribeUserScramCredentialsRequest, 0..=0, scram_credentials::describe;
-    AlterUserScramCredentials: AlterUserScramCredentialsRequest, 0..=0, scram_credentials::alter;
-    Vote: VoteRequest, 0..=2, quorum::vote;
-    BeginQuorumEpoch: BeginQuorumEpochRequest, 0..=1, quorum::begin_epoch;
-    EndQuorumEpoch: EndQuorumEpochRequest, 0..=1, quorum::end_epoch;
+    DescribeClientQuotas: DescribeClientQuotasRequest, 0..=1, describe_client_quotas::handle;
+    AlterClientQuotas: AlterClientQuotasRequest, 0..=1, alter_client_quotas::handle;
+    DescribeUserScramCredentials: DescribeUserScramCredentialsRequest, 0..=0, describe_user_scram_credentials::handle;
+    AlterUserScramCredentials: AlterUserScramCredentialsRequest, 0..=0, alter_user_scram_credentials::handle;
+    Vote: VoteRequest, 0..=2, vote::handle;
+    BeginQuorumEpoch: BeginQuorumEpochRequest, 0..=1, begin_quorum_epoch::handle;
+    EndQuorumEpoch: EndQuorumEpochRequest, 0..=1, end_quorum_epoch::handle;
     DescribeQuorum: DescribeQuorumRequest, 0..=2, describe_quorum::handle;
-    AlterPartition: AlterPartitionRequest, 2..=3, controller::alter_partition;
-    UpdateFeatures: UpdateFeaturesRequest, 0..=2, update_features::update_features;
+    AlterPartition: AlterPartitionRequest, 2..=3, alter_partition::handle;
+    UpdateFeatures: UpdateFeaturesRequest, 0..=2, update_features::handle;
     Envelope: EnvelopeRequest, 0..=0, envelope::handle;
     FetchSnapshot: FetchSnapshotRequest, 0..=1, fetch_snapshot::handle;
     DescribeCluster: DescribeClusterRequest, 0..=2, describe_cluster::handle;
     DescribeProducers: DescribeProducersRequest, 0..=0, describe_producers::handle;
-    BrokerRegistration: BrokerRegistrationRequest, 0..=4, controller::register;
-    BrokerHeartbeat: BrokerHeartbeatRequest, 0..=2, controller::heartbeat;
+    BrokerRegistration: BrokerRegistrationRequest, 0..=4, broker_registration::handle;
+    BrokerHeartbeat: BrokerHeartbeatRequest, 0..=2, broker_heartbeat::handle;
     UnregisterBroker: UnregisterBrokerRequest, 0..=0, unregister_broker::handle;
-    DescribeTransactions: DescribeTransactionsRequest, 0..=0, transactions::describe;
-    ListTransactions: ListTransactionsRequest, 0..=2, transactions::list;
-    AllocateProducerIds: AllocateProducerIdsRequest, 0..=0, controller::allocate_producer_ids;
-    ControllerRegistration: ControllerRegistrationRequest, 0..=0, controller::register_controller;
-    AssignReplicasToDirs: AssignReplicasToDirsRequest, 0..=0, controller::assign_replicas;
-    ListConfigResources: ListConfigResourcesRequest, 0..=1, configs_admin::list_config_resources;
+    DescribeTransactions: DescribeTransactionsRequest, 0..=0, describe_transactions::handle;
+    ListTransactions: ListTransactionsRequest, 0..=2, list_transactions::handle;
+    AllocateProducerIds: AllocateProducerIdsRequest, 0..=0, allocate_producer_ids::handle;
+    ControllerRegistration: ControllerRegistrationRequest, 0..=0, controller_registration::handle;
+    AssignReplicasToDirs: AssignReplicasToDirsRequest, 0..=0, assign_replicas_to_dirs::handle;
+    ListConfigResources: ListConfigResourcesRequest, 0..=1, list_config_resources::handle;
     DescribeTopicPartitions: DescribeTopicPartitionsRequest, 0..=0, describe_topic_partitions::handle;
-    AddRaftVoter: AddRaftVoterRequest, 0..=1, raft_voters::add;
-    RemoveRaftVoter: RemoveRaftVoterRequest, 0..=0, raft_voters::remove;
-    UpdateRaftVoter: UpdateRaftVoterRequest, 0..=0, raft_voters::update;
+    AddRaftVoter: AddRaftVoterRequest, 0..=1, add_raft_voter::handle;
+    RemoveRaftVoter: RemoveRaftVoterRequest, 0..=0, remove_raft_voter::handle;
+    UpdateRaftVoter: UpdateRaftVoterRequest, 0..=0, update_raft_voter::handle;
 }
 
 #[allow(
     dead_code,
-    reason = "used where an API has requests that want no answer"
+    reason = "used where an API has requests that expect no response"
 )]
 type ResponseTo<Q> = <Q as ApiRequest>::Response;
 
-/// Whether an API is for those who come over such a listener.
-fn is_on(api: ApiKey, is_for_controllers: bool) -> bool {
+/// Whether a controller listener or a broker listener serves the API.
+fn is_served_on(api: ApiKey, is_for_controllers: bool) -> bool {
     match is_for_controllers {
         true => api.on_controller(),
         false => api.on_broker(),
     }
 }
 
-/// What is told of the table to clients, or to those who ask a controller.
+/// The API versions that a controller listener or a broker listener advertises.
 #[must_use]
 pub fn advertised(is_for_controllers: bool) -> Vec<ApiVersion> {
-    let told = |&api: &ApiKey| {
-        let versions = line(api)
-            .filter(|_| is_on(api, is_for_controllers))?
+    let entry = |&api: &ApiKey| {
+        let versions = version_ranges(api)
+            .filter(|_| is_served_on(api, is_for_controllers))?
             .advertised;
         Some(ApiVersion {
             api_key: api.code(),
@@ -385,7 +400,7 @@ pub fn advertised(is_for_controllers: bool) -> Vec<ApiVersion> {
             ..Default::default()
         })
     };
-    SERVED.iter().filter_map(told).collect()
+    SERVED.iter().filter_map(entry).collect()
 }
 
 /// The response's frame: length, header and body. Its payloads are not copied.

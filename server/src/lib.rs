@@ -1,9 +1,14 @@
-//! The broker: wiring between sockets, the machines of `ottla-core`, and a backend of `ottla-io`.
+//! The broker: connects sockets, the state machines of `ottla-core` and an `ottla-io` backend.
 //!
-//! What must hold across crashes and peers is decided in `ottla-core`, not here. [`net`] turns bytes
-//! into frames, [`dispatch`] frames into typed requests and back, [`handlers`] ask [`storage`] and
-//! the other drivers, and [`broker`] puts them together. The binary (`main.rs`) adds the command line and the real backend; the simulator
-//! starts the same [`broker::Broker`] on its own.
+//! [`net`] splits connections into frames, and [`dispatch`] decodes requests and encodes responses.
+//! [`handlers`] serve each API through [`storage`] and the other drivers, and [`broker`] assembles
+//! the components. The binary (`main.rs`) adds the command line and the real backend. The simulator
+//! runs the same [`broker::Broker`] on a simulated backend.
+//!
+//! The state machines for logs, partitions, groups, the quorum and the controller are in
+//! `ottla-core`. Some safety rules are implemented in this crate: the replica lifecycle
+//! ([`storage`]), the broker lifecycle and its lease (`broker_lifecycle`, [`metadata`]), the checks
+//! on voter changes, and the reconciliation of local replicas with the metadata.
 
 pub mod broker;
 mod broker_lifecycle;

@@ -1,9 +1,9 @@
-//! The loggers of this process and their levels, which DescribeConfigs shows and
-//! IncrementalAlterConfigs changes while it runs (the resource BROKER_LOGGER, KIP-412).
+//! The loggers of this process and their levels. DescribeConfigs reports them, and
+//! IncrementalAlterConfigs changes them at run time (resource BROKER_LOGGER, KIP-412).
 //!
-//! A logger is a module path of Rust and stands for all below it; `root` stands for the rest. Its
-//! parts are joined by dots, as in Java: `kafka-configs` lets no colon through.
-//! Levels are of this process only: a restart forgets them, as at Kafka.
+//! A logger is a Rust module path and covers its submodules; `root` covers all others. Names use
+//! dots, as in Java, because `kafka-configs` rejects colons. Levels are local to the process and
+//! reset at a restart, as in Kafka.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use std::{
 use ottla_wire::{ErrorCode, Str, messages::incremental_alter_configs_request::AlterableConfig};
 use tracing::warn;
 
-/// What stands for every logger that has no level of its own or of a module above it.
+/// The logger whose level applies where neither a module nor its ancestors have one.
 const ROOT: &str = "root";
 
 /// The modules that log, sorted.
@@ -34,8 +34,8 @@ const MODULES: &[&str] = &[
     "ottla_io",
 ];
 
-/// Kafka's levels, and what they are here. Nothing here is fatal and goes on, so `FATAL` shows what
-/// `ERROR` shows.
+/// Kafka's levels and their `tracing` equivalents. `tracing` has no fatal level, so `FATAL` maps to
+/// `error`.
 const LEVELS: [(&str, &str); 6] = [
     ("DEBUG", "debug"),
     ("ERROR", "error"),
@@ -48,10 +48,10 @@ const LEVELS: [(&str, &str); 6] = [
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 
-/// Takes a filter in the syntax of `RUST_LOG` into force.
+/// Installs a filter in `RUST_LOG` syntax.
 type Apply = dyn Fn(&str) + Send + Sync;
 
-/// The loggers of this process. Clones are the same.
+/// The loggers of this process. Clones share their state.
 #[derive(Clone)]
 pub struct Loggers {
     inner: Arc<Inner>,
@@ -65,15 +65,15 @@ struct Inner {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Levels {
     root: &'static str,
-    /// Each logger with the level that was set for it, if one was.
+    /// Each logger with its explicit level, if it has one.
     own: BTreeMap<String, Option<&'static str>>,
-    /// What the first filter said beside levels of modules: kept as it is.
+    /// Directives of the initial filter other than module levels, preserved verbatim.
     rest: Vec<String>,
 }
 
 impl Loggers {
-    /// Loggers that begin with a filter in the syntax of `RUST_LOG`; `apply` is given each that
-    /// follows from a change.
+    /// Creates the loggers from `filter`, in `RUST_LOG` syntax. `apply` receives the new filter
+    /// after each change.
     pub fn new(filter: &str, apply: impl Fn(&str) + Send + Sync + 'static) -> Self {
         Self {
             inner: Arc::new(Inner {
@@ -83,24 +83,23 @@ impl Loggers {
         }
     }
 
-    /// Every logger with the level in force, sorted by name.
+    /// Every logger with its effective level, sorted by name.
     #[must_use]
     pub fn levels(&self) -> Vec<(String, &'static str)> {
         let levels = self.lock();
         let root = std::iter::once((ROOT.to_owned(), levels.root));
         let own = levels.own.keys();
         let mut all: Vec<_> = root
-            .chain(own.map(|name| (name.clone(), levels.in_force(name))))
+            .chain(own.map(|name| (name.clone(), levels.effective_level(name))))
             .collect();
         all.sort_unstable();
         all
     }
 
-    /// Changes levels, all or none; with `validate_only` none.
+    /// Changes levels atomically. With `validate_only` it only checks the changes.
     ///
     /// # Errors
-    /// What Kafka answers for a logger that does not exist, a level that is none, and operations
-    /// that loggers do not know.
+    /// Kafka's error for an unknown logger, an invalid level or an unsupported operation.
     pub fn alter(
         &self,
         changes: &[AlterableConfig],
@@ -171,9 +170,9 @@ impl Levels {
     fn change(&mut self, change: &AlterableConfig) -> Result<(), (ErrorCode, String)> {
         let name = change.name.as_str();
         let not_allowed = |operation: &str| {
-            let words =
+            let message =
                 format!("{operation} operation is not allowed for the BROKER_LOGGER resource");
-            Err((ErrorCode::InvalidRequest, words))
+            Err((ErrorCode::InvalidRequest, message))
         };
         let value = match change.config_operation {
             SET => {
@@ -186,24 +185,24 @@ impl Levels {
             other => return not_allowed(&format!("Unknown operation type {other}")),
         };
         if name != ROOT && !self.own.contains_key(name) {
-            let words = format!("Logger {name} does not exist!");
-            return Err((ErrorCode::InvalidConfig, words));
+            let message = format!("Logger {name} does not exist!");
+            return Err((ErrorCode::InvalidConfig, message));
         }
         let Some(text) = value else {
             if name == ROOT {
-                let words = "Removing the log level of the root logger is not allowed";
-                return Err((ErrorCode::InvalidRequest, words.to_owned()));
+                let message = "Removing the log level of the root logger is not allowed";
+                return Err((ErrorCode::InvalidRequest, message.to_owned()));
             }
             self.own.insert(name.to_owned(), None);
             return Ok(());
         };
         let Some((level, _)) = LEVELS.iter().find(|(level, _)| *level == text) else {
             let names = LEVELS.map(|(level, _)| level).join(", ");
-            let words = format!(
+            let message = format!(
                 "Cannot set the log level of {name} to {text} as it is not a supported log level. \
                  Valid log levels are {names}"
             );
-            return Err((ErrorCode::InvalidConfig, words));
+            return Err((ErrorCode::InvalidConfig, message));
         };
         if name == ROOT {
             self.root = level;
@@ -213,21 +212,21 @@ impl Levels {
         Ok(())
     }
 
-    /// The level of a logger: its own, or that of the nearest module above it.
-    fn in_force(&self, name: &str) -> &'static str {
+    /// A logger's own level, or that of its nearest ancestor.
+    fn effective_level(&self, name: &str) -> &'static str {
         let mut name = name;
         loop {
             if let Some(Some(level)) = self.own.get(name) {
                 return level;
             }
             match name.rsplit_once('.') {
-                Some((above, _)) => name = above,
+                Some((parent, _)) => name = parent,
                 None => return self.root,
             }
         }
     }
 
-    /// The same in the syntax of `RUST_LOG`.
+    /// The levels as a filter in `RUST_LOG` syntax.
     fn filter(&self) -> String {
         let tracing = |level: &str| {
             LEVELS
@@ -271,25 +270,25 @@ mod tests {
         }
     }
 
-    fn shown(loggers: &Loggers, name: &str) -> &'static str {
+    fn level_for(loggers: &Loggers, name: &str) -> &'static str {
         let levels = loggers.levels();
         levels.iter().find(|(logger, _)| logger == name).unwrap().1
     }
 
     #[test]
-    fn a_level_holds_for_what_lies_below_until_it_is_taken_back() {
+    fn submodules_inherit_a_level_until_it_is_deleted() {
         let applied = Arc::new(Mutex::new(Vec::new()));
         let seen = Arc::clone(&applied);
         let loggers = Loggers::new("warn,a::b=error,[span]=debug", move |filter: &str| {
             seen.lock().unwrap().push(filter.to_owned());
         });
-        assert_eq!(shown(&loggers, "ottla.net"), "WARN");
-        assert_eq!(shown(&loggers, "a.b"), "ERROR");
+        assert_eq!(level_for(&loggers, "ottla.net"), "WARN");
+        assert_eq!(level_for(&loggers, "a.b"), "ERROR");
         loggers
             .alter(&[change("ottla", SET, Some("DEBUG"))], false)
             .unwrap();
-        assert_eq!(shown(&loggers, "ottla.net"), "DEBUG");
-        assert_eq!(shown(&loggers, "ottla_core"), "WARN");
+        assert_eq!(level_for(&loggers, "ottla.net"), "DEBUG");
+        assert_eq!(level_for(&loggers, "ottla_core"), "WARN");
         loggers
             .alter(
                 &[
@@ -299,7 +298,7 @@ mod tests {
                 false,
             )
             .unwrap();
-        assert_eq!(shown(&loggers, "ottla.net"), "FATAL");
+        assert_eq!(level_for(&loggers, "ottla.net"), "FATAL");
         let applied = applied.lock().unwrap();
         let first = "warn,a::b=error,ottla=debug,[span]=debug".to_owned();
         assert_eq!(
@@ -309,14 +308,14 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_change_is_refused_as_kafka_does_and_changes_nothing() {
-        let loggers = Loggers::new("info", |_| panic!("nothing is to change"));
+    fn invalid_change_returns_kafkas_error_and_changes_nothing() {
+        let loggers = Loggers::new("info", |_| panic!("the filter must not change"));
         let good = change("ottla", SET, Some("DEBUG"));
         let cases = [
             (
-                change("nobody", SET, Some("INFO")),
+                change("missing", SET, Some("INFO")),
                 ErrorCode::InvalidConfig,
-                "Logger nobody does not exist!",
+                "Logger missing does not exist!",
             ),
             (
                 change("ottla", SET, Some("LOUD")),
@@ -344,11 +343,11 @@ mod tests {
                 "Unknown operation type 9",
             ),
         ];
-        for (wrong, code, words) in cases {
-            let (got, text) = loggers.alter(&[good.clone(), wrong], false).unwrap_err();
-            assert!(got == code && text.starts_with(words), "{got:?} {text}");
+        for (invalid, code, message) in cases {
+            let (got, text) = loggers.alter(&[good.clone(), invalid], false).unwrap_err();
+            assert!(got == code && text.starts_with(message), "{got:?} {text}");
         }
         assert_eq!(loggers.alter(&[good], true), Ok(()));
-        assert_eq!(shown(&loggers, "ottla"), "INFO");
+        assert_eq!(level_for(&loggers, "ottla"), "INFO");
     }
 }

@@ -14,7 +14,7 @@ use ottla_io::Io;
 use ottla_wire::messages::ApiKey;
 use tokio::sync::{Notify, Semaphore};
 
-use super::{Answer, Answering, RequestError};
+use super::{RequestError, RequestOutcome, ResponseFuture};
 use crate::{broker::Broker, context::RequestContext, net::Warnings};
 
 /// The state that all large requests of a broker share.
@@ -59,11 +59,11 @@ impl Wake for Woken {
     }
 }
 
-/// Runs `answering` to completion, with every poll on a separate thread.
+/// Runs `future` to completion, with every poll on a separate thread.
 pub(super) async fn run<I: Io>(
     broker: Arc<Broker<I>>,
-    mut answering: Answering,
-) -> Result<Answer, RequestError> {
+    mut future: ResponseFuture,
+) -> Result<RequestOutcome, RequestError> {
     let woken = Arc::new(Woken::default());
     loop {
         // The semaphore is never closed.
@@ -72,15 +72,15 @@ pub(super) async fn run<I: Io>(
             .await;
         let waker = Waker::from(Arc::clone(&woken));
         let step = broker.io.spawn_disk_task("large-request", async move {
-            let polled = answering.as_mut().poll(&mut Context::from_waker(&waker));
+            let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
             drop(permit);
-            (answering, polled)
+            (future, polled)
         });
         match step.await {
             Ok((_, Poll::Ready(result))) => return result,
-            Ok((pending, Poll::Pending)) => answering = pending,
+            Ok((pending, Poll::Pending)) => future = pending,
             // The handler panicked, or the runtime is shutting down.
-            Err(_) => return Ok(Answer::Close),
+            Err(_) => return Ok(RequestOutcome::Close),
         }
         woken.0.notified().await;
     }

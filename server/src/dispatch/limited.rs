@@ -17,7 +17,7 @@ use ottla_core::limits::{
 use ottla_io::Io;
 use ottla_wire::{ApiRequest, Decoder, Str, messages::ApiKey};
 
-use super::{Answer, Answering, Request, RequestError, Started, encode, large};
+use super::{Request, RequestError, RequestOutcome, ResponseFuture, Started, encode, large};
 use crate::{broker::Broker, context::RequestContext};
 
 /// The limits of a request type. Every API in the table implements this, in `rejections`.
@@ -80,7 +80,7 @@ impl<'a> Rejection<'a> {
 }
 
 /// Calls an API's handler and encodes its response.
-type Handler<I, Q> = fn(Arc<Broker<I>>, RequestContext, Q) -> Answering;
+type Handler<I, Q> = fn(Arc<Broker<I>>, RequestContext, Q) -> ResponseFuture;
 
 /// Starts to process a request of type `Q`.
 pub(super) fn start<I: Io, Q: Limited>(
@@ -94,7 +94,7 @@ pub(super) fn start<I: Io, Q: Limited>(
         match decode(&context, body.clone(), Q::INLINE_MAX) {
             Ok(Some(request)) => {
                 return Started {
-                    answering: handler(broker, context, request),
+                    future: handler(broker, context, request),
                     is_large: false,
                 };
             }
@@ -102,9 +102,9 @@ pub(super) fn start<I: Io, Q: Limited>(
             Err(error) => return Started::completed(Err(error)),
         }
     }
-    let answering = Box::pin(process_large(Arc::clone(&broker), context, body, handler));
+    let future = Box::pin(process_large(Arc::clone(&broker), context, body, handler));
     Started {
-        answering: Box::pin(large::run(broker, answering)),
+        future: Box::pin(large::run(broker, future)),
         is_large: true,
     }
 }
@@ -114,7 +114,7 @@ async fn process_large<I: Io, Q: Limited>(
     context: RequestContext,
     body: Decoder,
     handler: Handler<I, Q>,
-) -> Result<Answer, RequestError> {
+) -> Result<RequestOutcome, RequestError> {
     let limit = match decode::<Q>(&context, body.clone(), Q::ENTRIES_MAX)? {
         Some(request) => match request.exceeded() {
             Some(limit) => limit,
@@ -139,7 +139,7 @@ async fn process_large<I: Io, Q: Limited>(
     shared.warn(&context, broker.io.now().monotonic, &error);
     let _one_at_a_time = shared.rejecting.lock().await;
     let response = Q::reject(&mut Rejection::new(&context, body, limit)).ok_or(error)?;
-    encode(&context, &response).map(Answer::Respond)
+    encode(&context, &response).map(RequestOutcome::Respond)
 }
 
 /// Decodes a request. `None` if it has more than `entries_max` entries.

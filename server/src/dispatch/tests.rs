@@ -51,7 +51,7 @@ fn connection() -> Arc<ConnectionInfo> {
 }
 
 #[test]
-fn every_advertised_version_is_one_of_the_wire_and_decodes() {
+fn every_advertised_version_is_defined_by_the_protocol_and_round_trips() {
     let mut unencodable = Unencodable::default();
     for_every_version(&mut unencodable);
     assert_eq!(unencodable.0, [""; 0]);
@@ -59,7 +59,7 @@ fn every_advertised_version_is_one_of_the_wire_and_decodes() {
         let api = ApiKey::try_from(range.api_key).unwrap();
         let valid = api.valid_versions();
         assert!(valid.contains(&range.max_version), "{api}");
-        // librdkafka compresses only for a broker that says it takes Produce 0 (KAFKA-18659).
+        // librdkafka compresses only if the broker advertises Produce version 0 (KAFKA-18659).
         assert!(
             api == ApiKey::Produce || valid.contains(&range.min_version),
             "{api}"
@@ -68,12 +68,12 @@ fn every_advertised_version_is_one_of_the_wire_and_decodes() {
 }
 
 #[test]
-fn the_table_is_in_the_order_of_the_keys() {
+fn api_table_is_sorted_by_key() {
     assert!(SERVED.is_sorted_by(|one, other| one.code() < other.code()));
 }
 
 #[test]
-fn fields_of_a_large_frame_take_no_more_memory_than_it_is_charged_with() {
+fn decoding_a_large_frame_allocates_no_more_than_its_memory_charge() {
     let header = RequestHeader {
         request_api_key: ApiKey::FindCoordinator.code(),
         request_api_version: 4,
@@ -82,7 +82,7 @@ fn fields_of_a_large_frame_take_no_more_memory_than_it_is_charged_with() {
     let mut encoder = Encoder::new();
     header.encode(&mut encoder, 2).unwrap();
     encoder.i8(0);
-    // Nine million groups without a letter in their names: this length says one more.
+    // Nine million empty group names. A compact array encodes its length plus one.
     encoder.uvarint(9_000_001);
     let mut frame = encoder.finish().into_bytes().to_vec();
     frame.resize(20 << 20, 1);
@@ -179,7 +179,7 @@ impl Check for Closing {
             client_id: None,
             connection: connection(),
         };
-        let place = format!("{} {version}", Q::KEY);
+        let label = format!("{} {version}", Q::KEY);
         let mut sample = Encoder::new();
         let entries = write_sample(
             &mut sample,
@@ -193,8 +193,8 @@ impl Check for Closing {
                 .unwrap()
                 .is_some()
         };
-        assert!(fits(entries), "{place}");
-        assert!(entries == 0 || !fits(entries - 1), "{place}");
+        assert!(fits(entries), "{label}");
+        assert!(entries == 0 || !fits(entries - 1), "{label}");
 
         let limit = Limit {
             max: 77,
@@ -203,14 +203,14 @@ impl Check for Closing {
         let Some(response) = Q::reject(&mut Rejection::new(&context, body, limit)) else {
             return self.0.push((Q::KEY, version));
         };
-        let bytes = response.to_bytes(version).expect(&place);
+        let bytes = response.to_bytes(version).expect(&label);
         let received = format!("{:?}", Q::Response::decode_exact(bytes, version).unwrap());
-        assert!(received.contains("error_code: 42"), "{place}: {received}");
+        assert!(received.contains("error_code: 42"), "{label}: {received}");
         let has_message = table::<Q::Response>()
             .iter()
             .any(|(_, words)| words[0] == "ErrorMessage" && has_version(&words[2], version));
         let names_limit = received.contains("the limit of 77 things");
-        assert_eq!(names_limit, has_message, "{place}: {received}");
+        assert_eq!(names_limit, has_message, "{label}: {received}");
     }
 }
 

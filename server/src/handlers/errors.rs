@@ -1,11 +1,14 @@
-//! What the storage says, as Kafka's error codes.
+//! Maps storage and controller errors to Kafka's error codes.
 
-use ottla_core::log::{self, ProducerError};
-use ottla_wire::ErrorCode;
+use ottla_core::{
+    controller::{RequestError, Response},
+    log::{self, ProducerError},
+};
+use ottla_wire::{ErrorCode, Str};
 
 use crate::storage::{AppendError, MoveError, QueryError, ReadError};
 
-/// The code of an append that was refused or not acknowledged.
+/// The code for an append that was rejected or not acknowledged.
 pub(super) fn of_append(error: &AppendError) -> ErrorCode {
     match error {
         AppendError::NotLeader { .. } | AppendError::Closed => ErrorCode::NotLeaderOrFollower,
@@ -32,7 +35,6 @@ fn of_log(error: &log::AppendError) -> ErrorCode {
     }
 }
 
-/// The code of a question that was refused.
 pub(super) fn of_query(error: &QueryError) -> ErrorCode {
     match error {
         QueryError::NotLeader { .. } => ErrorCode::NotLeaderOrFollower,
@@ -46,7 +48,6 @@ pub(super) fn of_query(error: &QueryError) -> ErrorCode {
     }
 }
 
-/// The code of a read that failed.
 pub(super) fn of_read(error: &ReadError) -> ErrorCode {
     match error {
         ReadError::Query(error) => of_query(error),
@@ -55,9 +56,10 @@ pub(super) fn of_read(error: &ReadError) -> ErrorCode {
     }
 }
 
-/// The code as clients know it that fetch in this version. Kafka's consumer throws at one that came after it, as 2.2 does at
-/// `OFFSET_NOT_AVAILABLE`; told that this node does not lead, every consumer asks who does, and tries again.
-pub(super) fn in_fetch(version: i16, code: i16) -> i16 {
+/// Replaces a code that is newer than the Fetch `version`. The Java consumer throws on an unknown
+/// code, as 2.2 does on `OFFSET_NOT_AVAILABLE`. After `NOT_LEADER_OR_FOLLOWER` every consumer
+/// refreshes its metadata and retries.
+pub(super) fn for_fetch_version(version: i16, code: i16) -> i16 {
     let known_from = match ErrorCode::from(code) {
         ErrorCode::KafkaStorageError => 6,
         ErrorCode::OffsetNotAvailable => 11,
@@ -69,7 +71,7 @@ pub(super) fn in_fetch(version: i16, code: i16) -> i16 {
     }
 }
 
-/// The code of a partition that is not moved to another log directory.
+/// The code for a rejected move between log directories.
 pub(super) fn of_move(error: MoveError) -> ErrorCode {
     match error {
         MoveError::NoSuchDirectory => ErrorCode::LogDirNotFound,
@@ -90,20 +92,38 @@ fn of_producer(error: &ProducerError) -> ErrorCode {
     }
 }
 
+/// The code of [`controller_error`], for a response without an error message.
+pub(super) fn controller_error_code(outcome: &Result<Response, RequestError>) -> i16 {
+    match outcome {
+        Err(error) => error.code as i16,
+        Ok(_) => ErrorCode::UnknownServerError as i16,
+    }
+}
+
+/// The error code and message for a request that the controller rejected as a whole. A response of
+/// an unexpected type is a bug.
+pub(super) fn controller_error(outcome: &Result<Response, RequestError>) -> (i16, Option<Str>) {
+    match outcome {
+        Err(error) => (error.code as i16, Some(Str::from_static(error.message))),
+        Ok(_) => (ErrorCode::UnknownServerError as i16, None),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn who_fetches_in_an_old_version_is_told_no_code_that_came_later() {
-        let told = |version, code: ErrorCode| ErrorCode::from(in_fetch(version, code as i16));
+    fn old_fetch_versions_get_not_leader_instead_of_newer_codes() {
+        let mapped =
+            |version, code: ErrorCode| ErrorCode::from(for_fetch_version(version, code as i16));
         for (code, known_from) in [
             (ErrorCode::KafkaStorageError, 6),
             (ErrorCode::OffsetNotAvailable, 11),
         ] {
-            assert_eq!(told(known_from - 1, code), ErrorCode::NotLeaderOrFollower);
-            assert_eq!(told(known_from, code), code);
+            assert_eq!(mapped(known_from - 1, code), ErrorCode::NotLeaderOrFollower);
+            assert_eq!(mapped(known_from, code), code);
         }
-        assert_eq!(told(4, ErrorCode::None), ErrorCode::None);
+        assert_eq!(mapped(4, ErrorCode::None), ErrorCode::None);
     }
 }

@@ -1,69 +1,68 @@
-//! One file an API, or a family of small ones: a typed request in, a typed response out.
+//! Request handlers: each takes a typed request and returns a typed response.
 //!
-//! Every handler has one shape:
+//! Each API has one file, named after it, in the directory for its subject. This module re-exports
+//! them all.
+//!
+//! Every handler has this signature, and a row in the table of [`crate::dispatch`]:
 //!
 //! ```ignore
-//! pub async fn handle<I: Io>(broker: &Arc<Broker<I>>, context: &RequestContext, request: XRequest) -> XResponse
+//! pub async fn handle<I: Io>(
+//!     broker: &Arc<Broker<I>>,
+//!     context: &RequestContext,
+//!     request: XRequest,
+//! ) -> XResponse
 //! ```
 //!
-//! and one line in the table of [`crate::dispatch`]. A handler is polled once when its request
-//! arrives, in the order of arrival on its connection: what it does before its first `.await` that
-//! is pending (taking a log's next offsets, say) therefore happens in that order, while what it
-//! waits for overlaps with the requests behind it.
+//! A connection polls each handler once when its request arrives, in arrival order. Work before the
+//! first pending `.await`, such as assigning offsets, therefore happens in request order. Later
+//! waits overlap with subsequent requests.
 //!
 //! The dispatcher limits the entries of every request and polls the handler of a large request on a
 //! separate thread, so a handler may loop over its lists without yielding.
 
-pub mod acls;
-pub mod alter_replica_log_dirs;
-pub mod api_versions;
-pub mod client_quotas;
-mod config_rules;
-pub mod configs_admin;
-pub mod controller;
-mod creations;
-pub mod delete_groups;
-pub mod delete_records;
-pub mod describe_cluster;
-pub mod describe_configs;
-pub mod describe_groups;
-pub mod describe_log_dirs;
-pub mod describe_producers;
-pub mod describe_quorum;
-pub mod describe_topic_partitions;
-pub mod envelope;
+mod cluster;
+mod configs;
 mod errors;
-pub mod fetch;
-pub mod fetch_snapshot;
-pub mod find_coordinator;
 mod groups;
-pub mod heartbeat;
-pub mod init_producer_id;
-mod internal_topics;
-pub mod join_group;
-mod leader_hints;
-pub mod leave_group;
-pub mod list_groups;
-pub mod list_offsets;
-pub mod metadata;
-mod nearest;
-pub mod offset_commit;
-pub mod offset_delete;
-pub mod offset_fetch;
-pub mod offset_for_leader_epoch;
+mod log_dirs;
 mod operations;
-pub mod partitions_admin;
-pub mod produce;
-pub mod quorum;
-pub mod raft_voters;
-mod replica;
-pub mod scram_credentials;
-pub mod sync_group;
+mod partition_lookup;
+mod producers;
+mod raft;
+mod records;
+mod security;
 mod topics;
-pub mod topics_admin;
-pub mod transactions;
-pub mod unregister_broker;
-pub mod update_features;
-pub mod write_txn_markers;
 
-pub(crate) use creations::Creations;
+pub(crate) use self::topics::auto_topic_creation::AutoTopicCreation;
+pub use self::{
+    cluster::{
+        allocate_producer_ids, alter_partition, api_versions, assign_replicas_to_dirs,
+        broker_heartbeat, broker_registration, controller_registration, describe_cluster, envelope,
+        metadata, unregister_broker, update_features,
+    },
+    configs::{alter_configs, describe_configs, incremental_alter_configs, list_config_resources},
+    groups::{
+        delete_groups, describe_groups, find_coordinator, heartbeat, join_group, leave_group,
+        list_groups, offset_commit, offset_delete, offset_fetch, sync_group,
+    },
+    log_dirs::{alter_replica_log_dirs, describe_log_dirs},
+    producers::{
+        describe_producers, describe_transactions, init_producer_id, list_transactions,
+        write_txn_markers,
+    },
+    raft::{
+        add_raft_voter, begin_quorum_epoch, describe_quorum, end_quorum_epoch, fetch_snapshot,
+        remove_raft_voter, update_raft_voter, vote,
+    },
+    records::{delete_records, fetch, list_offsets, offset_for_leader_epoch, produce},
+    security::{
+        alter_client_quotas, alter_user_scram_credentials, create_acls, delete_acls, describe_acls,
+        describe_client_quotas, describe_user_scram_credentials,
+    },
+    topics::{
+        alter_partition_reassignments, create_partitions, create_topics, delete_topics,
+        describe_topic_partitions, elect_leaders, list_partition_reassignments,
+    },
+};
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::handlers::*;

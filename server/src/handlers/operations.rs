@@ -1,5 +1,5 @@
-//! What a client may do, as a set of bits by the numbers of Kafka's operations. Without an
-//! authorizer everyone may do all that there is.
+//! Authorized operations, as bit sets indexed by Kafka's ACL operation codes. Without an authorizer
+//! every operation is allowed.
 
 /// READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, DESCRIBE_CONFIGS and ALTER_CONFIGS: on a topic.
 pub(crate) const TOPIC: i32 =

@@ -1,15 +1,16 @@
-//! One connection: one task that reads frames, keeps their answers going, and writes them in order.
+//! A connection: one task that reads frames, drives their requests and writes responses in order.
 //!
-//! A request's future is polled once as soon as its frame is complete, in the order of arrival, so
-//! that what must happen in order (taking offsets in a log) does; from then on pipelined requests
-//! overlap, and their answers wait in a queue for those before them. A large request runs on
-//! another thread instead, so the next request starts only after it has completed. The connection
-//! is not read while it has too many requests under way, while too much waits to be sent to it, or
-//! while all connections together hold too much memory for requests: TCP then slows the client
-//! down.
+//! The task polls a request's future as soon as its frame is complete, in arrival order. Steps that
+//! must be ordered, such as assigning offsets, happen in that first poll. Pipelined requests then
+//! overlap, and each response waits in a queue for the earlier ones. A large request runs on
+//! another thread instead, so the next request starts only after it has completed.
 //!
-//! The whole connection is one hand-written poll function over plain state: nothing in it can be
-//! lost by dropping a future half-way, and one wake-up does all that can be done.
+//! The task stops reading while the connection has too many requests in flight or too many unsent
+//! bytes, or while the broker's request memory is exhausted. TCP then applies back-pressure to the
+//! client.
+//!
+//! The connection is a single poll function over plain state. It is therefore cancellation-safe,
+//! and one wake-up does all available work.
 
 use std::{
     collections::VecDeque,
@@ -24,9 +25,10 @@ use std::{
 use bytes::{Buf, Bytes};
 use ottla_core::{
     limits::{
-        ANSWER_UNREAD_MAX, CONNECTION_STEPS_PER_TURN, FRAME_BYTES_AT_ONCE,
-        FRAME_BYTES_PER_SECOND_MIN, FRAME_SILENCE_MAX, REQUEST_BYTES_PER_CONNECTION_MAX,
-        REQUESTS_IN_FLIGHT_PER_CONNECTION_MAX, RESPONSE_BYTES_WAITING_MAX, WRITE_PIECES_PER_CALL,
+        CONNECTION_STEPS_PER_POLL, FRAME_BYTES_PER_SECOND_MIN, FRAME_INITIAL_BYTES,
+        FRAME_STALL_TIMEOUT, REQUEST_BYTES_PER_CONNECTION_MAX,
+        REQUESTS_IN_FLIGHT_PER_CONNECTION_MAX, RESPONSE_BYTES_WAITING_MAX, RESPONSE_UNREAD_TIMEOUT,
+        WRITE_PIECES_PER_CALL,
     },
     time::Instant,
 };
@@ -36,75 +38,77 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{
     frame::{Buffered, FrameError, FrameReader},
-    memory::{Leave, Need, RequestMemory, Waiting},
+    memory::{MemoryDemand, PendingPermit, RequestMemory, RequestPermit},
 };
 use crate::{
     broker::Broker,
     context::ConnectionInfo,
-    dispatch::{self, Answer, Answering, RequestError},
+    dispatch::{self, RequestError, RequestOutcome, ResponseFuture},
 };
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Closed {
-    /// The client closed it, between two requests.
+pub(crate) enum CloseReason {
+    /// The client closed the connection between two requests.
     #[error("the client closed it")]
     ByClient,
-    /// The client closed it in the middle of a frame.
-    #[error("it was cut off in the middle of a request ({got} bytes of it arrived)")]
-    CutOff {
-        /// How many bytes of the frame are here.
-        got: usize,
+    /// The client closed the connection in the middle of a frame.
+    #[error("it was cut off in the middle of a request ({received} bytes of it arrived)")]
+    Truncated {
+        /// Bytes of the frame that were received.
+        received: usize,
     },
-    /// What arrived is no frame.
+    /// The received bytes are not a valid frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// A request cannot be answered.
+    /// A request is malformed or unsupported.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// A request failed that wants no answer, or whose client has left this connection.
-    #[error("a request failed for whose answer nobody waits")]
-    FailedInSilence,
-    /// `connections.max.idle.ms` went by.
-    #[error("nothing was heard or sent for connections.max.idle.ms")]
+    /// A request failed that expects no response, or whose client has abandoned this connection.
+    #[error("a request failed, and the client expects no response")]
+    FailedWithoutResponse,
+    /// The connection was idle for `connections.max.idle.ms`.
+    #[error("it was idle for connections.max.idle.ms")]
     Idle,
-    /// The client stopped in the middle of a large frame.
-    #[error("it stopped in the middle of a request ({got} bytes of it arrived)")]
+    /// The client stalled in the middle of a large frame.
+    #[error("it stopped in the middle of a request ({received} bytes of it arrived)")]
     Stalled {
-        /// How many bytes of the frame are here.
-        got: usize,
+        /// Bytes of the frame that were received.
+        received: usize,
     },
-    /// The client does not read its answers, and others need the memory.
-    #[error("it did not read its answers ({bytes} bytes) and held memory that others need")]
+    /// The client does not read its responses, and other connections need the memory.
+    #[error(
+        "the client did not read its responses ({bytes} bytes) and held memory that other connections need"
+    )]
     Unread {
-        /// How many bytes wait to be sent.
+        /// Bytes of unsent responses.
         bytes: usize,
     },
-    /// The broker shuts down.
-    #[error("the broker shuts down")]
+    #[error("the broker is shutting down")]
     ShutDown,
-    /// The network failed.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-impl Closed {
-    /// Whether the operator should hear of it.
+impl CloseReason {
+    /// Whether the reason deserves a warning in the log.
     pub(crate) fn is_misbehaviour(&self) -> bool {
         match self {
-            Self::CutOff { .. }
+            Self::Truncated { .. }
             | Self::Frame(_)
             | Self::Request(_)
             | Self::Stalled { .. }
             | Self::Unread { .. } => true,
-            Self::ByClient | Self::FailedInSilence | Self::Idle | Self::ShutDown | Self::Io(_) => {
-                false
-            }
+            Self::ByClient
+            | Self::FailedWithoutResponse
+            | Self::Idle
+            | Self::ShutDown
+            | Self::Io(_) => false,
         }
     }
 }
 
-/// A request under way, or its answer waiting for those before it.
+/// A request in flight, or its response waiting for earlier responses.
 struct Slot {
     api: ApiKey,
     started: Instant,
@@ -114,44 +118,43 @@ struct Slot {
 }
 
 enum SlotState {
-    /// Its frame's memory is given back when the answer is there, or with the last of its records; while it waits for
-    /// something it is counted apart.
-    Answering(Answering, Option<Leave>),
-    Answered(Answer),
+    /// The frame's memory is released on completion or, for Produce, with the last of its records.
+    /// A delayed request's memory is accounted separately.
+    InFlight(ResponseFuture, Option<RequestPermit>),
+    Completed(RequestOutcome),
 }
 
 impl Slot {
-    /// The bytes of its frame, while that is wanted.
-    fn asked_bytes(&self) -> usize {
+    /// The frame's size while the request is in flight, then zero.
+    fn request_bytes(&self) -> usize {
         match self.state {
-            SlotState::Answering(..) => self.frame_bytes,
-            SlotState::Answered(_) => 0,
+            SlotState::InFlight(..) => self.frame_bytes,
+            SlotState::Completed(_) => 0,
         }
     }
 
-    /// The bytes of its answer, once that is there.
-    fn answered_bytes(&self) -> usize {
+    /// The response's size once the request has completed, zero before.
+    fn response_bytes(&self) -> usize {
         match &self.state {
-            SlotState::Answered(Answer::Respond(pieces)) => pieces.len(),
+            SlotState::Completed(RequestOutcome::Respond(pieces)) => pieces.len(),
             _ => 0,
         }
     }
 }
 
-/// A frame whose memory is given back with the last slice of it: its records may outlive the request,
-/// waiting to be written when its time-out has passed or its client has gone.
-struct Held {
+/// A frame that releases its memory when its last slice is dropped. Its records may outlive the
+/// request: they can still wait to be written after a timeout or a disconnect.
+struct ChargedFrame {
     frame: Bytes,
-    _leave: Leave,
+    _permit: RequestPermit,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for ChargedFrame {
     fn as_ref(&self) -> &[u8] {
         &self.frame
     }
 }
 
-/// A connection's whole state.
 pub(crate) struct Connection<I: Io, S> {
     broker: Arc<Broker<I>>,
     info: Arc<ConnectionInfo>,
@@ -159,26 +162,26 @@ pub(crate) struct Connection<I: Io, S> {
     stream: S,
     frames: FrameReader,
     slots: VecDeque<Slot>,
-    /// What is to be written, and how many bytes that is.
+    /// Unsent response buffers; `output_bytes` is their total size.
     output: VecDeque<Bytes>,
     output_bytes: usize,
     needs_flush: bool,
-    /// Memory for the frame that is half here, and since when it was not for us that the rest of it
-    /// did not come.
-    granted: Option<Leave>,
+    /// Memory for the partly received frame. `granted_at` is the start of its receive deadline,
+    /// advanced by the time for which the broker paused reading.
+    granted: Option<RequestPermit>,
     granted_at: Instant,
-    waiting_for_memory: Option<Waiting>,
-    /// Since when nothing is read.
+    waiting_for_memory: Option<PendingPermit>,
+    /// When the broker paused reading, if it is paused.
     paused_at: Option<Instant>,
-    /// The client sends no more.
+    /// Whether the client has closed its sending side.
     read_ended: bool,
-    /// What the client sent last cannot be answered, or failed and wants no answer: the connection ends once what came
-    /// before it is answered.
-    refused: Option<Closed>,
-    /// No more requests are taken.
+    /// Set when a request was invalid, or failed and expects no response. The connection closes
+    /// after the responses to earlier requests are sent.
+    close_reason: Option<CloseReason>,
+    /// Whether shutdown has stopped the intake of requests.
     draining: bool,
     idle_max: Duration,
-    last_moved: Instant,
+    last_activity: Instant,
     timer: Pin<Box<dyn Future<Output = ()> + Send>>,
     timer_at: Instant,
 }
@@ -198,7 +201,7 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
             idle_max: net.connections_max_idle,
             timer: Box::pin(broker.io.sleep_until(timer_at)),
             timer_at,
-            last_moved: now,
+            last_activity: now,
             broker,
             info,
             memory,
@@ -212,56 +215,56 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
             waiting_for_memory: None,
             paused_at: None,
             read_ended: false,
-            refused: None,
+            close_reason: None,
             draining: false,
         }
     }
 
-    /// Takes no more requests; the connection ends once what is under way is answered.
+    /// Stops starting requests. The connection closes once those in flight have their responses.
     pub(crate) fn drain(&mut self) {
         self.draining = true;
     }
 
-    /// Does all that can be done now. Completes when the connection is to be closed.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Closed> {
-        match self.poll_turn(cx) {
+    /// Does all available work. Completes when the connection must be closed.
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<CloseReason> {
+        match self.poll_steps(cx) {
             Poll::Ready(Ok(())) => unreachable!("a connection ends with a reason"),
             Poll::Ready(Err(closed)) => Poll::Ready(closed),
             Poll::Pending => Poll::Pending,
         }
     }
 
-    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Closed>> {
+    fn poll_steps(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), CloseReason>> {
         self.poll_slots(cx);
-        for _ in 0..CONNECTION_STEPS_PER_TURN {
-            self.take_answers();
+        for _ in 0..CONNECTION_STEPS_PER_POLL {
+            self.queue_responses();
             self.poll_write(cx)?;
-            let moved = match self.poll_next_frame(cx) {
-                Err(refused @ (Closed::Frame(_) | Closed::Request(_))) => {
-                    self.refused = Some(refused);
+            let progressed = match self.poll_next_frame(cx) {
+                Err(close_reason @ (CloseReason::Frame(_) | CloseReason::Request(_))) => {
+                    self.close_reason = Some(close_reason);
                     true
                 }
-                moved => moved?,
+                progressed => progressed?,
             };
             if self.is_done() {
-                let closed = match self.refused.take() {
-                    Some(refused) => refused,
-                    None if self.draining => Closed::ShutDown,
-                    None => Closed::ByClient,
+                let closed = match self.close_reason.take() {
+                    Some(close_reason) => close_reason,
+                    None if self.draining => CloseReason::ShutDown,
+                    None => CloseReason::ByClient,
                 };
                 return Poll::Ready(Err(closed));
             }
-            if !moved {
+            if !progressed {
                 return self.poll_timer(cx).map(Err);
             }
         }
-        // Others have a turn first.
+        // Yield to other tasks.
         cx.waker().wake_by_ref();
         Poll::Pending
     }
 
     fn is_done(&self) -> bool {
-        let ends = self.read_ended || self.draining || self.refused.is_some();
+        let ends = self.read_ended || self.draining || self.close_reason.is_some();
         ends && self.slots.is_empty() && self.output_bytes == 0
     }
 
@@ -271,39 +274,40 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
         let failed = slots.find_map(|(at, slot)| Some((at, poll_slot(slot, cx).err()?)));
         if let Some((at, closed)) = failed {
             self.slots.truncate(at);
-            self.refused = Some(closed);
+            self.close_reason = Some(closed);
         }
     }
 
-    /// Moves the answers at the head of the queue to the output.
-    fn take_answers(&mut self) {
+    /// Moves the completed responses at the head of the queue to the output.
+    fn queue_responses(&mut self) {
         while let Some(Slot {
-            state: SlotState::Answered(_),
+            state: SlotState::Completed(_),
             ..
         }) = self.slots.front()
         {
             let Some(Slot {
                 api,
                 started,
-                state: SlotState::Answered(answer),
+                state: SlotState::Completed(outcome),
                 ..
             }) = self.slots.pop_front()
             else {
                 break;
             };
             let now = self.broker.io.now().monotonic;
-            self.info.answered(api, now);
+            self.info.on_response(api, now);
             self.broker
                 .metrics
                 .requests
                 .answered(api, now.since(started));
-            match answer {
-                Answer::Respond(pieces) => self.push_output(pieces),
-                Answer::Silence => {}
-                Answer::Close => {
-                    // What came before it has its answer, what comes behind it has none.
+            match outcome {
+                RequestOutcome::Respond(pieces) => self.push_output(pieces),
+                RequestOutcome::Silence => {}
+                RequestOutcome::Close => {
+                    // Earlier requests have their responses; later requests get none.
                     self.slots.clear();
-                    self.refused.get_or_insert(Closed::FailedInSilence);
+                    self.close_reason
+                        .get_or_insert(CloseReason::FailedWithoutResponse);
                 }
             }
         }
@@ -314,8 +318,8 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
         self.output.extend(pieces);
     }
 
-    /// Writes until the stream takes no more.
-    fn poll_write(&mut self, cx: &mut Context<'_>) -> Result<(), Closed> {
+    /// Writes until the stream would block.
+    fn poll_write(&mut self, cx: &mut Context<'_>) -> Result<(), CloseReason> {
         while !self.output.is_empty() {
             let mut slices = [IoSlice::new(&[]); WRITE_PIECES_PER_CALL];
             let count = self.output.len().min(WRITE_PIECES_PER_CALL);
@@ -344,7 +348,7 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
     fn written(&mut self, written: usize) {
         self.output_bytes -= written;
         self.needs_flush = true;
-        self.last_moved = self.broker.io.now().monotonic;
+        self.last_activity = self.broker.io.now().monotonic;
         self.broker
             .metrics
             .connections
@@ -361,10 +365,10 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
         }
     }
 
-    /// Starts the next buffered request, or reads. False when nothing more can be done until
-    /// something wakes the task.
-    fn poll_next_frame(&mut self, cx: &mut Context<'_>) -> Result<bool, Closed> {
-        if self.draining || self.refused.is_some() || self.hears_no_more() {
+    /// Starts the next buffered request, or reads. Returns false if no progress is possible until
+    /// the next wake-up.
+    fn poll_next_frame(&mut self, cx: &mut Context<'_>) -> Result<bool, CloseReason> {
+        if self.draining || self.close_reason.is_some() || self.is_input_exhausted() {
             return Ok(false);
         }
         let buffered = self.frames.buffered()?;
@@ -373,7 +377,7 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
         }
         match buffered {
             Buffered::Whole { len } => {
-                // A fetch may carry much, so one is prepared at a time, as at Kafka.
+                // A fetch response can be large, so only one is built at a time, as in Kafka.
                 if self.frames.api_key() == Some(ApiKey::Fetch.code())
                     && self.slots.iter().any(|slot| slot.api == ApiKey::Fetch)
                 {
@@ -382,8 +386,8 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
                 if self.slots.back().is_some_and(|slot| slot.is_large) {
                     return Ok(false);
                 }
-                let need = self.need(len);
-                if !self.poll_leave(need, need.total(), cx) {
+                let demand = self.demand(len);
+                if !self.poll_permit(demand, demand.total(), cx) {
                     return Ok(false);
                 }
                 let frame = self.frames.take(len);
@@ -391,10 +395,10 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
                 Ok(true)
             }
             Buffered::Part { len } => {
-                // A small part is read for nothing; more of it needs leave.
+                // The start of a frame is free; buffering more needs a permit.
                 if self.frames.len() >= self.allowed() {
                     let share = self.frames.next_share(len);
-                    if !self.poll_leave(self.need(len), share, cx) {
+                    if !self.poll_permit(self.demand(len), share, cx) {
                         return Ok(false);
                     }
                 }
@@ -404,85 +408,86 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
         }
     }
 
-    /// Whether the client has gone, or at least sends no more, and all that it has sent was taken.
-    fn hears_no_more(&self) -> bool {
+    /// Whether the client has closed its sending side and all of its requests were started.
+    fn is_input_exhausted(&self) -> bool {
         self.read_ended && self.frames.len() == 0
     }
 
-    /// Whether enough is under way.
+    /// Whether a per-connection limit forbids starting another request.
     fn is_full(&self) -> bool {
-        let answered = self.slots.iter().map(Slot::answered_bytes).sum::<usize>();
-        let asked = self.slots.iter().map(Slot::asked_bytes).sum::<usize>();
+        let response_bytes = self.slots.iter().map(Slot::response_bytes).sum::<usize>();
+        let request_bytes = self.slots.iter().map(Slot::request_bytes).sum::<usize>();
         self.slots.len() >= REQUESTS_IN_FLIGHT_PER_CONNECTION_MAX
-            || asked >= REQUEST_BYTES_PER_CONNECTION_MAX
-            || self.output_bytes + answered >= RESPONSE_BYTES_WAITING_MAX
+            || request_bytes >= REQUEST_BYTES_PER_CONNECTION_MAX
+            || self.output_bytes + response_bytes >= RESPONSE_BYTES_WAITING_MAX
     }
 
-    /// How large the buffer for a frame may be.
+    /// The size up to which the frame buffer may grow.
     fn allowed(&self) -> usize {
         let granted = self
             .granted
             .as_ref()
-            .map_or(0, |leave| leave.bytes() + size_of::<u32>());
-        granted.max(FRAME_BYTES_AT_ONCE)
+            .map_or(0, |permit| permit.bytes() + size_of::<u32>());
+        granted.max(FRAME_INITIAL_BYTES)
     }
 
-    /// What the frame that is buffered, of `len` bytes, needs.
-    fn need(&self, len: usize) -> Need {
+    /// The memory demand of the buffered frame, whose length is `len`.
+    fn demand(&self, len: usize) -> MemoryDemand {
         let api = self.frames.api_key();
-        let need = match api == Some(ApiKey::Produce.code()) {
-            true => Need::of_records(len),
-            false => Need::of_fields(len),
+        let demand = match api == Some(ApiKey::Produce.code()) {
+            true => MemoryDemand::of_records(len),
+            false => MemoryDemand::of_fields(len),
         };
-        // Whether it is a follower that fetches is known only when the request is read.
+        // Only decoding reveals whether a fetch is from a follower, so all fetches count as
+        // inter-node.
         match self.info.is_for_controllers || api == Some(ApiKey::Fetch.code()) {
-            true => need.of_nodes(),
-            false => need,
+            true => demand.inter_node(),
+            false => demand,
         }
     }
 
-    /// Gets leave to hold `bytes` of what a frame needs. Whether it is there.
-    fn poll_leave(&mut self, need: Need, bytes: usize, cx: &mut Context<'_>) -> bool {
+    /// Grows the frame's permit to `bytes`. Returns false if it has to wait for memory.
+    fn poll_permit(&mut self, demand: MemoryDemand, bytes: usize, cx: &mut Context<'_>) -> bool {
         loop {
             if let Some(waiting) = &mut self.waiting_for_memory {
-                let Poll::Ready(leave) = waiting.as_mut().poll(cx) else {
+                let Poll::Ready(permit) = waiting.as_mut().poll(cx) else {
                     return false;
                 };
                 self.waiting_for_memory = None;
-                self.granted = Some(leave);
-                // What kept it waiting was not its own silence.
+                self.granted = Some(permit);
+                // The wait for memory does not count against the client.
                 self.resume();
             }
             if self
                 .granted
                 .as_ref()
-                .is_some_and(|leave| leave.bytes() >= bytes)
+                .is_some_and(|permit| permit.bytes() >= bytes)
             {
                 return true;
             }
             if self.granted.is_none() {
-                self.granted_at = self.last_moved;
+                self.granted_at = self.last_activity;
             }
-            match self.memory.grow(need, self.granted.take(), bytes) {
-                Ok(leave) => self.granted = Some(leave),
+            match self.memory.grow(demand, self.granted.take(), bytes) {
+                Ok(permit) => self.granted = Some(permit),
                 Err(waiting) => self.waiting_for_memory = Some(waiting),
             }
         }
     }
 
-    /// The client's time runs again, if it did not.
+    /// Resumes the client's deadlines if reading was paused.
     fn resume(&mut self) {
         if let Some(paused_at) = self.paused_at.take() {
             let now = self.broker.io.now().monotonic;
             self.granted_at = self.granted_at.after(now.since(paused_at));
-            self.last_moved = now;
+            self.last_activity = now;
         }
     }
 
-    fn poll_read(&mut self, cx: &mut Context<'_>) -> Result<bool, Closed> {
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Result<bool, CloseReason> {
         if self.read_ended {
-            return Err(Closed::CutOff {
-                got: self.frames.len(),
+            return Err(CloseReason::Truncated {
+                received: self.frames.len(),
             });
         }
         let allowed = self.allowed();
@@ -491,14 +496,14 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
             Poll::Ready(Err(error)) => Err(error.into()),
             Poll::Ready(Ok(0)) => {
                 self.read_ended = true;
-                self.last_moved = self.broker.io.now().monotonic;
+                self.last_activity = self.broker.io.now().monotonic;
                 match self.frames.len() {
                     0 => Ok(true),
-                    got => Err(Closed::CutOff { got }),
+                    received => Err(CloseReason::Truncated { received }),
                 }
             }
             Poll::Ready(Ok(count)) => {
-                self.last_moved = self.broker.io.now().monotonic;
+                self.last_activity = self.broker.io.now().monotonic;
                 self.broker
                     .metrics
                     .connections
@@ -509,14 +514,14 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
         }
     }
 
-    /// Reads a request's header and takes its first step.
-    fn start(&mut self, frame: Bytes, cx: &mut Context<'_>) -> Result<(), Closed> {
-        let mut leave = self.granted.take();
+    /// Decodes a request's header and polls its handler once.
+    fn start(&mut self, frame: Bytes, cx: &mut Context<'_>) -> Result<(), CloseReason> {
+        let mut permit = self.granted.take();
         let frame_bytes = frame.len();
-        let frame = match leave.take_if(|_| is_produce(&frame)) {
-            Some(leave) => Bytes::from_owner(Held {
+        let frame = match permit.take_if(|_| is_produce(&frame)) {
+            Some(permit) => Bytes::from_owner(ChargedFrame {
                 frame,
-                _leave: leave,
+                _permit: permit,
             }),
             None => frame,
         };
@@ -528,21 +533,23 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
             frame_bytes,
             is_large: started.is_large,
             started: self.broker.io.now().monotonic,
-            state: SlotState::Answering(started.answering, leave),
+            state: SlotState::InFlight(started.future, permit),
         };
         poll_slot(&mut slot, cx)?;
-        if let SlotState::Answering(_, leave) = &mut slot.state {
-            *leave = leave.take().map(|leave| self.memory.set_aside(leave));
+        if let SlotState::InFlight(_, permit) = &mut slot.state {
+            *permit = permit
+                .take()
+                .map(|permit| self.memory.move_to_delayed_pool(permit));
         }
         self.slots.push_back(slot);
         Ok(())
     }
 
-    /// Completes when the client has been silent for too long.
-    fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<Closed> {
+    /// Completes when the client has missed its deadline.
+    fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<CloseReason> {
         loop {
             let now = self.broker.io.now().monotonic;
-            let (deadline, closed) = self.patience(now);
+            let (deadline, closed) = self.next_deadline(now);
             if deadline <= now {
                 return Poll::Ready(closed);
             }
@@ -556,13 +563,15 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
         }
     }
 
-    /// Until when the client is waited for, and what it is then.
-    fn patience(&mut self, now: Instant) -> (Instant, Closed) {
-        if self.hears_no_more() || self.refused.is_some() {
-            // Most likely nobody is there to read what is still under way.
-            let until = self.last_moved.after(FRAME_SILENCE_MAX.min(self.idle_max));
-            let refused = self.refused.take_if(|_| until <= now);
-            return (until, refused.unwrap_or(Closed::ByClient));
+    /// The client's next deadline, and the close reason if it expires.
+    fn next_deadline(&mut self, now: Instant) -> (Instant, CloseReason) {
+        if self.is_input_exhausted() || self.close_reason.is_some() {
+            // The client is unlikely to read the outstanding responses.
+            let until = self
+                .last_activity
+                .after(FRAME_STALL_TIMEOUT.min(self.idle_max));
+            let close_reason = self.close_reason.take_if(|_| until <= now);
+            return (until, close_reason.unwrap_or(CloseReason::ByClient));
         }
         let is_whole = matches!(self.frames.buffered(), Ok(Buffered::Whole { .. }));
         let reads = !is_whole && !self.is_full() && self.waiting_for_memory.is_none();
@@ -572,48 +581,53 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
             self.paused_at.get_or_insert(now);
         }
         if reads && self.granted.is_some() {
-            let silent = self.last_moved.after(FRAME_SILENCE_MAX.min(self.idle_max));
-            let got = self.frames.len();
-            return (silent.min(self.frame_due()), Closed::Stalled { got });
+            let stall_deadline = self
+                .last_activity
+                .after(FRAME_STALL_TIMEOUT.min(self.idle_max));
+            let received = self.frames.len();
+            return (
+                stall_deadline.min(self.frame_deadline()),
+                CloseReason::Stalled { received },
+            );
         }
-        // While a request is being answered, silence is ours.
-        let answering = self
+        // The connection is not idle while a request is in flight.
+        let is_busy = self
             .slots
             .iter()
-            .any(|slot| matches!(slot.state, SlotState::Answering(..)));
-        let since = if answering { now } else { self.last_moved };
+            .any(|slot| matches!(slot.state, SlotState::InFlight(..)));
+        let since = if is_busy { now } else { self.last_activity };
         let idle = since.after(self.idle_max);
         if self.output_bytes == 0 || idle <= now {
-            return (idle, Closed::Idle);
+            return (idle, CloseReason::Idle);
         }
-        let unread = self.last_moved.after(ANSWER_UNREAD_MAX);
+        let unread = self.last_activity.after(RESPONSE_UNREAD_TIMEOUT);
         let memories = [&self.broker.response_memory, &self.broker.replica_memory];
-        // What it has begun to send is not read on meanwhile, whatever memory it was given for that.
-        let holds_up = self.granted.is_some()
+        // Reading is paused, so a partly received request also holds its memory.
+        let blocks_others = self.granted.is_some()
             || self.waiting_for_memory.is_some()
-            || memories.iter().any(|memory| memory.is_short());
-        if unread <= now && holds_up {
+            || memories.iter().any(|memory| memory.is_low());
+        if unread <= now && blocks_others {
             let bytes = self.output_bytes;
-            return (now, Closed::Unread { bytes });
+            return (now, CloseReason::Unread { bytes });
         }
-        // Whether others need the memory is to be asked then, and again.
-        let ask = if unread > now {
+        // Check for memory pressure when the timeout expires, and periodically afterwards.
+        let next_check = if unread > now {
             unread
         } else {
-            now.after(ANSWER_UNREAD_MAX)
+            now.after(RESPONSE_UNREAD_TIMEOUT)
         };
-        (idle.min(ask), Closed::Idle)
+        (idle.min(next_check), CloseReason::Idle)
     }
 
-    /// When the frame that is half here must be whole, however it drips.
-    fn frame_due(&self) -> Instant {
+    /// The deadline for the whole of a partly received frame, however slowly its bytes arrive.
+    fn frame_deadline(&self) -> Instant {
         let len = match self.frames.buffered() {
             Ok(Buffered::Part { len } | Buffered::Whole { len }) => len,
             _ => 0,
         };
         let seconds = (len / FRAME_BYTES_PER_SECOND_MIN) as u64;
         self.granted_at
-            .after(FRAME_SILENCE_MAX + Duration::from_secs(seconds))
+            .after(FRAME_STALL_TIMEOUT + Duration::from_secs(seconds))
     }
 
     fn set_timer(&mut self, at: Instant) {
@@ -622,15 +636,14 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
     }
 }
 
-/// Whether a frame carries records.
 fn is_produce(frame: &[u8]) -> bool {
     frame.first_chunk().copied().map(i16::from_be_bytes) == Some(ApiKey::Produce.code())
 }
 
-fn poll_slot(slot: &mut Slot, cx: &mut Context<'_>) -> Result<(), Closed> {
-    if let SlotState::Answering(answering, _) = &mut slot.state {
-        match answering.as_mut().poll(cx) {
-            Poll::Ready(answer) => slot.state = SlotState::Answered(answer?),
+fn poll_slot(slot: &mut Slot, cx: &mut Context<'_>) -> Result<(), CloseReason> {
+    if let SlotState::InFlight(future, _) = &mut slot.state {
+        match future.as_mut().poll(cx) {
+            Poll::Ready(outcome) => slot.state = SlotState::Completed(outcome?),
             Poll::Pending => {}
         }
     }

@@ -1,9 +1,9 @@
-//! Frames: a length in four bytes, and that many bytes of request.
+//! Request framing: a four-byte length, followed by that many bytes.
 //!
-//! The length comes from a stranger. Nothing is allocated because of it: the buffer grows with the
-//! bytes that have arrived, fourfold each time, so that a sender must send a quarter of what it
-//! makes us hold. A connection that has completed a frame of some size is given that much at once
-//! for the next. How large the buffer may be is the reader's caller's to say.
+//! The length is untrusted, so it causes no allocation. The buffer grows fourfold with the bytes
+//! received, so a client must send a quarter of the memory that it occupies. After a connection has
+//! completed a frame, the next buffer may start at that size. The caller sets the buffer's upper
+//! bound.
 
 use std::{
     io::Result as IoResult,
@@ -16,60 +16,46 @@ use bytes::{Buf, Bytes, BytesMut};
 use ottla_core::limits::FRAME_GROWTH;
 use tokio::io::{AsyncRead, ReadBuf};
 
-/// The length before a frame.
+/// Bytes of the length prefix.
 const LEN_SIZE: usize = 4;
 
-/// How much is read at once into the stack while a connection has nothing buffered, so that an idle
-/// connection holds no buffer.
+/// Bytes that are read into a stack buffer while nothing is buffered, so that an idle connection
+/// holds no heap buffer.
 const SCRATCH_SIZE: usize = 8 * 1024;
 
-/// What begins a connection that is no Kafka client's.
+/// A protocol other than Kafka's, recognized by a connection's first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stranger {
-    /// An HTTP request.
+pub(crate) enum ForeignProtocol {
     Http,
-    /// A TLS handshake.
     Tls,
 }
 
-/// Why the bytes are no frame.
+/// Why the received bytes are not a valid frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
-    /// The length is negative.
     #[error("a frame announces a negative length ({len})")]
-    Negative {
-        /// The length.
-        len: i32,
-    },
-    /// The length is more than is allowed.
+    Negative { len: i32 },
     #[error("a frame announces {len} bytes, more than socket.request.max.bytes ({max})")]
     TooLong {
-        /// The length.
         len: i32,
         /// `socket.request.max.bytes`.
         max: usize,
     },
-    /// An HTTP client.
     #[error("it speaks HTTP, but this listener speaks Kafka's protocol")]
     Http,
-    /// A client that wants TLS.
     #[error("it speaks TLS, but this listener is plaintext (security.protocol is PLAINTEXT)")]
     Tls,
 }
 
-/// What the buffer holds.
+/// How much of the next frame is buffered. `len` is the frame's declared length.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Buffered {
-    /// Less than a length.
+    /// The length prefix is incomplete.
     Nothing,
-    /// A part of a frame of this length.
     Part {
-        /// The frame's length.
         len: usize,
     },
-    /// A whole frame of this length.
     Whole {
-        /// The frame's length.
         len: usize,
     },
 }
@@ -85,7 +71,7 @@ pub(crate) struct FrameReader {
 }
 
 impl FrameReader {
-    /// For frames up to `frame_max` bytes.
+    /// Creates a reader that rejects frames larger than `frame_max` bytes.
     pub(crate) fn new(frame_max: usize) -> Self {
         Self {
             buffer: BytesMut::new(),
@@ -95,15 +81,15 @@ impl FrameReader {
         }
     }
 
-    /// What is buffered.
+    /// Validates the next length prefix, and returns how much of its frame is buffered.
     pub(crate) fn buffered(&self) -> Result<Buffered, FrameError> {
         let Some(len) = self.buffer.first_chunk::<LEN_SIZE>() else {
             return Ok(Buffered::Nothing);
         };
         if self.is_first {
-            match stranger(*len) {
-                Some(Stranger::Http) => return Err(FrameError::Http),
-                Some(Stranger::Tls) => return Err(FrameError::Tls),
+            match detect_foreign_protocol(*len) {
+                Some(ForeignProtocol::Http) => return Err(FrameError::Http),
+                Some(ForeignProtocol::Tls) => return Err(FrameError::Tls),
                 None => {}
             }
         }
@@ -122,20 +108,20 @@ impl FrameReader {
         }
     }
 
-    /// The key of the API that the buffered frame asks for.
+    /// The API key of the buffered frame, once it has arrived.
     pub(crate) fn api_key(&self) -> Option<i16> {
         let key = self.buffer.get(LEN_SIZE..)?.first_chunk()?;
         Some(i16::from_be_bytes(*key))
     }
 
-    /// Takes the whole frame of `len` bytes that is buffered.
+    /// Removes and returns the complete buffered frame of `len` bytes.
     pub(crate) fn take(&mut self, len: usize) -> Bytes {
         self.is_first = false;
         self.completed_max = self.completed_max.max(len);
         self.buffer.advance(LEN_SIZE);
         let frame = self.buffer.split_to(len).freeze();
         if self.buffer.is_empty() {
-            // What is left of the allocation would keep the frame's memory.
+            // The remainder of the allocation would keep the frame's memory alive.
             self.buffer = BytesMut::new();
         }
         frame
@@ -146,14 +132,14 @@ impl FrameReader {
         self.buffer.len()
     }
 
-    /// How many bytes of a frame of `len` are to be held next, given what has arrived.
+    /// The next buffer size for a frame of `len` bytes, based on the bytes received.
     pub(crate) fn next_share(&self, len: usize) -> usize {
         let trusted = self.completed_max;
         len.min(self.len().saturating_mul(FRAME_GROWTH).max(trusted))
     }
 
-    /// Reads what the stream has, once, into a buffer of at most `allowed` bytes, of which some must
-    /// be left. `Ok(0)` is the stream's end.
+    /// Reads once, into a buffer of at most `allowed` bytes, which must not be full yet. `Ok(0)`
+    /// means end of stream.
     pub(crate) fn poll_read<S: AsyncRead + Unpin>(
         &mut self,
         stream: &mut S,
@@ -161,12 +147,12 @@ impl FrameReader {
         cx: &mut Context<'_>,
     ) -> Poll<IoResult<usize>> {
         if !self.buffer.is_empty() {
-            self.make_room(allowed);
+            self.grow_buffer(allowed);
             return read_into(&mut self.buffer, stream, cx);
         }
         let expected = (self.completed_max + LEN_SIZE).min(allowed);
         if expected > SCRATCH_SIZE {
-            // Kept only if something came.
+            // The buffer is retained only if the read is ready.
             let mut buffer = BytesMut::with_capacity(expected);
             let count = ready!(read_into(&mut buffer, stream, cx))?;
             self.buffer = buffer;
@@ -179,25 +165,25 @@ impl FrameReader {
         Poll::Ready(Ok(read.filled().len()))
     }
 
-    /// Makes room for the next read.
-    fn make_room(&mut self, allowed: usize) {
+    /// Grows the buffer for the next read.
+    fn grow_buffer(&mut self, allowed: usize) {
         let have = self.buffer.len();
-        let wanted = match self.buffered() {
+        let capacity = match self.buffered() {
             Ok(Buffered::Part { len }) => (len + LEN_SIZE).min(allowed),
             _ => SCRATCH_SIZE.min(allowed),
         };
-        // There is always room for one byte more, so that a read makes progress.
-        let wanted = wanted.max(have + 1);
-        if self.buffer.capacity() < wanted {
-            // As much as that and no more: `reserve` would round up.
-            let mut larger = BytesMut::with_capacity(wanted);
+        // At least one byte is always free, so that a read makes progress.
+        let capacity = capacity.max(have + 1);
+        if self.buffer.capacity() < capacity {
+            // Allocate the exact size: `reserve` would round up.
+            let mut larger = BytesMut::with_capacity(capacity);
             larger.extend_from_slice(&self.buffer);
             self.buffer = larger;
         }
     }
 }
 
-/// Reads once into what `buffer` has room for.
+/// Reads once into the spare capacity of `buffer`.
 fn read_into<S: AsyncRead + Unpin>(
     buffer: &mut BytesMut,
     stream: &mut S,
@@ -207,19 +193,19 @@ fn read_into<S: AsyncRead + Unpin>(
     ready!(Pin::new(stream).poll_read(cx, &mut read))?;
     let count = read.filled().len();
     let filled = buffer.len() + count;
-    // SAFETY: `ReadBuf` vouches for the first `count` bytes of the spare capacity.
+    // SAFETY: `ReadBuf` guarantees that the first `count` spare bytes are initialized.
     unsafe { buffer.set_len(filled) };
     Poll::Ready(Ok(count))
 }
 
-/// Tells the first bytes of other protocols. Read as a length, each is above any limit or is a
-/// frame that nobody sends first (TLS: 0x16030100, 369 MB).
-fn stranger(first: [u8; 4]) -> Option<Stranger> {
+/// Recognizes other protocols by their first bytes. As a length, each value exceeds every limit or
+/// is implausible for a first frame (TLS: 0x16030100, 369 MB).
+fn detect_foreign_protocol(first: [u8; 4]) -> Option<ForeignProtocol> {
     match &first {
         b"GET " | b"POST" | b"PUT " | b"HEAD" | b"DELE" | b"OPTI" | b"PATC" | b"CONN" | b"PRI " => {
-            Some(Stranger::Http)
+            Some(ForeignProtocol::Http)
         }
-        [0x16, 0x03, _, _] => Some(Stranger::Tls),
+        [0x16, 0x03, _, _] => Some(ForeignProtocol::Tls),
         _ => None,
     }
 }
@@ -228,18 +214,18 @@ fn stranger(first: [u8; 4]) -> Option<Stranger> {
 mod tests {
     use std::io::Cursor;
 
-    use ottla_core::limits::FRAME_BYTES_AT_ONCE;
+    use ottla_core::limits::FRAME_INITIAL_BYTES;
 
     use super::*;
 
     fn poll<S: AsyncRead + Unpin>(reader: &mut FrameReader, stream: &mut S) -> usize {
         let mut cx = Context::from_waker(std::task::Waker::noop());
-        // As a connection does that gets leave for all it asks for.
+        // Behave like a connection that gets every permit it requests.
         let share = match reader.buffered() {
             Ok(Buffered::Part { len }) => reader.next_share(len) + LEN_SIZE,
             _ => 0,
         };
-        let allowed = share.max(FRAME_BYTES_AT_ONCE);
+        let allowed = share.max(FRAME_INITIAL_BYTES);
         match reader.poll_read(stream, allowed, &mut cx) {
             Poll::Ready(Ok(count)) => count,
             other => panic!("{other:?}"),
@@ -253,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_of_any_size_come_out_whole_and_in_order() {
+    fn frames_of_any_size_are_read_completely_and_in_order() {
         let lens = [0, 1, 8_188, 8_189, 100_000, 3, 2_000_000, 2_000_000, 17];
         let mut stream = Cursor::new(lens.map(frame).concat());
         let mut reader = FrameReader::new(10_000_000);
@@ -268,20 +254,20 @@ mod tests {
     }
 
     #[test]
-    fn buffer_follows_what_arrived_not_what_was_announced() {
+    fn buffer_grows_with_received_bytes_not_with_the_declared_length() {
         let mut bytes = 99_000_000_u32.to_be_bytes().to_vec();
         bytes.resize(300_000, 0);
         let mut stream = Cursor::new(bytes);
         let mut reader = FrameReader::new(100_000_000);
         while poll(&mut reader, &mut stream) > 0 {
-            let most = FRAME_BYTES_AT_ONCE.max(reader.len() * FRAME_GROWTH + LEN_SIZE);
+            let most = FRAME_INITIAL_BYTES.max(reader.len() * FRAME_GROWTH + LEN_SIZE);
             assert!(reader.buffer.capacity() <= most);
         }
         assert_eq!(reader.buffered(), Ok(Buffered::Part { len: 99_000_000 }));
     }
 
     #[test]
-    fn a_connection_trusted_with_much_holds_little_without_leave() {
+    fn buffer_stays_small_without_a_permit_even_after_a_large_frame() {
         let mut bytes = frame(1 << 20);
         bytes.extend_from_slice(&frame(1 << 20)[..100]);
         let mut stream = Cursor::new(bytes);
@@ -291,28 +277,28 @@ mod tests {
         }
         reader.take(1 << 20);
         let mut cx = Context::from_waker(std::task::Waker::noop());
-        let read = reader.poll_read(&mut stream, FRAME_BYTES_AT_ONCE, &mut cx);
+        let read = reader.poll_read(&mut stream, FRAME_INITIAL_BYTES, &mut cx);
         assert!(matches!(read, Poll::Ready(Ok(100))));
-        assert!(reader.buffer.capacity() <= FRAME_BYTES_AT_ONCE);
+        assert!(reader.buffer.capacity() <= FRAME_INITIAL_BYTES);
         assert_eq!(reader.next_share(1 << 20), 1 << 20);
     }
 
     #[test]
-    fn wrong_lengths_and_other_protocols_are_told() {
-        let told = |first: &[u8]| {
+    fn invalid_lengths_and_foreign_protocols_are_reported() {
+        let error_for = |first: &[u8]| {
             let mut reader = FrameReader::new(1000);
             poll(&mut reader, &mut Cursor::new(first.to_vec()));
             reader.buffered().unwrap_err()
         };
-        assert_eq!(told(&[0xff; 4]), FrameError::Negative { len: -1 });
+        assert_eq!(error_for(&[0xff; 4]), FrameError::Negative { len: -1 });
         assert_eq!(
-            told(&[0, 0, 4, 0]),
+            error_for(&[0, 0, 4, 0]),
             FrameError::TooLong {
                 len: 1024,
                 max: 1000
             }
         );
-        assert_eq!(told(b"GET / HTTP/1.1\r\n"), FrameError::Http);
-        assert_eq!(told(&[0x16, 0x03, 0x01, 0x02]), FrameError::Tls);
+        assert_eq!(error_for(b"GET / HTTP/1.1\r\n"), FrameError::Http);
+        assert_eq!(error_for(&[0x16, 0x03, 0x01, 0x02]), FrameError::Tls);
     }
 }

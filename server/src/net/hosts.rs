@@ -86,7 +86,7 @@ impl Hosts {
         }
         if !failed.is_empty() {
             warn!(
-                hosts = ?failed,
+                hosts = %failed.join(", "),
                 "max.connections.per.ip.overrides: these hosts cannot be resolved, so their limits \
                  do not apply yet"
             );

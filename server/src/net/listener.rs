@@ -1,4 +1,4 @@
-//! Listeners: accepting connections, within their bounds, and ending them all.
+//! Listeners: accept connections within the connection limits, and close them at shutdown.
 
 use std::{
     collections::BTreeMap,
@@ -19,10 +19,10 @@ use tracing::{debug, info, warn};
 
 use super::{
     ListenerSettings,
-    connection::{Closed, Connection},
+    connection::{CloseReason, Connection},
+    connection_quotas::{ConnectionQuotas, ConnectionSlot, connections_per_second},
     hosts::Hosts,
     memory::RequestMemory,
-    room::{Entry, Room, connections_per_second},
     warnings::Warnings,
 };
 use crate::{
@@ -30,57 +30,56 @@ use crate::{
     context::ConnectionInfo,
 };
 
-/// How long to wait after the operating system refused a connection for want of descriptors or
-/// memory.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The back-off after `accept` fails, typically for lack of file descriptors or memory.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The connections of so much time may be opened at once, before `max.connection.creation.rate`
-/// holds up others.
-const OPENED_AT_ONCE: Duration = Duration::from_secs(1);
+/// The burst allowance of `max.connection.creation.rate`: this much time's worth of connections is
+/// not throttled.
+const CREATION_BURST: Duration = Duration::from_secs(1);
 
-/// How long the same listener is silent about connections that it cannot accept.
+/// The minimum interval between a listener's warnings about failed accepts.
 const ACCEPT_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 type ListenerOf<I> = <<I as Io>::Net as Net>::Listener;
 type StreamOf<I> = <<I as Io>::Net as Net>::Stream;
 
-/// How far a shutdown has come.
+/// The progress of a shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Requests are taken.
+    /// Connections start new requests.
     Serving,
-    /// What is under way is answered.
+    /// Connections only complete their requests in flight.
     Draining,
-    /// Connections end at once.
+    /// Connections close immediately.
     Ended,
 }
 
-/// The listeners that run, and their connections.
+/// The running listeners and their connections.
 pub(crate) struct Network {
     addresses: Vec<SocketAddr>,
     phase: watch::Sender<Phase>,
-    /// Ends once every task of the network has dropped its sender.
+    /// Closes once every network task has dropped its sender.
     tasks_ended: mpsc::Receiver<()>,
 }
 
-/// What the listeners of a broker share.
+/// The state that all listeners of a broker share.
 struct Shared<I: Io> {
     broker: Arc<Broker<I>>,
     memory: RequestMemory,
     warnings: Warnings,
     next_id: AtomicU64,
-    room: Arc<Room>,
-    /// Keeps to `max.connection.creation.rate`.
-    opened: Mutex<Throttle>,
+    quotas: Arc<ConnectionQuotas>,
+    /// Enforces `max.connection.creation.rate`.
+    creation_throttle: Mutex<Throttle>,
     per_ip: Mutex<BTreeMap<IpAddr, usize>>,
     hosts: Arc<Hosts>,
 }
 
-/// A connection's place among those of its address.
-struct Place<I: Io> {
+/// Counts a connection against its address's limit and the broker's limit until it is dropped.
+struct ConnectionGuard<I: Io> {
     shared: Arc<Shared<I>>,
     ip: IpAddr,
-    _slot: Entry,
+    _slot: ConnectionSlot,
 }
 
 impl Network {
@@ -98,8 +97,8 @@ impl Network {
             memory: RequestMemory::new(),
             warnings: Warnings::default(),
             next_id: AtomicU64::new(0),
-            room: Room::following(broker),
-            opened: Mutex::default(),
+            quotas: ConnectionQuotas::from_broker_config(broker),
+            creation_throttle: Mutex::default(),
             per_ip: Mutex::new(BTreeMap::new()),
             hosts: Hosts::new(&broker.settings.secret_keys),
         });
@@ -127,7 +126,7 @@ impl Network {
         &self.addresses
     }
 
-    /// Stops accepting, lets what is under way be answered for a while, and ends all connections.
+    /// Stops accepting, gives requests in flight a grace period, and closes all connections.
     pub(crate) async fn shutdown<I: Io>(mut self, broker: &Arc<Broker<I>>) {
         let grace = broker.settings.net.shutdown_grace;
         self.phase.send_replace(Phase::Draining);
@@ -137,9 +136,9 @@ impl Network {
             .await
             .is_none()
         {
-            info!("requests are still under way: their connections are closed");
+            info!("shutdown grace period expired; closing connections with requests in flight");
             self.phase.send_replace(Phase::Ended);
-            // They end without waiting for anything; the bound is for a broken backend.
+            // The tasks now end without waiting. The timeout guards against a broken backend.
             let _ = broker.io.timeout(grace, self.tasks_ended.recv()).await;
         }
     }
@@ -160,7 +159,7 @@ async fn bind<I: Io>(
         source,
     };
     let address = if settings.host.is_empty() {
-        // On Linux this takes IPv4 connections as well.
+        // On Linux this accepts IPv4 connections as well.
         let any = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), settings.port);
         match io.net().listen(any).await {
             Ok(listener) => {
@@ -184,7 +183,7 @@ async fn bind<I: Io>(
     } else {
         let found = io.net().resolve(&settings.host, settings.port).await;
         let found = found.map_err(resolve_failed)?;
-        // A name like localhost means IPv4 first, as Java prefers it.
+        // Prefer IPv4 for a name such as localhost, as Java does.
         let v4 = found.iter().find(|address| address.is_ipv4());
         *v4.or(found.first())
             .ok_or_else(|| resolve_failed(io::ErrorKind::NotFound.into()))?
@@ -205,7 +204,7 @@ async fn accept<I: Io>(
 ) {
     let name = settings.name;
     if !settings.is_for_controllers && shared.broker.metadata.quorum().is_some() {
-        // Before it has the metadata it would tell clients what is long past.
+        // Until the broker is unfenced, it could serve stale metadata to clients.
         tokio::select! {
             biased;
             _ = phase.wait_for(|phase| *phase != Phase::Serving) => return,
@@ -221,7 +220,7 @@ async fn accept<I: Io>(
         };
         match accepted {
             Ok((stream, peer, slot)) => {
-                let Some(place) = shared.place(peer.ip(), slot).await else {
+                let Some(guard) = shared.check_ip_limit(peer.ip(), slot).await else {
                     continue;
                 };
                 let info = Arc::new(ConnectionInfo {
@@ -235,60 +234,68 @@ async fn accept<I: Io>(
                     client_software: OnceLock::new(),
                     fetch_answered: AtomicU64::default(),
                 });
-                let serving = serve(place, info, stream, phase.clone(), alive.clone());
+                let serving = serve(guard, info, stream, phase.clone(), alive.clone());
                 shared
                     .broker
                     .io
                     .spawn_detached("connection", Box::pin(serving));
             }
             Err(error) => {
-                // The same one follows many times a second while descriptors are short.
+                // The error repeats many times a second while file descriptors are exhausted.
                 let now = shared.broker.io.now().monotonic;
                 if failed_at.is_none_or(|at: Instant| now.since(at) >= ACCEPT_WARNING_INTERVAL) {
                     failed_at = Some(now);
                     warn!(listener = &*name, %error, "a connection cannot be accepted");
                 }
-                shared.broker.io.sleep(ACCEPT_PAUSE).await;
+                shared.broker.io.sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
 }
 
 impl<I: Io> Shared<I> {
-    /// The next connection; until there is room for it no other is accepted on this listener.
+    /// Accepts a connection and waits for a slot. The listener accepts no other connection
+    /// meanwhile.
     async fn accept_one(
         &self,
         listener: &ListenerOf<I>,
         is_for_nodes: bool,
-    ) -> io::Result<(StreamOf<I>, SocketAddr, Entry)> {
+    ) -> io::Result<(StreamOf<I>, SocketAddr, ConnectionSlot)> {
         let (stream, peer) = listener.accept().await?;
         if is_for_nodes {
-            return Ok((stream, peer, Arc::clone(&self.room).beside()));
+            return Ok((stream, peer, Arc::clone(&self.quotas).exempt_slot()));
         }
-        self.keep_to_rate().await;
-        // A listener to which nobody comes takes no place from the others.
-        let room = Arc::clone(&self.room).enter().await;
-        let room = room.map_err(io::Error::other)?;
-        Ok((stream, peer, room))
+        self.throttle_creation().await;
+        // Acquire the slot after the accept, so that an idle listener holds none.
+        let slot = Arc::clone(&self.quotas).acquire().await;
+        let slot = slot.map_err(io::Error::other)?;
+        Ok((stream, peer, slot))
     }
 
-    /// Waits until one more connection may be opened.
-    async fn keep_to_rate(&self) {
+    /// Waits until the creation rate allows another connection.
+    async fn throttle_creation(&self) {
         let (io, metadata) = (&self.broker.io, &self.broker.metadata);
         let rate = metadata.with_broker_layers(|_, layers| connections_per_second(layers));
         let wait = {
-            let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
-            let wait = opened.wait(io.now().monotonic, rate);
-            opened.moved(1);
-            wait.saturating_sub(OPENED_AT_ONCE)
+            let mut creation_throttle = self
+                .creation_throttle
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            let wait = creation_throttle.wait(io.now().monotonic, rate);
+            creation_throttle.moved(1);
+            wait.saturating_sub(CREATION_BURST)
         };
         if !wait.is_zero() {
             io.sleep(wait).await;
         }
     }
 
-    /// A place for a connection from `ip`, unless it has too many.
-    async fn place(self: &Arc<Self>, ip: IpAddr, slot: Entry) -> Option<Place<I>> {
+    /// Counts a connection from `ip`. Returns `None` if the address is at its limit.
+    async fn check_ip_limit(
+        self: &Arc<Self>,
+        ip: IpAddr,
+        slot: ConnectionSlot,
+    ) -> Option<ConnectionGuard<I>> {
         let ip = ip.to_canonical();
         let metadata = &self.broker.metadata;
         let limits = metadata.with_broker_layers(|_, layers| PerIpLimits::new(layers));
@@ -300,7 +307,7 @@ impl<I: Io> Shared<I> {
                 *count += 1;
                 self.broker.metrics.connections.open.inc();
                 self.broker.metrics.connections.accepted.inc();
-                return Some(Place {
+                return Some(ConnectionGuard {
                     shared: Arc::clone(self),
                     ip,
                     _slot: slot,
@@ -318,19 +325,19 @@ impl<I: Io> Shared<I> {
         None
     }
 
-    /// Warns about a source, unless it was warned about a moment ago.
+    /// Logs why a connection was closed. Warnings are rate-limited for each address.
     fn warn(&self, source: IpAddr, reason: &dyn std::fmt::Display) {
         match self.warnings.admit(source, self.broker.io.now().monotonic) {
             Some(0) => warn!(%source, "connection closed: {reason}"),
-            Some(left_out) => {
-                warn!(%source, left_out, "connection closed: {reason}");
+            Some(suppressed) => {
+                warn!(%source, suppressed, "connection closed: {reason}");
             }
             None => debug!(%source, "connection closed: {reason}"),
         }
     }
 }
 
-impl<I: Io> Drop for Place<I> {
+impl<I: Io> Drop for ConnectionGuard<I> {
     fn drop(&mut self) {
         self.shared.broker.metrics.connections.open.dec();
         let mut per_ip = self
@@ -347,16 +354,16 @@ impl<I: Io> Drop for Place<I> {
     }
 }
 
-/// Runs a connection to its end. A panic in a handler unwinds through here: it ends this connection
-/// and gives its place back, and nothing else.
+/// Serves a connection until it closes. A handler's panic unwinds through here: it closes only this
+/// connection and releases its slot.
 async fn serve<I: Io>(
-    place: Place<I>,
+    guard: ConnectionGuard<I>,
     info: Arc<ConnectionInfo>,
     stream: StreamOf<I>,
     mut phase: watch::Receiver<Phase>,
     _alive: mpsc::Sender<()>,
 ) {
-    let shared = &place.shared;
+    let shared = &guard.shared;
     let broker = Arc::clone(&shared.broker);
     let mut connection = Connection::new(broker, Arc::clone(&info), shared.memory.clone(), stream);
     let closed = loop {
@@ -367,7 +374,7 @@ async fn serve<I: Io>(
                 match now {
                     Phase::Serving => {}
                     Phase::Draining => connection.drain(),
-                    Phase::Ended => break Closed::ShutDown,
+                    Phase::Ended => break CloseReason::ShutDown,
                 }
             }
             closed = poll_fn(|cx| connection.poll(cx)) => break closed,
@@ -380,10 +387,10 @@ async fn serve<I: Io>(
             .on_broker_disconnected(&shared.broker.io, *broker_id);
     }
     match &closed {
-        Closed::Idle => marks::CONNECTION_IDLE.reach(),
-        Closed::Stalled { .. } => marks::CONNECTION_STALLED.reach(),
-        Closed::Frame(_) => marks::FRAME_REFUSED.reach(),
-        Closed::Request(_) => marks::REQUEST_REFUSED.reach(),
+        CloseReason::Idle => marks::CONNECTION_IDLE.reach(),
+        CloseReason::Stalled { .. } => marks::CONNECTION_STALLED.reach(),
+        CloseReason::Frame(_) => marks::FRAME_REFUSED.reach(),
+        CloseReason::Request(_) => marks::REQUEST_REFUSED.reach(),
         _ => {}
     }
     if closed.is_misbehaviour() {

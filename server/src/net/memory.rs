@@ -1,48 +1,48 @@
-//! The memory that all connections' requests may hold together.
+//! The memory budget for the requests of all connections.
 //!
-//! Waiters are served in the order in which they ask, and the first of them keeps what is given back
-//! until it has enough. A large frame of which little comes would so keep everybody waiting, so small,
-//! moderate and large requests have memory of their own; and what is counted as small has arrived.
+//! Waiters are served in FIFO order, and the first waiter accumulates released memory until it has
+//! enough. A stalled large frame would thus block every other request, so small, moderate and large
+//! requests have separate pools. A small request is charged only once it is complete.
 //!
-//! A frame that is half here is charged for its buffer, which follows what has arrived, and not for
-//! what it announces. Many of them could so hold all there is and each want more, so a part of the
-//! memory is kept for finishing: from it a frame gets all that it still needs, at once, and then waits
-//! for nobody.
+//! A partly received frame is charged for its buffer, which grows with the bytes received, and not
+//! for its declared length. Many such frames could exhaust a pool and deadlock, so each pool has a
+//! reserve for finishing. A frame acquires all of its remaining demand from that reserve in one
+//! step, and never waits again.
 //!
-//! A request that waits for something to happen is counted apart. Others may be what it waits for: the last member of
-//! a group, or a producer.
+//! A delayed request is accounted separately, because it may be waiting for another request: a
+//! group's last JoinGroup, or a Produce.
 //!
-//! Fetches and what other nodes ask have memory of their own, unless they are large: a write waits for the followers'
-//! fetches, so these must not wait for the memory that writes hold.
+//! Fetches and inter-node requests have their own pools unless they are large. A Produce waits for
+//! follower fetches, so these must not wait for the memory that Produce requests hold.
 
 use std::{future::Future, pin::Pin, sync::Arc};
 
 use ottla_core::limits::{
-    DECODED_GROWTH, FRAME_BYTES_AT_ONCE, FRAME_BYTES_MAX, MODERATE_FINISHING_BYTES_MAX,
+    DECODED_GROWTH, FRAME_BYTES_MAX, FRAME_INITIAL_BYTES, MODERATE_FINISHING_BYTES_MAX,
     MODERATE_FRAME_BYTES, MODERATE_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, SMALL_REQUEST_BYTES_MAX,
     WAITING_REQUEST_BYTES_MAX,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// What a permit stands for: a semaphore's request is a `u32`.
+/// Bytes per semaphore permit. A semaphore acquires at most `u32::MAX` permits.
 const UNIT: usize = 1024;
 
-/// The largest request that is asked for only when it is whole: a frame's first read takes as much,
-/// its length included.
-const SMALL_MAX: usize = FRAME_BYTES_AT_ONCE - size_of::<u32>();
+/// The largest request that is charged only when complete. With its length prefix it fills the
+/// initial frame buffer.
+const SMALL_MAX: usize = FRAME_INITIAL_BYTES - size_of::<u32>();
 
-/// Hands out memory for requests, in the order in which it is asked for. Clones share it.
+/// Grants memory for requests in FIFO order. Clones share the budget.
 #[derive(Clone, Debug)]
 pub(crate) struct RequestMemory {
-    clients: Shares,
-    nodes: Shares,
+    clients: SizeClasses,
+    nodes: SizeClasses,
     large: Pool,
     waiting: Arc<Semaphore>,
 }
 
-/// What is kept for requests that are not large.
+/// The pools for requests that are not large.
 #[derive(Clone, Debug)]
-struct Shares {
+struct SizeClasses {
     small: Arc<Semaphore>,
     moderate: Pool,
 }
@@ -53,29 +53,29 @@ struct Pool {
     finishing: Arc<Semaphore>,
 }
 
-/// What a request needs in the end.
+/// The memory that a request needs once it is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Need {
-    /// Its frame's length.
+pub(crate) struct MemoryDemand {
+    /// The frame's length.
     len: usize,
-    /// Its frame, and what is made of it when it is read.
+    /// Bytes for the frame and its decoded form.
     total: usize,
-    /// Whether it is, or may be, another node's.
-    is_of_nodes: bool,
+    /// Whether the request is, or may be, from another node.
+    is_inter_node: bool,
 }
 
-impl Need {
-    /// Of a frame whose content stays as it is: records.
+impl MemoryDemand {
+    /// The demand of a frame of records, which decoding does not copy.
     pub(crate) fn of_records(len: usize) -> Self {
         Self {
             len,
             total: len,
-            is_of_nodes: false,
+            is_inter_node: false,
         }
     }
 
-    /// Of a frame that is read into structs, which are larger than their fields on the wire. What is
-    /// small is not worth the count.
+    /// The demand of a frame that is decoded into structs, which are larger than their wire form.
+    /// The growth of a small frame is negligible.
     pub(crate) fn of_fields(len: usize) -> Self {
         let total = match len {
             ..=SMALL_MAX => len,
@@ -84,40 +84,38 @@ impl Need {
         Self {
             len,
             total,
-            is_of_nodes: false,
+            is_inter_node: false,
         }
     }
 
-    /// The same, of a request that other nodes make.
-    pub(crate) fn of_nodes(self) -> Self {
+    /// Marks the demand as that of an inter-node request.
+    pub(crate) fn inter_node(self) -> Self {
         Self {
-            is_of_nodes: true,
+            is_inter_node: true,
             ..self
         }
     }
 
-    /// All of it.
     pub(crate) fn total(self) -> usize {
         self.total
     }
 }
 
-/// Leave to hold so many bytes, given back when it is dropped.
+/// Request memory that is held until the permit is dropped.
 #[derive(Debug)]
-pub(crate) struct Leave {
+pub(crate) struct RequestPermit {
     bytes: usize,
     growing: Option<OwnedSemaphorePermit>,
     finishing: Option<OwnedSemaphorePermit>,
 }
 
-impl Leave {
+impl RequestPermit {
     const NONE: Self = Self {
         bytes: 0,
         growing: None,
         finishing: None,
     };
 
-    /// How many bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -136,8 +134,8 @@ impl Leave {
     }
 }
 
-/// Leave that is waited for.
-pub(crate) type Waiting = Pin<Box<dyn Future<Output = Leave> + Send>>;
+/// A permit that is waiting for memory.
+pub(crate) type PendingPermit = Pin<Box<dyn Future<Output = RequestPermit> + Send>>;
 
 impl RequestMemory {
     pub(crate) fn new() -> Self {
@@ -146,48 +144,48 @@ impl RequestMemory {
             growing: of(all - finishing),
             finishing: of(finishing),
         };
-        let shares = || Shares {
+        let classes = || SizeClasses {
             small: of(SMALL_REQUEST_BYTES_MAX),
             moderate: pool(MODERATE_REQUEST_BYTES_MAX, MODERATE_FINISHING_BYTES_MAX),
         };
         let large = REQUEST_BYTES_MAX - MODERATE_REQUEST_BYTES_MAX - SMALL_REQUEST_BYTES_MAX;
         Self {
-            clients: shares(),
-            nodes: shares(),
+            clients: classes(),
+            nodes: classes(),
             large: pool(large, FRAME_BYTES_MAX),
             waiting: of(WAITING_REQUEST_BYTES_MAX),
         }
     }
 
-    /// The leave of a request that turned out to wait for something.
-    pub(crate) fn set_aside(&self, leave: Leave) -> Leave {
-        match Arc::clone(&self.waiting).try_acquire_many_owned(units(leave.bytes)) {
-            Ok(permit) => Leave {
-                bytes: leave.bytes,
+    /// Moves a delayed request's permit to the delayed pool, if that has enough free memory.
+    pub(crate) fn move_to_delayed_pool(&self, held: RequestPermit) -> RequestPermit {
+        match Arc::clone(&self.waiting).try_acquire_many_owned(units(held.bytes)) {
+            Ok(permit) => RequestPermit {
+                bytes: held.bytes,
                 growing: Some(permit),
                 finishing: None,
             },
-            Err(_) => leave,
+            Err(_) => held,
         }
     }
 
-    /// Makes `leave` one for `bytes` of what a request needs: at once if there is room and nobody
-    /// waits for it, else it is to be waited for.
+    /// Grows `held` to `bytes` of a request's demand. Returns a future instead if the memory is not
+    /// free or other requests are queued for it.
     pub(crate) fn grow(
         &self,
-        need: Need,
-        leave: Option<Leave>,
+        demand: MemoryDemand,
+        held: Option<RequestPermit>,
         bytes: usize,
-    ) -> Result<Leave, Waiting> {
-        let mut leave = leave.unwrap_or(Leave::NONE);
-        let more = units(bytes) - units(leave.bytes);
-        let (growing, finishing) = self.of(need);
+    ) -> Result<RequestPermit, PendingPermit> {
+        let mut held = held.unwrap_or(RequestPermit::NONE);
+        let more = units(bytes) - units(held.bytes);
+        let (growing, finishing) = self.pools_for(demand);
         if let Ok(permit) = Arc::clone(growing).try_acquire_many_owned(more) {
-            leave.grow(bytes, permit);
-            return Ok(leave);
+            held.grow(bytes, permit);
+            return Ok(held);
         }
         let growing = Arc::clone(growing).acquire_many_owned(more);
-        let rest = units(need.total) - units(leave.bytes);
+        let rest = units(demand.total) - units(held.bytes);
         let finishing = finishing.map(|pool| Arc::clone(pool).acquire_many_owned(rest));
         Err(Box::pin(async move {
             let finishing = async {
@@ -198,25 +196,25 @@ impl RequestMemory {
             };
             tokio::select! {
                 biased;
-                Ok(permit) = growing => leave.grow(bytes, permit),
-                Ok(permit) = finishing => leave.finish(need.total, permit),
-                // They are never closed.
+                Ok(permit) = growing => held.grow(bytes, permit),
+                Ok(permit) = finishing => held.finish(demand.total, permit),
+                // The semaphores are never closed.
                 else => std::future::pending().await,
             }
-            leave
+            held
         }))
     }
 
-    fn of(&self, need: Need) -> (&Arc<Semaphore>, Option<&Arc<Semaphore>>) {
-        let shares = match need.is_of_nodes {
+    fn pools_for(&self, demand: MemoryDemand) -> (&Arc<Semaphore>, Option<&Arc<Semaphore>>) {
+        let classes = match demand.is_inter_node {
             true => &self.nodes,
             false => &self.clients,
         };
-        if need.len <= SMALL_MAX {
-            return (&shares.small, None);
+        if demand.len <= SMALL_MAX {
+            return (&classes.small, None);
         }
-        let pool = if need.len <= MODERATE_FRAME_BYTES {
-            &shares.moderate
+        let pool = if demand.len <= MODERATE_FRAME_BYTES {
+            &classes.moderate
         } else {
             &self.large
         };
@@ -234,16 +232,16 @@ mod tests {
 
     use super::*;
 
-    fn whole(memory: &RequestMemory, len: usize) -> Result<Leave, Waiting> {
-        memory.grow(Need::of_records(len), None, len)
+    fn whole(memory: &RequestMemory, len: usize) -> Result<RequestPermit, PendingPermit> {
+        memory.grow(MemoryDemand::of_records(len), None, len)
     }
 
-    /// Takes all of the memory for requests of `len` bytes.
-    fn exhaust(memory: &RequestMemory, len: usize) -> Vec<Leave> {
+    /// Acquires all of the memory for requests of `len` bytes.
+    fn exhaust(memory: &RequestMemory, len: usize) -> Vec<RequestPermit> {
         let mut held = Vec::new();
         loop {
             match whole(memory, len).or_else(|waiting| waiting.now_or_never().ok_or(())) {
-                Ok(leave) => held.push(leave),
+                Ok(permit) => held.push(permit),
                 Err(()) => return held,
             }
         }
@@ -252,38 +250,41 @@ mod tests {
     #[test]
     fn small_and_moderate_requests_do_not_wait_for_large_ones() {
         let memory = RequestMemory::new();
-        let held = exhaust(&memory, MODERATE_FRAME_BYTES + 1);
+        let all_held = exhaust(&memory, MODERATE_FRAME_BYTES + 1);
         let mut waits = whole(&memory, FRAME_BYTES_MAX).unwrap_err();
         assert!(waits.as_mut().now_or_never().is_none());
         assert!(whole(&memory, MODERATE_FRAME_BYTES).is_ok());
         assert!(whole(&memory, SMALL_MAX).is_ok());
-        drop(held);
+        drop(all_held);
         assert!(waits.now_or_never().is_some());
     }
 
     #[test]
-    fn a_followers_fetch_does_not_wait_for_the_memory_that_writes_hold() {
+    fn follower_fetch_does_not_wait_for_memory_held_by_produce_requests() {
         let memory = RequestMemory::new();
         for len in [SMALL_MAX, MODERATE_FRAME_BYTES] {
             let _held = exhaust(&memory, len);
             assert!(whole(&memory, len).is_err());
-            let fetch = Need::of_fields(len).of_nodes();
+            let fetch = MemoryDemand::of_fields(len).inter_node();
             assert!(memory.grow(fetch, None, fetch.total()).is_ok());
         }
     }
 
     #[test]
-    fn requests_that_wait_for_others_leave_them_memory_as_long_as_there_is_more() {
+    fn delayed_requests_free_their_pool_until_the_delayed_pool_is_full() {
         let memory = RequestMemory::new();
-        let held = exhaust(&memory, SMALL_MAX);
+        let all_held = exhaust(&memory, SMALL_MAX);
         assert!(whole(&memory, SMALL_MAX).is_err());
-        let aside: Vec<_> = held.into_iter().map(|it| memory.set_aside(it)).collect();
+        let delayed: Vec<_> = all_held
+            .into_iter()
+            .map(|it| memory.move_to_delayed_pool(it))
+            .collect();
         assert!(whole(&memory, SMALL_MAX).is_ok());
-        let mut all = aside;
-        while let Ok(leave) = whole(&memory, SMALL_MAX) {
-            all.push(memory.set_aside(leave));
+        let mut all = delayed;
+        while let Ok(held) = whole(&memory, SMALL_MAX) {
+            all.push(memory.move_to_delayed_pool(held));
         }
-        let taken: usize = all.iter().map(Leave::bytes).sum();
+        let taken: usize = all.iter().map(RequestPermit::bytes).sum();
         assert!(taken <= SMALL_REQUEST_BYTES_MAX + WAITING_REQUEST_BYTES_MAX);
     }
 
@@ -294,34 +295,34 @@ mod tests {
         for len in [SMALL_MAX, MODERATE_FRAME_BYTES, FRAME_BYTES_MAX] {
             held.extend(exhaust(&memory, len));
         }
-        let taken: usize = held.iter().map(Leave::bytes).sum();
+        let taken: usize = held.iter().map(RequestPermit::bytes).sum();
         assert!(taken <= REQUEST_BYTES_MAX, "{taken}");
     }
 
     #[test]
-    fn frames_that_hold_all_there_is_and_want_more_are_finished_one_after_the_other() {
+    fn partial_frames_that_exhaust_the_pool_finish_without_deadlock() {
         let memory = RequestMemory::new();
-        let need = Need::of_records(1 << 20);
+        let demand = MemoryDemand::of_records(1 << 20);
         let mut half = Vec::new();
-        while let Ok(leave) = memory.grow(need, None, 512 << 10) {
-            half.push(leave);
+        while let Ok(held) = memory.grow(demand, None, 512 << 10) {
+            half.push(held);
         }
         assert!(half.len() > 100, "{}", half.len());
-        let mut waiting: Vec<Waiting> = half
+        let mut waiting: Vec<PendingPermit> = half
             .into_iter()
-            .map(|leave| memory.grow(need, Some(leave), need.total()).unwrap_err())
+            .map(|held| memory.grow(demand, Some(held), demand.total()).unwrap_err())
             .collect();
         while !waiting.is_empty() {
             let before = waiting.len();
-            // Each that gets what it needs is answered, and gives it back.
-            waiting.retain_mut(|leave| match leave.now_or_never() {
-                Some(leave) => {
-                    assert_eq!(leave.bytes(), need.total());
+            // Each request that gets its full demand completes and releases it.
+            waiting.retain_mut(|held| match held.now_or_never() {
+                Some(held) => {
+                    assert_eq!(held.bytes(), demand.total());
                     false
                 }
                 None => true,
             });
-            assert!(waiting.len() < before, "{before} wait for one another");
+            assert!(waiting.len() < before, "{before} frames are deadlocked");
         }
     }
 }

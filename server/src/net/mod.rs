@@ -1,12 +1,12 @@
-//! The network side: listeners, connections, frames, and what keeps them bounded.
+//! The network layer: listeners, connections, framing, and their memory and connection limits.
 
-mod answers;
 mod connection;
+mod connection_quotas;
 mod frame;
 mod hosts;
 mod listener;
 mod memory;
-mod room;
+mod response_memory;
 mod warnings;
 
 use std::{sync::Arc, time::Duration};
@@ -14,13 +14,13 @@ use std::{sync::Arc, time::Duration};
 use ottla_core::limits::FRAME_BYTES_MAX;
 
 pub(crate) use self::{
-    answers::{ResponseMemory, Room},
     listener::Network,
+    response_memory::{ResponseMemory, ResponsePermit},
     warnings::Warnings,
 };
 
-/// The network's part of the broker's configuration. How many connections there may be can be changed
-/// at any time and is not in it.
+/// The static network configuration. Connection limits are dynamic, and are read from the metadata
+/// instead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetSettings {
     /// `listeners`.
@@ -29,22 +29,22 @@ pub struct NetSettings {
     pub socket_request_max_bytes: usize,
     /// `connections.max.idle.ms`.
     pub connections_max_idle: Duration,
-    /// How long a clean shutdown waits for requests under way.
+    /// How long a clean shutdown waits for requests in flight.
     pub shutdown_grace: Duration,
 }
 
 /// One of `listeners`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenerSettings {
-    /// Its name.
+    /// The listener's name, such as `PLAINTEXT`.
     pub name: Arc<str>,
     /// The host to bind; empty for all interfaces.
     pub host: String,
     /// The port to bind; 0 picks a free one.
     pub port: u16,
-    /// Whether it is the controller's, and not for clients.
+    /// Whether this is a controller listener.
     pub is_for_controllers: bool,
-    /// Whether other nodes have it for themselves: `max.connections` does not keep them out then.
+    /// Whether only other nodes use this listener, which exempts it from `max.connections`.
     pub is_for_nodes: bool,
 }
 

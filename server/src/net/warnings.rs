@@ -1,4 +1,4 @@
-//! One warning a source a minute, whatever a source sends.
+//! Limits warnings to one per client address per minute.
 
 use std::{
     collections::BTreeMap,
@@ -9,10 +9,10 @@ use std::{
 
 use ottla_core::{limits::WARNED_SOURCES_MAX, time::Instant};
 
-/// How long a source is not warned about again.
+/// The minimum interval between warnings about one address.
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// Which sources were warned about.
+/// The addresses that recently caused a warning.
 #[derive(Debug, Default)]
 pub(crate) struct Warnings {
     sources: Mutex<BTreeMap<IpAddr, Warned>>,
@@ -21,39 +21,39 @@ pub(crate) struct Warnings {
 #[derive(Debug)]
 struct Warned {
     at: Instant,
-    /// How many warnings were left out since.
-    left_out: u64,
+    /// Warnings suppressed since `at`.
+    suppressed: u64,
 }
 
 impl Warnings {
-    /// Whether to warn about `source` now; if so, how many warnings about it were left out since
-    /// the last one.
+    /// Returns `None` to suppress a warning about `source`, or else the number suppressed since the
+    /// last warning.
     pub(crate) fn admit(&self, source: IpAddr, now: Instant) -> Option<u64> {
         let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(warned) = sources.get_mut(&source) {
             if now.since(warned.at) < INTERVAL {
-                warned.left_out += 1;
+                warned.suppressed += 1;
                 return None;
             }
-            let left_out = warned.left_out;
+            let suppressed = warned.suppressed;
             *warned = Warned {
                 at: now,
-                left_out: 0,
+                suppressed: 0,
             };
-            return Some(left_out);
+            return Some(suppressed);
         }
         if sources.len() >= WARNED_SOURCES_MAX {
             sources.retain(|_, warned| now.since(warned.at) < INTERVAL);
         }
         if sources.len() >= WARNED_SOURCES_MAX {
-            // So many bad sources at once: the log has heard enough.
+            // The table is full of recent addresses, so further warnings would add nothing.
             return None;
         }
         sources.insert(
             source,
             Warned {
                 at: now,
-                left_out: 0,
+                suppressed: 0,
             },
         );
         Some(0)
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_is_warned_about_once_a_minute() {
+    fn address_causes_at_most_one_warning_a_minute() {
         let warnings = Warnings::default();
         let source = IpAddr::from([10, 0, 0, 1]);
         assert_eq!(warnings.admit(source, at(0)), Some(0));
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn many_sources_are_forgotten_in_time_and_bounded_before() {
+    fn full_table_suppresses_new_addresses_until_entries_expire() {
         let warnings = Warnings::default();
         for source in 0..u32::try_from(WARNED_SOURCES_MAX).unwrap() {
             assert!(

@@ -1,0 +1,119 @@
+//! ApiVersions (18): the supported API versions and the cluster's features (KIP-35, KIP-511,
+//! KIP-584).
+
+use std::sync::Arc;
+
+use ottla_core::metadata::features::{FINALIZED, KRAFT, find};
+use ottla_io::Io;
+use ottla_wire::{
+    ErrorCode, Str,
+    messages::{
+        ApiKey, ApiVersionsRequest, ApiVersionsResponse,
+        api_versions_response::{FinalizedFeatureKey, SupportedFeatureKey},
+    },
+};
+
+use crate::{
+    broker::Broker,
+    context::{ClientSoftware, RequestContext},
+    dispatch,
+};
+
+/// Handles an ApiVersions request in a supported version.
+pub async fn handle<I: Io>(
+    broker: &Arc<Broker<I>>,
+    context: &RequestContext,
+    request: ApiVersionsRequest,
+) -> ApiVersionsResponse {
+    if context.api_version >= 3 {
+        if !is_valid_software_field(&request.client_software_name)
+            || !is_valid_software_field(&request.client_software_version)
+        {
+            return ApiVersionsResponse {
+                error_code: ErrorCode::InvalidRequest as i16,
+                ..Default::default()
+            };
+        }
+        // The first request of a connection sets the value; later ones do not change it.
+        let _ = context.connection.client_software.set(ClientSoftware {
+            name: request.client_software_name.as_str().to_owned(),
+            version: request.client_software_version.as_str().to_owned(),
+        });
+    }
+    // Older clients cannot read a feature whose lowest level is 0 (KAFKA-17492).
+    let supported = FINALIZED
+        .iter()
+        .chain([&KRAFT])
+        .filter(|feature| feature.is_served)
+        .filter(|feature| context.api_version >= 4 || feature.supported.min > 0)
+        .map(|feature| SupportedFeatureKey {
+            name: Str::from_static(feature.name),
+            min_version: feature.supported.min,
+            max_version: feature.supported.max,
+            ..Default::default()
+        });
+    let epoch = broker.metadata.applied_offset();
+    let image = broker.metadata.image();
+    let in_log = image
+        .features()
+        .iter()
+        .map(|(name, &level)| (name.clone(), level));
+    let quorum = (Str::from_static(KRAFT.name), broker.metadata.quorum_level());
+    let is_served = |name: &str| find(name).is_some_and(|feature| feature.is_served);
+    let finalized = in_log
+        .chain([quorum])
+        .filter(|(name, level)| *level != 0 && is_served(name));
+    ApiVersionsResponse {
+        api_keys: dispatch::advertised(context.connection.is_for_controllers),
+        supported_features: supported.collect(),
+        finalized_features_epoch: epoch,
+        finalized_features: finalized
+            .map(|(name, level)| FinalizedFeatureKey {
+                name,
+                max_version_level: level,
+                min_version_level: level,
+                ..Default::default()
+            })
+            .collect(),
+        ..Default::default()
+    }
+}
+
+/// The version 0 response to an unsupported version. It lists only the versions of ApiVersions, so
+/// that the client can retry.
+#[must_use]
+pub fn unsupported_version(context: &RequestContext) -> ApiVersionsResponse {
+    let mut api_keys = dispatch::advertised(context.connection.is_for_controllers);
+    api_keys.retain(|api| api.api_key == ApiKey::ApiVersions.code());
+    ApiVersionsResponse {
+        error_code: ErrorCode::UnsupportedVersion as i16,
+        api_keys,
+        ..Default::default()
+    }
+}
+
+/// Letters and digits, with dots and dashes between them (KIP-511).
+fn is_valid_software_field(text: &str) -> bool {
+    let bytes = text.as_bytes();
+    let is_alphanumeric = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_alphanumeric);
+    is_alphanumeric(bytes.first())
+        && is_alphanumeric(bytes.last())
+        && bytes
+            .iter()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn software_name_and_version_are_validated_as_in_kip_511() {
+        for valid in ["a", "librdkafka", "apache-kafka-java", "2.15.0", "x-.y"] {
+            assert!(is_valid_software_field(valid), "{valid}");
+        }
+        for invalid in ["", "-a", "a-", ".", "a b", "a/b", "é"] {
+            assert!(!is_valid_software_field(invalid), "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! Metadata (3): the brokers, the topics and the partition leaders.
+//!
+//! A request may create a missing topic (`auto.create.topics.enable`). If creation is quick, the
+//! same response includes the topic, because this node applies a metadata change before it reports
+//! the result.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use ottla_core::{
+    controller::{is_internal, validate_topic_name},
+    metadata::{BrokerRegistration, MetadataImage, PartitionImage, TopicImage},
+};
+use ottla_io::Io;
+use ottla_wire::{
+    ErrorCode, Str, Uuid,
+    messages::{
+        MetadataRequest, MetadataResponse,
+        metadata_response::{
+            MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+        },
+    },
+};
+
+use crate::{
+    broker::Broker,
+    context::RequestContext,
+    handlers::{
+        operations,
+        partition_lookup::OfflineReplicas,
+        topics::{auto_topic_creation, internal_topics::new_topic},
+    },
+};
+
+/// The first version that can request a topic by id.
+const TOPIC_ID_VERSION: i16 = 12;
+
+/// Describes the unfenced brokers and the requested topics for the client's listener.
+pub async fn handle<I: Io>(
+    broker: &Arc<Broker<I>>,
+    context: &RequestContext,
+    request: MetadataRequest,
+) -> MetadataResponse {
+    let version = context.api_version;
+    let requested = match &request.topics {
+        // Version 0 has no null list: an empty list means all topics.
+        Some(topics) if topics.is_empty() && version == 0 => None,
+        topics => topics.as_ref(),
+    };
+    if let Some(topics) = requested
+        && version < TOPIC_ID_VERSION
+        && topics
+            .iter()
+            .any(|t| t.name.is_none() || !t.topic_id.is_zero())
+    {
+        return invalid_request(&request);
+    }
+    if let Some(topics) = requested
+        && request.allow_auto_topic_creation
+    {
+        let names = topics.iter().filter(|t| t.topic_id.is_zero());
+        create_missing(broker, names.filter_map(|t| t.name.as_ref())).await;
+    }
+    let now = broker.io.now().monotonic;
+    let image = broker.metadata.image();
+    let is_suspected = |other: &&BrokerRegistration| broker.metadata.is_suspected(now, other);
+    let suspected = image.alive_brokers().filter(is_suspected);
+    let view = View {
+        suspected: suspected.map(|suspected| suspected.id).collect(),
+        offline: OfflineReplicas::of(broker),
+        image: &image,
+        listener: &context.connection.listener,
+        version,
+    };
+    let topics: Vec<MetadataResponseTopic> = match requested {
+        None => image.topics().map(|topic| view.topic(topic)).collect(),
+        // Duplicate topics get one result. An entry with an id is identified by that id alone.
+        Some(topics) => {
+            let mut seen = BTreeSet::new();
+            topics
+                .iter()
+                .filter(|t| {
+                    let name = t.name.as_deref().filter(|_| t.topic_id.is_zero());
+                    seen.insert((name, t.topic_id))
+                })
+                .map(|t| view.requested(t.name.as_ref(), t.topic_id))
+                .collect()
+        }
+    };
+    let mut response = MetadataResponse {
+        brokers: view.brokers(),
+        cluster_id: Some(broker.metadata.cluster_id().clone()),
+        controller_id: broker.metadata.node_id(),
+        topics,
+        ..Default::default()
+    };
+    if request.include_topic_authorized_operations {
+        for topic in response.topics.iter_mut().filter(|t| t.error_code == 0) {
+            topic.topic_authorized_operations = operations::TOPIC;
+        }
+    }
+    if request.include_cluster_authorized_operations && (8..=10).contains(&version) {
+        response.cluster_authorized_operations = operations::CLUSTER;
+    }
+    response
+}
+
+/// Creates the missing topics, if the configuration allows it. A topic whose creation fails or is
+/// slow is reported as unknown.
+async fn create_missing<'a, I: Io>(broker: &Arc<Broker<I>>, names: impl Iterator<Item = &'a Str>) {
+    if !broker.metadata.broker_flag("auto.create.topics.enable") {
+        return;
+    }
+    let missing: BTreeSet<Str> = {
+        let image = broker.metadata.image();
+        let is_missing =
+            |name: &&Str| image.topic(name).is_none() && validate_topic_name(name).is_ok();
+        names.filter(is_missing).map(Str::detach).collect()
+    };
+    if missing.is_empty() {
+        return;
+    }
+    let topics = missing.iter().map(|name| new_topic(&broker.metadata, name));
+    auto_topic_creation::create(broker, topics.collect()).await;
+}
+
+/// The metadata as a client of one listener sees it.
+struct View<'a> {
+    image: &'a MetadataImage,
+    /// Brokers that are suspected dead.
+    suspected: Vec<i32>,
+    offline: OfflineReplicas,
+    listener: &'a str,
+    version: i16,
+}
+
+impl View<'_> {
+    fn brokers(&self) -> Vec<MetadataResponseBroker> {
+        let shown = self.image.alive_brokers().filter_map(|broker| {
+            let endpoint = broker.endpoint(self.listener)?;
+            Some(MetadataResponseBroker {
+                node_id: broker.id,
+                host: endpoint.host.clone(),
+                port: endpoint.port.into(),
+                rack: broker.rack.clone(),
+                ..Default::default()
+            })
+        });
+        shown.collect()
+    }
+
+    fn requested(&self, name: Option<&Str>, id: Uuid) -> MetadataResponseTopic {
+        let missing = |error: ErrorCode, name: Option<Str>| MetadataResponseTopic {
+            error_code: error as i16,
+            is_internal: name.as_ref().is_some_and(|name| is_internal(name)),
+            name,
+            topic_id: id,
+            ..Default::default()
+        };
+        if !id.is_zero() {
+            return match self.image.topic_by_id(id) {
+                Some(topic) => self.topic(topic),
+                None => missing(ErrorCode::UnknownTopicId, None),
+            };
+        }
+        let Some(name) = name else {
+            return missing(ErrorCode::UnknownTopicId, None);
+        };
+        match self.image.topic(name) {
+            Some(topic) => self.topic(topic),
+            None => {
+                let error = match validate_topic_name(name) {
+                    Ok(()) => ErrorCode::UnknownTopicOrPartition,
+                    Err(_) => ErrorCode::InvalidTopicException,
+                };
+                missing(error, Some(name.clone()))
+            }
+        }
+    }
+
+    fn topic(&self, topic: &TopicImage) -> MetadataResponseTopic {
+        let partition = |(&index, partition)| self.partition(&topic.name, index, partition);
+        MetadataResponseTopic {
+            name: Some(topic.name.clone()),
+            topic_id: topic.id,
+            is_internal: is_internal(&topic.name),
+            partitions: topic.partitions.iter().map(partition).collect(),
+            ..Default::default()
+        }
+    }
+
+    fn partition(
+        &self,
+        topic: &str,
+        index: i32,
+        partition: &PartitionImage,
+    ) -> MetadataResponsePartition {
+        let leader = partition
+            .leader()
+            .and_then(|id| self.image.broker(id))
+            .filter(|b| !b.fenced && !self.suspected.contains(&b.id))
+            .filter(|b| !self.offline.has(b.id, topic, index));
+        let reachable = leader.filter(|b| b.endpoint(self.listener).is_some());
+        let error = match (leader, reachable) {
+            (None, _) => ErrorCode::LeaderNotAvailable,
+            (Some(_), None) if self.version >= 6 => ErrorCode::ListenerNotFound,
+            (Some(_), None) => ErrorCode::LeaderNotAvailable,
+            (Some(_), Some(_)) => ErrorCode::None,
+        };
+        MetadataResponsePartition {
+            error_code: error as i16,
+            partition_index: index,
+            leader_id: reachable.map_or(-1, |b| b.id),
+            leader_epoch: partition.leader_epoch,
+            replica_nodes: partition.replicas.to_vec(),
+            isr_nodes: partition.isr.to_vec(),
+            offline_replicas: self.image.offline_replicas(partition, self.listener),
+            ..Default::default()
+        }
+    }
+}
+
+/// The response to a request that uses fields that its version lacks: `INVALID_REQUEST` for every
+/// topic.
+fn invalid_request(request: &MetadataRequest) -> MetadataResponse {
+    let topics = request.topics.iter().flatten();
+    MetadataResponse {
+        topics: topics
+            .map(|topic| MetadataResponseTopic {
+                error_code: ErrorCode::InvalidRequest as i16,
+                // The name is not nullable in these versions.
+                name: Some(topic.name.clone().unwrap_or_default()),
+                ..Default::default()
+            })
+            .collect(),
+        ..Default::default()
+    }
+}

@@ -1,0 +1,8 @@
+//! Describing and altering configurations.
+
+pub mod alter_configs;
+mod config_rules;
+pub mod describe_configs;
+pub mod incremental_alter_configs;
+pub mod list_config_resources;
+mod resources;

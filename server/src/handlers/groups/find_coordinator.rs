@@ -1,0 +1,221 @@
+//! FindCoordinator (10): which broker coordinates a group.
+//!
+//! The first request creates `__consumer_offsets`. Until `offsets.topic.replication.factor` brokers
+//! are unfenced, clients get `COORDINATOR_NOT_AVAILABLE` and retry.
+
+use std::sync::Arc;
+
+use ottla_core::{
+    config::Source,
+    group::{OFFSETS_TOPIC, partition_for},
+    metadata::{BrokerRegistration, MetadataImage},
+};
+use ottla_io::Io;
+use ottla_wire::{
+    ErrorCode, Str,
+    messages::{
+        FindCoordinatorRequest, FindCoordinatorResponse, find_coordinator_response::Coordinator,
+    },
+};
+
+use crate::{
+    broker::Broker,
+    context::RequestContext,
+    handlers::topics::{auto_topic_creation, internal_topics::new_topic},
+    quorum::Quorum,
+};
+
+/// The key type of a group id. Type 2, a share partition, is not supported.
+const KEY_TYPE_GROUP: i8 = 0;
+/// The key type of a transactional id.
+const KEY_TYPE_TRANSACTION: i8 = 1;
+
+/// Finds the coordinator of one key, or of several from version 4 on.
+pub async fn handle<I: Io>(
+    broker: &Arc<Broker<I>>,
+    context: &RequestContext,
+    request: FindCoordinatorRequest,
+) -> FindCoordinatorResponse {
+    let batched = context.api_version >= 4;
+    let keys = if batched {
+        request.coordinator_keys
+    } else {
+        vec![request.key]
+    };
+    if request.key_type == KEY_TYPE_GROUP {
+        ensure_offsets_topic(broker).await;
+    }
+    let find = |key| match request.key_type {
+        KEY_TYPE_GROUP => find(broker, context, key),
+        // Producers fail immediately with this error and message. Given a coordinator, they would
+        // retry InitProducerId until they time out.
+        KEY_TYPE_TRANSACTION => reject(
+            key,
+            ErrorCode::TransactionalIdNotFound,
+            "This version does not support transactions.",
+        ),
+        _ => reject(
+            key,
+            ErrorCode::InvalidRequest,
+            "No coordinator of this type is available.",
+        ),
+    };
+    let mut found: Vec<Coordinator> = keys.into_iter().map(find).collect();
+    if batched {
+        return FindCoordinatorResponse {
+            coordinators: found,
+            ..Default::default()
+        };
+    }
+    let one = found.pop().unwrap_or_default();
+    FindCoordinatorResponse {
+        error_code: one.error_code,
+        error_message: one.error_message,
+        node_id: one.node_id,
+        host: one.host,
+        port: one.port,
+        ..Default::default()
+    }
+}
+
+fn find<I: Io>(broker: &Arc<Broker<I>>, context: &RequestContext, key: Str) -> Coordinator {
+    look_up(broker, context, &key).unwrap_or_else(|| {
+        reject(
+            key,
+            ErrorCode::CoordinatorNotAvailable,
+            "The coordinator is not available.",
+        )
+    })
+}
+
+/// The leader of the group's offsets partition, with its endpoint on the client's listener.
+fn look_up<I: Io>(
+    broker: &Arc<Broker<I>>,
+    context: &RequestContext,
+    key: &Str,
+) -> Option<Coordinator> {
+    let now = broker.io.now().monotonic;
+    let is_suspected = |other: &BrokerRegistration| broker.metadata.is_suspected(now, other);
+    let image = broker.metadata.image();
+    coordinator(&image, &context.connection.listener, key, is_suspected)
+}
+
+/// Returns `None` while the leader is suspected dead, because the client would wait for a
+/// connection timeout.
+fn coordinator(
+    image: &MetadataImage,
+    listener: &str,
+    key: &Str,
+    is_suspected: impl Fn(&BrokerRegistration) -> bool,
+) -> Option<Coordinator> {
+    let topic = image.topic(OFFSETS_TOPIC)?;
+    let leader = topic
+        .partition(partition_for(key, topic.partition_count()))?
+        .leader()?;
+    let leader = image.broker(leader)?;
+    if leader.fenced || is_suspected(leader) {
+        return None;
+    }
+    let endpoint = leader.endpoint(listener)?;
+    Some(Coordinator {
+        key: key.clone(),
+        node_id: leader.id,
+        host: endpoint.host.clone(),
+        port: i32::from(endpoint.port),
+        ..Default::default()
+    })
+}
+
+/// Creates the offsets topic if it is missing. If that takes long, the client retries.
+async fn ensure_offsets_topic<I: Io>(broker: &Arc<Broker<I>>) {
+    let exists = broker.metadata.image().topic(OFFSETS_TOPIC).is_some();
+    if exists {
+        return;
+    }
+    let mut topic = new_topic(&broker.metadata, &Str::from_static(OFFSETS_TOPIC));
+    // The default of 3 is lowered for a cluster that may never grow. A configured value is not, and
+    // neither is the default where other nodes vote: their brokers may still be starting.
+    let is_default = broker.metadata.with_broker_layers(|_, layers| {
+        let found = layers.broker("offsets.topic.replication.factor");
+        found.iter().all(|found| found.source == Source::Default)
+    });
+    let voters = broker.metadata.quorum().map(Quorum::voters);
+    let voters = voters.unwrap_or_default().keys();
+    let is_alone = voters
+        .iter()
+        .all(|voter| voter.id == broker.metadata.node_id());
+    if is_default && is_alone {
+        let brokers = broker.metadata.image().alive_brokers().count();
+        let replicas = i16::try_from(brokers).unwrap_or(i16::MAX).max(1);
+        topic.replication_factor = topic.replication_factor.min(replicas);
+    }
+    auto_topic_creation::create(broker, vec![topic]).await;
+}
+
+fn reject(key: Str, error: ErrorCode, message: &'static str) -> Coordinator {
+    Coordinator {
+        key,
+        node_id: -1,
+        host: Str::new(),
+        port: -1,
+        error_code: error as i16,
+        error_message: Some(Str::from_static(message)),
+        ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ottla_core::metadata::MetadataDelta;
+    use ottla_wire::{
+        Uuid,
+        metadata::{
+            MetadataRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord,
+            register_broker_record::BrokerEndpoint,
+        },
+    };
+
+    use super::*;
+
+    #[test]
+    fn suspected_or_fenced_coordinator_is_not_returned() {
+        let topic_id = Uuid::from_parts(1, 1);
+        let topic = TopicRecord {
+            name: OFFSETS_TOPIC.into(),
+            topic_id,
+            ..Default::default()
+        };
+        let partition = PartitionRecord {
+            partition_id: 0,
+            topic_id,
+            replicas: [2].into(),
+            isr: [2].into(),
+            leader: 2,
+            ..Default::default()
+        };
+        let registered = |fenced| RegisterBrokerRecord {
+            broker_id: 2,
+            fenced,
+            end_points: vec![BrokerEndpoint {
+                name: "CLIENTS".into(),
+                host: "two".into(),
+                port: 9092,
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        let mut image = MetadataImage::default();
+        let mut named = |record: MetadataRecord| {
+            let mut ignored = MetadataDelta::default();
+            image.replay(&record, &mut ignored).unwrap();
+            [false, true].map(|is_suspected| {
+                let found = coordinator(&image, "CLIENTS", &"g".into(), |_| is_suspected);
+                found.map(|found| found.node_id)
+            })
+        };
+        named(topic.into());
+        named(partition.into());
+        assert_eq!(named(registered(false).into()), [Some(2), None]);
+        assert_eq!(named(registered(true).into()), [None, None]);
+    }
+}

@@ -1,0 +1,74 @@
+//! Code that the group API handlers share.
+
+use std::sync::Arc;
+
+use ottla_core::{
+    group::{Client, GroupError, Request, Response, request::TopicName},
+    metadata::MetadataImage,
+};
+use ottla_io::Io;
+use ottla_wire::{ErrorCode, Str, Uuid};
+
+use crate::{broker::Broker, context::RequestContext};
+
+/// Success, in a response's `error_code`.
+pub(super) const NONE: i16 = 0;
+
+/// Sends a request to the group's coordinator. An OffsetFetch must not return stale offsets: if
+/// another broker may have become coordinator, the replicas that could take over must first confirm
+/// this broker's leadership.
+pub(super) async fn call_coordinator<I: Io>(
+    broker: &Arc<Broker<I>>,
+    context: &RequestContext,
+    group_id: &str,
+    request: Request,
+) -> Response {
+    let client = Client {
+        id: Str::from(context.client_id()),
+        host: Str::from(context.client_host()),
+        connected: context.connection.since,
+    };
+    let not_coordinator = matches!(request, Request::OffsetFetch(_))
+        .then(|| request.error_response(GroupError::NotCoordinator));
+    let response = broker.groups.handle(group_id, client, request).await;
+    let Some(not_coordinator) = not_coordinator else {
+        return response;
+    };
+    let is_leased = broker.metadata.is_leased(broker.io.now().monotonic);
+    match broker.groups.is_confirmed(group_id, is_leased).await {
+        true => response,
+        false => not_coordinator,
+    }
+}
+
+pub(super) fn code<T>(result: &Result<T, GroupError>) -> i16 {
+    result.as_ref().err().map_or(NONE, |error| error.code())
+}
+
+pub(super) fn code_of(error: Option<GroupError>) -> i16 {
+    error.map_or(NONE, GroupError::code)
+}
+
+/// Resolves a topic by id if `by_id`, otherwise by name. The metadata supplies the other
+/// identifier.
+pub(super) fn resolve(
+    image: &MetadataImage,
+    name: &Str,
+    id: Uuid,
+    by_id: bool,
+) -> Result<TopicName, ErrorCode> {
+    if by_id {
+        let name = image.topic_name(id).ok_or(ErrorCode::UnknownTopicId)?;
+        return Ok(TopicName {
+            name: name.clone(),
+            id,
+        });
+    }
+    let id = image
+        .topic_id(name)
+        .ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    Ok(TopicName {
+        name: name.clone(),
+        id,
+    })
+}

@@ -1,0 +1,43 @@
+//! RemoveRaftVoter (81), KIP-853.
+
+use std::sync::Arc;
+
+use ottla_core::quorum::ReplicaKey;
+use ottla_io::Io;
+use ottla_wire::messages::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
+
+use super::voter_changes::{FORWARD_TIMEOUT, check_cluster, error_fields, forward};
+use crate::{
+    broker::Broker, context::RequestContext, metadata::VoterChangeAck, quorum::VoterChange,
+};
+
+/// Handles RemoveRaftVoter. Responds once the change is committed.
+pub async fn handle<I: Io>(
+    broker: &Arc<Broker<I>>,
+    context: &RequestContext,
+    request: RemoveRaftVoterRequest,
+) -> RemoveRaftVoterResponse {
+    let request = match forward(broker, context, FORWARD_TIMEOUT, request).await {
+        Ok(response) => return response,
+        Err(request) => request,
+    };
+    let old = ReplicaKey {
+        id: request.voter_id,
+        directory_id: request.voter_directory_id,
+    };
+    let outcome = match check_cluster(broker, request.cluster_id.as_ref()) {
+        Ok(()) => {
+            broker
+                .metadata
+                .change_voters(VoterChange::Remove(old), VoterChangeAck::Committed)
+                .await
+        }
+        error => error,
+    };
+    let (error_code, error_message) = error_fields(outcome);
+    RemoveRaftVoterResponse {
+        error_code,
+        error_message,
+        ..Default::default()
+    }
+}

@@ -1,0 +1,76 @@
+//! Code that AddRaftVoter, RemoveRaftVoter and UpdateRaftVoter share.
+
+use std::{sync::Arc, time::Duration};
+
+use ottla_core::controller::RequestError;
+use ottla_io::Io;
+use ottla_wire::{ApiRequest, ErrorCode, Str};
+
+use crate::{broker::Broker, context::RequestContext, metadata::ControllerEndpoint};
+
+/// The timeout for a request that is forwarded to the leader, in addition to the request's own.
+pub(super) const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Forwards a request from a broker listener to a remote leader. Returns the request if this node
+/// must handle it: it is the leader, the client chose this controller, or forwarding failed.
+pub(super) async fn forward<I: Io, R: ApiRequest + Clone + Send>(
+    broker: &Arc<Broker<I>>,
+    context: &RequestContext,
+    timeout: Duration,
+    request: R,
+) -> Result<R::Response, R> {
+    let leads_elsewhere = broker
+        .metadata
+        .quorum()
+        .filter(|quorum| !quorum.is_leader());
+    match leads_elsewhere {
+        Some(quorum) if !context.connection.is_for_controllers => {
+            let sent = request.clone();
+            let response = quorum.call_leader(timeout, |_| sent).await;
+            response.map_err(|_| request)
+        }
+        _ => Err(request),
+    }
+}
+
+pub(super) fn check_cluster<I: Io>(
+    broker: &Broker<I>,
+    id: Option<&Str>,
+) -> Result<(), RequestError> {
+    match id.is_none_or(|id| *id == *broker.metadata.cluster_id()) {
+        true => Ok(()),
+        false => Err(OTHER_CLUSTER),
+    }
+}
+
+pub(super) fn endpoint(name: &Str, host: &Str, port: u16) -> ControllerEndpoint {
+    ControllerEndpoint {
+        name: name.as_str().to_owned(),
+        host: host.as_str().to_owned(),
+        port,
+    }
+}
+
+pub(super) fn error_fields(outcome: Result<(), RequestError>) -> (i16, Option<Str>) {
+    match outcome {
+        Ok(()) => (ErrorCode::None as i16, None),
+        Err(error) => {
+            // For these APIs Kafka's tools expect NOT_LEADER_OR_FOLLOWER from a non-leader.
+            let code = match error.code {
+                ErrorCode::NotController => ErrorCode::NotLeaderOrFollower,
+                code => code,
+            };
+            (code as i16, Some(Str::from_static(error.message)))
+        }
+    }
+}
+
+const OTHER_CLUSTER: RequestError = RequestError {
+    code: ErrorCode::InconsistentClusterId,
+    message: "The request is for another cluster.",
+};
+
+pub(super) const NO_LISTENER: RequestError = RequestError {
+    code: ErrorCode::InvalidRequest,
+    message: "The request has no listener for the voter.",
+};

@@ -1,0 +1,10 @@
+//! Reading and writing partition logs.
+
+pub mod delete_records;
+pub mod fetch;
+mod leader_hints;
+pub mod list_offsets;
+pub mod offset_for_leader_epoch;
+pub mod produce;
+mod replica;
+mod replica_selector;

@@ -1,0 +1,10 @@
+//! ACLs, SCRAM credentials and client quotas. This version enforces none of them.
+
+pub mod alter_client_quotas;
+pub mod alter_user_scram_credentials;
+pub mod create_acls;
+pub mod delete_acls;
+pub mod describe_acls;
+pub mod describe_client_quotas;
+pub mod describe_user_scram_credentials;
+mod no_authorizer;
