@@ -4,28 +4,20 @@
 //! output is then independent of other tasks on the node, so a simulation replays. With the shared
 //! generator, values would depend on task order.
 
-/// SplitMix64 (Steele, Lea and Flood, 2014): one word of state, good enough for choices that no
-/// correctness depends on.
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
+
+/// Gives the same sequence on every platform. No correctness depends on its quality.
 #[derive(Clone, Debug)]
-pub(crate) struct SmallRng(u64);
+pub(crate) struct SmallRng(Xoshiro256PlusPlus);
 
 impl SmallRng {
     pub(crate) fn new(seed: u64) -> Self {
-        Self(seed)
-    }
-
-    pub(crate) fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        Self(Xoshiro256PlusPlus::seed_from_u64(seed))
     }
 
     /// A number below `bound`; 0 if `bound` is 0.
     pub(crate) fn below(&mut self, bound: usize) -> usize {
-        let wide = u128::from(self.next_u64()) * (bound as u128);
-        (wide >> 64) as usize
+        self.0.random_range(0..bound.max(1))
     }
 }
 
@@ -37,8 +29,8 @@ mod tests {
     fn one_seed_gives_one_sequence() {
         let mut a = SmallRng::new(7);
         let mut b = SmallRng::new(7);
-        let values: Vec<u64> = (0..10).map(|_| a.next_u64()).collect();
-        assert_eq!(values, (0..10).map(|_| b.next_u64()).collect::<Vec<_>>());
+        let values: Vec<usize> = (0..10).map(|_| a.below(1000)).collect();
+        assert_eq!(values, (0..10).map(|_| b.below(1000)).collect::<Vec<_>>());
     }
 
     #[test]

@@ -34,7 +34,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use ottla_sim::{
     disk::DiskFaults,
-    event::What,
+    event::EventKind,
     io::SimIo,
     net::{Link, LinkState},
     run::Harness,
@@ -190,8 +190,8 @@ fn broker_exit_is_a_violation_unless_its_disk_had_faults() {
                 sleep(&harness, Duration::from_millis(10)).await;
             }
             let recording = harness.world().recorder().lock();
-            let events = recording.kept().iter();
-            let found = events.filter(|event| matches!(event.what, What::Violation(_)));
+            let events = recording.events().iter();
+            let found = events.filter(|event| matches!(event.what, EventKind::Violation(_)));
             found.count()
         })
     };

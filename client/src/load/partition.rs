@@ -280,7 +280,8 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
                 };
                 self.files = Some(Files::new(range, self.store.clone(), self.format.clone()));
                 if self.consumer.position(&self.partition)? != Some(start) {
-                    self.consumer.seek_with_epoch(&self.partition, start, epoch)?;
+                    self.consumer
+                        .seek_with_epoch(&self.partition, start, epoch)?;
                 }
                 self.consumer.resume(&self.partition)?;
                 self.fill(None, target).await

@@ -176,7 +176,9 @@ impl<'a, I: Io> StallProbe<'a, I> {
         };
         // Later Fetch versions identify topics only by ID.
         let cap = if topic_id.is_zero() { 12 } else { i16::MAX };
-        let call = self.client.call(leader, ConnectionKind::Fetch, cap, |_| request);
+        let call = self
+            .client
+            .call(leader, ConnectionKind::Fetch, cap, |_| request);
         let (_, response) = call.await.map_err(PartitionError::Request)?;
         BrokerError::check(response.error_code, None).map_err(PartitionError::Broker)?;
         let mut data = response.responses.into_iter().flat_map(|it| it.partitions);

@@ -1,13 +1,13 @@
 //! Deprecated names of released items.
 
-pub(crate) mod produce_forwarding;
 pub(crate) mod controller;
-pub(crate) mod group;
-mod metadata;
-pub(crate) mod quorum;
 pub(crate) mod fetch;
+pub(crate) mod group;
+pub(crate) mod limits;
 pub(crate) mod log;
 pub(crate) mod log_moving;
+mod metadata;
 mod partition;
+pub(crate) mod produce_forwarding;
+pub(crate) mod quorum;
 mod replication;
-pub(crate) mod limits;

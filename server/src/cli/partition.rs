@@ -98,7 +98,7 @@ async fn reassign(
         requested.insert(partition(name)?, None);
     }
     let results = admin.reassign_partitions(&requested).await?;
-    report(results, "is being reassigned")
+    report(results, "has its reassignment updated")
 }
 
 async fn list_reassignments(admin: &Admin<RealIo>, json: bool) -> Result<(), Failure> {

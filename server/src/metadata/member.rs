@@ -101,10 +101,7 @@ impl<I: Io> Driver<I> {
         requests: &mut mpsc::Receiver<ControllerEvent>,
     ) -> Result<(), DriveError> {
         let reopen = self.sleep_until(self.next_reopen());
-        let committed = self
-            .shared
-            .log
-            .wait_beyond(member.next, Isolation::LocalHighWatermark);
+        let committed = self.shared.log.wait_beyond(member.next, Isolation::Settled);
         let timer = self.sleep_until(self.controller.next_timer().map(|(at, _)| at));
         let snapshot = snapshot_finished(&mut self.snapshot);
         tokio::select! {
@@ -139,7 +136,7 @@ impl<I: Io> Driver<I> {
         let read = self
             .shared
             .log
-            .read_from(from, READ_BYTES, Isolation::LocalHighWatermark);
+            .read_from(from, READ_BYTES, Isolation::Settled);
         let bytes = match read.await {
             Ok(bytes) => bytes,
             Err(ReadError::Query(QueryError::OffsetOutOfRange { log_start, .. }))

@@ -144,7 +144,7 @@ fn fill(ballast: &Path) {
 fn producer(io: &RealIo, address: &str, delivery_timeout: Duration) -> Producer<RealIo> {
     let config = ProducerConfig {
         idempotent: false,
-        delivery_timeout: delivery_timeout,
+        delivery_timeout,
         ..ProducerConfig::default()
     };
     Producer::builder(io.clone(), [address])
