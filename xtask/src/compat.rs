@@ -1,7 +1,7 @@
 //! `cargo xtask compat`: checks that programs written for the first release still compile.
 //!
-//! cargo-semver-checks compares the public API of each library with [`RELEASE`], and the examples of
-//! that commit are type-checked against today's crates. Ordinary tests cover the released flags,
+//! cargo-semver-checks compares the public API of each library with [`RELEASE`], and the examples
+//! of that commit are type-checked against today's crates. Ordinary tests cover the released flags,
 //! metric names and scenario files.
 
 #![allow(clippy::print_stdout, reason = "the verdicts are the command's output")]

@@ -56,7 +56,7 @@ pub(super) struct LogLocation<I: Io> {
     pub(super) dir: PathBuf,
     /// How long deleted files stay, in milliseconds.
     pub(super) delete_delay: Arc<AtomicU64>,
-    /// [`Directory::anchor_advanced`](super::directory::Directory::anchored).
+    /// [`Directory::anchor_advanced`](super::directory::Directory::anchor_advanced).
     pub(super) anchor_advanced: Arc<Notify>,
     /// Where the partition signals pending requests to other nodes.
     pub(super) outbox: Arc<ReplicaOutbox>,

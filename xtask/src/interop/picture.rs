@@ -56,7 +56,7 @@ impl InteropPaths {
         // The run is expected to fail. Only the page matters.
         Command::new(sim::build()?)
             .arg("replay")
-            .arg(self.sources.join(PICTURE).join("story.toml"))
+            .arg(self.sources.join(PICTURE).join("scenario.toml"))
             .args(["--seed", SEED, "--html"])
             .arg(&pages[0])
             .stdout(Stdio::null())

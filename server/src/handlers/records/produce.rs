@@ -1,9 +1,9 @@
 //! Produce (0): validates batches and appends them to partitions.
 //!
 //! Pipelined requests of one connection append in the order of their arrival, which idempotent
-//! producers rely on (see [`crate::validation`]). The handler then waits for what `acks` promises.
-//! With acks=all it waits for at most the request's timeout, or longer for the sync of a partition
-//! with one replica.
+//! producers rely on (see `server/src/validation.rs`). The handler then waits for what `acks`
+//! promises. With acks=all it waits for at most the request's timeout, or longer for the sync of a
+//! partition with one replica.
 
 use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
