@@ -1,5 +1,7 @@
 //! The released interface of produce forwarding. It forwards nothing: a former leader returns
 //! `NOT_LEADER_OR_FOLLOWER` with the current leader (KIP-951).
+//!
+//! The types are not hidden from the docs, because the API check would then lose their auto traits.
 
 #![allow(deprecated, reason = "these items refer to each other")]
 
@@ -14,7 +16,6 @@ use crate::storage::{Acks, AppendError, AppendOptions, Appended, Origin, Partiti
 
 /// A forwarding policy. All variants have the same effect: the append is rejected.
 #[deprecated(note = "brokers do not forward produce requests")]
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Onward {
     /// Reject the append.
@@ -27,7 +28,6 @@ pub enum Onward {
 
 /// A client's append that was not acknowledged.
 #[deprecated(note = "use `AppendError`")]
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Refused {
     /// The reason for the rejection.
@@ -38,7 +38,6 @@ pub struct Refused {
 
 /// A position in a forwarding queue. No value of this type exists.
 #[deprecated(note = "brokers do not forward produce requests")]
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Turn(Infallible);
 
