@@ -502,9 +502,9 @@ pub const FETCH_SESSIONS_PARTITIONS_MAX: usize = 400_000;
 
 const _: () = assert!(FETCH_SESSION_PARTITIONS_MAX <= FETCH_SESSIONS_PARTITIONS_MAX);
 
-/// The largest decompressed batch that a timestamp lookup searches. For a larger batch the lookup
-/// uses only the header.
-pub const LOOKUP_BATCH_BYTES_MAX: usize = 64 << 20;
+/// The bytes that a timestamp lookup may decompress in one segment: enough for any validated batch.
+/// Beyond that the lookup uses only a batch's header.
+pub const LOOKUP_BATCH_BYTES_MAX: usize = crate::batch::BATCH_DECOMPRESSED_BYTES_MAX;
 
 /// Invalid records of a rejected batch that the response reports individually. The producer fails
 /// the other records with them. A small batch may hold millions.

@@ -28,6 +28,10 @@ const OFFLOAD_THREADS: usize = 8;
 /// Threads for larger batches. Each can hold a zstd window of 128 MiB.
 const OVERSIZED_THREADS: usize = 2;
 
+/// How much the batches of one request may grow when they are rewritten. Only the request's own
+/// bytes are charged to the request memory, and a kilobyte can become `max.message.bytes`.
+pub(crate) const REQUEST_GROWTH_BYTES_MAX: usize = 64 << 20;
+
 pub(crate) type Verdict = Result<Validated, ValidationError>;
 
 /// The records of one partition in a request.
@@ -65,7 +69,8 @@ impl Validation {
     /// Validates the batches of one request and returns their verdicts in order. The caller must
     /// append them before it drops the turn, and must first poll this in the order of arrival.
     ///
-    /// Verdicts are missing at the end only if a thread was lost, which happens at shutdown.
+    /// The last verdicts are missing if the request exceeds [`REQUEST_GROWTH_BYTES_MAX`], or if a
+    /// thread was lost at shutdown. The client retries those batches.
     pub(crate) async fn run<I: Io>(
         &self,
         io: &I,
@@ -82,7 +87,7 @@ impl Validation {
             let _ = previous.await;
         }
         let jobs: Arc<[Job]> = jobs.into();
-        while verdicts.len() < jobs.len() {
+        while verdicts.len() < jobs.len() && growth(&jobs, &verdicts) < REQUEST_GROWTH_BYTES_MAX {
             let start = verdicts.len();
             let rest = (Arc::clone(&jobs), start..jobs.len());
             verdicts.extend(self.offload(io, &self.offload, rest, OFFLOAD_BUDGET).await);
@@ -136,6 +141,17 @@ impl Validation {
     }
 }
 
+/// The bytes that rewriting has added to the accepted batches.
+fn growth(jobs: &[Job], verdicts: &[Verdict]) -> usize {
+    let grown = |(job, verdict): (&Job, &Verdict)| {
+        let stored = verdict
+            .as_ref()
+            .map_or(0, |valid| valid.batch.bytes().len());
+        stored.saturating_sub(job.records.len())
+    };
+    jobs.iter().zip(verdicts).map(grown).sum()
+}
+
 /// The verdicts of the first jobs, up to the one that exceeds `budget`.
 fn run_within(jobs: &[Job], codecs: &StreamingCodecs, mut budget: WorkBudget) -> Vec<Verdict> {
     jobs.iter()
@@ -181,6 +197,25 @@ mod tests {
         rules.compression = compression.map(|codec| (codec, None));
         let records = batch.build();
         vec![Job { records, rules }]
+    }
+
+    #[test]
+    fn validation_stops_when_rewritten_batches_exceed_the_growth_limit() {
+        let mut batch = BatchBuilder::new();
+        batch.push(0, None, Some(&vec![0; 1_000_000])).unwrap();
+        let records = batch.build_compressed(Compression::Snappy, None).unwrap();
+        let jobs = (0..200).flat_map(|_| job(Some(Compression::None)));
+        let jobs = jobs
+            .map(|job| Job {
+                records: records.clone(),
+                ..job
+            })
+            .collect();
+        let verdicts =
+            real::run(|io| async move { Validation::default().run(&io, 1, jobs).await.0 });
+        let verdicts = verdicts.unwrap();
+        assert!((70..100).contains(&verdicts.len()), "{}", verdicts.len());
+        assert!(verdicts.iter().all(Result::is_ok));
     }
 
     #[test]

@@ -8,6 +8,7 @@ pub(crate) mod old;
 mod reader;
 mod rewrite;
 mod scan;
+mod timestamps;
 mod validator;
 
 use alloc::vec::Vec;
@@ -22,6 +23,7 @@ use ottla_wire::{
     records::{Compression, MAGIC, RecordError, RecordIter, TimestampType, timestamps},
 };
 pub use reader::RecordFault;
+pub use timestamps::read_timestamps;
 pub use validator::{
     BATCH_DECOMPRESSED_BYTES_MAX, RecordViolation, Rules, Validated, ValidationError, Violation,
     WorkBudget, validate,

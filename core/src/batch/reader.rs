@@ -166,6 +166,18 @@ impl<'a> RecordStream<'a> {
         &self.decompressor.chunk()[self.at..]
     }
 
+    /// Like [`Source::record`], but faster for a record within the current chunk.
+    pub(super) fn next_record(&mut self) -> Result<(RecordPrefix, bool), RecordFault> {
+        let mut chunk = self.buffered();
+        let len = chunk.len();
+        let Ok(record) = chunk.record() else {
+            return self.record();
+        };
+        let read = len - chunk.len();
+        self.at += read;
+        Ok(record)
+    }
+
     /// Reads `len` bytes and passes them to `sink` in pieces.
     pub(super) fn copy(
         &mut self,

@@ -78,7 +78,8 @@ struct Shared<I: Io> {
 /// Counts a connection against its address's limit and the broker's limit until it is dropped.
 struct ConnectionGuard<I: Io> {
     shared: Arc<Shared<I>>,
-    ip: IpAddr,
+    /// The address whose limit the connection counts against, if any.
+    ip: Option<IpAddr>,
     _slot: ConnectionSlot,
 }
 
@@ -220,7 +221,13 @@ async fn accept<I: Io>(
         };
         match accepted {
             Ok((stream, peer, slot)) => {
-                let Some(guard) = shared.check_ip_limit(peer.ip(), slot).await else {
+                // As with `max.connections`, a client limit must not isolate a node, and a
+                // node's own connections must not use up the limit of its host.
+                let guard = match settings.is_for_controllers {
+                    true => Some(shared.guard(None, slot)),
+                    false => shared.check_ip_limit(peer.ip(), slot).await,
+                };
+                let Some(guard) = guard else {
                     continue;
                 };
                 let info = Arc::new(ConnectionInfo {
@@ -290,6 +297,16 @@ impl<I: Io> Shared<I> {
         }
     }
 
+    fn guard(self: &Arc<Self>, ip: Option<IpAddr>, slot: ConnectionSlot) -> ConnectionGuard<I> {
+        self.broker.metrics.connections.open.inc();
+        self.broker.metrics.connections.accepted.inc();
+        ConnectionGuard {
+            shared: Arc::clone(self),
+            ip,
+            _slot: slot,
+        }
+    }
+
     /// Counts a connection from `ip`. Returns `None` if the address is at its limit.
     async fn check_ip_limit(
         self: &Arc<Self>,
@@ -305,13 +322,7 @@ impl<I: Io> Shared<I> {
             let count = per_ip.entry(ip).or_default();
             if *count < max {
                 *count += 1;
-                self.broker.metrics.connections.open.inc();
-                self.broker.metrics.connections.accepted.inc();
-                return Some(ConnectionGuard {
-                    shared: Arc::clone(self),
-                    ip,
-                    _slot: slot,
-                });
+                return Some(self.guard(Some(ip), slot));
             }
             if *count == 0 {
                 per_ip.remove(&ip);
@@ -345,10 +356,12 @@ impl<I: Io> Drop for ConnectionGuard<I> {
             .per_ip
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = per_ip.get_mut(&self.ip) {
+        if let Some(ip) = self.ip
+            && let Some(count) = per_ip.get_mut(&ip)
+        {
             *count -= 1;
             if *count == 0 {
-                per_ip.remove(&self.ip);
+                per_ip.remove(&ip);
             }
         }
     }

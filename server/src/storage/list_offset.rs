@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 use ottla_core::{
+    batch::read_timestamps,
     limits::LOOKUP_BATCH_BYTES_MAX,
     log::{
         FileName,
@@ -13,12 +14,20 @@ use ottla_core::{
     partition::{Isolation, ListedOffset, OffsetSpec, Partition, QueryError},
 };
 use ottla_io::{File, Io, OpenMode};
-use ottla_wire::records::{BatchView, RecordIter, compression::CompressionError};
+use ottla_wire::records::{BatchView, CodecError, streaming::StreamingCodecs};
+use tokio::sync::Semaphore;
 
 use super::{PartitionHandle, ReadError};
 
 /// The size of the first read in search of a batch: a few index intervals.
 const FIRST_READ_BYTES: usize = 64 << 10;
+
+/// A lookup decompresses this much of a batch on its own task, and restarts on another thread if
+/// that does not suffice.
+const INLINE_BYTES_MAX: usize = 256 << 10;
+
+/// The threads of this process that search large batches. Each can hold a zstd window of 128 MiB.
+static LOOKUP_THREADS: Semaphore = Semaphore::const_new(2);
 
 /// The result of a lookup, or the file search that it needs.
 enum Lookup {
@@ -150,7 +159,10 @@ impl<I: Io> PartitionHandle<I> {
                     }
                 }
                 TimeAnswer::Batch { bytes: batch, next } => {
-                    if let Some(record) = pick(&batch, position, &plan, &mut decompressed_max)? {
+                    let io = &self.hosted.io;
+                    if let Some(record) =
+                        pick(io, &batch, position, plan, &mut decompressed_max).await?
+                    {
                         found = Some(record);
                         match plan.beyond(record.1) {
                             Some(beyond) => plan = beyond,
@@ -198,10 +210,11 @@ fn plan_lookup(machine: &Partition, spec: OffsetSpec, isolation: Isolation) -> L
 /// that were never decompressed, and each may claim a timestamp that none of its records has. A
 /// batch over the limit is treated as one record, so a consumer that starts at its first offset
 /// misses nothing.
-fn pick(
+async fn pick<I: Io>(
+    io: &I,
     bytes: &Bytes,
     position: u64,
-    plan: &TimePlan,
+    plan: TimePlan,
     decompressed_max: &mut usize,
 ) -> Result<Option<(i64, i64)>, ReadError> {
     let damaged = || Damaged {
@@ -210,18 +223,32 @@ fn pick(
         reason: Damage::Crc,
     };
     let batch = BatchView::new(bytes).map_err(|_| damaged())?;
-    let offset = batch.base_offset();
-    let payload = match batch.records(*decompressed_max) {
-        Ok(payload) => payload,
-        Err(CompressionError::TooLarge { .. }) => {
-            let whole = (offset.max(plan.from), batch.header().max_timestamp);
-            return Ok(find::pick([whole], plan));
-        }
-        Err(_) => return Err(ReadError::Query(QueryError::Corrupt { offset })),
+    let (offset, max_timestamp) = (batch.base_offset(), batch.header().max_timestamp);
+    let search = move |batch: &BatchView, max| {
+        let codecs = StreamingCodecs::default();
+        read_timestamps(batch.header(), batch.payload(), &codecs, max, |records| {
+            find::pick(records, &plan)
+        })
     };
-    *decompressed_max = decompressed_max.saturating_sub(payload.len());
-    let records = RecordIter::new(batch.header(), &payload)
-        .map_while(Result::ok)
-        .map(|record| (record.offset, record.timestamp));
-    Ok(find::pick(records, plan))
+    let max = *decompressed_max;
+    let mut searched = search(&batch, max.min(INLINE_BYTES_MAX));
+    if searched == Err(CodecError::TooLarge) && max > INLINE_BYTES_MAX {
+        let permit = LOOKUP_THREADS.acquire().await;
+        let task = io.spawn_compute("lookup", move || {
+            let _permit = permit;
+            search(&batch, max)
+        });
+        searched = task.await.map_err(|_| QueryError::Offline)?;
+    }
+    match searched {
+        Ok((found, decompressed)) => {
+            *decompressed_max -= decompressed;
+            Ok(found)
+        }
+        Err(CodecError::TooLarge) => {
+            *decompressed_max = 0;
+            Ok(find::pick([(offset.max(plan.from), max_timestamp)], &plan))
+        }
+        Err(_) => Err(ReadError::Query(QueryError::Corrupt { offset })),
+    }
 }

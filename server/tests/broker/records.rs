@@ -23,7 +23,7 @@ const CRC: usize = 17;
 const CRC_RANGE_START: usize = 21;
 
 /// A ListOffsets request for partition 0. The timestamp -3 is MAX_TIMESTAMP.
-fn list_offsets_request(topic: &str, timestamp: i64) -> ListOffsetsRequest {
+pub(super) fn list_offsets_request(topic: &str, timestamp: i64) -> ListOffsetsRequest {
     ListOffsetsRequest {
         replica_id: -1,
         topics: vec![ListOffsetsTopic {

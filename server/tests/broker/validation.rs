@@ -8,14 +8,16 @@ use ottla_io::Clock;
 use ottla_wire::{
     ErrorCode,
     codec::varint,
-    messages::{ApiKey, ProduceResponse, produce_response::PartitionProduceResponse},
+    messages::{
+        ApiKey, ListOffsetsResponse, ProduceResponse, produce_response::PartitionProduceResponse,
+    },
     records::{BatchBuilder, Compression, compression::compress},
 };
 use tokio::io::AsyncWriteExt;
 
 use super::{
     connections::{TestBroker, decode, frame, with_broker},
-    records::{plain, produce_request_for},
+    records::{list_offsets_request, plain, produce_request_for},
 };
 
 /// Creates a topic, and sends each batch in a request of its own before it reads any response.
@@ -130,6 +132,25 @@ fn timestamp_limits_apply_to_every_record_in_every_codec() {
             let named = response.record_errors.iter().map(|error| error.batch_index);
             assert_eq!(named.collect::<Vec<_>>(), [1, 3]);
         }
+        env
+    });
+}
+
+#[test]
+fn lookup_by_time_finds_the_record_after_a_large_one() {
+    with_broker(&[], |env| async move {
+        let mut batch = BatchBuilder::new();
+        batch.push(1000, None, Some(&vec![0; 2 << 20])).unwrap();
+        batch.push(2000, None, None).unwrap();
+        let batch = batch.build_compressed(Compression::Zstd, None).unwrap();
+        pipeline(&env, NewTopic::new("t", 1, 1), &[batch]).await;
+        let mut stream = env.connect().await;
+        let request = frame(ApiKey::ListOffsets, 7, 2, &list_offsets_request("t", 1500));
+        stream.write_all(&request).await.unwrap();
+        let response = env.response(&mut stream).await;
+        let (_, response): (_, ListOffsetsResponse) = decode(ApiKey::ListOffsets, 7, response);
+        let found = &response.topics[0].partitions[0];
+        assert_eq!((found.offset, found.timestamp), (1, 2000));
         env
     });
 }

@@ -6,7 +6,7 @@ use ottla_client::admin::Admin;
 use ottla_io::{Clock, real};
 use ottla_wire::{
     ErrorCode,
-    messages::{FindCoordinatorRequest, MetadataRequest},
+    messages::{ApiVersionsRequest, FindCoordinatorRequest, MetadataRequest},
 };
 
 use crate::{
@@ -115,4 +115,16 @@ fn refused_connection_fences_only_a_broker_that_was_reachable() {
     reachable.kill();
     assert!(alive(&[2, 4]).unwrap(), "{}", controller.errors());
     assert_eq!(controller.errors().matches("fencing the broker").count(), 1);
+}
+
+#[test]
+fn connections_to_the_controller_listener_do_not_use_the_per_address_limit() {
+    let (dir, voter) = (tempfile::tempdir().unwrap(), Ports::free());
+    let more = ["max.connections.per.ip=1"];
+    let node = start(&dir.path().join("node1"), voter, voter.clients, &more);
+    let _open = [voter.controllers, voter.controllers, node.port].map(|port| {
+        let mut raw = Raw::connect(port);
+        assert_eq!(raw.call(0, &ApiVersionsRequest::default()).error_code, 0);
+        raw
+    });
 }

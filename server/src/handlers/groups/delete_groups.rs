@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use ottla_core::group::{Request, Response};
 use ottla_io::Io;
 use ottla_wire::messages::{
@@ -11,6 +11,9 @@ use ottla_wire::messages::{
 
 use super::shared::{call_coordinator, code};
 use crate::{broker::Broker, context::RequestContext};
+
+/// Each deletion in flight takes about 3 KB.
+const CONCURRENT_DELETIONS_MAX: usize = 1024;
 
 /// Deletes the groups concurrently, so that groups of one offsets partition share appends.
 pub async fn handle<I: Io>(
@@ -31,8 +34,9 @@ pub async fn handle<I: Io>(
             ..Default::default()
         }
     });
+    let results = stream::iter(deletions).buffered(CONCURRENT_DELETIONS_MAX);
     DeleteGroupsResponse {
-        results: join_all(deletions).await,
+        results: results.collect().await,
         ..Default::default()
     }
 }

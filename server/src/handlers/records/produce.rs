@@ -30,7 +30,7 @@ use crate::{
     context::RequestContext,
     handlers::{errors, partition_lookup},
     storage::{Acks, AppendError, Appended, PartitionHandle, TopicCompression, TopicPartition},
-    validation::{Job, Verdict},
+    validation::{Job, REQUEST_GROWTH_BYTES_MAX, Verdict},
 };
 
 /// The first version that identifies topics by id.
@@ -240,7 +240,11 @@ fn append_all<I: Io>(
 ) -> Vec<Topic<PartitionResult>> {
     let mut verdicts = verdicts.into_iter();
     let mut start = |index, target: Target<I>| {
-        let aborted = || Rejection::new(ErrorCode::RequestTimedOut, "validation was aborted");
+        let aborted = || {
+            let max = REQUEST_GROWTH_BYTES_MAX;
+            let text = format!("not processed: a request may grow by {max} bytes when rewritten");
+            Rejection::new(ErrorCode::RequestTimedOut, text)
+        };
         let verdict = verdicts.next().ok_or_else(aborted)?;
         let validated =
             verdict.inspect_err(|_| _ = broker.metrics.records.refused_batches.inc())?;

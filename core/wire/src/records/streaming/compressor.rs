@@ -16,6 +16,9 @@ use crate::records::compression::{self, XERIAL_HEADER_LEN};
 /// one is worth a context of its own.
 const BUFFER_BYTES: usize = 1 << 20;
 
+/// For input of unknown length, higher zstd levels allocate up to 700 MB.
+const ZSTD_STREAM_LEVEL_MAX: i32 = 19;
+
 pub(super) struct StreamCompressor {
     codec: Compression,
     level: Option<i32>,
@@ -93,7 +96,10 @@ impl Encoder {
             Compression::Lz4 => Self::Lz4(Box::new(compression::lz4_encoder())),
             Compression::Zstd => {
                 let level = level.unwrap_or(zstd::DEFAULT_COMPRESSION_LEVEL);
-                Self::Zstd(zstd::Encoder::new(Vec::new(), level)?)
+                Self::Zstd(zstd::Encoder::new(
+                    Vec::new(),
+                    level.min(ZSTD_STREAM_LEVEL_MAX),
+                )?)
             }
         })
     }
