@@ -221,8 +221,8 @@ async fn accept<I: Io>(
         };
         match accepted {
             Ok((stream, peer, slot)) => {
-                // As with `max.connections`, a client limit must not isolate a node, and a
-                // node's own connections must not use up the limit of its host.
+                // A client limit must not isolate a node, and the controller connections of a node
+                // must not use up the limit of its host.
                 let guard = match settings.is_for_controllers {
                     true => Some(shared.guard(None, slot)),
                     false => shared.check_ip_limit(peer.ip(), slot).await,
