@@ -90,10 +90,12 @@ pub(crate) fn install() -> Result<PathBuf, Failure> {
     let checker = prefix.join("bin/cargo-semver-checks");
     if !checker.exists() {
         run(cargo()
-            .args(["install", "--debug", "--locked", "cargo-semver-checks"])
+            .args(["install", "--locked", "cargo-semver-checks"])
             .args(["--version", CHECKER_VERSION, "--root"])
             .arg(&prefix)
-            .env("CARGO_PROFILE_DEV_DEBUG", "none")
+            .env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0")
+            .env("CARGO_PROFILE_RELEASE_LTO", "off")
+            .env("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "16")
             .env("CARGO_INCREMENTAL", "0"))?;
     }
     Ok(checker)

@@ -9,7 +9,8 @@ pub(crate) fn assert_flags_exist(binary: &str, released: &str) {
         call.args(command.split_whitespace()).args([flag, "--help"]);
         let output = call.output().expect("the binary starts");
         let errors = String::from_utf8_lossy(&output.stderr);
-        output.status.success() || errors.contains("a value is required")
+        let lacks_value = ["a value is required", "invalid value '--help'"];
+        output.status.success() || lacks_value.iter().any(|text| errors.contains(text))
     };
     assert!(!is_known("", "--no-such-flag"));
     for line in released.lines() {

@@ -172,7 +172,7 @@ PAGES = {
     # `cargo xtask test` is a step of CI's own.
     "README.md": [broker, tools, None, simulator],
     "docs/quickstart.md": [*CLIENTS, hdfs, load, spark],
-    "docs/loading.md": [load, spark, spark],
+    "docs/loading.md": [load, spark, spark, None],
     "docs/operations.md": Nodes(PLACE, going).snippets(),
     # The bug that is planted on this page is planted by hand.
     "docs/simulation.md": [simulator, None, application],
