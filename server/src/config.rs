@@ -20,7 +20,7 @@ mod providers;
 mod secrets;
 mod spelling;
 
-pub(crate) use acted_on::acts_on;
+pub(crate) use acted_on::{RACK_AWARE_SELECTOR, acts_on};
 pub use environment::Environment;
 pub use error::ConfigError;
 

@@ -10,7 +10,12 @@
 //!
 //! Every request has a limit on its entries (`limited`), and a large request is processed on a
 //! separate thread (`large`). Both apply here, so handlers need no checks of their own.
+//!
+//! Two handlers are here and not in [`crate::handlers`], because they use the table:
+//! [`api_versions`] reports it, and [`envelope`] dispatches the request that it embeds.
 
+pub mod api_versions;
+pub mod envelope;
 mod large;
 mod limited;
 mod rejections;
@@ -28,7 +33,6 @@ use ottla_wire::{
     messages::{self, ApiKey, RequestHeader, ResponseHeader, api_versions_response::ApiVersion},
 };
 
-pub(crate) use self::large::LargeRequests;
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::dispatch::*;
 use crate::{
@@ -37,17 +41,17 @@ use crate::{
     handlers::{
         add_raft_voter, allocate_producer_ids, alter_client_quotas, alter_configs, alter_partition,
         alter_partition_reassignments, alter_replica_log_dirs, alter_user_scram_credentials,
-        api_versions, assign_replicas_to_dirs, begin_quorum_epoch, broker_heartbeat,
-        broker_registration, controller_registration, create_acls, create_partitions,
-        create_topics, delete_acls, delete_groups, delete_records, delete_topics, describe_acls,
-        describe_client_quotas, describe_cluster, describe_configs, describe_groups,
-        describe_log_dirs, describe_producers, describe_quorum, describe_topic_partitions,
-        describe_transactions, describe_user_scram_credentials, elect_leaders, end_quorum_epoch,
-        envelope, fetch, fetch_snapshot, find_coordinator, heartbeat, incremental_alter_configs,
-        init_producer_id, join_group, leave_group, list_config_resources, list_groups,
-        list_offsets, list_partition_reassignments, list_transactions, metadata, offset_commit,
-        offset_delete, offset_fetch, offset_for_leader_epoch, produce, remove_raft_voter,
-        sync_group, unregister_broker, update_features, update_raft_voter, vote, write_txn_markers,
+        assign_replicas_to_dirs, begin_quorum_epoch, broker_heartbeat, broker_registration,
+        controller_registration, create_acls, create_partitions, create_topics, delete_acls,
+        delete_groups, delete_records, delete_topics, describe_acls, describe_client_quotas,
+        describe_cluster, describe_configs, describe_groups, describe_log_dirs, describe_producers,
+        describe_quorum, describe_topic_partitions, describe_transactions,
+        describe_user_scram_credentials, elect_leaders, end_quorum_epoch, fetch, fetch_snapshot,
+        find_coordinator, heartbeat, incremental_alter_configs, init_producer_id, join_group,
+        leave_group, list_config_resources, list_groups, list_offsets,
+        list_partition_reassignments, list_transactions, metadata, offset_commit, offset_delete,
+        offset_fetch, offset_for_leader_epoch, produce, remove_raft_voter, sync_group,
+        unregister_broker, update_features, update_raft_voter, vote, write_txn_markers,
     },
 };
 

@@ -7,8 +7,9 @@ use ottla_core::log::checkpoint::{self, MetaProperties};
 use ottla_io::{Disk, Io};
 
 use crate::{
-    BrokerSettings, StartError,
+    broker::StartError,
     metadata::{BootstrapSettings, InitialVoters, format_directory},
+    settings::BrokerSettings,
     storage::{self, OpenError, StorageSettings},
 };
 

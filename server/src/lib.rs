@@ -1,9 +1,16 @@
 //! The broker: connects sockets, the state machines of `ottla-core` and an `ottla-io` backend.
 //!
-//! [`net`] splits connections into frames, and [`dispatch`] decodes requests and encodes responses.
-//! [`handlers`] serve each API through [`storage`] and the other drivers, and [`broker`] assembles
-//! the components. The binary (`main.rs`) adds the command line and the real backend. The simulator
-//! runs the same [`broker::Broker`] on a simulated backend.
+//! The modules form layers, and each imports only from those below it. From the top:
+//!
+//! 1. [`node`] starts and stops the components.
+//! 2. [`net`] splits connections into frames.
+//! 3. [`dispatch`] decodes requests and encodes responses.
+//! 4. [`handlers`] serve each API.
+//! 5. [`broker`] holds the state that all requests share, including [`settings`] and [`metrics`].
+//! 6. [`metadata`], [`coordinator`], [`storage`] and the other drivers run the state machines.
+//!
+//! The binary (`main.rs`) adds the command line and the real backend. The simulator runs the same
+//! [`broker::Broker`] on a simulated backend.
 //!
 //! The state machines for logs, partitions, groups, the quorum and the controller are in
 //! `ottla-core`. Some safety rules are implemented in this crate: the replica lifecycle
@@ -23,14 +30,17 @@ pub mod loggers;
 pub mod metadata;
 pub mod metrics;
 pub mod net;
+pub mod node;
 mod parallel_io;
 pub mod quorum;
 mod replication;
 pub mod settings;
 pub mod storage;
+mod validation;
+mod warnings;
 
-pub use broker::{Broker, RunningBroker, StartError};
+pub use broker::{Broker, StartError};
 pub use context::RequestContext;
 pub use loggers::Loggers;
+pub use node::RunningBroker;
 pub use settings::BrokerSettings;
-mod validation;

@@ -96,19 +96,14 @@ impl EncodeLabelValue for ApiName {
     }
 }
 
-impl Default for Metrics {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl Metrics {
-    /// Creates a registry with all metrics at zero.
+    /// Creates a registry with all metrics at zero. It exports request metrics for the `served`
+    /// APIs.
     #[must_use]
-    pub fn new() -> Self {
+    pub fn for_apis(served: &[ApiKey]) -> Self {
         let mut registry = Registry::with_prefix("ottla");
         let metrics = Self {
-            requests: RequestMetrics::register(&mut registry),
+            requests: RequestMetrics::register(&mut registry, served),
             connections: ConnectionMetrics::register(&mut registry),
             records: RecordMetrics::register(&mut registry),
             registry: Arc::default(),
@@ -155,7 +150,7 @@ fn seconds() -> Histogram {
 }
 
 impl RequestMetrics {
-    fn register(registry: &mut Registry) -> Self {
+    fn register(registry: &mut Registry, served: &[ApiKey]) -> Self {
         let answered = Family::<ApiLabel, Counter>::default();
         let times = Family::<ApiLabel, Histogram>::new_with_constructor(seconds);
         registry.register("requests", "Requests completed", answered.clone());
@@ -167,7 +162,7 @@ impl RequestMetrics {
         let of = |&api: &ApiKey| {
             let label = ApiLabel { api: ApiName(api) };
             // Export only the APIs that the broker serves.
-            if crate::dispatch::SERVED.contains(&api) {
+            if served.contains(&api) {
                 ApiMetrics {
                     answered: answered.get_or_create(&label).clone(),
                     seconds: times.get_or_create(&label).clone(),
@@ -262,7 +257,7 @@ mod tests {
 
     #[test]
     fn text_output_contains_recorded_values() {
-        let metrics = Metrics::new();
+        let metrics = Metrics::for_apis(&[ApiKey::ApiVersions]);
         metrics
             .requests
             .answered(ApiKey::ApiVersions, Duration::from_millis(3));
@@ -272,6 +267,7 @@ mod tests {
             text.contains("ottla_requests_total{api=\"ApiVersions\"} 1"),
             "{text}"
         );
+        assert!(!text.contains("api=\"Fetch\""), "{text}");
         assert!(text.contains("ottla_received_bytes_total 17"), "{text}");
     }
 }

@@ -9,11 +9,10 @@ use ottla_core::{
 };
 
 use crate::{
-    config::BrokerConfig,
+    config::{BrokerConfig, RACK_AWARE_SELECTOR},
     coordinator::GroupSettings,
     loggers::Loggers,
     metadata::{MetadataSettings, partition_config},
-    net::{ListenerSettings, NetSettings},
     storage::{PartitionConfig, StorageSettings},
 };
 
@@ -23,10 +22,6 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 /// How long a fetch session must be idle before any other may evict it. Kafka uses the same value.
 const FETCH_SESSION_IDLE_MIN: Duration = Duration::from_secs(120);
-
-/// Kafka's built-in replica selector for fetching from the closest replica (KIP-392).
-pub(crate) const RACK_AWARE_SELECTOR: &str =
-    "org.apache.kafka.common.replica.RackAwareReplicaSelector";
 
 /// The startup settings of a broker.
 #[derive(Clone, Debug)]
@@ -81,6 +76,53 @@ impl BrokerSettings {
                 .is_some_and(|class| class.trim() == RACK_AWARE_SELECTOR),
             loggers: Loggers::default(),
             secret_keys: config.secret_keys.clone(),
+        }
+    }
+}
+
+/// The static network configuration. Connection limits are dynamic, and are read from the metadata
+/// instead.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NetSettings {
+    /// `listeners`.
+    pub listeners: Vec<ListenerSettings>,
+    /// `socket.request.max.bytes`; at most [`FRAME_BYTES_MAX`].
+    pub socket_request_max_bytes: usize,
+    /// `connections.max.idle.ms`.
+    pub connections_max_idle: Duration,
+    /// How long a clean shutdown waits for requests in flight.
+    pub shutdown_grace: Duration,
+}
+
+/// One of `listeners`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListenerSettings {
+    /// The listener's name, such as `PLAINTEXT`.
+    pub name: Arc<str>,
+    /// The host to bind; empty for all interfaces.
+    pub host: String,
+    /// The port to bind; 0 picks a free one.
+    pub port: u16,
+    /// Whether this is a controller listener.
+    pub is_for_controllers: bool,
+    /// Whether only other nodes use this listener, which exempts it from `max.connections`.
+    pub is_for_nodes: bool,
+}
+
+impl Default for NetSettings {
+    /// Kafka's defaults, with one plaintext listener on the loopback interface.
+    fn default() -> Self {
+        Self {
+            listeners: vec![ListenerSettings {
+                name: "PLAINTEXT".into(),
+                host: "127.0.0.1".into(),
+                port: 9092,
+                is_for_controllers: false,
+                is_for_nodes: false,
+            }],
+            socket_request_max_bytes: (100 << 20).min(FRAME_BYTES_MAX),
+            connections_max_idle: Duration::from_secs(600),
+            shutdown_grace: Duration::from_secs(5),
         }
     }
 }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use ottla::{
-    broker::{Broker, RunningBroker},
+    Broker, RunningBroker,
     config::BrokerConfig,
     format,
     metadata::{BootstrapSettings, InitialVoters},

@@ -1,4 +1,5 @@
-//! The released modules of [`crate::handlers`] that held several APIs each.
+//! The released modules of [`crate::handlers`] that held several APIs each, or that are now in
+//! [`crate::dispatch`].
 
 #[deprecated(note = "use the module that is named after the API")]
 #[doc(hidden)]
@@ -91,4 +92,16 @@ pub mod transactions {
     pub use crate::handlers::{
         describe_transactions::handle as describe, list_transactions::handle as list,
     };
+}
+
+#[deprecated(note = "use `dispatch::api_versions`")]
+#[doc(hidden)]
+pub mod api_versions {
+    pub use crate::dispatch::api_versions::{handle, unsupported_version};
+}
+
+#[deprecated(note = "use `dispatch::envelope`")]
+#[doc(hidden)]
+pub mod envelope {
+    pub use crate::dispatch::envelope::handle;
 }

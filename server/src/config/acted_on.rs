@@ -4,7 +4,6 @@
 use ottla_core::config::{Entries, broker_key, listeners::Listener, why_no_effect};
 
 use super::{ConfigError, Roles, StaticValues};
-use crate::settings::RACK_AWARE_SELECTOR;
 
 /// The implemented keys, sorted. All other Kafka keys have no effect yet.
 const ACTED_ON: &[&str] = &[
@@ -123,6 +122,10 @@ const ACCESS_CONTROL_KEYS: [&str; 3] = [
     "authorizer.class.name",
     "create.topic.policy.class.name",
 ];
+
+/// Kafka's built-in replica selector for fetching from the closest replica (KIP-392).
+pub(crate) const RACK_AWARE_SELECTOR: &str =
+    "org.apache.kafka.common.replica.RackAwareReplicaSelector";
 
 /// Kafka's built-in replica selectors. With any other class, consumers fetch from the leader.
 const SELECTORS: [&str; 3] = [

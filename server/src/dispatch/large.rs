@@ -4,48 +4,26 @@
 //! A request holds no thread while it waits, for example in a long poll.
 
 use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll, Wake, Waker},
 };
 
-use ottla_core::{limits::LARGE_REQUEST_THREADS_MAX, time::Instant};
 use ottla_io::Io;
-use ottla_wire::messages::ApiKey;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 
 use super::{RequestError, RequestOutcome, ResponseFuture};
-use crate::{broker::Broker, context::RequestContext, net::Warnings};
+use crate::{broker::Broker, context::RequestContext};
 
-/// The state that all large requests of a broker share.
-#[derive(Debug)]
-pub(crate) struct LargeRequests {
-    threads: Arc<Semaphore>,
-    /// Held while a rejection is built. Rejections are the largest responses, so they are built
-    /// one at a time, which also leaves the other threads to requests within the limits.
-    pub(super) rejecting: tokio::sync::Mutex<()>,
-    warnings: Mutex<BTreeMap<ApiKey, Warnings>>,
-}
-
-impl Default for LargeRequests {
-    fn default() -> Self {
-        Self {
-            threads: Arc::new(Semaphore::new(LARGE_REQUEST_THREADS_MAX)),
-            rejecting: tokio::sync::Mutex::default(),
-            warnings: Mutex::default(),
-        }
-    }
-}
-
-impl LargeRequests {
-    /// Logs a rejection, at most once a minute for each API and client address.
-    pub(super) fn warn(&self, context: &RequestContext, now: Instant, error: &RequestError) {
-        let peer = context.connection.peer;
-        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
-        let of_api = warnings.entry(context.api_key).or_default();
-        if let Some(suppressed) = of_api.admit(peer.ip().to_canonical(), now) {
-            tracing::warn!(%peer, client_id = context.client_id(), suppressed, "{error}");
-        }
+/// Logs a rejection, at most once a minute for each API and client address.
+pub(super) fn warn_of_rejection<I: Io>(
+    broker: &Broker<I>,
+    context: &RequestContext,
+    error: &RequestError,
+) {
+    let (peer, now) = (context.connection.peer, broker.io.now().monotonic);
+    let (api, source) = (context.api_key, peer.ip().to_canonical());
+    if let Some(suppressed) = broker.large_requests.admit_warning(api, source, now) {
+        tracing::warn!(%peer, client_id = context.client_id(), suppressed, "{error}");
     }
 }
 

@@ -135,9 +135,8 @@ async fn process_large<I: Io, Q: Limited>(
         max,
         counted,
     };
-    let shared = &broker.large_requests;
-    shared.warn(&context, broker.io.now().monotonic, &error);
-    let _one_at_a_time = shared.rejecting.lock().await;
+    large::warn_of_rejection(&broker, &context, &error);
+    let _one_at_a_time = broker.large_requests.rejecting.lock().await;
     let response = Q::reject(&mut Rejection::new(&context, body, limit)).ok_or(error)?;
     encode(&context, &response).map(RequestOutcome::Respond)
 }

@@ -1,7 +1,8 @@
 //! Request handlers: each takes a typed request and returns a typed response.
 //!
 //! Each API has one file, named after it, in the directory for its subject. This module re-exports
-//! them all.
+//! them all. ApiVersions and Envelope read the API table, so their handlers are in
+//! [`crate::dispatch`].
 //!
 //! Every handler has this signature, and a row in the table of [`crate::dispatch`]:
 //!
@@ -33,12 +34,11 @@ mod records;
 mod security;
 mod topics;
 
-pub(crate) use self::topics::auto_topic_creation::AutoTopicCreation;
 pub use self::{
     cluster::{
-        allocate_producer_ids, alter_partition, api_versions, assign_replicas_to_dirs,
-        broker_heartbeat, broker_registration, controller_registration, describe_cluster, envelope,
-        metadata, unregister_broker, update_features,
+        allocate_producer_ids, alter_partition, assign_replicas_to_dirs, broker_heartbeat,
+        broker_registration, controller_registration, describe_cluster, metadata,
+        unregister_broker, update_features,
     },
     configs::{alter_configs, describe_configs, incremental_alter_configs, list_config_resources},
     groups::{

@@ -18,16 +18,16 @@ use tokio::sync::{mpsc, watch};
 use tracing::{debug, info, warn};
 
 use super::{
-    ListenerSettings,
     connection::{CloseReason, Connection},
     connection_quotas::{ConnectionQuotas, ConnectionSlot, connections_per_second},
     hosts::Hosts,
     memory::RequestMemory,
-    warnings::Warnings,
 };
 use crate::{
     broker::{Broker, StartError},
     context::ConnectionInfo,
+    settings::ListenerSettings,
+    warnings::Warnings,
 };
 
 /// The back-off after `accept` fails, typically for lack of file descriptors or memory.

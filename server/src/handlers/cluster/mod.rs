@@ -2,13 +2,11 @@
 
 pub mod allocate_producer_ids;
 pub mod alter_partition;
-pub mod api_versions;
 pub mod assign_replicas_to_dirs;
 pub mod broker_heartbeat;
 pub mod broker_registration;
 pub mod controller_registration;
 pub mod describe_cluster;
-pub mod envelope;
 pub mod metadata;
 pub mod unregister_broker;
 pub mod update_features;

@@ -7,12 +7,7 @@
 //! The first batch of a response is returned even if it exceeds every limit, so that a fetcher
 //! always makes progress (KIP-74).
 
-use std::{
-    future::Future,
-    pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{future::Future, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{
@@ -21,7 +16,7 @@ use futures_util::{
     stream::FuturesUnordered,
 };
 use ottla_core::fetch::{
-    Context, PartitionRequest, PartitionResponseSummary, Request, SessionError, Sessions,
+    Context, PartitionRequest, PartitionResponseSummary, Request, SessionError,
 };
 use ottla_io::Io;
 use ottla_wire::{
@@ -35,11 +30,12 @@ use ottla_wire::{
 };
 
 use super::{leader_hints, replica::Replica, replica_selector};
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::fetch::*;
 use crate::{
-    broker::Broker,
+    broker::{Broker, FetchSessionKey, ResponsePermit},
     context::RequestContext,
     handlers::{errors, partition_lookup},
-    net::ResponsePermit,
     storage::{
         FetchQuery, Isolation, PartitionHandle, QueryError, ReadError, ReadPlan, TopicPartition,
     },
@@ -57,35 +53,6 @@ const MEMORY_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The delay of a consumer response that has storage errors and no records. The Java consumer would
 /// otherwise retry in a tight loop until the metadata has another leader.
 const STORAGE_ERROR_BACKOFF: Duration = Duration::from_millis(100);
-
-/// Identifies a partition in a fetch session, by topic name or by topic id.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key {
-    topic: Str,
-    topic_id: Uuid,
-    partition: i32,
-}
-
-/// The fetch sessions of a broker.
-pub struct FetchSessions(Mutex<Sessions<Key>>);
-
-impl FetchSessions {
-    /// Creates a cache of `slots` sessions (`max.incremental.fetch.session.cache.slots`).
-    #[must_use]
-    pub fn new(slots: usize, idle_min: Duration) -> Self {
-        Self(Mutex::new(Sessions::new(slots, idle_min)))
-    }
-
-    /// The number of sessions, and their total number of partitions.
-    pub fn counts(&self) -> (usize, usize) {
-        let sessions = self.lock();
-        (sessions.len(), sessions.partitions())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Sessions<Key>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 /// The fetch of one partition.
 pub(super) struct PartitionFetch<I: Io> {
@@ -227,8 +194,12 @@ pub async fn handle<I: Io>(
     response
 }
 
-fn session_request(request: &FetchRequest, by_id: bool, is_replica: bool) -> Request<Key> {
-    let key = |topic: &Str, topic_id: Uuid, partition| Key {
+fn session_request(
+    request: &FetchRequest,
+    by_id: bool,
+    is_replica: bool,
+) -> Request<FetchSessionKey> {
+    let key = |topic: &Str, topic_id: Uuid, partition| FetchSessionKey {
         // The session outlives the request, and must not keep the frame alive.
         topic: if by_id { Str::new() } else { topic.detach() },
         topic_id: if by_id { topic_id } else { Uuid::ZERO },
@@ -269,7 +240,7 @@ fn session_request(request: &FetchRequest, by_id: bool, is_replica: bool) -> Req
 fn find<I: Io>(
     broker: &Arc<Broker<I>>,
     context: &RequestContext,
-    key: &Key,
+    key: &FetchSessionKey,
     by_id: bool,
 ) -> Result<PartitionHandle<I>, ErrorCode> {
     if context.connection.is_for_controllers {
@@ -596,7 +567,7 @@ fn error_data(code: ErrorCode) -> (PartitionData, PartitionResponseSummary) {
 /// topic.
 fn build_response<I: Io>(
     broker: &Arc<Broker<I>>,
-    session: &Context<Key>,
+    session: &Context<FetchSessionKey>,
     results: Vec<(PartitionData, PartitionResponseSummary)>,
 ) -> FetchResponse {
     let summary: Vec<PartitionResponseSummary> =

@@ -9,11 +9,8 @@ use ottla_wire::{
     messages::{EnvelopeRequest, EnvelopeResponse},
 };
 
-use crate::{
-    broker::Broker,
-    context::RequestContext,
-    dispatch::{self, RequestOutcome},
-};
+use super::RequestOutcome;
+use crate::{broker::Broker, context::RequestContext};
 
 /// Bytes of a frame's length prefix.
 const LEN_SIZE: usize = 4;
@@ -36,7 +33,7 @@ pub async fn handle<I: Io>(
         // The broker looks for another controller only if the envelope itself has this error.
         return failed(ErrorCode::NotController);
     }
-    let inner = match dispatch::read_header(request.request_data, &context.connection) {
+    let inner = match super::read_header(request.request_data, &context.connection) {
         // Only client APIs may be embedded. Envelopes could nest without bound, and nodes send
         // their own requests directly.
         Ok(inner) if inner.context.api_key.on_broker() => inner,
@@ -46,7 +43,7 @@ pub async fn handle<I: Io>(
             return failed(ErrorCode::UnsupportedVersion);
         }
     };
-    match dispatch::handle(broker, inner).await {
+    match super::handle(broker, inner).await {
         Ok(RequestOutcome::Respond(frame)) => EnvelopeResponse {
             response_data: Some(frame.into_bytes().slice(LEN_SIZE..)),
             ..Default::default()

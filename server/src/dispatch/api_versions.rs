@@ -13,10 +13,10 @@ use ottla_wire::{
     },
 };
 
+use super::advertised;
 use crate::{
     broker::Broker,
     context::{ClientSoftware, RequestContext},
-    dispatch,
 };
 
 /// Handles an ApiVersions request in a supported version.
@@ -64,7 +64,7 @@ pub async fn handle<I: Io>(
         .chain([quorum])
         .filter(|(name, level)| *level != 0 && is_served(name));
     ApiVersionsResponse {
-        api_keys: dispatch::advertised(context.connection.is_for_controllers),
+        api_keys: advertised(context.connection.is_for_controllers),
         supported_features: supported.collect(),
         finalized_features_epoch: epoch,
         finalized_features: finalized
@@ -83,7 +83,7 @@ pub async fn handle<I: Io>(
 /// that the client can retry.
 #[must_use]
 pub fn unsupported_version(context: &RequestContext) -> ApiVersionsResponse {
-    let mut api_keys = dispatch::advertised(context.connection.is_for_controllers);
+    let mut api_keys = advertised(context.connection.is_for_controllers);
     api_keys.retain(|api| api.api_key == ApiKey::ApiVersions.code());
     ApiVersionsResponse {
         error_code: ErrorCode::UnsupportedVersion as i16,

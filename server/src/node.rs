@@ -1,0 +1,209 @@
+//! Starts and stops a node.
+//!
+//! [`Broker::start`] opens the components in dependency order and binds the listeners last.
+//! [`RunningBroker::shutdown`] stops them in reverse order.
+
+use std::{
+    future::Future,
+    net::SocketAddr,
+    sync::{Arc, Mutex, Once},
+};
+
+use ottla_core::{limits::SHUTDOWN_LINGER, metadata::Endpoint};
+use ottla_io::Io;
+use ottla_wire::Str;
+
+use crate::{
+    broker::{AutoTopicCreation, Broker, FetchSessions, LargeRequests, ResponseMemory, StartError},
+    broker_lifecycle::BrokerLifecycle,
+    coordinator::Groups,
+    dispatch,
+    handlers::describe_client_quotas,
+    metadata::{self, Metadata},
+    metrics::{Metrics, partitions::Partitions},
+    net::Network,
+    replication,
+    settings::BrokerSettings,
+    storage::Storage,
+    validation::Validation,
+};
+
+/// A broker that accepts connections.
+pub struct RunningBroker<I: Io> {
+    broker: Arc<Broker<I>>,
+    network: Network,
+    /// `None` on a standalone node and on a node without the broker role.
+    lifecycle: Option<BrokerLifecycle>,
+}
+
+impl<I: Io> Broker<I> {
+    /// Opens the log directories, loads the metadata and binds the listeners.
+    ///
+    /// # Errors
+    /// When a log directory cannot be used or a listener cannot be bound. Nothing is left running.
+    pub async fn start(io: I, settings: BrokerSettings) -> Result<RunningBroker<I>, StartError> {
+        let storage = Storage::open(io.clone(), settings.storage.clone()).await?;
+        let metadata = settings.metadata.clone();
+        let metadata = match Metadata::start(io.clone(), metadata, storage.clone()).await {
+            Ok(metadata) => metadata,
+            Err(error) => {
+                storage.shutdown().await;
+                return Err(error.into());
+            }
+        };
+        let groups = Groups::new(io.clone(), storage.clone(), settings.groups.clone());
+        let listener_groups = groups.clone();
+        metadata.add_listener(move |image, delta| listener_groups.publish(image, delta));
+        // A cluster node knows the cluster's quotas only once the first image is published.
+        let warned = Once::new();
+        metadata.add_listener(move |image, _| {
+            warned.call_once(|| describe_client_quotas::warn_of_quotas(image))
+        });
+        let node_id = settings.node_id;
+        metadata.add_listener(move |image, delta| {
+            metadata::config_warnings::warn_of_configs(node_id, image, delta);
+        });
+        let fetch_sessions = FetchSessions::new(
+            settings.fetch_session_slots,
+            settings.fetch_session_idle_min,
+        );
+        let metrics = Metrics::for_apis(dispatch::SERVED);
+        metrics.register_collector(Box::new(Partitions {
+            metadata: metadata.clone(),
+            storage: storage.clone(),
+        }));
+        let broker = Arc::new(Self {
+            io,
+            settings,
+            storage,
+            metadata,
+            groups,
+            fetch_sessions,
+            response_memory: ResponseMemory::new(),
+            replica_memory: ResponseMemory::new(),
+            validation: Validation::default(),
+            auto_topic_creation: AutoTopicCreation::default(),
+            large_requests: LargeRequests::default(),
+            throttle: Mutex::default(),
+            metrics,
+        });
+        match broker.listen().await {
+            Ok((network, endpoints)) => Ok(RunningBroker {
+                lifecycle: broker.join(endpoints),
+                broker,
+                network,
+            }),
+            Err(error) => {
+                broker.groups.shutdown();
+                broker.storage.shutdown().await;
+                Err(error)
+            }
+        }
+    }
+
+    /// On a cluster node, starts replication and registers the broker with the controller.
+    fn join(self: &Arc<Self>, endpoints: Vec<Endpoint>) -> Option<BrokerLifecycle> {
+        let cluster = self.settings.metadata.cluster.clone()?;
+        let (io, metadata) = (&self.io, self.metadata.clone());
+        replication::start(io, self.storage.clone(), metadata.clone(), &cluster);
+        let epoch = self.storage.clean_epoch();
+        let is_broker = cluster.roles.broker;
+        is_broker.then(|| BrokerLifecycle::start(io, metadata, cluster, endpoints, epoch))
+    }
+
+    /// Binds the listeners. An advertised port of 0 is replaced with the bound port.
+    async fn listen(self: &Arc<Self>) -> Result<(Network, Vec<Endpoint>), StartError> {
+        let network = Network::start(self).await?;
+        let mut endpoints = self.settings.metadata.endpoints.clone();
+        if endpoints.iter().all(|endpoint| endpoint.port != 0) {
+            return Ok((network, endpoints));
+        }
+        let bound = self.settings.net.listeners.iter().zip(network.addresses());
+        for (listener, address) in bound {
+            let name = Str::from(&*listener.name);
+            for endpoint in endpoints
+                .iter_mut()
+                .filter(|e| e.listener == name && e.port == 0)
+            {
+                endpoint.port = address.port();
+            }
+        }
+        if self.metadata.quorum().is_some() {
+            // A cluster node reports its endpoints when it registers.
+            return Ok((network, endpoints));
+        }
+        match self.metadata.advertise(endpoints.clone()).await {
+            Ok(()) => Ok((network, endpoints)),
+            Err(error) => {
+                network.shutdown(self).await;
+                Err(metadata::StartError::Refused(error).into())
+            }
+        }
+    }
+}
+
+impl<I: Io> RunningBroker<I> {
+    /// The components of the running node.
+    #[must_use]
+    pub fn broker(&self) -> &Arc<Broker<I>> {
+        &self.broker
+    }
+
+    /// The bound addresses, in the order of the configured listeners.
+    #[must_use]
+    pub fn addresses(&self) -> &[SocketAddr] {
+        self.network.addresses()
+    }
+
+    /// Completes with the reason when the node fails fatally: it cannot update its metadata, or the
+    /// cluster rejects its registration. The caller must then shut it down. It recovers at the next
+    /// start.
+    pub fn failed(&self) -> impl Future<Output = Arc<str>> + Send + use<I> {
+        let mut failed = self.broker.metadata.failed();
+        async move {
+            let failed = failed.wait_for(Option::is_some).await;
+            let reason = failed.ok().and_then(|reason| reason.clone());
+            match reason {
+                Some(reason) => reason,
+                // The metadata was dropped, so no failure can follow.
+                None => std::future::pending().await,
+            }
+        }
+    }
+
+    /// Keeps serving while producers may not know the new leaders. An error response with a leader
+    /// hint helps them more than a closed connection.
+    async fn linger_after_resignation(&self) {
+        let Broker { io, storage, .. } = &*self.broker;
+        if let Some(resigned_at) = storage.last_resignation() {
+            io.sleep_until(resigned_at.after(SHUTDOWN_LINGER)).await;
+        }
+    }
+
+    /// Shuts down cleanly: stops accepting connections, waits a bounded time for requests in
+    /// flight, flushes the logs and writes the clean shutdown marker.
+    pub async fn shutdown(self) {
+        if let Some(lifecycle) = &self.lifecycle {
+            lifecycle.shut_down(&self.broker.io).await;
+            self.linger_after_resignation().await;
+        }
+        // Fail pending rebalance requests first, or they would delay the shutdown. Their members
+        // then look for another coordinator.
+        self.broker.groups.shutdown();
+        let metadata = &self.broker.metadata;
+        if let Some(quorum) = metadata.quorum() {
+            quorum.stop().await;
+        }
+        self.network.shutdown(&self.broker).await;
+        self.broker.groups.shutdown();
+        let epoch = match &self.lifecycle {
+            Some(lifecycle) => lifecycle.epoch(),
+            // A standalone node registered itself at start-up.
+            None => metadata.quorum().is_none().then(|| metadata.broker_epoch()),
+        };
+        match epoch {
+            Some(epoch) => self.broker.storage.shutdown_as(epoch).await,
+            None => self.broker.storage.shutdown().await,
+        }
+    }
+}
