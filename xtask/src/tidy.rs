@@ -1,6 +1,8 @@
 //! `cargo xtask tidy`: rules that neither the compiler nor clippy enforces. A test runs them too.
 
+mod layers;
 mod size;
+mod tokens;
 
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -82,6 +84,7 @@ fn check(root: &Path) -> Vec<Finding> {
     }
     no_dead_source(&files, &mut findings);
     size::check(&files, &mut findings);
+    layers::check(&files, &mut findings);
     findings
 }
 
