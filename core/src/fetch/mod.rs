@@ -1,4 +1,5 @@
 //! Incremental fetch sessions (KIP-227), broker side. The client side is [`FetchSessionHandler`].
+//! [`DelayedFetch`] decides when a waiting fetch completes.
 //!
 //! A fetcher lists all of its partitions once. Later requests list only the changed ones. Responses
 //! include only partitions with records, an error, or a changed high watermark or log start offset.
@@ -24,11 +25,15 @@ use crate::{
     time::Instant,
 };
 
+mod completion;
 mod handler;
 mod invariants;
 #[cfg(test)]
 mod tests;
 
+pub use completion::{
+    Completion, CompletionReason, DelayedFetch, FetchLimits, FetchStart, PartitionStatus, Wakeup,
+};
 pub use handler::{FetchSessionHandler, SessionRequest};
 
 #[allow(deprecated, reason = "aliases of released names")]

@@ -128,6 +128,17 @@ pub(super) fn add_to_produce<I: Io>(
     response.node_endpoints = nodes.collect();
 }
 
+/// Adds the active controller's endpoint to a Fetch response for the metadata log.
+pub(super) fn add_to_metadata_fetch<I: Io>(
+    broker: &Broker<I>,
+    context: &RequestContext,
+    response: &mut FetchResponse,
+) {
+    if context.api_version >= FETCH_VERSION {
+        response.node_endpoints = controller(broker).into_iter().collect();
+    }
+}
+
 /// Adds leader hints to a Fetch response.
 pub(super) fn add_to_fetch<I: Io>(
     broker: &Broker<I>,
@@ -135,10 +146,6 @@ pub(super) fn add_to_fetch<I: Io>(
     response: &mut FetchResponse,
 ) {
     if context.api_version < FETCH_VERSION {
-        return;
-    }
-    if context.connection.is_for_controllers {
-        response.node_endpoints = controller(broker).into_iter().collect();
         return;
     }
     let mut hints = Hints::new(broker, context);

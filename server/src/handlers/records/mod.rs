@@ -6,5 +6,3 @@ mod leader_hints;
 pub mod list_offsets;
 pub mod offset_for_leader_epoch;
 pub mod produce;
-mod replica;
-mod replica_selector;

@@ -1,0 +1,92 @@
+//! A consumer's fetch: it reads committed records, from the leader or from a replica in its rack.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use ottla_io::Io;
+use ottla_wire::{ErrorCode, messages::FetchResponse};
+
+use super::{
+    Fetch,
+    read::{self, PartitionFetch, Visibility},
+    replica_selector,
+    response::{self, PartitionResponse},
+};
+use crate::{broker::Broker, handlers::records::leader_hints, storage::Isolation};
+
+/// The first version in which consumers may fetch from followers (KIP-392).
+const ANY_REPLICA: i16 = 11;
+
+/// The delay of a consumer response that has storage errors and no records. The Java consumer would
+/// otherwise retry in a tight loop until the metadata has another leader.
+const STORAGE_ERROR_BACKOFF: Duration = Duration::from_millis(100);
+
+pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>) -> FetchResponse {
+    let (broker, limits) = (fetch.broker, fetch.limits());
+    let mut fetches = fetch.topic_partitions(visibility(fetch));
+    replica_selector::select(broker, fetch.context, fetch.request, &mut fetches);
+    let permit = read::wait_and_reserve(broker, &broker.response_memory, limits, &fetches).await;
+    let mut results =
+        read::read_all(&fetches, limits.max_bytes, permit, PartitionResponse::new).await;
+    check_errors(fetch, &fetches, &mut results).await;
+    let mut response = response::build(fetch, results);
+    leader_hints::add_to_fetch(broker, fetch.context, &mut response);
+    response
+}
+
+pub(super) fn visibility<I: Io>(fetch: &Fetch<'_, I>) -> Visibility {
+    Visibility {
+        isolation: match fetch.request.isolation_level {
+            1 => Isolation::ReadCommitted,
+            _ => Isolation::ReadUncommitted,
+        },
+        anywhere: fetch.context.api_version >= ANY_REPLICA,
+    }
+}
+
+/// Delays or replaces the errors to which a consumer would react badly.
+pub(super) async fn check_errors<I: Io>(
+    fetch: &Fetch<'_, I>,
+    fetches: &[PartitionFetch<I>],
+    results: &mut [PartitionResponse],
+) {
+    if only_storage_errors(results) {
+        let backoff = fetch.limits().max_wait.min(STORAGE_ERROR_BACKOFF);
+        fetch.broker.io.sleep(backoff).await;
+    }
+    confirm_leader_before_out_of_range(fetch.broker, fetches, results).await;
+}
+
+/// Whether the results have no records and at least one storage error.
+fn only_storage_errors(results: &[PartitionResponse]) -> bool {
+    results
+        .iter()
+        .all(|result| result.summary.record_bytes == 0)
+        && results
+            .iter()
+            .any(|result| result.has_error(ErrorCode::KafkaStorageError))
+}
+
+/// Confirms leadership before reporting `OFFSET_OUT_OF_RANGE` or a diverging epoch. A stale leader
+/// would make the consumer reset to the log start, so it returns `NOT_LEADER_OR_FOLLOWER` instead.
+async fn confirm_leader_before_out_of_range<I: Io>(
+    broker: &Broker<I>,
+    fetches: &[PartitionFetch<I>],
+    results: &mut [PartitionResponse],
+) {
+    let is_leased = broker.metadata.is_leased(broker.io.now().monotonic);
+    let confirmed = fetches
+        .iter()
+        .zip(results)
+        .map(|(fetch, result)| async move {
+            let is_out_of_range = result.has_error(ErrorCode::OffsetOutOfRange)
+                || result.data.diverging_epoch.end_offset >= 0;
+            if let Ok(partition) = &fetch.partition
+                && is_out_of_range
+                && partition.confirm_leadership(is_leased).await.is_err()
+            {
+                *result = PartitionResponse::error(ErrorCode::NotLeaderOrFollower);
+            }
+        });
+    join_all(confirmed).await;
+}

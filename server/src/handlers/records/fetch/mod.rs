@@ -1,0 +1,102 @@
+//! Fetch (1): returns batches as they are stored, with sessions (KIP-227) and long polling.
+//!
+//! Each kind of caller has a module: `consumer`, `follower`, and `metadata_log` for the controller
+//! listener. They look up the partitions and apply their own rules before and after the read. All
+//! three wait and read through `read`. [`ottla_core::fetch::DelayedFetch`] decides how long they
+//! wait.
+
+mod consumer;
+mod follower;
+mod metadata_log;
+pub(super) mod read;
+mod replica_selector;
+mod response;
+mod session;
+
+use std::{sync::Arc, time::Duration};
+
+use ottla_core::fetch::{Context, FetchLimits, PartitionRequest};
+use ottla_io::Io;
+use ottla_wire::{
+    ErrorCode, Str,
+    messages::{FetchRequest, FetchResponse},
+};
+
+use self::{
+    follower::Replica,
+    read::{PartitionFetch, Visibility},
+};
+#[allow(deprecated, reason = "aliases of released names")]
+pub use crate::compat::fetch::*;
+use crate::{
+    broker::{Broker, FetchSessionKey},
+    context::RequestContext,
+    handlers::partition_lookup,
+    storage::TopicPartition,
+};
+
+/// The first version that identifies topics by id.
+const TOPIC_IDS: i16 = 13;
+
+/// Handles a fetch from a consumer, a follower, or a replica of the metadata log.
+pub async fn handle<I: Io>(
+    broker: &Arc<Broker<I>>,
+    context: &RequestContext,
+    request: FetchRequest,
+) -> FetchResponse {
+    let is_ours = |id: &Str| *id == *broker.metadata.cluster_id();
+    if !request.cluster_id.as_ref().is_none_or(is_ours) {
+        return response::failed(ErrorCode::InconsistentClusterId);
+    }
+    let by_id = context.api_version >= TOPIC_IDS;
+    let replica = Replica::of(&request);
+    let session = match session::begin(broker, &request, by_id, replica.is_some()) {
+        Ok(session) => session,
+        Err(code) => return response::failed(code),
+    };
+    let fetch = Fetch {
+        broker,
+        context,
+        request: &request,
+        session,
+    };
+    match replica {
+        _ if context.connection.is_for_controllers => metadata_log::handle(&fetch, replica).await,
+        Some(replica) => follower::handle(&fetch, replica).await,
+        None => consumer::handle(&fetch).await,
+    }
+}
+
+/// A Fetch request and its session.
+struct Fetch<'a, I: Io> {
+    broker: &'a Arc<Broker<I>>,
+    context: &'a RequestContext,
+    request: &'a FetchRequest,
+    /// Lists all partitions to read, also those that an incremental request omits.
+    session: Context<FetchSessionKey>,
+}
+
+impl<I: Io> Fetch<'_, I> {
+    fn limits(&self) -> FetchLimits {
+        let bytes = |bytes: i32| usize::try_from(bytes).unwrap_or(0);
+        FetchLimits {
+            min_bytes: bytes(self.request.min_bytes),
+            max_bytes: bytes(self.request.max_bytes).min(self.broker.settings.fetch_max_bytes),
+            max_wait: Duration::from_millis(self.request.max_wait_ms.max(0).unsigned_abs().into()),
+        }
+    }
+
+    /// Looks up the session's partitions among the topics that this broker hosts.
+    fn topic_partitions(&self, visibility: Visibility) -> Vec<PartitionFetch<I>> {
+        let by_id = self.context.api_version >= TOPIC_IDS;
+        let find = |key: &FetchSessionKey| {
+            let topic = partition_lookup::resolve(self.broker, &key.topic, key.topic_id, by_id)?;
+            let name = TopicPartition::new(topic, key.partition);
+            partition_lookup::find_hosted(self.broker, &name, key.topic_id)
+        };
+        let fetch = |(key, requested): &(FetchSessionKey, PartitionRequest)| {
+            PartitionFetch::new(find(key), *requested, visibility)
+        };
+        self.session.partitions.iter().map(fetch).collect()
+    }
+}

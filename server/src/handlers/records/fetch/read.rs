@@ -1,0 +1,301 @@
+//! The read path of every API that returns records. It uses no request or response message.
+//!
+//! A caller builds one [`PartitionFetch`] for each partition, and calls [`wait_and_reserve`] and
+//! then [`read_all`]. New data wakes a waiting fetch; it does not poll. Read plans come from
+//! memory, and files are read once, in [`read_all`].
+//!
+//! The first batch of a response is returned even if it exceeds every limit, so that a fetcher
+//! always makes progress (KIP-74).
+
+use std::{pin::pin, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{
+    FutureExt, StreamExt,
+    future::{Either, select},
+    stream::FuturesUnordered,
+};
+use ottla_core::{
+    fetch::{
+        Completion, DelayedFetch, FetchLimits, FetchStart, PartitionRequest, PartitionStatus,
+        Wakeup,
+    },
+    log::index::txn::AbortedTxn,
+    partition::{EpochEnd, Offsets},
+};
+use ottla_io::Io;
+use ottla_wire::ErrorCode;
+
+use crate::{
+    broker::{Broker, ResponseMemory, ResponsePermit},
+    handlers::errors,
+    storage::{FetchQuery, Isolation, PartitionHandle, ReadError, ReadPlan},
+};
+
+/// The minimum time that a request waits for response memory, regardless of its `max_wait`.
+const MEMORY_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// The fetch of one partition.
+pub(crate) struct PartitionFetch<I: Io> {
+    pub(crate) partition: Result<PartitionHandle<I>, ErrorCode>,
+    pub(crate) requested: PartitionRequest,
+    pub(crate) visibility: Visibility,
+    /// The epoch of the fetcher's last record. The read checks it for divergence.
+    pub(crate) last_epoch: Option<i32>,
+    pub(crate) delivery: Delivery,
+}
+
+/// Which records a fetcher may read, and from which replicas.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Visibility {
+    pub(crate) isolation: Isolation,
+    /// Whether a follower may serve the fetch.
+    pub(crate) anywhere: bool,
+}
+
+/// Whether a partition's fetch returns its records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Delivery {
+    /// It returns them.
+    Unthrottled,
+    /// It returns them, and they count against the replication throttle (KIP-73).
+    WithinQuota,
+    /// The throttled rate is exceeded, so it returns none.
+    OverQuota,
+    /// It returns none, and redirects the consumer to this replica.
+    Redirect(i32),
+}
+
+/// The result of reading one partition.
+pub(crate) struct PartitionRead {
+    pub(crate) offsets: Offsets,
+    /// Set if the fetcher's log diverges from this one.
+    pub(crate) diverging: Option<EpochEnd>,
+    /// Whether the fetcher is a follower with a stale high watermark.
+    pub(crate) has_stale_high_watermark: bool,
+    pub(crate) records: Bytes,
+    /// The aborted transactions among the records, for [`Isolation::ReadCommitted`].
+    pub(crate) aborted: Option<Vec<AbortedTxn>>,
+}
+
+/// Waits until the fetch can complete, and then for the memory of its response.
+pub(crate) async fn wait_and_reserve<I: Io>(
+    broker: &Broker<I>,
+    memory: &ResponseMemory,
+    limits: FetchLimits,
+    fetches: &[PartitionFetch<I>],
+) -> Option<ResponsePermit> {
+    let io = &broker.io;
+    let began = io.now().monotonic;
+    // No connection may be silent for longer than the idle timeout.
+    let max_wait = limits
+        .max_wait
+        .min(broker.settings.net.connections_max_idle);
+    let is_redirected = fetches
+        .iter()
+        .any(|fetch| matches!(fetch.delivery, Delivery::Redirect(_)));
+    match DelayedFetch::start(
+        began,
+        FetchLimits { max_wait, ..limits },
+        fetches.len(),
+        is_redirected,
+    ) {
+        FetchStart::Poll => fetches.iter().for_each(PartitionFetch::request_sync),
+        FetchStart::Complete => {}
+        FetchStart::Delay(delayed) => wait(io, delayed, fetches).await,
+    }
+    let waited = io.now().monotonic.since(began);
+    let timeout = limits
+        .max_wait
+        .saturating_sub(waited)
+        .max(MEMORY_TIMEOUT_MIN);
+    match estimate_bytes(fetches, limits.max_bytes) {
+        0 => None,
+        bytes => memory.acquire(io, bytes, timeout).await,
+    }
+}
+
+/// Drives `delayed` until it completes.
+async fn wait<I: Io>(io: &I, delayed: DelayedFetch, fetches: &[PartitionFetch<I>]) {
+    let mut deadline = pin!(io.sleep_until(delayed.deadline()).fuse());
+    loop {
+        let completion = delayed.try_complete(
+            io.now().monotonic,
+            fetches.iter().map(PartitionFetch::current_status),
+            |index| fetches[index].is_in_sealed_segment(),
+        );
+        let Completion::Wait(wakeups) = completion else {
+            return;
+        };
+        let register = |wakeup: Wakeup| {
+            let partition = fetches[wakeup.index].partition.as_ref().ok()?;
+            Some(partition.wait_beyond(wakeup.beyond, wakeup.isolation))
+        };
+        let mut wakeups: FuturesUnordered<_> = wakeups.into_iter().filter_map(register).collect();
+        if let Either::Right(_) = select(wakeups.next(), &mut deadline).await {
+            return;
+        }
+    }
+}
+
+/// Estimates the bytes that the response will hold, up to `limit`.
+fn estimate_bytes<I: Io>(fetches: &[PartitionFetch<I>], limit: usize) -> usize {
+    let mut total = 0_usize;
+    for fetch in fetches.iter().filter(|fetch| fetch.gets_records()) {
+        let left = limit.saturating_sub(total);
+        if total > 0 && left == 0 {
+            break;
+        }
+        // The first batch is returned regardless of the limits (KIP-74).
+        let least = usize::from(total == 0);
+        let max_bytes = fetch.max_bytes().min(left).max(least);
+        let plan = fetch.plan(max_bytes, total == 0);
+        total += plan.map_or(0, |plan| plan.size_hint());
+    }
+    total
+}
+
+/// Reads the partitions in order until the response has `limit` bytes. Without a permit it returns
+/// no records. `convert` builds the API's result for each partition.
+pub(crate) async fn read_all<I: Io, T>(
+    fetches: &[PartitionFetch<I>],
+    limit: usize,
+    mut permit: Option<ResponsePermit>,
+    convert: fn(Delivery, Result<PartitionRead, ErrorCode>) -> T,
+) -> Vec<T> {
+    let mut left = permit
+        .as_ref()
+        .map_or(0, |permit| limit.min(permit.bytes()));
+    let mut is_empty = permit.is_some();
+    let mut results = Vec::with_capacity(fetches.len());
+    for fetch in fetches {
+        let mut result = fetch.read(fetch.max_bytes().min(left), is_empty).await;
+        if let (Ok(read), Some(permit)) = (&mut result, &mut permit) {
+            read.records = permit.attach(std::mem::take(&mut read.records));
+        }
+        let bytes = result.as_ref().map_or(0, |read| read.records.len());
+        left = left.saturating_sub(bytes);
+        is_empty &= bytes == 0;
+        results.push(convert(fetch.delivery, result));
+    }
+    results
+}
+
+impl<I: Io> PartitionFetch<I> {
+    pub(crate) fn new(
+        partition: Result<PartitionHandle<I>, ErrorCode>,
+        requested: PartitionRequest,
+        visibility: Visibility,
+    ) -> Self {
+        Self {
+            partition,
+            requested,
+            visibility,
+            last_epoch: known_epoch(requested.last_fetched_epoch),
+            delivery: Delivery::Unthrottled,
+        }
+    }
+
+    /// The partition, if the fetch has no error and the fetcher's log does not diverge from it.
+    pub(crate) fn validated_partition(&self) -> Option<&PartitionHandle<I>> {
+        let plan = self.plan(1, true).ok()?;
+        self.partition
+            .as_ref()
+            .ok()
+            .filter(|_| plan.diverging.is_none())
+    }
+
+    fn plan(&self, max_bytes: usize, at_least_one: bool) -> Result<ReadPlan, ErrorCode> {
+        let partition = self.partition.as_ref().map_err(|code| *code)?;
+        let plan = partition.plan_fetch(FetchQuery {
+            offset: self.requested.fetch_offset,
+            max_bytes,
+            at_least_one,
+            isolation: self.visibility.isolation,
+            current_leader_epoch: known_epoch(self.requested.current_leader_epoch),
+            last_fetched_epoch: self.last_epoch,
+            anywhere: self.visibility.anywhere,
+        });
+        plan.map_err(|error| errors::of_query(&error))
+    }
+
+    fn current_status(&self) -> Option<PartitionStatus> {
+        let plan = self.plan(self.max_bytes(), true).ok()?;
+        Some(self.status(&plan))
+    }
+
+    fn status(&self, plan: &ReadPlan) -> PartitionStatus {
+        PartitionStatus {
+            fetch_offset: self.requested.fetch_offset,
+            fetcher_high_watermark: self.requested.high_watermark,
+            isolation: self.visibility.isolation,
+            is_served_by_follower: self.visibility.anywhere && !plan.by_leader,
+            offsets: plan.offsets,
+            visible_end: plan.end,
+            is_diverging: plan.diverging.is_some(),
+            record_bytes: (self.gets_records() && !plan.is_empty()).then(|| plan.size_hint()),
+        }
+    }
+
+    fn gets_records(&self) -> bool {
+        matches!(self.delivery, Delivery::Unthrottled | Delivery::WithinQuota)
+    }
+
+    fn max_bytes(&self) -> usize {
+        usize::try_from(self.requested.max_bytes).unwrap_or(0)
+    }
+
+    fn is_in_sealed_segment(&self) -> bool {
+        let partition = self.partition.as_ref();
+        partition.is_ok_and(|partition| partition.is_in_sealed_segment(self.requested.fetch_offset))
+    }
+
+    /// Triggers a sync of uncommitted records, for a fetcher that polls instead of waiting.
+    fn request_sync(&self) {
+        if let Ok(partition) = &self.partition
+            && let Some(offsets) = partition.offsets_if_open()
+            && self.requested.fetch_offset >= offsets.high_watermark
+            && offsets.high_watermark < offsets.log_end
+        {
+            drop(partition.wait_beyond(offsets.high_watermark, self.visibility.isolation));
+        }
+    }
+
+    async fn read(&self, max_bytes: usize, at_least_one: bool) -> Result<PartitionRead, ErrorCode> {
+        let plan = self.plan(max_bytes, at_least_one)?;
+        let partition = self.partition.as_ref().map_err(|code| *code)?;
+        let code = |error: ReadError| {
+            let should_log = match &error {
+                ReadError::Query(_) => false,
+                ReadError::Io(_) => partition.on_read_error(self.requested.fetch_offset),
+                ReadError::Damaged(_) => true,
+            };
+            if should_log {
+                tracing::warn!(partition = %partition.name(), %error, "cannot read records for a fetch");
+            }
+            errors::of_read(&error)
+        };
+        let records = match &plan.diverging {
+            None if self.gets_records() => partition.read(&plan).await.map_err(code)?,
+            _ => Bytes::new(),
+        };
+        let aborted = match self.visibility.isolation {
+            Isolation::ReadCommitted if self.gets_records() => {
+                Some(partition.aborted(&plan, &records).await.map_err(code)?)
+            }
+            _ => None,
+        };
+        Ok(PartitionRead {
+            offsets: plan.offsets,
+            diverging: plan.diverging,
+            has_stale_high_watermark: self.status(&plan).has_stale_high_watermark(),
+            records,
+            aborted,
+        })
+    }
+}
+
+/// A request has -1 for an unknown epoch.
+fn known_epoch(epoch: i32) -> Option<i32> {
+    (epoch >= 0).then_some(epoch)
+}

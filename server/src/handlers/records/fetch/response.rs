@@ -1,0 +1,143 @@
+//! Builds a Fetch response from the results of the read path.
+
+use bytes::Bytes;
+use ottla_core::fetch::PartitionResponseSummary;
+use ottla_io::Io;
+use ottla_wire::{
+    ErrorCode,
+    messages::{
+        FetchResponse,
+        fetch_response::{
+            AbortedTransaction, EpochEndOffset, FetchableTopicResponse, PartitionData,
+        },
+    },
+};
+
+use super::{
+    Fetch,
+    read::{Delivery, PartitionRead},
+    session,
+};
+use crate::handlers::errors;
+
+/// One partition of a response, and its summary for the fetch session.
+pub(super) struct PartitionResponse {
+    pub(super) data: PartitionData,
+    pub(super) summary: PartitionResponseSummary,
+}
+
+impl PartitionResponse {
+    pub(super) fn new(delivery: Delivery, read: Result<PartitionRead, ErrorCode>) -> Self {
+        let read = match read {
+            Ok(read) => read,
+            Err(code) => return Self::error(code),
+        };
+        let mut summary = PartitionResponseSummary {
+            record_bytes: read.records.len(),
+            high_watermark: read.offsets.high_watermark,
+            log_start: read.offsets.log_start,
+            // The follower may have missed the previous response.
+            notable: read.diverging.is_some() || read.has_stale_high_watermark,
+            error: false,
+        };
+        let mut data = PartitionData {
+            high_watermark: read.offsets.high_watermark,
+            last_stable_offset: read.offsets.last_stable,
+            log_start_offset: read.offsets.log_start,
+            records: Some(read.records),
+            ..Default::default()
+        };
+        if let Delivery::Redirect(replica) = delivery {
+            data.preferred_read_replica = replica;
+            summary.notable = true;
+            return Self { data, summary };
+        }
+        data.aborted_transactions = read.aborted.map(|aborted| {
+            let transactions = aborted.into_iter().map(|transaction| AbortedTransaction {
+                producer_id: transaction.producer_id,
+                first_offset: transaction.first_offset,
+                ..Default::default()
+            });
+            transactions.collect()
+        });
+        if let Some(diverging) = read.diverging {
+            data.diverging_epoch = EpochEndOffset {
+                epoch: diverging.leader_epoch,
+                end_offset: diverging.end_offset,
+                ..Default::default()
+            };
+        }
+        Self { data, summary }
+    }
+
+    pub(super) fn error(code: ErrorCode) -> Self {
+        let data = PartitionData {
+            error_code: code as i16,
+            high_watermark: -1,
+            last_stable_offset: -1,
+            log_start_offset: -1,
+            records: Some(Bytes::new()),
+            ..Default::default()
+        };
+        let summary = PartitionResponseSummary {
+            record_bytes: 0,
+            high_watermark: -1,
+            log_start: -1,
+            notable: true,
+            error: true,
+        };
+        Self { data, summary }
+    }
+
+    pub(super) fn has_error(&self, code: ErrorCode) -> bool {
+        self.data.error_code == code as i16
+    }
+}
+
+/// Builds the response: omits partitions that are unchanged in the session, and groups the rest by
+/// topic.
+pub(super) fn build<I: Io>(fetch: &Fetch<'_, I>, results: Vec<PartitionResponse>) -> FetchResponse {
+    let summaries: Vec<_> = results.iter().map(|result| result.summary).collect();
+    let bytes: usize = summaries.iter().map(|summary| summary.record_bytes).sum();
+    fetch
+        .broker
+        .metrics
+        .records
+        .fetched_bytes
+        .inc_by(bytes as u64);
+    let finished = match session::finish(fetch.broker, &fetch.session, &summaries) {
+        Ok(finished) => finished,
+        Err(code) => return failed(code),
+    };
+    let mut responses: Vec<FetchableTopicResponse> = Vec::new();
+    let partitions = fetch.session.partitions.iter().zip(results);
+    let sent = partitions.zip(finished.sent).filter(|(_, sent)| *sent);
+    for (((key, _), PartitionResponse { mut data, .. }), _) in sent {
+        data.partition_index = key.partition;
+        data.error_code = errors::for_fetch_version(fetch.context.api_version, data.error_code);
+        match responses.last_mut() {
+            Some(last) if last.topic == key.topic && last.topic_id == key.topic_id => {
+                last.partitions.push(data);
+            }
+            _ => responses.push(FetchableTopicResponse {
+                topic: key.topic.clone(),
+                topic_id: key.topic_id,
+                partitions: vec![data],
+                ..Default::default()
+            }),
+        }
+    }
+    FetchResponse {
+        session_id: finished.session_id,
+        responses,
+        ..Default::default()
+    }
+}
+
+/// The response for an error of the whole request.
+pub(super) fn failed(code: ErrorCode) -> FetchResponse {
+    FetchResponse {
+        error_code: code as i16,
+        ..Default::default()
+    }
+}
