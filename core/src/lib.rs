@@ -12,6 +12,7 @@
 extern crate alloc;
 
 pub mod batch;
+pub mod broker_lifecycle;
 mod compat;
 pub mod config;
 pub mod controller;

@@ -1,22 +1,20 @@
-//! The broker lifecycle (KIP-631): registration, heartbeats and controlled shutdown.
-//!
-//! A broker serves clients once the controller unfences it, which requires that it has caught up on
-//! metadata and opened its partitions. A broker that may have lost records registers again, as if
-//! it had restarted.
+//! The driver of [`ottla_core::broker_lifecycle`]. It sends the broker's registrations and
+//! heartbeats, and publishes the lease and the fencing state to the request handlers.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
+use futures_util::future::OptionFuture;
 use ottla_core::{
-    controller::{Request, RequestError, Response, SelfRegistration, clock_field},
-    limits::{BROKER_FENCED_HEARTBEAT, BROKER_REGISTRATION_RETRY, CONTROLLED_SHUTDOWN_TIMEOUT},
+    broker_lifecycle::{Input, Lifecycle, NodeStatus, Output, Settings},
+    controller::{Request, clock_field},
+    limits::CONTROLLED_SHUTDOWN_TIMEOUT,
     metadata::{Endpoint, SupportedVersions},
-    time::Instant,
 };
 use ottla_io::Io;
 use ottla_wire::{
-    ErrorCode, Str, Uuid,
+    Str, Uuid,
     messages::{
-        BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerRegistrationRequest,
+        BrokerHeartbeatRequest, BrokerRegistrationRequest,
         broker_registration_request::{Feature, Listener},
     },
 };
@@ -24,7 +22,6 @@ use tokio::sync::{
     broadcast::{self, error::RecvError},
     watch,
 };
-use tracing::field::display;
 
 use crate::metadata::{ClusterSettings, Metadata, Published};
 
@@ -41,49 +38,12 @@ pub(crate) struct BrokerLifecycle {
 struct LifecycleTask<I: Io> {
     io: I,
     metadata: Metadata<I>,
-    settings: ClusterSettings,
+    machine: Lifecycle,
     endpoints: Vec<Endpoint>,
+    incarnation: Uuid,
+    broker_changes: BrokerChanges,
     shutting_down: watch::Receiver<bool>,
     registered: watch::Sender<Option<i64>>,
-}
-
-/// Logs controller outages. A failover takes only a moment and is not logged.
-struct OutageLogger {
-    last_response: Instant,
-    is_outage_logged: bool,
-}
-
-impl OutageLogger {
-    fn on_response(&mut self, now: Instant) {
-        self.last_response = now;
-        if std::mem::take(&mut self.is_outage_logged) {
-            tracing::info!("heartbeats to the controller succeed again");
-        }
-    }
-
-    /// Warns once if no controller has responded for `timeout`.
-    fn on_failure(&mut self, now: Instant, timeout: Duration, error: &RequestError) {
-        if now.since(self.last_response) >= timeout
-            && !std::mem::replace(&mut self.is_outage_logged, true)
-        {
-            // NOT_CONTROLLER only means that there is no leader, so it is not worth logging.
-            let error = (error.code != ErrorCode::NotController).then(|| display(error));
-            tracing::warn!(
-                error,
-                "no controller responds to heartbeats: check that a majority of the controllers is running and reachable"
-            );
-        }
-    }
-}
-
-/// Why a registration ended.
-enum RegistrationEnd {
-    /// Controlled shutdown is complete.
-    ShutDown,
-    /// The controller does not recognize this broker epoch.
-    Unregistered,
-    /// The broker has lost records or cannot use them, and reports that by registering again.
-    DataLoss,
 }
 
 impl BrokerLifecycle {
@@ -99,16 +59,22 @@ impl BrokerLifecycle {
         let (shutting_down, shutdown_receiver) = watch::channel(false);
         let (stopped_sender, stopped) = watch::channel(false);
         let (sender, registered) = watch::channel(None);
+        let mut timeouts = Settings::default();
+        timeouts.heartbeat_interval = settings.heartbeat_interval;
+        timeouts.registration_timeout = settings.registration_timeout;
+        timeouts.quorum_fetch_timeout = settings.timing.fetch;
         let mut task = LifecycleTask {
             io: io.clone(),
+            broker_changes: BrokerChanges(metadata.subscribe()),
             metadata,
-            settings,
+            machine: Lifecycle::new(io.now().monotonic, timeouts, previous_epoch),
             endpoints,
+            incarnation: Uuid::ZERO,
             shutting_down: shutdown_receiver,
             registered: sender,
         };
         let running = async move {
-            task.run(previous_epoch).await;
+            task.run().await;
             stopped_sender.send_replace(true);
         };
         io.spawn_detached("membership", Box::pin(running));
@@ -144,179 +110,78 @@ impl BrokerLifecycle {
 }
 
 impl<I: Io> LifecycleTask<I> {
-    async fn run(&mut self, mut previous_epoch: i64) {
+    async fn run(&mut self) {
+        let mut input = Input::Tick;
         loop {
-            let Some(epoch) = self.register(previous_epoch).await else {
-                return;
-            };
-            self.registered.send_replace(Some(epoch));
-            let ended = self.heartbeat_loop(epoch).await;
-            // Leadership has moved if the registration is gone, and will move soon after fencing.
-            self.metadata.end_lease();
-            if let RegistrationEnd::ShutDown = ended {
-                return;
-            }
-            self.registered.send_replace(None);
-            previous_epoch = -1;
-            if let RegistrationEnd::DataLoss = ended {
-                self.request_fencing(epoch).await;
-            }
-        }
-    }
-
-    /// Asks the controller to fence this broker, so that leadership moves now. The controller
-    /// rejects a new registration while the old session is live; without this the broker would wait
-    /// for the session timeout.
-    async fn request_fencing(&self, epoch: i64) {
-        let request = BrokerHeartbeatRequest {
-            want_fence: true,
-            ..self.heartbeat(epoch)
-        };
-        if let Err(error) = self.metadata.submit(Request::Heartbeat(request)).await {
-            tracing::debug!(%error, "the request to fence this broker failed");
-        }
-    }
-
-    /// Retries registration until it succeeds. Returns `None` if shutdown starts first, or if the
-    /// controller keeps rejecting the broker, which stops the node.
-    async fn register(&mut self, previous_epoch: i64) -> Option<i64> {
-        let mut bytes = [0; 16];
-        self.io.fill_random(&mut bytes);
-        let registration = self.metadata.registration(Uuid::from_random(bytes));
-        let (mut logged_code, mut rejected_since) = (None, None);
-        while !*self.shutting_down.borrow() {
-            let request = self.registration(&registration, previous_epoch);
-            match self
-                .metadata
-                .submit(Request::TakeIn(Box::new(request)))
-                .await
-            {
-                Ok(Response::Registered { broker_epoch }) => {
-                    tracing::info!(broker_epoch, "registered");
-                    return Some(broker_epoch);
+            let request = match self.step(input) {
+                None => {
+                    input = self.next_event().await;
+                    continue;
                 }
-                Ok(_) => return None,
-                Err(error) => {
-                    let now = self.io.now().monotonic;
-                    // Only rejections count towards the timeout: an unavailable controller may
-                    // still accept the broker.
-                    rejected_since =
-                        is_rejection(error.code).then(|| rejected_since.unwrap_or(now));
-                    let timeout = self.settings.registration_timeout;
-                    if rejected_since.is_some_and(|since| now.since(since) >= timeout) {
-                        let why =
-                            format!("the controller rejected this broker's registration: {error}");
-                        self.metadata.fail(why);
-                        return None;
+                Some(Output::Register {
+                    previous_epoch,
+                    is_new_incarnation,
+                }) => {
+                    if is_new_incarnation {
+                        let mut bytes = [0; 16];
+                        self.io.fill_random(&mut bytes);
+                        self.incarnation = Uuid::from_random(bytes);
                     }
-                    // Log each cause once: the controllers may take a while to start.
-                    if logged_code.replace(error.code) != Some(error.code) {
-                        tracing::warn!(%error, "broker registration failed; retrying");
-                    }
+                    Request::TakeIn(Box::new(self.registration(previous_epoch)))
                 }
-            }
-            self.io.sleep(BROKER_REGISTRATION_RETRY).await;
+                Some(Output::Heartbeat {
+                    broker_epoch,
+                    want_fence,
+                    want_shut_down,
+                }) => Request::Heartbeat(BrokerHeartbeatRequest {
+                    broker_id: self.metadata.node_id(),
+                    broker_epoch,
+                    current_metadata_offset: self.metadata.applied_offset(),
+                    want_fence,
+                    want_shut_down,
+                    cordoned_log_dirs: self.metadata.cordoned_log_dirs(),
+                    unknown_tagged_fields: vec![clock_field(self.io.now().wall)],
+                    ..Default::default()
+                }),
+                Some(Output::Stop) => return,
+                Some(Output::Rejected(error)) => {
+                    let why =
+                        format!("the controller rejected this broker's registration: {error}");
+                    return self.metadata.fail(why);
+                }
+            };
+            input = Input::Response(self.metadata.submit(request).await);
         }
-        None
     }
 
-    /// Sends heartbeats until the registration ends.
-    async fn heartbeat_loop(&mut self, epoch: i64) -> RegistrationEnd {
-        let mut broker_changes = BrokerChanges(self.metadata.subscribe());
-        let mut outages = OutageLogger {
-            last_response: self.io.now().monotonic,
-            is_outage_logged: false,
+    /// Steps the machine and publishes its state, which must precede the returned request.
+    fn step(&mut self, input: Input) -> Option<Output> {
+        let node = NodeStatus {
+            is_ready: self.metadata.is_live(),
+            is_shutting_down: *self.shutting_down.borrow(),
+            session_timeout: self.metadata.session_timeout(),
         };
-        loop {
-            let shutting_down = *self.shutting_down.borrow_and_update();
-            if shutting_down {
-                // Leadership moves as soon as the controller gets this heartbeat, and this broker
-                // may learn of that much later.
-                self.metadata.end_lease();
-            }
-            let request = BrokerHeartbeatRequest {
-                want_shut_down: shutting_down,
-                ..self.heartbeat(epoch)
-            };
-            let sent = self.io.now().monotonic;
-            let response = self.metadata.submit(Request::Heartbeat(request)).await;
-            let state = match response {
-                Ok(Response::Heartbeat(state)) => Some(state),
-                Ok(_) => None,
-                Err(error) if is_unregistered(error.code) => {
-                    tracing::warn!(%error, "the controller does not recognize this broker's registration; registering again");
-                    return RegistrationEnd::Unregistered;
-                }
-                Err(error) => {
-                    let now = self.io.now().monotonic;
-                    outages.on_failure(now, self.metadata.session_timeout(), &error);
-                    // A firewall that refuses connections looks like a dead process, so leadership
-                    // may move soon.
-                    self.metadata.end_lease();
-                    None
-                }
-            };
-            if let Some(state) = &state {
-                outages.on_response(self.io.now().monotonic);
-                if !state.is_fenced && !shutting_down {
-                    self.metadata.renew_lease(sent);
-                }
-                if shutting_down && state.should_shut_down {
-                    return RegistrationEnd::ShutDown;
-                }
-                self.metadata
-                    .set_unfenced(!state.is_fenced && !shutting_down);
-            }
-            let delay = self
-                .io
-                .sleep(self.heartbeat_delay(state.as_ref(), shutting_down));
-            tokio::select! {
-                biased;
-                () = self.metadata.reregistration_requested() => return RegistrationEnd::DataLoss,
-                _ = self.shutting_down.changed() => {}
-                // The controller soon fences a broker whose connection it has lost.
-                () = self.metadata.controller_moved() => self.metadata.end_lease(),
-                // Controlled shutdown waits until the other brokers know the new leaders.
-                () = broker_changes.next() => {}
-                () = delay => {}
-            }
+        let output = self.machine.step(self.io.now().monotonic, node, input);
+        self.metadata.publish_lifecycle(&self.machine);
+        self.registered.send_replace(self.machine.broker_epoch());
+        output
+    }
+
+    async fn next_event(&mut self) -> Input {
+        let due = self.machine.next_timer();
+        let timer = OptionFuture::from(due.map(|due| self.io.sleep_until(due)));
+        tokio::select! {
+            biased;
+            () = self.metadata.reregistration_requested() => Input::DataLoss,
+            Ok(()) = self.shutting_down.changed() => Input::Tick,
+            () = self.metadata.controller_moved() => Input::ControllerMoved,
+            () = self.broker_changes.next() => Input::BrokersChanged,
+            Some(()) = timer => Input::Tick,
         }
     }
 
-    /// The delay before the next heartbeat. It is short while the broker is fenced or shutting
-    /// down. With a short session timeout it is reduced so that the lease never lapses.
-    fn heartbeat_delay(
-        &self,
-        state: Option<&BrokerHeartbeatResponse>,
-        shutting_down: bool,
-    ) -> Duration {
-        match state {
-            Some(state) if !state.is_fenced && !shutting_down => {
-                let delay_max = self.metadata.session_timeout() / 3;
-                let delay_max = delay_max.max(BROKER_FENCED_HEARTBEAT);
-                self.settings.heartbeat_interval.min(delay_max)
-            }
-            _ => BROKER_FENCED_HEARTBEAT.min(self.settings.heartbeat_interval),
-        }
-    }
-
-    fn heartbeat(&self, epoch: i64) -> BrokerHeartbeatRequest {
-        BrokerHeartbeatRequest {
-            broker_id: self.metadata.node_id(),
-            broker_epoch: epoch,
-            current_metadata_offset: self.metadata.applied_offset(),
-            want_fence: !self.metadata.is_live(),
-            cordoned_log_dirs: self.metadata.cordoned_log_dirs(),
-            unknown_tagged_fields: vec![clock_field(self.io.now().wall)],
-            ..Default::default()
-        }
-    }
-
-    fn registration(
-        &self,
-        registration: &SelfRegistration,
-        previous_broker_epoch: i64,
-    ) -> BrokerRegistrationRequest {
+    fn registration(&self, previous_broker_epoch: i64) -> BrokerRegistrationRequest {
+        let registration = self.metadata.registration(self.incarnation);
         let listener = |endpoint: &Endpoint| Listener {
             name: endpoint.listener.clone(),
             host: endpoint.host.clone(),
@@ -336,8 +201,8 @@ impl<I: Io> LifecycleTask<I> {
             incarnation_id: registration.incarnation,
             listeners: self.endpoints.iter().map(listener).collect(),
             features: registration.features.iter().map(feature).collect(),
-            rack: registration.rack.clone(),
-            log_dirs: registration.log_dirs.clone(),
+            rack: registration.rack,
+            log_dirs: registration.log_dirs,
             previous_broker_epoch,
             unknown_tagged_fields: vec![clock_field(self.io.now().wall)],
             ..Default::default()
@@ -359,23 +224,4 @@ impl BrokerChanges {
             }
         }
     }
-}
-
-/// Whether the error rejects this broker itself, rather than reporting an unavailable controller.
-fn is_rejection(code: ErrorCode) -> bool {
-    matches!(
-        code,
-        ErrorCode::DuplicateBrokerRegistration
-            | ErrorCode::InconsistentClusterId
-            | ErrorCode::InvalidRegistration
-            | ErrorCode::InvalidTimestamp
-            | ErrorCode::UnsupportedVersion
-    )
-}
-
-fn is_unregistered(code: ErrorCode) -> bool {
-    matches!(
-        code,
-        ErrorCode::StaleBrokerEpoch | ErrorCode::BrokerIdNotRegistered
-    )
 }

@@ -7,6 +7,7 @@ use std::sync::{
 
 use bytes::Bytes;
 use ottla_core::{
+    broker_lifecycle::Lifecycle,
     config::Value,
     controller::{Request, RequestError, Response, SelfRegistration},
     metadata::{BrokerRegistration, MetadataImage},
@@ -258,8 +259,11 @@ impl<I: Io> Metadata<I> {
         is_known.then(|| self.shared.registration.cordoned_log_dirs.clone())
     }
 
-    pub(crate) fn set_unfenced(&self, unfenced: bool) {
+    /// Publishes the state that [`Metadata::is_leased`] and [`Metadata::is_unfenced`] return.
+    pub(crate) fn publish_lifecycle(&self, lifecycle: &Lifecycle) {
         if let Some(cluster) = &self.shared.cluster {
+            let (expiry, unfenced) = (lifecycle.lease_expiry(), lifecycle.is_unfenced());
+            cluster.lease.store(expiry.0, Ordering::Release);
             cluster
                 .unfenced
                 .send_if_modified(|now| std::mem::replace(now, unfenced) != unfenced);
@@ -286,26 +290,6 @@ impl<I: Io> Metadata<I> {
         match self.broker_value("broker.session.timeout.ms") {
             Some(Value::Integer(ms)) => Duration::from_millis(ms.max(0).cast_unsigned()),
             _ => Duration::ZERO,
-        }
-    }
-
-    /// Renews the lease after a successful heartbeat that was sent at `sent`.
-    pub(crate) fn renew_lease(&self, sent: Instant) {
-        let Some(cluster) = &self.shared.cluster else {
-            return;
-        };
-        let session = self.session_timeout();
-        // A deposed controller keeps responding until it notices that it has lost leadership.
-        let deposed_window = cluster.quorum.settings().timing.fetch * 3 / 2;
-        let lease = session.saturating_sub(deposed_window).max(session / 2);
-        cluster.lease.store(sent.after(lease).0, Ordering::Release);
-    }
-
-    /// Ends the lease: this broker is asking to be fenced or has lost its registration, so
-    /// leadership may move at any time.
-    pub(crate) fn end_lease(&self) {
-        if let Some(cluster) = &self.shared.cluster {
-            cluster.lease.store(0, Ordering::Release);
         }
     }
 

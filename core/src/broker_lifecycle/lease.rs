@@ -1,0 +1,44 @@
+//! The lease: the period in which the controller does not replace this broker as a leader.
+//!
+//! An isolated broker is not notified when it loses leadership. But the controller waits for its
+//! session to expire, and the lease expires first. While the lease is valid, the broker can
+//! therefore serve reads from memory without returning stale data.
+//!
+//! The controller does not wait if the broker asks to be fenced or to shut down, or if its process
+//! appears to have exited. [`Lifecycle`](super::Lifecycle) ends the lease in those cases.
+
+use crate::time::{Duration, Instant};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Lease {
+    expiry: Instant,
+}
+
+impl Lease {
+    /// How long a successful heartbeat guarantees leadership.
+    ///
+    /// A deposed controller keeps responding until it notices that it has lost leadership, while
+    /// the session on its successor is already running. The lease is shorter than the session by
+    /// that window. It lasts at least half the session, so that heartbeats can renew it in time;
+    /// the window is fully covered only if the session timeout is at least three fetch timeouts.
+    pub(super) fn duration(session_timeout: Duration, quorum_fetch_timeout: Duration) -> Duration {
+        let deposed_window = quorum_fetch_timeout * 3 / 2;
+        let covered = session_timeout.saturating_sub(deposed_window);
+        covered.max(session_timeout / 2)
+    }
+
+    /// Renews the lease after a successful heartbeat. It counts from `sent_at`, because the
+    /// controller renewed the session at some later time, and the response may have been delayed.
+    pub(super) fn renew(&mut self, sent_at: Instant, duration: Duration) {
+        self.expiry = sent_at.after(duration);
+    }
+
+    /// Ends the lease, because leadership may move at any time.
+    pub(super) fn end(&mut self) {
+        *self = Self::default();
+    }
+
+    pub(super) fn expiry(self) -> Instant {
+        self.expiry
+    }
+}
