@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use ottla_core::{
     config::{Entries, Layers, listeners::Listener},
     limits::FRAME_BYTES_MAX,
+    metadata::partition_config,
     replication::Policy,
 };
 
@@ -12,7 +13,7 @@ use crate::{
     config::{BrokerConfig, RACK_AWARE_SELECTOR},
     coordinator::GroupSettings,
     loggers::Loggers,
-    metadata::{MetadataSettings, partition_config},
+    metadata::MetadataSettings,
     storage::{PartitionConfig, StorageSettings},
 };
 

@@ -1,6 +1,10 @@
 //! Deprecated names in [`crate::metadata`].
 
-use ottla_core::metadata::{MetadataDelta, MetadataImage};
+use ottla_core::{
+    config::{Entries, Layers},
+    metadata::{MetadataDelta, MetadataImage},
+    partition::PartitionConfig,
+};
 use ottla_io::Io;
 
 use crate::metadata::{BootstrapSettings, InitialVoters, METADATA_PARTITION_DIR, Metadata};
@@ -16,6 +20,12 @@ pub type FirstVoters = InitialVoters;
 #[deprecated(note = "use `METADATA_PARTITION_DIR`")]
 #[doc(hidden)]
 pub const METADATA_FOLDER: &str = METADATA_PARTITION_DIR;
+
+#[deprecated(note = "use `ottla_core::metadata::partition_config`")]
+#[doc(hidden)]
+pub fn partition_config(layers: &Layers<'_>, overrides: &Entries) -> PartitionConfig {
+    ottla_core::metadata::partition_config(layers, overrides)
+}
 
 impl<I: Io> Metadata<I> {
     #[deprecated(note = "use `is_unfenced`")]

@@ -9,13 +9,20 @@ use std::{
     time::Duration,
 };
 
-use ottla_core::{controller::Output, metadata::MetadataDelta, time::Instant};
+use ottla_core::{
+    controller::Output,
+    metadata::{
+        MetadataDelta,
+        reconcile::{OpenRetries, Unopened},
+    },
+    time::Instant,
+};
 use ottla_io::Io;
 
 use super::{
     Published,
     driver::{DriveError, Driver},
-    publish::{PartitionUpdate, Unopened},
+    publish::PartitionUpdate,
 };
 
 /// Committed changes that are not fully applied yet.
@@ -25,6 +32,7 @@ pub(super) struct Effects {
     in_flight: Option<(Change, PartitionUpdate)>,
     /// Outputs queued after that change.
     waiting: VecDeque<Output>,
+    retries: OpenRetries,
 }
 
 /// A metadata change to apply to the local partitions.
@@ -143,14 +151,15 @@ impl<I: Io> Driver<I> {
 
     fn finish_change(&mut self, change: Change, unopened: Vec<Unopened>) {
         let Change { mut delta, trigger } = change;
+        let now = self.io.now().monotonic;
         match trigger {
             Trigger::Start => {
-                self.publisher.schedule_retry(&self.io, unopened, None);
+                self.effects.retries.schedule(now, unopened, None);
                 self.shared.go_live();
                 self.shared.notify_listeners(&delta);
             }
             Trigger::New(offset) => {
-                self.publisher.schedule_retry(&self.io, unopened, None);
+                self.effects.retries.schedule(now, unopened, None);
                 self.shared.notify_listeners(&delta);
                 // There may be no subscriber.
                 let _ = self
@@ -162,8 +171,7 @@ impl<I: Io> Driver<I> {
                 for (id, index) in &unopened {
                     delta.unmark_partition(*id, *index);
                 }
-                self.publisher
-                    .schedule_retry(&self.io, unopened, Some(waited));
+                self.effects.retries.schedule(now, unopened, Some(waited));
                 if !delta.is_empty() {
                     self.shared.notify_listeners(&delta);
                 }
@@ -189,12 +197,13 @@ impl<I: Io> Driver<I> {
     /// When [`Driver::reopen`] is due.
     pub(super) fn next_reopen(&self) -> Option<Instant> {
         let is_free = self.effects.in_flight.is_none();
-        self.publisher.next_reopen().filter(|_| is_free)
+        self.effects.retries.next_timer().filter(|_| is_free)
     }
 
     /// Retries the partitions that failed to open.
     pub(super) fn reopen(&mut self) {
-        if let Some((delta, waited)) = self.publisher.take_retries(&self.shared.image) {
+        let retry = self.effects.retries.take(&self.shared.image());
+        if let Some((delta, waited)) = retry {
             let trigger = Trigger::Retry(waited);
             self.start_change(Change { delta, trigger });
         }

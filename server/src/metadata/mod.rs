@@ -63,7 +63,6 @@ pub use format::{
     bootstrap_records, format_if_needed,
 };
 pub use load::LoadError;
-pub use partition_config::partition_config;
 pub use quorum::{ControllerEndpoint, QUORUM_STATE, QuorumState};
 pub(crate) use records::voters_records;
 pub use records::{DecodeBatchError, EncodeBatchError, LogRecord, decode_batches};

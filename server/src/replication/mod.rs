@@ -14,7 +14,6 @@ mod message;
 mod recovery_election;
 mod settings;
 mod snapshot;
-mod throttles;
 mod unpersisted_metadata;
 
 use std::{
@@ -23,16 +22,16 @@ use std::{
     time::Duration,
 };
 
-use ottla_core::{partition::TopicPartition, replication::Throttle};
+use ottla_core::{
+    metadata::throttles::{self, Side},
+    partition::TopicPartition,
+    replication::Throttle,
+};
 use ottla_io::Io;
 use ottla_wire::Str;
 
 use self::{fetcher::Fetcher, isr::IsrChanges};
-pub(crate) use self::{
-    message::metadata_fetch,
-    settings::FetchSettings,
-    throttles::{Side, log_dir_move_rate, rate},
-};
+pub(crate) use self::{message::metadata_fetch, settings::FetchSettings};
 use crate::{
     metadata::{ClusterSettings, METADATA_PARTITION_DIR, Metadata},
     storage::Storage,
@@ -67,7 +66,7 @@ impl<I: Io> Shared<I> {
         act: impl FnOnce(&mut Throttle, u64) -> T,
     ) -> Option<T> {
         let me = self.metadata.node_id();
-        let rate = rate(&self.metadata.image(), Side::Follower, me, me, name)?;
+        let rate = throttles::rate(&self.metadata.image(), Side::Follower, me, me, name)?;
         let mut throttle = self.throttle.lock().unwrap_or_else(PoisonError::into_inner);
         Some(act(&mut throttle, rate))
     }

@@ -2,7 +2,10 @@
 
 use std::sync::{MutexGuard, PoisonError};
 
-use ottla_core::replication::Throttle;
+use ottla_core::{
+    metadata::throttles::{self, Side},
+    replication::Throttle,
+};
 use ottla_io::Io;
 use ottla_wire::{
     ErrorCode, Uuid,
@@ -14,12 +17,7 @@ use super::{
     read::{self, Delivery, PartitionFetch, Visibility},
     response::{self, PartitionResponse},
 };
-use crate::{
-    broker::Broker,
-    handlers::records::leader_hints,
-    replication::{self, Side},
-    storage::Isolation,
-};
+use crate::{broker::Broker, handlers::records::leader_hints, storage::Isolation};
 
 pub(super) const VISIBILITY: Visibility = Visibility {
     isolation: Isolation::LogEnd,
@@ -126,7 +124,7 @@ fn throttle<I: Io>(broker: &Broker<I>, replica: &Replica, fetches: &mut [Partiti
         let Ok(partition) = &fetch.partition else {
             continue;
         };
-        let rate = replication::rate(&image, Side::Leader, me, replica.id, partition.name());
+        let rate = throttles::rate(&image, Side::Leader, me, replica.id, partition.name());
         fetch.delivery = match rate {
             None => Delivery::Unthrottled,
             Some(rate) if lock_throttle(broker).wait(now, rate).is_zero() => Delivery::WithinQuota,

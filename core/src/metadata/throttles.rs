@@ -1,15 +1,17 @@
 //! Replication throttles (KIP-73), as set by `kafka-reassign-partitions.sh --throttle`.
 //!
-//! An ISR member is never throttled, because too low a rate would remove it from the ISR.
+//! This module finds the configured rates, and [`Throttle`](crate::replication::Throttle) enforces
+//! them. An ISR member is never throttled, because too low a rate would remove it from the ISR.
 
-use ottla_core::{
-    metadata::{ConfigResource, MetadataImage},
-    partition::TopicPartition,
-};
+use alloc::format;
+
+use super::{ConfigResource, MetadataImage};
+use crate::partition::TopicPartition;
 
 /// The side of replication that a throttle applies to. Each has its own rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Side {
+#[non_exhaustive]
+pub enum Side {
     /// Bytes that a broker sends to followers.
     Leader,
     /// Bytes that a broker fetches from leaders.
@@ -32,7 +34,8 @@ impl Side {
 }
 
 /// The limit in bytes per second for moves between the log directories of broker `me`, if set.
-pub(crate) fn log_dir_move_rate(image: &MetadataImage, me: i32) -> Option<u64> {
+#[must_use]
+pub fn log_dir_move_rate(image: &MetadataImage, me: i32) -> Option<u64> {
     rate_of(image, me, "replica.alter.log.dirs.io.max.bytes.per.second")
 }
 
@@ -44,7 +47,8 @@ fn rate_of(image: &MetadataImage, me: i32, key: &str) -> Option<u64> {
 
 /// The limit in bytes per second that broker `me` applies when `replica` fetches a partition.
 /// `None` if the replica is not throttled.
-pub(crate) fn rate(
+#[must_use]
+pub fn rate(
     image: &MetadataImage,
     side: Side,
     me: i32,
