@@ -26,5 +26,6 @@ pub mod metadata;
 pub mod partition;
 pub mod quorum;
 pub mod random;
+pub mod replica;
 pub mod replication;
 pub mod time;

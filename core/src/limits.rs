@@ -296,6 +296,13 @@ pub const PARTITION_REOPEN_DELAY_MIN: core::time::Duration = core::time::Duratio
 /// The upper bound of the back-off that starts at [`PARTITION_REOPEN_DELAY_MIN`].
 pub const PARTITION_REOPEN_DELAY_MAX: core::time::Duration = core::time::Duration::from_secs(60);
 
+/// A full or unreadable disk counts as healthy again after this time, until it fails again.
+pub(crate) const DISK_FAULT_EXPIRY: core::time::Duration = core::time::Duration::from_secs(10);
+
+/// A single read error may be transient. After this many at one offset, leadership moves to another
+/// replica.
+pub(crate) const READ_FAILURES_MAX: u32 = 3;
+
 /// How long shutdown waits for truncations in progress, which are normally brief.
 pub const TRUNCATION_WAIT_MAX: core::time::Duration = core::time::Duration::from_secs(1);
 /// How often shutdown checks whether truncations have completed.

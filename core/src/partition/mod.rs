@@ -200,7 +200,7 @@ pub enum Output {
     ///
     /// Before truncating, the driver must lower the checkpointed recovery point to at most
     /// `cut_to`. A leader with followers must not lead again in the same epoch, because they may
-    /// hold the truncated records.
+    /// hold the truncated records. [`Replica`](crate::replica::Replica) enforces both rules.
     Reopen {
         /// Records from this offset on count as lost, even if the files contain them.
         cut_to: i64,

@@ -9,12 +9,11 @@ use std::{
 use ottla_core::{
     log::checkpoint::{self, Offsets},
     partition::TopicPartition,
+    replica::{CheckpointedState, Input},
 };
 use ottla_io::{Disk, Io};
 
-use super::{
-    OpenError, directory::Directory, hosted_partition::HostedPartition, recovery::CheckpointedState,
-};
+use super::{OpenError, directory::Directory, hosted_partition::HostedPartition};
 
 const RECOVERY_POINT: &str = "recovery-point-offset-checkpoint";
 const LOG_START: &str = "log-start-offset-checkpoint";
@@ -131,12 +130,8 @@ impl<I: Io> Directory<I> {
             .iter()
             .map(|hosted| {
                 let mut state = hosted.state();
-                let log_state = state.log_state();
-                // A write that fails may still reach the disk.
-                state.checkpointed_recovery_point = state
-                    .checkpointed_recovery_point
-                    .max(log_state.recovery_point);
-                (hosted, log_state)
+                state.step_replica(io, Input::CheckpointStarted);
+                (hosted, state.replica.log_state())
             })
             .collect();
         let mut unopened = self.unopened().clone();
@@ -165,9 +160,9 @@ impl<I: Io> Directory<I> {
             for (hosted, log_state) in &log_state {
                 match *name {
                     RECOVERY_POINT => {
-                        hosted.state().checkpointed_recovery_point = log_state.recovery_point
+                        hosted.step(Input::RecoveryPointCheckpointed(log_state.recovery_point));
                     }
-                    LOG_START => hosted.state().checkpointed_log_start = log_state.log_start,
+                    LOG_START => hosted.step(Input::LogStartCheckpointed(log_state.log_start)),
                     _ => {}
                 }
             }

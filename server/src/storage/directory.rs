@@ -14,6 +14,7 @@ use ottla_core::{
     limits::PARTITION_REOPEN_DELAY_MAX,
     log::checkpoint::{self, MetaProperties},
     partition::TopicPartition,
+    replica::CheckpointedState,
     time::Instant,
 };
 use ottla_io::{Disk, Io};
@@ -22,7 +23,6 @@ use tokio::sync::Notify;
 use super::{
     OpenError, StorageSettings, Uuid, checkpoints,
     partition_dirs::{self, DirKind, METADATA_TOPIC},
-    recovery::CheckpointedState,
 };
 
 /// The file with the cluster id, node id and directory id.

@@ -1,24 +1,26 @@
-//! The task of one partition: it executes the machine's effects and reports their results.
+//! The task of one partition: it performs the actions of the [`Replica`](replica::Replica),
+//! executes the partition's effects and reports their results.
 
 use std::{
     collections::VecDeque,
+    future::Future,
     io,
-    pin::pin,
+    pin::{Pin, pin},
     sync::{Arc, Weak},
 };
 
 use futures_util::future::{Either, select};
 use ottla_core::{
-    limits::{PARTITION_REOPEN_DELAY_MAX, PARTITION_REOPEN_DELAY_MIN},
-    partition::{EffectId, FlushPolicy, Input, Partition},
+    partition::{EffectId, Input, PartitionConfig},
+    replica::{self, Action, CheckpointedState},
     time::Instant,
 };
 use ottla_io::Io;
 
 use super::{
     Shared,
-    effect_executor::{Done, EffectExecutor},
-    hosted_partition::{HostedPartition, NO_TRUNCATION},
+    effect_executor::{Done, EffectExecutor, LogLocation},
+    hosted_partition::HostedPartition,
     log_location::PauseRequest,
     recovery,
 };
@@ -35,94 +37,89 @@ pub(super) async fn run<I: Io>(hosted: Arc<HostedPartition<I>>, storage: Weak<Sh
     let mut executor = EffectExecutor::new();
     let mut location = hosted.location();
     let mut timer: Option<(Instant, _)> = None;
-    let mut backoff = PARTITION_REOPEN_DELAY_MIN;
     loop {
-        if hosted.state().ended {
-            executor.drain().await;
-            return;
-        }
-        let (closed, reopen, is_paused): (bool, Option<i64>, bool) = {
-            let mut state = hosted.state();
-            let mut none = VecDeque::new();
-            let is_paused = state.pause_request.is_some();
-            // Started effects continue: a sync may still be queued after the running one.
-            let effects = if is_paused {
-                &mut none
-            } else {
-                &mut state.effects
-            };
-            executor.fill(&location, effects);
-            let closed = state
-                .machine
-                .as_ref()
-                .is_some_and(|machine| machine.is_closed());
-            (closed && state.effects.is_empty(), state.reopen, is_paused)
-        };
-        if closed && executor.is_idle() {
-            return;
-        }
-        if let Some(cut_to) = reopen {
-            // Reopening replaces the files, so the mover must inspect them again.
-            hosted.state().pause_request = None;
-            executor.drain().await;
-            if lower_checkpoint(&hosted, &storage).await && reopen_partition(&hosted, cut_to).await
-            {
-                backoff = PARTITION_REOPEN_DELAY_MIN;
-            } else {
-                // A wake-up, such as for a deletion, ends the back-off early. The resulting retry
-                // does not increase the back-off.
-                let sleep_backoff = hosted.io.sleep(backoff);
-                if let Either::Left(_) =
-                    select(pin!(sleep_backoff), pin!(hosted.wakeup.notified())).await
-                {
-                    backoff = (backoff * 2).min(PARTITION_REOPEN_DELAY_MAX);
-                }
-            }
-            continue;
-        }
-        if is_paused && executor.is_idle() {
-            let pause_request = hosted.state().pause_request.take();
-            if let Some(PauseRequest { paused, resumed }) = pause_request {
-                // The mover may have stopped waiting.
-                let _ = paused.send(());
-                let _ = resumed.await;
-            }
-            location = hosted.location();
-            continue;
-        }
-        let due = {
-            let mut state = hosted.state();
-            let timer = state.machine.as_ref().and_then(Partition::next_timer);
-            state.wakes_at = timer.map(|(due, _)| due);
-            state.wakes_at
-        };
+        let (action, due) = next_action(&hosted, &mut executor, &location);
         if timer.as_ref().map(|(at, _)| *at) != due {
             timer = due.map(|at| (at, Box::pin(hosted.io.sleep_until(at))));
         }
-        let event = {
-            let work = async {
-                let (done, wakeup) = (pin!(executor.next()), pin!(hosted.wakeup.notified()));
-                match select(done, wakeup).await {
-                    Either::Left((done, _)) => Event::Done(done),
-                    Either::Right(((), _)) => Event::Wakeup,
+        match action {
+            Action::Run => match wait(&hosted, &mut executor, &mut timer).await {
+                Event::Wakeup => {}
+                Event::Timer => {
+                    hosted.send(Input::Timer);
                 }
-            };
-            match &mut timer {
-                None => work.await,
-                Some((_, sleep)) => match select(pin!(work), sleep).await {
-                    Either::Left((event, _)) => event,
-                    Either::Right(((), _)) => Event::Timer,
-                },
+                Event::Done(done) => report(&hosted, &mut executor, done).await,
+            },
+            Action::Pause => {
+                pause(&hosted).await;
+                location = hosted.location();
             }
-        };
-        match event {
-            Event::Wakeup => {}
-            Event::Timer => {
-                timer = None;
-                hosted.send(Input::Timer);
+            Action::Drain => executor.drain().await,
+            Action::LowerCheckpoint => {
+                if !lower_checkpoint(&hosted, &storage).await {
+                    hosted.step(replica::Input::CheckpointFailed);
+                }
             }
-            Event::Done(done) => report(&hosted, &mut executor, done).await,
+            Action::Open { log_state, config } => open(&hosted, log_state, *config).await,
+            Action::BackOff => {
+                // A wake-up, such as for a deletion, ends the back-off early.
+                wait(&hosted, &mut executor, &mut timer).await;
+                hosted.step(replica::Input::BackOffEnded);
+            }
+            Action::Stop => return executor.drain().await,
         }
+    }
+}
+
+/// Starts the queued effects, and returns the replica's next action and timer.
+fn next_action<I: Io>(
+    hosted: &HostedPartition<I>,
+    executor: &mut EffectExecutor,
+    location: &LogLocation<I>,
+) -> (Action, Option<Instant>) {
+    let mut state = hosted.state();
+    if state.replica.is_pause_requested() {
+        // Started effects continue: a sync may still be queued after the running one.
+        executor.fill(location, &mut VecDeque::new());
+    } else if !state.replica.is_stopped() {
+        executor.fill(location, &mut state.effects);
+    }
+    state.wakes_at = state.replica.next_timer();
+    (
+        state.replica.next_action(executor.is_idle()),
+        state.wakes_at,
+    )
+}
+
+/// Waits for a completion, a wake-up or the timer. A timer that fires is cleared.
+async fn wait<I: Io>(
+    hosted: &HostedPartition<I>,
+    executor: &mut EffectExecutor,
+    timer: &mut Option<(Instant, Pin<Box<impl Future<Output = ()>>>)>,
+) -> Event {
+    let work = async {
+        let (done, wakeup) = (pin!(executor.next()), pin!(hosted.wakeup.notified()));
+        match select(done, wakeup).await {
+            Either::Left((done, _)) => Event::Done(done),
+            Either::Right(((), _)) => Event::Wakeup,
+        }
+    };
+    let Some((_, sleep)) = timer else {
+        return work.await;
+    };
+    if let Either::Left((event, _)) = select(pin!(work), sleep).await {
+        return event;
+    }
+    *timer = None;
+    Event::Timer
+}
+
+/// Grants the pause request, and waits until the mover has finished with the files.
+async fn pause<I: Io>(hosted: &HostedPartition<I>) {
+    if let Some(PauseRequest { paused, resumed }) = hosted.take_pause_request() {
+        // The mover may have stopped waiting.
+        let _ = paused.send(());
+        let _ = resumed.await;
     }
 }
 
@@ -133,9 +130,7 @@ async fn report<I: Io>(
 ) {
     match done {
         Done::Changed(through, Ok(())) => {
-            let mut state = hosted.state();
-            state.step(&hosted.io, Input::Changed { through });
-            state.on_write_completed();
+            hosted.state().step(&hosted.io, Input::Changed { through });
         }
         Done::Synced(through, Ok(())) => synced(hosted, through),
         Done::Synced(through, Err(error)) => sync_failed(hosted, through, &error),
@@ -157,9 +152,6 @@ async fn report<I: Io>(
             let mut state = hosted.state();
             state.effects.clear();
             state.step(&hosted.io, Input::ChangeFailed { full });
-            if full {
-                state.on_disk_full(hosted.io.now().monotonic);
-            }
         }
     }
 }
@@ -183,23 +175,11 @@ fn sync_failed<I: Io>(hosted: &Arc<HostedPartition<I>>, through: EffectId, error
     state.step(&hosted.io, Input::SyncFailed);
 }
 
-/// Lowers the checkpointed recovery point before a log is truncated below it. Otherwise crash
-/// recovery would treat the records that replace the truncated ones as synced. Returns false if the
-/// write fails.
+/// Writes the checkpoints before a log is truncated below them. Returns false if the write fails.
 pub(super) async fn lower_checkpoint<I: Io>(
     hosted: &Arc<HostedPartition<I>>,
     storage: &Weak<Shared<I>>,
 ) -> bool {
-    let is_lower = {
-        let mut state = hosted.state();
-        let log_state = state.log_state();
-        // The checkpointed log start offset must not be above the new records either.
-        log_state.recovery_point < state.checkpointed_recovery_point
-            || log_state.log_start < state.checkpointed_log_start
-    };
-    if !is_lower {
-        return true;
-    }
     let Some(storage) = storage.upgrade() else {
         return false;
     };
@@ -210,57 +190,26 @@ pub(super) async fn lower_checkpoint<I: Io>(
     written.is_ok()
 }
 
-/// Reopens a partition whose files cannot be trusted, and truncates its log to `cut_to`. Returns
-/// false on failure.
-pub(super) async fn reopen_partition<I: Io>(hosted: &Arc<HostedPartition<I>>, cut_to: i64) -> bool {
-    let (log_state, config, opened) = {
-        let mut state = hosted.state();
-        let log_state = recovery::CheckpointedState {
-            cut_to: (cut_to < NO_TRUNCATION).then_some(cut_to),
-            ..state.log_state()
-        };
-        (log_state, state.config.clone(), state.machine.is_some())
-    };
-    let flush = config.flush;
-    let recovery_point = log_state.recovery_point;
+/// Recovers and truncates the log, and reports the result to the replica.
+async fn open<I: Io>(
+    hosted: &HostedPartition<I>,
+    log_state: CheckpointedState,
+    config: PartitionConfig,
+) {
+    let (flush, recovery_point) = (config.flush, log_state.recovery_point);
     let location = hosted.location();
     location.files.forget_all(location.number);
     match recovery::open(&location, &hosted.name, hosted.node_id, config, log_state).await {
-        Ok(machine) => {
+        Ok(partition) => {
             let mut state = hosted.state();
-            if state.ended {
-                return true;
+            state.step_replica(&hosted.io, replica::Input::Opened(Box::new(partition)));
+            if !state.replica.is_stopped() {
+                tracing::info!(partition = %hosted.name, recovery_point, "reopened the partition");
             }
-            state.machine = Some(machine);
-            state.reopen = None;
-            state.on_reopen_attempt(true);
-            if state.configured {
-                let config = state.config.clone();
-                state.configure(&hosted.io, config);
-            }
-            if let Some(leadership) = state.leadership.clone() {
-                state.apply_leadership(&hosted.io, leadership);
-            }
-            tracing::info!(partition = %hosted.name, recovery_point, "reopened the partition");
-            true
         }
         Err(error) => {
             tracing::error!(partition = %hosted.name, %error, "failed to reopen the partition");
-            let mut state = hosted.state();
-            state.on_reopen_attempt(false);
-            if !opened {
-                // It is unknown what was durable before this process started. Recovery rewrites
-                // what it finds, so the next attempt's sync is meaningful. Corruption is permanent
-                // and is not retried.
-                state.reopen = state.reopen.filter(|_| error.is_transient());
-            } else if matches!(error, recovery::RecoverError::Sync(_))
-                && flush == FlushPolicy::Synced
-            {
-                // A later sync would prove nothing: records that were unsynced before the failure
-                // are lost.
-                state.reopen = state.reopen.map(|at| at.min(recovery_point));
-            }
-            false
+            hosted.step(replica::Input::OpenFailed(error.as_failure(flush)));
         }
     }
 }

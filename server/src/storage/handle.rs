@@ -161,7 +161,7 @@ impl<I: Io> PartitionHandle<I> {
 
     /// Plans a read without I/O. [`PartitionHandle::read`] executes the plan.
     pub fn plan_fetch(&self, query: FetchQuery) -> Result<ReadPlan, QueryError> {
-        let reopen_count = self.hosted.state().reopen_count;
+        let reopen_count = self.hosted.state().replica.reopen_count();
         self.query(|machine| {
             let Fetched {
                 offsets,
@@ -240,7 +240,7 @@ impl<I: Io> PartitionHandle<I> {
                 } => {
                     if !bytes.is_empty() {
                         let mut state = self.hosted.state();
-                        if state.reopen_count == reopen_count {
+                        if state.replica.reopen_count() == reopen_count {
                             state.cache_read_position(next_offset, plan.segment, end);
                         }
                         drop(state);
@@ -372,7 +372,7 @@ impl<I: Io> PartitionHandle<I> {
         async move {
             match (&mut waiting.reply).await {
                 Ok(Answer::Ready(result)) => result,
-                _ => Err(waiting.hosted.state().offline_error()),
+                _ => Err(waiting.hosted.state().replica.offline_error()),
             }
         }
     }
@@ -428,7 +428,7 @@ impl<I: Io> PartitionHandle<I> {
             .request(|from| Input::DeleteRecords { from, before });
         let log_start = match reply.await {
             Ok(Answer::RecordsDeleted(result)) => result?,
-            _ => return Err(self.hosted.state().offline_error()),
+            _ => return Err(self.hosted.state().replica.offline_error()),
         };
         if let Some(storage) = self.storage.upgrade()
             && let Err(error) = storage.checkpoint_directory_of(&self.hosted).await
@@ -461,18 +461,18 @@ impl<I: Io> PartitionHandle<I> {
 
     /// The log's offsets, or `None` while the log is not open.
     pub fn offsets_if_open(&self) -> Option<Offsets> {
-        self.hosted.state().machine.as_ref().map(Partition::offsets)
+        self.hosted.state().partition().map(Partition::offsets)
     }
 
     /// See [`Partition::maximal_isr`].
     pub fn maximal_isr(&self) -> Option<(i32, i32, Vec<i32>)> {
-        self.hosted.state().machine.as_ref()?.maximal_isr()
+        self.hosted.state().partition()?.maximal_isr()
     }
 
     /// See [`Partition::needs_snapshot`].
     pub(crate) fn needs_snapshot(&self, offset: i64, last_fetched_epoch: Option<i32>) -> bool {
         let state = self.hosted.state();
-        let machine = state.machine.as_ref();
+        let machine = state.partition();
         machine.is_some_and(|machine| machine.needs_snapshot(offset, last_fetched_epoch))
     }
 
@@ -494,7 +494,7 @@ impl<I: Io> PartitionHandle<I> {
     /// The offset after the last record written to the file; 0 while the partition is offline.
     pub fn written_end(&self) -> i64 {
         let state = self.hosted.state();
-        let machine = state.machine.as_ref();
+        let machine = state.partition();
         machine.map_or(0, |machine| machine.end_for(Isolation::LogEnd))
     }
 
@@ -502,22 +502,20 @@ impl<I: Io> PartitionHandle<I> {
     pub fn size(&self) -> Option<u64> {
         self.hosted
             .state()
-            .machine
-            .as_ref()
+            .partition()
             .map(|machine| machine.log().size())
     }
 
     /// The topic's configuration, or the broker's defaults until the metadata is loaded.
     pub fn config(&self) -> PartitionConfig {
-        self.hosted.state().config.clone()
+        self.hosted.state().replica.config().clone()
     }
 
     /// Whether the log is open and has not failed.
     pub fn is_online(&self) -> bool {
         self.hosted
             .state()
-            .machine
-            .as_ref()
+            .partition()
             .is_some_and(Partition::is_online)
     }
 
@@ -528,9 +526,8 @@ impl<I: Io> PartitionHandle<I> {
         let state = self.hosted.state();
         query(
             state
-                .machine
-                .as_ref()
-                .ok_or_else(|| state.offline_error())?,
+                .partition()
+                .ok_or_else(|| state.replica.offline_error())?,
         )
     }
 

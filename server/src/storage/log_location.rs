@@ -11,14 +11,12 @@ use ottla_core::{
         FileName,
         index::{Entry, Search},
     },
-    partition::Partition,
+    replica::{CheckpointedState, Input},
 };
 use ottla_io::{Disk, File, Io, OpenMode};
 use tokio::sync::oneshot;
 
-use super::{
-    effect_executor::LogLocation, hosted_partition::HostedPartition, recovery::CheckpointedState,
-};
+use super::{effect_executor::LogLocation, hosted_partition::HostedPartition};
 
 /// A request to pause file changes. The partition's task signals `paused` when no effect is in
 /// flight, and starts none until `resumed` is closed.
@@ -79,21 +77,27 @@ impl<I: Io> HostedPartition<I> {
         let (resume, resumed) = oneshot::channel();
         {
             let mut state = self.state();
-            let is_online = state.machine.as_ref().is_some_and(Partition::is_online);
-            if !is_online || state.reopen_count != reopen_count {
-                return None;
-            }
             state.pause_request = Some(PauseRequest { paused, resumed });
+            state.step_replica(&self.io, Input::PauseRequested { reopen_count });
+            // The replica may have rejected the request.
+            state.pause_request.as_ref()?;
         }
         self.wakeup.notify_one();
         guard.await.ok()?;
         let guard = PauseGuard { _resume: resume };
-        (self.state().reopen_count == reopen_count).then_some(guard)
+        (self.state().replica.reopen_count() == reopen_count).then_some(guard)
+    }
+
+    /// Removes the pause request, in order to grant or withdraw it.
+    pub(super) fn take_pause_request(&self) -> Option<PauseRequest> {
+        let mut state = self.state();
+        state.step_replica(&self.io, Input::PauseCompleted);
+        state.pause_request.take()
     }
 
     /// Switches to a new location, whose checkpoints contain `written`.
     pub(super) fn set_location(&self, location: LogLocation<I>, written: CheckpointedState) {
         *self.location.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(location);
-        self.state().on_moved(written);
+        self.step(Input::Moved(written));
     }
 }

@@ -66,7 +66,6 @@ pub use ottla_core::{
         OffsetSpec, Offsets, Origin, ProducerView, QueryError, TopicPartition,
     },
 };
-pub(crate) use outbox::DISK_FAULT_EXPIRY;
 pub use settings::{FlushPolicy, PartitionConfig, StorageSettings, TopicCompression, Uuid};
 
 #[allow(deprecated, reason = "aliases of released names")]
@@ -200,8 +199,7 @@ impl<I: Io> Storage<I> {
                     .map(|PartitionEntry { hosted, .. }| {
                         let size = hosted
                             .state()
-                            .machine
-                            .as_ref()
+                            .partition()
                             .map(|machine| machine.log().size());
                         (hosted.name.clone(), size)
                     })
@@ -361,7 +359,8 @@ impl<I: Io> Storage<I> {
         };
         let config = config.into();
         hosted.location().configure(&config);
-        hosted.state().configure(&hosted.io, config);
+        let configure = Input::Configure(Box::new(config));
+        hosted.state().step(&hosted.io, configure);
         hosted.wakeup.notify_one();
         true
     }
@@ -377,13 +376,12 @@ impl<I: Io> Storage<I> {
         let Some(PartitionHandle { hosted, .. }) = self.get(name) else {
             return false;
         };
+        let input = leadership.into_input();
         let mut state = hosted.state();
-        if state.is_unchanged_non_leader(&leadership) {
-            return true;
-        }
-        let stepped = state.apply_leadership(&hosted.io, leadership);
+        let is_change = !state.replica.is_unchanged_non_leader(&input);
+        let stepped = state.step(&hosted.io, input);
         drop(state);
-        if stepped {
+        if is_change && stepped {
             hosted.wakeup.notify_one();
         }
         true
@@ -426,7 +424,9 @@ impl<I: Io> Storage<I> {
     /// controlled shutdown starts then.
     pub(crate) fn last_resignation(&self) -> Option<Instant> {
         let partitions = self.shared.partitions();
-        let resignations = partitions.values().map(|it| it.hosted.state().resigned_at);
+        let resignations = partitions
+            .values()
+            .map(|it| it.hosted.state().replica.resigned_at());
         resignations.max().flatten()
     }
 
@@ -502,7 +502,7 @@ impl<I: Io> Storage<I> {
         let is_truncating = || {
             let partitions = self.shared.partitions();
             let mut hosted_partitions = partitions.values().map(|partition| &partition.hosted);
-            hosted_partitions.any(|hosted| hosted.state().reopen.is_some())
+            hosted_partitions.any(|hosted| hosted.state().replica.is_reopening())
         };
         let all_are_open = async {
             while is_truncating() {

@@ -12,15 +12,12 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use ottla_core::partition::TopicPartition;
+use ottla_core::{partition::TopicPartition, replica::CheckpointedState};
 use ottla_io::Io;
 use ottla_wire::Uuid;
 
 use super::{
-    OpenError, Shared, Storage,
-    directory::Directory,
-    hosted_partition::StoredTopicId,
-    recovery::{self, CheckpointedState},
+    OpenError, Shared, Storage, directory::Directory, hosted_partition::StoredTopicId, recovery,
 };
 
 /// The offline log directories and their replicas.

@@ -15,6 +15,7 @@ use futures_util::future::{Either, select};
 use ottla_core::{
     limits,
     partition::{PartitionConfig, TopicPartition},
+    replica::{CheckpointedState, Replica, Start},
 };
 use ottla_io::{Disk, Io};
 
@@ -24,12 +25,12 @@ use super::{
     directory::{Directory, DirectoryScan, check_scans},
     effect_executor::LogLocation,
     files::OpenFiles,
-    hosted_partition::{HostedPartition, NO_TRUNCATION, StoredTopicId},
+    hosted_partition::{HostedPartition, StoredTopicId},
     moving::{FoundCopy, Moves},
     offline_dirs::OfflineLogDirs,
     partition_dirs::{self, DirKind},
     partition_locks::PartitionLocks,
-    recovery::{self, CheckpointedState},
+    recovery,
     reserve::{RESERVE, Reserves},
 };
 use crate::parallel_io::{IoConcurrency, run_parallel_io};
@@ -405,35 +406,30 @@ impl<I: Io> RecoveryJob<I> {
         } = self;
         let topic = recovery::identity(&location).await;
         let machine = recovery::open(&location, &name, node_id, config.clone(), log_state).await;
-        let mut should_retry = false;
-        let machine = match machine {
+        let start = match machine {
             Ok(_) if topic == StoredTopicId::Unreadable => {
                 tracing::error!(
                     partition = %name, dir = %location.dir.display(),
                     "partition.metadata cannot be read: the partition stays offline"
                 );
-                None
+                Start::Corrupt
             }
-            Ok(machine) => Some(machine),
+            Ok(machine) => Start::Recovered(machine),
             Err(error) => {
-                should_retry = error.is_transient() && topic != StoredTopicId::Unreadable;
-                let then = if should_retry {
-                    "will be retried"
-                } else {
-                    "stays offline"
+                let should_retry = error.is_transient() && topic != StoredTopicId::Unreadable;
+                let (start, then) = match should_retry {
+                    true => (Start::Unavailable, "will be retried"),
+                    false => (Start::Corrupt, "stays offline"),
                 };
                 tracing::error!(
                     partition = %name, dir = %location.dir.display(), %error,
                     "failed to open the partition; it {then}"
                 );
-                None
+                start
             }
         };
-        let hosted =
-            HostedPartition::new(name, topic, location, machine, config, log_state, node_id);
-        if should_retry {
-            hosted.state().reopen = Some(NO_TRUNCATION);
-        }
+        let replica = Replica::new(start, config, log_state);
+        let hosted = HostedPartition::new(name, topic, location, replica, node_id);
         (hosted, directory)
     }
 }

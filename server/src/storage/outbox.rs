@@ -11,18 +11,10 @@ use std::{
         Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
 use ottla_core::partition::{IsrChange, ReplicaFetch, TopicPartition};
 use tokio::sync::Notify;
-
-/// A full or unreadable disk counts as healthy again after this time, until it fails again.
-pub(crate) const DISK_FAULT_EXPIRY: Duration = Duration::from_secs(10);
-
-/// A single read error may be transient. After this many at one offset, leadership moves to another
-/// replica.
-pub(super) const READ_FAILURES_MAX: u32 = 3;
 
 /// The partitions of a node that have new pending requests.
 #[derive(Debug, Default)]
@@ -61,13 +53,6 @@ pub enum ReplicaFault {
     Full,
     /// Reads at one offset keep failing. Other replicas may be able to read those records.
     Unreadable,
-}
-
-impl ReplicaFault {
-    /// Whether the fault expires after [`DISK_FAULT_EXPIRY`] without a recurrence.
-    pub(crate) fn is_transient(self) -> bool {
-        matches!(self, Self::Full | Self::Unreadable)
-    }
 }
 
 impl ReplicaOutbox {

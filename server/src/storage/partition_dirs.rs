@@ -10,7 +10,8 @@ use std::{
 use futures_util::FutureExt;
 use ottla_core::{
     log::{FileName, Log, checkpoint},
-    partition::{Partition as Machine, PartitionConfig, TopicPartition},
+    partition::{Input, Partition, PartitionConfig, TopicPartition},
+    replica::{CheckpointedState, Replica, Start},
 };
 use ottla_io::{Disk, Io};
 
@@ -20,7 +21,6 @@ use super::{
     directory, effect_executor,
     files::RemovalLock,
     hosted_partition::{HostedPartition, StoredTopicId},
-    recovery::CheckpointedState,
 };
 
 /// The topic of the metadata quorum.
@@ -212,21 +212,13 @@ impl<I: Io> Shared<I> {
                 return Err(failed(source));
             }
         };
-        let machine = Machine::open(self.settings.node_id, log, config.clone(), 0);
-        let hosted = HostedPartition::new(
-            name.clone(),
-            StoredTopicId::Topic(topic_id),
-            location,
-            Some(machine),
-            config.clone(),
-            CheckpointedState::default(),
-            self.settings.node_id,
-        );
-        {
-            let mut state = hosted.state();
-            state.is_new = true;
-            state.configure(&self.io, config);
-        }
+        let node_id = self.settings.node_id;
+        let start = Start::Created(Partition::open(node_id, log, config.clone(), 0));
+        let replica = Replica::new(start, config.clone(), CheckpointedState::default());
+        let topic = StoredTopicId::Topic(topic_id);
+        let hosted = HostedPartition::new(name.clone(), topic, location, replica, node_id);
+        let configure = Input::Configure(Box::new(config));
+        hosted.state().step(&self.io, configure);
         self.install(Arc::clone(&hosted), directory);
         Ok(hosted)
     }

@@ -14,8 +14,8 @@ use ottla_core::{
         Effect, FileName, Listed, Log, Recovered, Recovery, RecoveryError, RecoveryInput, Request,
         Step, TruncationStep, checkpoint, moving::MOVE_MARKER_FILE, read::Damaged,
     },
-    partition::{Partition, PartitionConfig, TopicPartition},
-    time::Instant,
+    partition::{FlushPolicy, Partition, PartitionConfig, TopicPartition},
+    replica::{CheckpointedState, OpenFailure},
 };
 use ottla_io::{Disk, File, Io, OpenMode};
 
@@ -24,22 +24,6 @@ use super::{
     hosted_partition::StoredTopicId,
     moving,
 };
-
-/// The state of a log that is known before its files are read.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct CheckpointedState {
-    /// All records below this offset are synced.
-    pub(super) recovery_point: i64,
-    pub(super) log_start: i64,
-    pub(super) high_watermark: i64,
-    /// Set after a failed write or sync: records from this offset on count as lost, whatever the
-    /// files contain.
-    pub(super) cut_to: Option<i64>,
-    /// Whether the log was closed cleanly.
-    pub(super) clean: bool,
-    /// The time of the next retention check, if one was scheduled.
-    pub(super) retention_due: Option<Instant>,
-}
 
 /// Why a partition cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +46,15 @@ impl RecoverError {
     /// Whether a retry may succeed: the disk failed, but no corruption was found.
     pub(super) fn is_transient(&self) -> bool {
         matches!(self, Self::Io(_) | Self::Sync(_))
+    }
+
+    /// The error as the replica sees it, for an attempt under the policy `flush`.
+    pub(super) fn as_failure(&self, flush: FlushPolicy) -> OpenFailure {
+        match self {
+            Self::Io(_) => OpenFailure::Io,
+            Self::Sync(_) => OpenFailure::Sync(flush),
+            Self::Recovery(_) | Self::Truncation(_) => OpenFailure::Corrupt,
+        }
     }
 }
 

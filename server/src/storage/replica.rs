@@ -3,6 +3,7 @@
 use ottla_core::{
     partition::{Input, IsrAnswer, IsrChange, LeaderLog, ReplicaFetch},
     quorum::LogEnd,
+    replica::{self, Fault, assignments::HostedReplica},
     time::Instant,
 };
 use ottla_io::Io;
@@ -17,16 +18,33 @@ impl<I: Io> PartitionHandle<I> {
 
     /// Stops leading followers until this replica is elected again.
     pub(crate) fn resign(&self) {
-        self.hosted.state().resign(&self.hosted.io);
+        self.hosted.step(replica::Input::Resign);
         self.hosted.wakeup.notify_one();
     }
 
     /// Why the replica cannot lead or follow, if so.
     pub fn fault(&self) -> Option<ReplicaFault> {
+        self.status().fault.map(|fault| match fault {
+            Fault::Offline => ReplicaFault::Broken,
+            Fault::Fenced => ReplicaFault::HasLost,
+            Fault::DiskFull => ReplicaFault::Full,
+            Fault::Unreadable => ReplicaFault::Unreadable,
+        })
+    }
+
+    /// The facts that decide in which directory the replica is reported to the controller.
+    pub(crate) fn status(&self) -> HostedReplica {
         let now = self.hosted.io.now().monotonic;
         let location = self.hosted.location();
         let is_low_on_space = location.reserves.is_released(location.directory);
-        self.hosted.state().fault(now, is_low_on_space)
+        let replica = &self.hosted.state().replica;
+        HostedReplica {
+            topic_id: self.topic_id(),
+            fault: replica.fault(now, is_low_on_space),
+            is_empty: replica.partition().is_none_or(|it| it.log().log_end() == 0),
+            had_records: replica.had_records(),
+            is_new: replica.is_new(),
+        }
     }
 
     /// Whether `offset` is below the active segment.
@@ -39,17 +57,10 @@ impl<I: Io> PartitionHandle<I> {
     /// Returns true if there was no recent failure.
     pub(crate) fn on_read_error(&self, offset: i64) -> bool {
         let now = self.hosted.io.now().monotonic;
-        self.hosted.state().on_read_error(offset, now)
-    }
-
-    /// Whether the log had valid records when this process closed it for reopening.
-    pub(crate) fn had_records(&self) -> bool {
-        self.hosted.state().had_records
-    }
-
-    /// Whether this process created the partition directory.
-    pub(crate) fn is_new(&self) -> bool {
-        self.hosted.state().is_new
+        let mut state = self.hosted.state();
+        let is_first = !state.replica.has_recent_read_error(now);
+        state.step_replica(&self.hosted.io, replica::Input::ReadFailed { offset });
+        is_first
     }
 
     /// Delivers the leader's response to the fetch `to`. Returns false if `topic_id` belongs to an
@@ -77,15 +88,15 @@ impl<I: Io> PartitionHandle<I> {
     /// The log start offset that would survive a power loss. Tries to checkpoint a newer one first.
     pub async fn durable_start(&self) -> i64 {
         let is_written = {
-            let mut state = self.hosted.state();
-            state.log_state().log_start <= state.checkpointed_log_start
+            let replica = &self.hosted.state().replica;
+            replica.log_state().log_start <= replica.checkpointed_log_start()
         };
         if let Some(storage) = self.storage.upgrade().filter(|_| !is_written)
             && let Err(error) = storage.checkpoint_directory_of(&self.hosted).await
         {
             tracing::warn!(partition = %self.hosted.name, %error, "failed to checkpoint the log start offset");
         }
-        self.hosted.state().checkpointed_log_start
+        self.hosted.state().replica.checkpointed_log_start()
     }
 
     /// Records a follower's fetch at `durable_end`. The follower's log ends in `last_epoch` and is
@@ -112,17 +123,14 @@ impl<I: Io> PartitionHandle<I> {
     /// offset.
     pub fn read_replica_candidates(&self, offset: i64) -> Vec<(i32, i64)> {
         let state = self.hosted.state();
-        let machine = state.machine.as_ref();
+        let machine = state.partition();
         machine.map_or_else(Vec::new, |machine| machine.read_replica_candidates(offset))
     }
 
     /// The leader epoch of the record at `offset`, if the log is online and contains it.
     pub fn epoch_of(&self, offset: i64) -> Option<i32> {
         let state = self.hosted.state();
-        let machine = state
-            .machine
-            .as_ref()
-            .filter(|machine| machine.is_online())?;
+        let machine = state.partition().filter(|machine| machine.is_online())?;
         Some(machine.epoch_for(offset)).filter(|epoch| *epoch >= 0)
     }
 
@@ -130,7 +138,7 @@ impl<I: Io> PartitionHandle<I> {
     /// leader before that leader can commit anything.
     pub fn is_leader_in_epoch(&self, epoch: i32) -> bool {
         let state = self.hosted.state();
-        let machine = state.machine.as_ref();
+        let machine = state.partition();
         machine.is_none_or(|machine| machine.check_readable(Some(epoch)).is_ok())
     }
 
@@ -138,23 +146,20 @@ impl<I: Io> PartitionHandle<I> {
     /// committed.
     pub fn is_high_watermark_unknown(&self) -> bool {
         let state = self.hosted.state();
-        let machine = state.machine.as_ref();
+        let machine = state.partition();
         machine.is_some_and(|machine| machine.check_high_watermark_known().is_err())
     }
 
     /// The number of committed records that this replica knows it lacks.
     pub fn lag(&self) -> i64 {
         let state = self.hosted.state();
-        state.machine.as_ref().map_or(0, |machine| machine.lag())
+        state.partition().map_or(0, |machine| machine.lag())
     }
 
     /// The end offset and epoch of the durable log. `None` while the partition is offline.
     pub fn durable_end(&self) -> Option<LogEnd> {
         let state = self.hosted.state();
-        let machine = state
-            .machine
-            .as_ref()
-            .filter(|machine| machine.is_online())?;
+        let machine = state.partition().filter(|machine| machine.is_online())?;
         let offset = machine.durable_end();
         Some(LogEnd {
             epoch: machine.epoch_for(offset - 1).max(0),

@@ -412,7 +412,7 @@ fn segment_roll_checkpoints_the_recovery_point_before_the_interval() {
         let mut config = PartitionConfig::default();
         config.log.segment_bytes = 400;
         let partition = storage.create(name(), TOPIC, config, 0).await.unwrap();
-        while partition.hosted.state().log_state().recovery_point < 20 {
+        while partition.hosted.state().replica.log_state().recovery_point < 20 {
             append(&partition, "a few to a segment").await;
         }
         let path = dir.join("data/recovery-point-offset-checkpoint");

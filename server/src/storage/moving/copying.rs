@@ -387,15 +387,15 @@ impl<I: Io> Mover<I> {
             return Err(AttemptError::Cancelled);
         }
         let state = self.hosted.state();
-        let machine = state.machine.as_ref().filter(|machine| machine.is_online());
+        let machine = state.partition().filter(|machine| machine.is_online());
         let machine = machine.ok_or_else(|| AttemptError::retry("the partition is offline"))?;
-        Ok((state.reopen_count, query(machine.log())))
+        Ok((state.replica.reopen_count(), query(machine.log())))
     }
 
     pub(super) fn is_stopped(&self) -> bool {
         // Take one lock at a time: the progress query takes them in the opposite order.
         let is_stopped = self.pending.state().is_stopped;
-        is_stopped || self.hosted.state().ended
+        is_stopped || self.hosted.state().replica.is_stopped()
     }
 }
 

@@ -260,7 +260,7 @@ impl<I: Io> Shared<I> {
             }
             let hosted = Arc::clone(&self.partitions().get(&name)?.hosted);
             let state = hosted.state();
-            let log = state.machine.as_ref()?.log();
+            let log = state.partition()?.log();
             let (bytes, upto) = pending.state().copied.progress(log);
             let lag = log.log_end() - upto;
             Some(FutureReplica { name, bytes, lag })
@@ -367,7 +367,7 @@ impl<I: Io> Shared<I> {
                     self.begin_move(hosted, directory, vec![dir]);
                 }
                 // While the partition is offline, either copy may still be needed.
-                Some(hosted) if !should_resume && hosted.state().machine.is_none() => {}
+                Some(hosted) if !should_resume && hosted.state().partition().is_none() => {}
                 Some(_) => self.delete_copy(&dir).await,
                 None if self.offline.has(&name)
                     || self.offline.mark_offline_if_any_dir_is(&name) => {}

@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use ottla_core::{limits::MOVE_WRITE_PAUSE_MAX, partition::Input};
+use ottla_core::{limits::MOVE_WRITE_PAUSE_MAX, partition::Input, replica::CheckpointedState};
 use ottla_io::{Disk, Io};
 
 use super::{
@@ -15,10 +15,7 @@ use super::{
     copying::{AttemptError, Mover},
     mark_active,
 };
-use crate::storage::{
-    Shared, Uuid, checkpoints::CheckpointFiles, effect_executor::LogLocation,
-    recovery::CheckpointedState,
-};
+use crate::storage::{Shared, Uuid, checkpoints::CheckpointFiles, effect_executor::LogLocation};
 
 impl<I: Io> Mover<I> {
     /// Copies the remainder, and makes the copy the partition's log.
@@ -27,7 +24,7 @@ impl<I: Io> Mover<I> {
         let name = &self.hosted.name;
         let to = &shared.directories[self.pending.to];
         // Checkpoint the log start offset in the target before the copy gets the partition's name.
-        let log_state = self.hosted.state().log_state();
+        let log_state = self.hosted.state().replica.log_state();
         to.unopened().insert(name.clone(), log_state);
         shared
             .checkpoint(self.pending.to, CheckpointFiles::All)
@@ -80,14 +77,14 @@ impl<I: Io> Mover<I> {
             .await
             .flatten()
         else {
-            self.hosted.state().pause_request = None;
+            self.hosted.take_pause_request();
             // Let the effects that were queued meanwhile start.
             self.hosted.wakeup.notify_one();
             return Err(AttemptError::retry(
                 "failed to pause writes to the partition",
             ));
         };
-        if self.hosted.state().log_state().log_start != log_state.log_start {
+        if self.hosted.state().replica.log_state().log_start != log_state.log_start {
             return Err(AttemptError::retry(
                 "the log start offset changed during the move",
             ));

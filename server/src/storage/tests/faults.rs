@@ -1,11 +1,13 @@
 //! Tests with failed disks, and with directories and files that changed while the broker was down.
 
 use futures_util::FutureExt;
-use ottla_core::log::FileName;
+use ottla_core::{
+    log::FileName,
+    replica::{CheckpointedState, Replica, Start},
+};
 use ottla_io::{File, OpenMode};
 
 use super::*;
-use crate::storage::recovery::CheckpointedState;
 
 fn two_directories(dir: &Path) -> StorageSettings {
     StorageSettings {
@@ -102,15 +104,8 @@ fn request_to_an_offline_partition_does_not_trigger_a_reopen() {
         let storage = Storage::open(io, settings(&dir)).await.unwrap();
         let location = storage.shared.location(&name(), 0);
         let (config, log_state) = (PartitionConfig::default(), CheckpointedState::default());
-        let hosted = HostedPartition::new(
-            name(),
-            StoredTopicId::Missing,
-            location,
-            None,
-            config,
-            log_state,
-            1,
-        );
+        let replica = Replica::new(Start::Corrupt, config, log_state);
+        let hosted = HostedPartition::new(name(), StoredTopicId::Missing, location, replica, 1);
         let (_, reply) = hosted.request(|from| Input::Close { from });
         assert!(reply.await.is_err());
         assert!(hosted.wakeup.notified().now_or_never().is_none());
@@ -417,7 +412,7 @@ fn creation_skips_a_failed_disk_and_ignores_its_partial_directory() {
 }
 
 #[test]
-fn log_is_not_truncated_below_its_checkpoint_after_the_storage_closes() {
+fn lowering_the_checkpoint_fails_after_the_storage_closes() {
     run(|io, dir| async move {
         let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let config = PartitionConfig::default();
@@ -427,10 +422,6 @@ fn log_is_not_truncated_below_its_checkpoint_after_the_storage_closes() {
         let shared = Arc::downgrade(&storage.shared);
         storage.shared.closed.store(true, Ordering::Release);
         let closing = std::mem::take(&mut *storage.shared.partitions());
-        {
-            let mut state = hosted.state();
-            (state.checkpointed_recovery_point, state.reopen) = (1, Some(0));
-        }
         assert!(!driver::lower_checkpoint(&hosted, &shared).await);
         drop((storage, partition, closing));
         assert!(!driver::lower_checkpoint(&hosted, &shared).await);
@@ -444,10 +435,13 @@ fn reopening_a_partition_does_not_postpone_retention() {
         let config = PartitionConfig::default();
         let partition = storage.create(name(), TOPIC, config, 0).await.unwrap();
         let hosted = Arc::clone(&partition.hosted);
-        let due = || hosted.state().machine.as_ref().unwrap().retention_due();
+        let due = || hosted.state().partition().unwrap().retention_due();
         let scheduled = due();
         assert!(scheduled.is_some());
-        assert!(driver::reopen_partition(&hosted, i64::MAX).await);
+        hosted.send(Input::SyncFailed);
+        while !partition.is_online() {
+            io.sleep(Duration::from_millis(1)).await;
+        }
         assert_eq!(due(), scheduled);
     });
 }
@@ -575,9 +569,9 @@ fn a_partition_knows_whether_it_had_records_when_a_sync_failed() {
             if has_records {
                 append(&partition, "acknowledged").await;
             }
-            assert!(!partition.had_records());
+            assert!(!partition.status().had_records);
             partition.hosted.send(Input::SyncFailed);
-            assert_eq!(partition.had_records(), has_records);
+            assert_eq!(partition.status().had_records, has_records);
         }
     });
 }
