@@ -375,6 +375,16 @@ pub const RESERVE_RETRY_INTERVALS: u32 = 12;
 /// have to resign too.
 pub const VOTER_FREE_BYTES_MIN: u64 = 1 << 20;
 
+/// The metadata log replicas that the quorum leader tracks. A fetcher can claim any id. Voters are
+/// tracked beyond this limit.
+pub const QUORUM_REPLICAS_MAX: usize = 10_000;
+
+/// A metadata log replica that has not fetched for this long is not reported, as in Kafka.
+pub const QUORUM_OBSERVER_EXPIRY_MS: i64 = 300_000;
+
+/// A metadata log replica that was at the log end this recently is close enough to become a voter.
+pub const QUORUM_CAUGHT_UP_MS: i64 = 60_000;
+
 /// Bytes of a metadata snapshot in one FetchSnapshot response.
 pub const SNAPSHOT_PART_BYTES_MAX: usize = 4 << 20;
 

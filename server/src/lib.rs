@@ -24,6 +24,7 @@ pub mod config;
 pub mod context;
 pub mod coordinator;
 pub mod dispatch;
+mod fetch_client;
 pub mod format;
 pub mod handlers;
 pub mod loggers;

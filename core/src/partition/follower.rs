@@ -79,6 +79,16 @@ pub(super) enum FetchState {
 }
 
 impl Partition {
+    /// The fetch that awaits its response. This is the only record of it: [`Output::Fetch`] reports
+    /// a change, and the driver reads the fetch here whenever it builds or retries a request.
+    #[must_use]
+    pub fn pending_fetch(&self) -> Option<ReplicaFetch> {
+        match self.fetch_state {
+            FetchState::InFlight(fetch) if self.is_online() => Some(fetch),
+            _ => None,
+        }
+    }
+
     /// Starts or restarts the fetch loop.
     pub(super) fn start_following(&mut self, now: Now, out: &mut Vec<Output>) {
         self.fetch_state = FetchState::AwaitingSync;

@@ -24,22 +24,32 @@
 //! A static voter that started with an empty log ([`ElectionState::is_newcomer`]) may have had its
 //! disk replaced. It neither votes for nor leads with a log that may lack its lost records
 //! (`empty_voter.rs`).
+//!
+//! [`Membership`] decides which voter set is in effect, [`voter_changes`] changes it on the leader,
+//! and [`AutoJoin`] maintains a controller's own entry.
 
+mod auto_join;
 mod empty_voter;
 mod history;
 mod invariants;
+mod membership;
 mod request;
 #[cfg(test)]
 mod tests;
 mod types;
+pub mod voter_changes;
+mod voter_set;
 
 use alloc::{collections::VecDeque, vec::Vec};
 
+pub use self::auto_join::{AutoJoin, OwnChange};
 use self::empty_voter::EmptyVoter;
 pub use self::history::VoterHistory;
+pub use self::membership::{Membership, ReplicaProgress};
 pub use self::types::{
     ElectionResponse, ElectionState, Input, LogEnd, Output, ReplicaKey, Request, StateId, Timing,
 };
+pub use self::voter_set::{VoterChange, VoterSet};
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::quorum::*;
 use crate::{

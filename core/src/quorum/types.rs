@@ -41,6 +41,25 @@ pub struct ElectionState {
     pub is_newcomer: bool,
 }
 
+impl ElectionState {
+    /// The state to start with, from the stored state (`None` if `quorum-state` is missing) and the
+    /// end of the log.
+    #[must_use]
+    pub fn recover(stored: Option<Self>, log: LogEnd, is_static_quorum: bool) -> Self {
+        let is_empty = stored.is_none() && log == LogEnd::default();
+        // An epoch must never be reused, even if `quorum-state` was lost.
+        let state = stored.filter(|stored| stored.epoch >= log.epoch);
+        let state = state.unwrap_or(Self {
+            epoch: log.epoch,
+            ..Self::default()
+        });
+        Self {
+            is_newcomer: is_static_quorum && (is_empty || state.is_newcomer),
+            ..state
+        }
+    }
+}
+
 /// Identifies an [`Output::Persist`]. Ids increase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StateId(pub u64);

@@ -7,7 +7,13 @@ use ottla_core::{
 };
 use ottla_io::Io;
 
-use crate::metadata::{BootstrapSettings, InitialVoters, METADATA_PARTITION_DIR, Metadata};
+use crate::metadata::{BootstrapSettings, InitialVoters, Metadata};
+use crate::quorum::METADATA_PARTITION_DIR;
+#[doc(no_inline)]
+pub use crate::quorum::{
+    ControllerEndpoint, DecodeBatchError, EncodeBatchError, LogRecord, QUORUM_STATE, QuorumState,
+    SnapshotError, SnapshotId, decode_batches, list_snapshots,
+};
 
 #[deprecated(note = "use `BootstrapSettings`")]
 #[doc(hidden)]

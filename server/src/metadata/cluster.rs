@@ -2,20 +2,19 @@
 
 use std::sync::{
     Mutex, PoisonError, RwLockReadGuard,
-    atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
-use bytes::Bytes;
 use ottla_core::{
     broker_lifecycle::Lifecycle,
     config::Value,
     controller::{Request, RequestError, Response, SelfRegistration},
     metadata::{BrokerRegistration, MetadataImage},
-    quorum::{LogEnd, ReplicaKey},
+    quorum::{VoterChange, voter_changes::Ack},
     time::{Duration, Instant},
 };
 use ottla_io::Io;
-use ottla_wire::Uuid;
+use ottla_wire::{ErrorCode, Uuid};
 use tokio::sync::{Notify, watch};
 
 use super::{
@@ -40,25 +39,10 @@ pub(super) struct Cluster<I: Io> {
     lease: AtomicU64,
     suspected: SuspectedBrokers,
     pub(super) probes: Probes,
-    unpersisted: watch::Sender<UnpersistedFetch>,
-    /// The leader epoch of the last replayed record.
-    replayed_epoch: AtomicI32,
-}
-
-/// Records from the leader's metadata log that the local log cannot store, because its disk is full
-/// or unwritable.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct UnpersistedFetch {
-    /// The fetch offset.
-    pub(crate) from: i64,
-    /// Complete batches from that offset on.
-    pub(crate) records: Bytes,
-    /// The leader's high watermark.
-    pub(crate) high_watermark: i64,
 }
 
 impl<I: Io> Cluster<I> {
-    pub(super) fn new(quorum: Quorum<I>, unpersisted: watch::Sender<UnpersistedFetch>) -> Self {
+    pub(super) fn new(quorum: Quorum<I>) -> Self {
         Self {
             quorum,
             incarnation: Mutex::new(Uuid::ZERO),
@@ -68,8 +52,6 @@ impl<I: Io> Cluster<I> {
             lease: AtomicU64::new(0),
             suspected: SuspectedBrokers::default(),
             probes: Probes::default(),
-            unpersisted,
-            replayed_epoch: AtomicI32::new(0),
         }
     }
 
@@ -98,13 +80,6 @@ impl<I: Io> Shared<I> {
         cluster.is_some_and(|cluster| {
             broker.is_some_and(|broker| broker.incarnation == cluster.incarnation())
         })
-    }
-
-    /// Records the leader epoch of the last replayed record.
-    pub(super) fn replayed(&self, epoch: i32) {
-        if let Some(cluster) = &self.cluster {
-            cluster.replayed_epoch.store(epoch, Ordering::Release);
-        }
     }
 
     pub(super) fn go_live(&self) {
@@ -140,15 +115,15 @@ impl<I: Io> Metadata<I> {
         }
     }
 
-    /// The key of the local metadata log replica.
-    pub(crate) fn replica_key(&self) -> ReplicaKey {
-        match self.quorum() {
-            Some(quorum) => quorum.settings().me,
-            None => ReplicaKey {
-                id: self.node_id(),
-                directory_id: self.directory_id(),
-            },
-        }
+    /// Changes the voter set, if this node is the leader. Completes at the point that `ack`
+    /// selects.
+    pub(crate) async fn change_voters(
+        &self,
+        change: VoterChange,
+        ack: Ack,
+    ) -> Result<(), RequestError> {
+        let quorum = self.quorum().ok_or(STANDALONE)?;
+        quorum.change_voters(change, ack).await
     }
 
     /// This broker's epoch; -1 until the image contains its registration.
@@ -160,55 +135,11 @@ impl<I: Io> Metadata<I> {
             .map_or(-1, |broker| broker.epoch)
     }
 
-    pub(crate) fn controller_address(&self, id: i32) -> Option<(String, u16)> {
-        self.quorum()?.address_of(id)
-    }
-
-    /// Handles a fetch response from the quorum leader. `committed` is its high watermark, if it
-    /// sent one.
-    pub(crate) fn on_controller_response(&self, epoch: i32, committed: Option<i64>) {
-        if let Some(quorum) = self.quorum() {
-            quorum.on_leader_response(epoch, committed);
-        }
-    }
-
-    /// Applies records from the quorum leader that the local log cannot store. Otherwise this node
-    /// would keep serving deleted topics, and could not free space by deleting them.
-    pub(crate) fn apply_unpersisted(&self, unpersisted: UnpersistedFetch) {
-        if let Some(cluster) = &self.shared.cluster {
-            cluster.unpersisted.send_replace(unpersisted);
-        }
-    }
-
-    /// The end of the replayed metadata. It is past the local log end if that log is unwritable.
-    pub(crate) fn replayed_end(&self) -> LogEnd {
-        let cluster = self.shared.cluster.as_ref();
-        let epoch = cluster.map(|cluster| cluster.replayed_epoch.load(Ordering::Acquire));
-        LogEnd {
-            epoch: epoch.unwrap_or_default(),
-            offset: self.applied_offset() + 1,
-        }
-    }
-
-    /// Reports that the quorum leader of `epoch` is unreachable.
-    pub(crate) fn on_controller_unreachable(&self, epoch: i32) {
-        if let Some(quorum) = self.quorum() {
-            quorum.on_leader_unreachable(epoch);
-        }
-    }
-
     /// Completes when the active controller changes or the connection to it closes.
     pub(crate) async fn controller_moved(&self) {
         match self.quorum() {
             Some(quorum) => quorum.leader_moved().await,
             None => std::future::pending().await,
-        }
-    }
-
-    /// Handles another node's report of the quorum's epoch and leader.
-    pub(crate) fn on_controller_hint(&self, epoch: i32, leader: Option<i32>) {
-        if let Some(quorum) = self.quorum() {
-            quorum.on_leader_hint(epoch, leader);
         }
     }
 
@@ -322,3 +253,8 @@ impl<I: Io> Metadata<I> {
         probe_for_exits(io, &self.shared, Some(broker_id));
     }
 }
+
+const STANDALONE: RequestError = RequestError {
+    code: ErrorCode::UnsupportedVersion,
+    message: "No other node can reach this controller. Give it a listener (controller.listener.names), and start it again.",
+};

@@ -24,18 +24,14 @@ use ottla_wire::{metadata::MetadataRecord, raft::VotersRecord};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
-    ControllerEvent, Shared,
-    effects::Effects,
-    load::LoadError,
-    member::Member,
-    publish::Publisher,
-    quorum::quorum_records,
-    records::{DecodeBatchError, EncodeBatchError, encode_batch},
-    snapshot::{SnapshotContents, SnapshotError, SnapshotId, list_snapshots, write_snapshot},
-    voters::VoterChanges,
+    ControllerEvent, Shared, effects::Effects, load::LoadError, member::Member, publish::Publisher,
 };
 use crate::{
-    quorum::Leader,
+    quorum::{
+        DecodeBatchError, EncodeBatchError, Leader, SnapshotContents, SnapshotError, SnapshotId,
+        VoterChangeDriver, VoterRequest, encode_batch, encode_control, list_snapshots,
+        quorum_records, write_snapshot,
+    },
     storage::{Acks, AppendError, AppendOptions, Appended, Origin, ReadError, Storage},
 };
 
@@ -107,7 +103,8 @@ pub(super) struct Driver<I: Io> {
     /// The log rejected the last append. The error is logged once, not for every request.
     is_rejecting: bool,
     waiting: BTreeMap<Ticket, Responder>,
-    pub(super) voter_changes: VoterChanges,
+    /// `None` on a standalone node.
+    pub(super) voter_changes: Option<VoterChangeDriver<I>>,
     next_ticket: u64,
     pub(super) snapshot: Option<SnapshotTask>,
     pub(super) effects: Effects,
@@ -136,7 +133,7 @@ impl<I: Io> Driver<I> {
             batches: VecDeque::new(),
             is_rejecting: false,
             waiting: BTreeMap::new(),
-            voter_changes: VoterChanges::default(),
+            voter_changes: None,
             next_ticket: 0,
             snapshot: None,
             effects: Effects::default(),
@@ -176,7 +173,7 @@ impl<I: Io> Driver<I> {
     pub(super) async fn run(
         mut self,
         mut requests: mpsc::Receiver<ControllerEvent>,
-        member: Option<Member>,
+        member: Option<Member<I>>,
     ) {
         let mut guard = EndGuard {
             shared: Arc::clone(&self.shared),
@@ -189,7 +186,7 @@ impl<I: Io> Driver<I> {
     async fn run_to_end(
         &mut self,
         requests: &mut mpsc::Receiver<ControllerEvent>,
-        member: Option<Member>,
+        member: Option<Member<I>>,
     ) {
         let brokers = self.shared.image().brokers().map(|one| one.id).collect();
         super::probe::reach_brokers(&self.io, &self.shared, &brokers);
@@ -213,7 +210,7 @@ impl<I: Io> Driver<I> {
             self.shared
                 .failed
                 .send_replace(Some(error.to_string().into()));
-            self.voter_changes.abort();
+            self.voter_changes = None;
             requests.close();
             while let Some(event) = requests.recv().await {
                 event.reject();
@@ -230,6 +227,7 @@ impl<I: Io> Driver<I> {
     ) -> Result<(), DriveError> {
         let node_id = self.shared.settings.node_id;
         loop {
+            self.append_voter_change()?;
             let timer = self.sleep_until(self.controller.next_timer().map(|(at, _)| at));
             let reopen = self.sleep_until(self.next_reopen());
             let appending = async {
@@ -253,15 +251,14 @@ impl<I: Io> Driver<I> {
                 () = deposed => return Ok(()),
                 done = appending => self.appended(done)?,
                 unopened = self.effects.partitions_updated() => self.on_partitions_updated(unopened)?,
+                Some(request) = next_voter_request(&mut self.voter_changes) => {
+                    if let Some(voter_changes) = &mut self.voter_changes {
+                        voter_changes.on_request(request);
+                    }
+                }
                 event = requests.recv() => {
                     let input = match event {
                         None => return Ok(()),
-                        Some(ControllerEvent::Voters(change, ack, sender)) => {
-                            self.voter_changes.enqueue(change, ack, sender);
-                            self.start_voter_change()?;
-                            self.start_append();
-                            continue;
-                        }
                         Some(ControllerEvent::Request(request, sender)) => {
                             if !has_space_for(&request, &self.publisher.storage).await {
                                 self.reject_disk_full(sender);
@@ -377,7 +374,6 @@ impl<I: Io> Driver<I> {
             }
         }
         self.enqueue_effects(effects)?;
-        self.start_voter_change()?;
         self.start_append();
         Ok(())
     }
@@ -398,6 +394,29 @@ impl<I: Io> Driver<I> {
             voters,
         });
         Ok(())
+    }
+
+    /// Appends the records of the next voter change, if one is due. They take effect on append.
+    fn append_voter_change(&mut self) -> Result<(), DriveError> {
+        let changes = self.voter_changes.as_mut();
+        let Some(append) = changes.and_then(|it| it.take_append(|| self.controller.reserve()))
+        else {
+            return Ok(());
+        };
+        let (base_offset, now) = (append.base_offset, self.io.now().wall.0);
+        self.batches.push_back(Batch {
+            base_offset,
+            bytes: encode_control(&append.records, base_offset, self.epoch, now)?,
+            voters: Some(append.voters),
+        });
+        self.start_append();
+        Ok(())
+    }
+
+    pub(super) fn on_voters_committed(&mut self, last_offset: i64) {
+        if let Some(voter_changes) = &mut self.voter_changes {
+            voter_changes.on_committed(last_offset);
+        }
     }
 
     /// Appends as many queued batches as fit in one append, unless one is in flight.
@@ -454,11 +473,8 @@ impl<I: Io> Driver<I> {
 
     fn drop_batches(&mut self) {
         self.batches.clear();
-        if let Some(offset) = self.voter_changes.abort()
-            && let Some(quorum) = self.shared.quorum()
-        {
-            // The new voter set stays in effect if its record did reach the log.
-            quorum.on_log_truncated(offset);
+        if let Some(voter_changes) = &mut self.voter_changes {
+            voter_changes.abort();
         }
     }
 
@@ -542,6 +558,13 @@ async fn has_space_for<I: Io>(request: &Request, storage: &Storage<I>) -> bool {
         _ => false,
     };
     !adds || storage.can_metadata_grow().await
+}
+
+/// The next submitted voter change; `None` on a standalone node.
+pub(super) async fn next_voter_request<I: Io>(
+    voter_changes: &mut Option<VoterChangeDriver<I>>,
+) -> Option<VoterRequest> {
+    voter_changes.as_mut()?.next_request().await
 }
 
 /// Completes when the snapshot write ends; never if there is none. `None` means that its task was

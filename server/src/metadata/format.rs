@@ -15,17 +15,14 @@ use ottla_wire::{
     raft::VotersRecord,
 };
 
-use super::{
-    MetadataSettings,
-    quorum::quorum_records,
-    snapshot::{SnapshotContents, SnapshotError, SnapshotId, write_snapshot},
+use super::MetadataSettings;
+use crate::quorum::{
+    METADATA_PARTITION_DIR, SnapshotContents, SnapshotError, SnapshotId, Voter, quorum_records,
+    voter_entry, write_snapshot,
 };
-use crate::quorum::{Voter, voter_entry};
 
 /// The name of the file that holds a new cluster's first records.
 pub const BOOTSTRAP: &str = "bootstrap.checkpoint";
-/// The name of the metadata log's partition directory.
-pub const METADATA_PARTITION_DIR: &str = "__cluster_metadata-0";
 
 /// A new cluster's first records: one FeatureLevelRecord for each enabled feature.
 #[must_use]

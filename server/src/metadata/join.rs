@@ -17,22 +17,24 @@ use ottla_wire::{Str, Uuid};
 use tokio::sync::{Mutex, broadcast, mpsc, watch};
 
 use super::{
-    ClusterSettings, Metadata, MetadataSettings, QUORUM_STATE, QuorumState, Shared, StartError,
+    ClusterSettings, Metadata, MetadataSettings, Shared, StartError,
     clock::ClockSkewDetector,
-    cluster::{Cluster, UnpersistedFetch},
+    cluster::Cluster,
     controller_registration,
     driver::Driver,
-    format::{BootstrapSettings, METADATA_PARTITION_DIR},
+    format::BootstrapSettings,
     load::{Loaded, load_bootstrap, load_snapshot, log_voters},
     member::Member,
     partition_config::metadata_partition_config,
     publish::Publisher,
     start::{directory_id, format, random_uuid, read_quorum_state, registration},
-    voter_auto_join,
 };
 use crate::{
-    quorum::{Quorum, QuorumSettings, Voters},
-    storage::{Leadership, PartitionHandle, Storage, TopicPartition},
+    quorum::{
+        AutoJoinSettings, METADATA_PARTITION_DIR, QUORUM_STATE, Quorum, QuorumSettings,
+        QuorumState, Voters, metadata_partition,
+    },
+    storage::{Leadership, PartitionHandle, Storage},
 };
 
 /// Loads the latest snapshot and starts the quorum and metadata tasks. The log is replayed later,
@@ -46,19 +48,9 @@ pub(super) async fn join<I: Io>(
     let dir = settings.metadata_log_dir.join(METADATA_PARTITION_DIR);
     let directory_id = directory_id(&io, settings.metadata_log_dir.clone()).await?;
     format(&io, &settings, directory_id, &BootstrapSettings::default()).await?;
-    let known = read_quorum_state(&io, &dir).await?;
-    let state = known.as_ref().map(QuorumState::election);
-    let state = state.unwrap_or_default();
-    let log = open_log(&storage, &settings, state.epoch).await?;
-    // An epoch must never be reused, even if `quorum-state` was lost.
-    let end = log.durable_end().unwrap_or_default();
-    let state = match end.epoch > state.epoch {
-        true => ElectionState {
-            epoch: end.epoch,
-            ..Default::default()
-        },
-        false => state,
-    };
+    let stored = read_quorum_state(&io, &dir).await?;
+    let stored = stored.as_ref().map(QuorumState::election);
+    let log = open_log(&storage, &settings, stored.map_or(0, |state| state.epoch)).await?;
     let controller = || {
         Controller::new(ControllerSettings {
             node_id: settings.node_id,
@@ -74,11 +66,7 @@ pub(super) async fn join<I: Io>(
     let failed = watch::channel(None).0;
     let history = history(&settings, cluster, &loaded, &log, &dir).await?;
     let is_static = history.at(i64::MAX).record().is_none();
-    let is_empty = known.is_none() && end == LogEnd::default();
-    let state = ElectionState {
-        is_newcomer: is_static && (is_empty || state.is_newcomer),
-        ..state
-    };
+    let state = ElectionState::recover(stored, log.durable_end().unwrap_or_default(), is_static);
     let quorum = quorum_settings(
         &settings,
         cluster,
@@ -86,7 +74,7 @@ pub(super) async fn join<I: Io>(
         directory_id,
         dir.join(QUORUM_STATE),
     );
-    let quorum = Quorum::start(
+    let (quorum, voter_changes) = Quorum::start(
         io.clone(),
         quorum,
         history,
@@ -98,10 +86,14 @@ pub(super) async fn join<I: Io>(
     if let Some(id) = loaded.snapshot {
         quorum.on_snapshot(id);
     }
-    let (unpersisted, unpersisted_receiver) = watch::channel(UnpersistedFetch::default());
+    quorum.on_replayed(LogEnd {
+        epoch: loaded.epoch,
+        offset: loaded.next_offset,
+    });
     let member = Member {
+        quorum: quorum.clone(),
         leader: quorum.leader(),
-        unpersisted: unpersisted_receiver,
+        unpersisted: quorum.start_fetching(cluster.fetching),
         next: loaded.next_offset,
         bootstrap,
         clock: ClockSkewDetector::default(),
@@ -126,9 +118,9 @@ pub(super) async fn join<I: Io>(
             length: 0,
         }),
         settings: Arc::clone(&settings),
-        cluster: Some(Cluster::new(quorum, unpersisted)),
+        cluster: Some(Cluster::new(quorum.clone())),
     });
-    let driver = Driver::new(
+    let mut driver = Driver::new(
         io.clone(),
         Arc::clone(&shared),
         controller,
@@ -136,6 +128,7 @@ pub(super) async fn join<I: Io>(
         dir,
         (loaded.timestamp, state.epoch),
     );
+    driver.voter_changes = Some(voter_changes);
     let running = driver.run(receiver, Some(member));
     io.spawn_detached("metadata", Box::pin(running));
     let metadata = Metadata { shared };
@@ -143,14 +136,9 @@ pub(super) async fn join<I: Io>(
         let own = controller_registration::registration(&settings, random_uuid(&io));
         let registering = controller_registration::run(io.clone(), metadata.clone(), own);
         io.spawn_detached("own-registration", Box::pin(registering));
-    }
-    if cluster.roles.controller {
-        let vote = voter_auto_join::run(
-            io.clone(),
-            metadata.clone(),
-            cluster.auto_join_settings(&settings),
-        );
-        io.spawn_detached("own-vote", Box::pin(vote));
+        let (is_named, joins) = (cluster.is_named, cluster.joins_quorum);
+        let auto_join = quorum.maintain_voter_entry(AutoJoinSettings { is_named, joins });
+        io.spawn_detached("auto-join", Box::pin(auto_join));
     }
     Ok(metadata)
 }
@@ -160,10 +148,9 @@ async fn open_log<I: Io>(
     settings: &MetadataSettings,
     epoch: i32,
 ) -> Result<PartitionHandle<I>, StartError> {
-    let name = TopicPartition::new("__cluster_metadata", 0);
     let config = metadata_partition_config(&settings.file, true);
     let role = Leadership::Nowhere { epoch };
-    let log = storage.open_replica(name, Uuid::METADATA_TOPIC, config, role);
+    let log = storage.open_replica(metadata_partition(), Uuid::METADATA_TOPIC, config, role);
     Ok(log.await?)
 }
 

@@ -18,12 +18,14 @@ use ottla_wire::{
     records::{ControlRecord, batches},
 };
 
-use super::{
-    format::BOOTSTRAP,
-    records::{DecodeBatchError, LogRecord, decode_batches, voters_records},
-    snapshot::{PART_SUFFIX, SnapshotId, list_snapshots},
+use super::format::BOOTSTRAP;
+use crate::{
+    quorum::{
+        DecodeBatchError, LogRecord, PART_SUFFIX, SnapshotId, decode_batches, list_snapshots,
+        voters_records,
+    },
+    storage::{Isolation, PartitionHandle, ReadError},
 };
-use crate::storage::{Isolation, PartitionHandle, ReadError};
 
 /// The size of one read from the log.
 const READ_BYTES: usize = 4 << 20;
@@ -213,23 +215,6 @@ pub(super) async fn load_snapshot<I: Io>(
         Some(error) => Err(error),
         None => Ok((new(), Loaded::default())),
     }
-}
-
-/// Checks a snapshot without replaying it. Returns `None` if it is corrupt or incomplete, and
-/// otherwise its VotersRecord, if any.
-pub(super) fn check_snapshot(bytes: Bytes) -> Option<Option<VotersRecord>> {
-    let (mut has_footer, mut voters) = (false, None);
-    let decoded = decode_batches(bytes, |_, record| {
-        match record {
-            LogRecord::Control(ControlRecord::SnapshotFooter(_)) => has_footer = true,
-            LogRecord::Control(ControlRecord::KRaftVoters(voter_records)) => {
-                voters = Some(voter_records)
-            }
-            _ => {}
-        }
-        Ok::<_, DecodeBatchError>(())
-    });
-    (decoded.is_ok() && has_footer).then_some(voters)
 }
 
 /// The VotersRecords in the log from `from` on. Uncommitted ones are included, because they are in

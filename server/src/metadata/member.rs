@@ -5,30 +5,27 @@
 //! handle requests, so it knows every change that an earlier leader acknowledged. When it loses
 //! leadership, it reverts uncommitted changes and resumes replay after the last published record.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 use ottla_core::{
     controller::{Controller, Input, Output},
+    quorum::LogEnd,
     time::Now,
 };
 use ottla_io::Io;
-use ottla_wire::{metadata::MetadataRecord, raft::VotersRecord, records::ControlRecord};
+use ottla_wire::{metadata::MetadataRecord, records::ControlRecord};
 use tokio::sync::{mpsc, watch};
 
 use super::{
     ControllerEvent,
     clock::{self, ClockSkewDetector},
-    cluster::UnpersistedFetch,
-    driver::{DriveError, Driver, snapshot_finished},
+    driver::{DriveError, Driver, next_voter_request, snapshot_finished},
     load::{LoadError, load_snapshot},
     probe::probe_for_exits,
-    quorum::{leader_change, quorum_records},
-    records::{LogRecord, decode_batches, encode_control},
-    snapshot::SnapshotId,
 };
 use crate::{
-    quorum::{Leader, Quorum},
+    quorum::{Leader, LogRecord, Quorum, UnpersistedFetch, decode_batches, encode_control},
     storage::{AppendError, Isolation, QueryError, ReadError},
 };
 
@@ -39,7 +36,8 @@ const READ_BYTES: usize = 4 << 20;
 const LOG_WAIT: Duration = Duration::from_millis(100);
 
 /// Driver state that a standalone node does not need.
-pub(super) struct Member {
+pub(super) struct Member<I: Io> {
+    pub(super) quorum: Quorum<I>,
     pub(super) leader: watch::Receiver<Leader>,
     /// Records from the leader that the local log cannot store.
     pub(super) unpersisted: watch::Receiver<UnpersistedFetch>,
@@ -50,7 +48,7 @@ pub(super) struct Member {
     pub(super) clock: ClockSkewDetector,
 }
 
-impl Member {
+impl<I: Io> Member<I> {
     fn leader_epoch(&self, node_id: i32) -> Option<i32> {
         let leader = *self.leader.borrow();
         (leader.id == Some(node_id)).then_some(leader.epoch)
@@ -61,12 +59,12 @@ impl<I: Io> Driver<I> {
     /// Alternates between following and leading until the quorum stops or a fatal error occurs.
     pub(super) async fn run_member(
         &mut self,
-        member: &mut Member,
+        member: &mut Member<I>,
         requests: &mut mpsc::Receiver<ControllerEvent>,
     ) -> Result<(), DriveError> {
         let node_id = self.shared.settings.node_id;
         loop {
-            if self.shared.quorum().is_none_or(Quorum::is_stopped) {
+            if member.quorum.is_stopped() {
                 return Ok(());
             }
             let Some(epoch) = member.leader_epoch(node_id) else {
@@ -97,7 +95,7 @@ impl<I: Io> Driver<I> {
     /// Handles one event while this node is not the leader.
     async fn follow_step(
         &mut self,
-        member: &mut Member,
+        member: &mut Member<I>,
         requests: &mut mpsc::Receiver<ControllerEvent>,
     ) -> Result<(), DriveError> {
         let reopen = self.sleep_until(self.next_reopen());
@@ -108,12 +106,14 @@ impl<I: Io> Driver<I> {
             biased;
             _ = member.leader.changed() => {}
             unopened = self.effects.partitions_updated() => self.on_partitions_updated(unopened)?,
+            // Dropping the request rejects it.
+            Some(_) = next_voter_request(&mut self.voter_changes) => {}
             event = requests.recv() => {
                 if let Some(event) = event {
                     event.reject();
                 }
             }
-            _ = member.unpersisted.changed() => {
+            Ok(()) = member.unpersisted.changed() => {
                 let UnpersistedFetch { from, records, high_watermark } = member.unpersisted.borrow_and_update().clone();
                 if from <= member.next && member.next < high_watermark {
                     self.replay_batches(member, records, high_watermark)?;
@@ -131,7 +131,7 @@ impl<I: Io> Driver<I> {
     }
 
     /// Replays one read of committed records.
-    async fn catch_up(&mut self, member: &mut Member) -> Result<(), DriveError> {
+    async fn catch_up(&mut self, member: &mut Member<I>) -> Result<(), DriveError> {
         let from = member.next;
         let read = self
             .shared
@@ -163,7 +163,7 @@ impl<I: Io> Driver<I> {
     /// Replays the records in `bytes` that are new and below `end`.
     fn replay_batches(
         &mut self,
-        member: &mut Member,
+        member: &mut Member<I>,
         bytes: Bytes,
         end: i64,
     ) -> Result<(), DriveError> {
@@ -184,19 +184,22 @@ impl<I: Io> Driver<I> {
         let Some(decoded) = decoded else {
             return Ok(());
         };
-        if let (Some(elected), Some(quorum)) = (elected, self.shared.quorum())
+        if let Some(elected) = elected
             // The voter set of an earlier epoch may be out of date.
             && decoded.epoch == member.leader.borrow().epoch
         {
             let voters = elected.voters.iter().map(|voter| voter.voter_id);
-            quorum.check_leader_voters(&voters.collect::<Vec<i32>>());
+            member
+                .quorum
+                .check_leader_voters(&voters.collect::<Vec<i32>>());
         }
         for (offset, record) in &records {
             let (offset, record) = (*offset, record.clone());
             replay(&mut self.controller, offset, record)?;
         }
         member.next = decoded.next_offset.min(end);
-        self.shared.replayed(decoded.epoch);
+        let (epoch, offset) = (decoded.epoch, member.next);
+        member.quorum.on_replayed(LogEnd { epoch, offset });
         if let Some(skew) = member.clock.observe(decoded.timestamp, self.io.now()) {
             clock::log_skew(skew);
         }
@@ -216,7 +219,7 @@ impl<I: Io> Driver<I> {
     /// log now starts after the replayed offset.
     async fn reload_snapshot(
         &mut self,
-        member: &mut Member,
+        member: &mut Member<I>,
         log_start: i64,
     ) -> Result<(), DriveError> {
         let settings = self.controller.settings().clone();
@@ -240,6 +243,8 @@ impl<I: Io> Driver<I> {
         self.controller = controller;
         self.last_timestamp = self.last_timestamp.max(loaded.timestamp);
         member.next = loaded.next_offset;
+        let (epoch, offset) = (loaded.epoch, member.next);
+        member.quorum.on_replayed(LogEnd { epoch, offset });
         let delta = self.publisher.replace(&self.shared.image, image);
         self.apply_change(member.next - 1, delta);
         Ok(())
@@ -247,19 +252,11 @@ impl<I: Io> Driver<I> {
 
     /// Makes this node the active controller in `epoch`. Returns false if it cannot, or if it loses
     /// leadership first.
-    async fn activate(&mut self, member: &mut Member, epoch: i32) -> Result<bool, DriveError> {
+    async fn activate(&mut self, member: &mut Member<I>, epoch: i32) -> Result<bool, DriveError> {
         let node_id = self.shared.settings.node_id;
-        let log = self.shared.log.clone();
-        let (base, mut records) = (log.log_end(), vec![leader_change(node_id, &self.voters())]);
-        let unpersisted = self.bootstrap_voters();
-        records.extend(quorum_records(unpersisted.as_deref()));
+        let base = self.shared.log.log_end();
+        let records = member.quorum.begin_epoch(base);
         let first = encode_control(&records, base, epoch, self.io.now().wall.0)?;
-        if let Some(quorum) = self.shared.quorum() {
-            // The VotersRecord is the last record of the batch.
-            let at = base + i64::try_from(records.len()).unwrap_or(1) - 1;
-            let voter_record = unpersisted.map(|voters| (at, VotersRecord::clone(&voters)));
-            quorum.on_records_appended(base, voter_record.into_iter().collect());
-        }
         let deposed = |leader: &Leader| (leader.epoch, leader.id) != (epoch, Some(node_id));
         let appended = self.append_as_leader(epoch, first);
         let appended = tokio::select! {
@@ -274,8 +271,8 @@ impl<I: Io> Driver<I> {
                 | AppendError::NotLeader { .. }
                 | AppendError::WrongLeaderEpoch { .. }),
             ) => {
-                if let (AppendError::Full, Some(quorum)) = (error, self.shared.quorum()) {
-                    quorum.yield_leadership();
+                if matches!(error, AppendError::Full) {
+                    member.quorum.yield_leadership();
                 }
                 self.io.sleep(LOG_WAIT).await;
                 return Ok(false);
@@ -293,36 +290,21 @@ impl<I: Io> Driver<I> {
         })?;
         tracing::info!(epoch, "this node is the active controller");
         probe_for_exits(&self.io, &self.shared, None);
-        if let Some(quorum) = self.shared.quorum()
-            && !quorum.is_voter()
-        {
+        if !member.quorum.is_voter() {
             // This node was only needed to commit its own removal, which is now done.
-            quorum.resign();
+            member.quorum.resign();
         }
         Ok(true)
     }
 
     /// Deactivates the controller. Pending requests fail, because their records may still be lost.
-    fn deactivate(&mut self, member: &mut Member) -> Result<(), DriveError> {
+    fn deactivate(&mut self, member: &mut Member<I>) -> Result<(), DriveError> {
         self.abandon_appends();
         self.step(Input::AppendFailed)?;
         member.next = self.next_to_publish();
+        let (epoch, offset) = (self.epoch, member.next);
+        member.quorum.on_replayed(LogEnd { epoch, offset });
         Ok(())
-    }
-
-    fn voters(&self) -> Vec<i32> {
-        let voters = self.shared.quorum().map(Quorum::voters).unwrap_or_default();
-        voters.iter().map(|voter| voter.key.id).collect()
-    }
-
-    /// The initial voters of a dynamic quorum, if they exist only in the snapshot created by
-    /// formatting. The leader appends them so that other nodes learn them.
-    fn bootstrap_voters(&self) -> Option<Arc<VotersRecord>> {
-        let quorum = self.shared.quorum()?;
-        let is_written = quorum.voters_record_offset().is_some()
-            || quorum.snapshot().is_some_and(|id| id > SnapshotId::EMPTY);
-        let voters = quorum.voters();
-        voters.record().filter(|_| !is_written).cloned()
     }
 }
 

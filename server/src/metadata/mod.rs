@@ -28,15 +28,9 @@ mod member;
 mod partition_config;
 mod probe;
 mod publish;
-mod quorum;
-mod records;
 mod settings;
-mod snapshot;
-mod snapshot_copy;
 mod start;
 mod suspected_brokers;
-mod voter_auto_join;
-mod voters;
 
 #[cfg(test)]
 mod tests;
@@ -57,23 +51,17 @@ use tokio::sync::{Mutex, broadcast, mpsc, oneshot, watch};
 
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::metadata::*;
-pub(crate) use cluster::UnpersistedFetch;
 pub use format::{
-    BOOTSTRAP, BootstrapSettings, FormatSettings, InitialVoters, METADATA_PARTITION_DIR,
-    bootstrap_records, format_if_needed,
+    BOOTSTRAP, BootstrapSettings, FormatSettings, InitialVoters, bootstrap_records,
+    format_if_needed,
 };
 pub use load::LoadError;
-pub use quorum::{ControllerEndpoint, QUORUM_STATE, QuorumState};
-pub(crate) use records::voters_records;
-pub use records::{DecodeBatchError, EncodeBatchError, LogRecord, decode_batches};
 pub use settings::{ClusterSettings, MetadataSettings};
-pub use snapshot::{SnapshotError, SnapshotId, list_snapshots};
 pub use start::StartError;
 pub(crate) use start::format_directory;
-pub(crate) use voters::VoterChangeAck;
 
 use self::cluster::Cluster;
-use crate::{quorum::VoterChange, storage::PartitionHandle};
+use crate::storage::PartitionHandle;
 
 /// A committed metadata change that this node has applied.
 #[derive(Clone, Debug)]
@@ -92,8 +80,6 @@ enum ControllerEvent {
     Request(Request, oneshot::Sender<Result<Response, RequestError>>),
     /// A broker's connection closed. The flag is true if its process is known to have exited.
     BrokerLost(i32, bool),
-    /// A request to change the voter set.
-    Voters(VoterChange, VoterChangeAck, voters::Responder),
 }
 
 impl ControllerEvent {
@@ -103,7 +89,6 @@ impl ControllerEvent {
         // The requester may be gone.
         match self {
             Self::Request(_, sender) => drop(sender.send(Err(error))),
-            Self::Voters(.., sender) => drop(sender.send(Err(error))),
             Self::BrokerLost(..) => {}
         }
     }

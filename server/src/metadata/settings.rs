@@ -10,11 +10,10 @@ use ottla_core::{
 };
 use ottla_wire::Str;
 
-use super::{ControllerEndpoint, voter_auto_join::AutoJoinSettings};
 use crate::{
     config::{BrokerConfig, Roles},
-    quorum::{Voter, parse_voter},
-    replication::FetchSettings,
+    fetch_client::{FetchBytes, FetchSettings},
+    quorum::{ControllerEndpoint, Voter, parse_voter},
 };
 
 /// The startup settings of the metadata task.
@@ -132,7 +131,7 @@ impl ClusterSettings {
             heartbeat_interval: config.get_ms("broker.heartbeat.interval.ms"),
             registration_timeout: config.get_ms("initial.broker.registration.timeout.ms"),
             inter_broker_listener: Str::from(config.inter_broker_listener()),
-            fetching: FetchSettings::new(config),
+            fetching: fetch_settings(config),
             bootstrap: config
                 .get_list("controller.quorum.bootstrap.servers")
                 .iter()
@@ -145,12 +144,25 @@ impl ClusterSettings {
                 .is_some_and(|listener| !listener.host.is_empty()),
         }
     }
+}
 
-    pub(super) fn auto_join_settings(&self, settings: &MetadataSettings) -> AutoJoinSettings {
-        AutoJoinSettings {
-            endpoint: self.is_named.then(|| settings.controller.clone()),
-            joins: self.joins_quorum,
-        }
+fn fetch_settings(config: &BrokerConfig) -> FetchSettings {
+    let bytes = |name| i32::try_from(config.get_i64(name)).unwrap_or(i32::MAX);
+    let metadata = bytes("controller.quorum.fetch.max.bytes");
+    FetchSettings {
+        wait: config.get_ms("replica.fetch.wait.max.ms"),
+        metadata_wait: config.get_ms("controller.quorum.fetch.timeout.ms") / 4,
+        pause_max: config.get_ms("replica.fetch.backoff.ms"),
+        topics: FetchBytes {
+            least: bytes("replica.fetch.min.bytes").max(1),
+            of_each: bytes("replica.fetch.max.bytes"),
+            of_all: bytes("replica.fetch.response.max.bytes"),
+        },
+        metadata: FetchBytes {
+            least: 1,
+            of_each: metadata,
+            of_all: metadata,
+        },
     }
 }
 

@@ -22,17 +22,18 @@ use tokio::sync::{Mutex, broadcast, mpsc, watch};
 use super::{
     Metadata, MetadataSettings, Shared, controller_registration,
     driver::{DriveError, Driver},
-    format::{BootstrapSettings, FormatSettings, METADATA_PARTITION_DIR, format_if_needed},
+    format::{BootstrapSettings, FormatSettings, format_if_needed},
     join::join,
     load::{LoadError, Loaded, load_bootstrap, load_log, load_snapshot},
     partition_config::metadata_partition_config,
     publish::Publisher,
-    quorum::{QUORUM_STATE, QuorumState, leader_change, quorum_records},
-    records::{EncodeBatchError, encode_control},
-    snapshot::SnapshotError,
 };
-use crate::storage::{
-    Acks, AppendError, CreateError, Origin, PartitionHandle, Storage, TopicPartition,
+use crate::{
+    quorum::{
+        EncodeBatchError, METADATA_PARTITION_DIR, QUORUM_STATE, QuorumState, SnapshotError,
+        encode_control, leader_change, metadata_partition, quorum_records,
+    },
+    storage::{Acks, AppendError, CreateError, Origin, PartitionHandle, Storage},
 };
 
 /// Why the metadata task cannot start.
@@ -127,7 +128,7 @@ impl<I: Io> Metadata<I> {
         format(&io, &settings, directory_id, &BootstrapSettings::default()).await?;
         let state = read_quorum_state(&io, &dir).await?;
         let known_epoch = state.as_ref().map_or(0, |state| state.leader_epoch);
-        let name = TopicPartition::new("__cluster_metadata", 0);
+        let name = metadata_partition();
         let config = metadata_partition_config(&settings.file, false);
         let id = Uuid::METADATA_TOPIC;
         let log = storage

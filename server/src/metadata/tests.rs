@@ -24,7 +24,7 @@ use ottla_wire::{
 use super::{publish::Publisher, *};
 use crate::{
     config::BrokerConfig,
-    quorum::parse_voter,
+    quorum::{METADATA_PARTITION_DIR, parse_voter},
     storage::{PartitionConfig, Storage, StorageSettings, TopicPartition},
 };
 

@@ -6,22 +6,14 @@ use futures_util::future::{Either, select};
 use ottla_core::quorum::{ElectionState, Input, Output, ReplicaKey, Request};
 use ottla_io::Io;
 
-use super::{Leader, Quorum, wire};
-use crate::{
-    metadata::{METADATA_PARTITION_DIR, QuorumState},
-    storage::{Leadership, TopicPartition},
-};
+use super::{Leader, Quorum, QuorumState, metadata_partition, wire};
+use crate::storage::Leadership;
 
 /// The back-off while the metadata log is being reopened.
 const LOG_WAIT: Duration = Duration::from_millis(100);
 
 /// The back-off before retrying a `quorum-state` write on a full disk.
 const FULL_DISK_WAIT: Duration = Duration::from_millis(100);
-
-pub(super) fn metadata_partition() -> TopicPartition {
-    let (topic, _) = METADATA_PARTITION_DIR.rsplit_once('-').unwrap_or_default();
-    TopicPartition::new(topic, 0)
-}
 
 /// Runs until the quorum stops or `quorum-state` cannot be written.
 pub(super) async fn run<I: Io>(quorum: Quorum<I>) {
@@ -92,26 +84,24 @@ impl<I: Io> Quorum<I> {
         Ok(())
     }
 
-    /// This node's role as leader of the current voter set. A leader that is being removed leads
-    /// until the removal is committed, but does not count towards the majority.
+    /// This node's role as leader of the current voter set.
     fn leader_role(&self, epoch: i32) -> Leadership {
-        let (me, mut state) = (self.shared.settings.me, self.state());
-        state.voters_changed = false;
-        let voters = state.voters.iter();
-        let mut members: Vec<_> = voters.map(|voter| (voter.key.id, true)).collect();
-        if !state.voters.has(me) {
-            members.push((me.id, false));
-        }
+        let mut state = self.state();
+        state.partition_epoch = state.members.partition_epoch();
         Leadership::Here {
             epoch,
-            version: state.changes,
-            members,
+            version: state.partition_epoch,
+            members: state.members.partition_replicas(),
         }
     }
 
     /// Passes a changed voter set to the metadata partition, within the same epoch.
     fn update_partition_voters(&self) {
-        if !self.state().voters_changed || !self.is_leader() {
+        let is_current = {
+            let state = self.state();
+            state.partition_epoch == state.members.partition_epoch()
+        };
+        if is_current || !self.is_leader() {
             return;
         }
         let epoch = self.shared.leader.borrow().epoch;
@@ -121,7 +111,7 @@ impl<I: Io> Quorum<I> {
     }
 
     fn publish_leader(&self, epoch: i32, id: Option<i32>, leadership: Leadership) {
-        self.state().fetches.clear();
+        self.state().members.on_leader_change();
         let new = Leader { epoch, id };
         if *self.shared.leader.borrow() != new {
             tracing::info!(

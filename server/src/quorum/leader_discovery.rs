@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use ottla_core::limits::LEADER_DISCOVERY_BACKOFF;
+use ottla_core::{limits::LEADER_DISCOVERY_BACKOFF, partition::ReplicaFetch};
 use ottla_io::Io;
 use ottla_wire::messages::FetchRequest;
 
 use super::Quorum;
-use crate::replication::metadata_fetch;
+use crate::fetch_client::FetchBytes;
 
 /// Polls the controllers in turn while the leader is unknown or unreachable.
 pub(super) async fn run<I: Io>(quorum: Quorum<I>) {
@@ -57,25 +57,26 @@ impl<I: Io> Quorum<I> {
         let Some(log) = self.durable_end() else {
             return;
         };
-        let build = |version| {
-            let (me, cluster) = (self.shared.settings.me, &self.shared.settings.cluster_id);
-            metadata_fetch(version, me, cluster, known.epoch, log, Duration::ZERO)
+        let fetch = ReplicaFetch {
+            leader: -1,
+            epoch: known.epoch,
+            offset: log.offset,
+            last_epoch: Some(log.epoch),
+            log_start: 0,
+            high_watermark: i64::MAX,
         };
-        let timeout = self.shared.settings.request_timeout;
-        let Ok((_, response)) = peer.call::<FetchRequest>(timeout, build).await else {
-            return;
+        // No records are expected after the log end.
+        let bytes = FetchBytes {
+            least: 0,
+            of_each: 1,
+            of_all: 1,
         };
-        for node in &response.node_endpoints {
-            let port = u16::try_from(node.port).unwrap_or(0);
-            self.cache_leader_address(node.node_id, &node.host, port);
-        }
-        let topic = response.responses.first();
-        let partition = topic.and_then(|topic| topic.partitions.first());
-        if let Some(hint) = partition.map(|partition| &partition.current_leader)
-            && hint.leader_epoch >= 0
+        let (me, timeout) = (self.settings().me, self.settings().request_timeout);
+        let build = |version| self.fetch_request(version, me, fetch, bytes, Duration::ZERO);
+        if let Ok((_, response)) = peer.call::<FetchRequest>(timeout, build).await
+            && let Some(data) = self.read_fetch_response(response)
         {
-            let leader = (hint.leader_id >= 0).then_some(hint.leader_id);
-            self.on_leader_hint(hint.leader_epoch, leader);
+            self.on_leader_hint(&data.current_leader);
         }
     }
 }

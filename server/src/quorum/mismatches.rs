@@ -78,38 +78,31 @@ impl<I: Io> Quorum<I> {
         };
         if differs && before != leader_voters {
             tracing::error!(
-                            local_voters = %join_ids(&own),
-            leader_voters = %join_ids(&leader_voters),
-            "controller.quorum.voters differs between this node and the quorum leader"
-                        );
+                local_voters = %join_ids(&own),
+                leader_voters = %join_ids(&leader_voters),
+                "controller.quorum.voters differs between this node and the quorum leader"
+            );
         }
     }
 
-    /// Whether a request names a leader that is not in the local `controller.quorum.voters`. Two
-    /// different voter sets could each elect a leader if their nodes followed leaders from the
-    /// other set.
+    /// Whether a request names a leader that is not in the local `controller.quorum.voters`.
     pub(crate) fn names_unknown_leader(&self, request: &Request) -> bool {
         let (Request::BeginEpoch { leader, .. } | Request::EndEpoch { leader, .. }) = *request
         else {
             return false;
         };
-        let voters = self.voters();
-        voters.record().is_none() && voters.find(leader).is_none()
+        self.voters().set().excludes(leader)
     }
 
     /// Replaces a Vote from a candidate that is not in the local `controller.quorum.voters` with a
     /// pre-vote that must fail.
     ///
-    /// The candidate is configured with a different voter set, and each set could elect its own
-    /// leader. It therefore gets no vote and cannot bump the epoch, but it learns the current
-    /// leader. A dynamic quorum is exempt: a new voter may request a vote before this node has read
-    /// its VotersRecord.
+    /// The candidate gets no vote and cannot bump the epoch, but it learns the current leader.
     pub(super) fn neutralize_unknown_candidate(&self, request: &Request) -> Option<Request> {
         let Request::Vote { candidate, .. } = *request else {
             return None;
         };
-        let voters = self.voters();
-        if voters.record().is_some() || voters.find(candidate.id).is_some() {
+        if !self.voters().set().excludes(candidate.id) {
             return None;
         }
         let mut state = self.state();

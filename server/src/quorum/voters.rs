@@ -1,16 +1,23 @@
-//! The voter set: statically configured, or stored and changed in the metadata log (KIP-853).
+//! The voters and their addresses: statically configured, or stored in the metadata log (KIP-853).
 
 use std::sync::Arc;
 
-use ottla_core::quorum::ReplicaKey;
-use ottla_io::Io;
+use ottla_core::quorum::{ReplicaKey, VoterSet};
 use ottla_wire::{
     Str, Uuid,
     raft::{VotersRecord, voters_record},
 };
 
-use super::Quorum;
-use crate::metadata::ControllerEndpoint;
+/// The advertised address of a controller listener.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ControllerEndpoint {
+    /// The listener's name.
+    pub name: String,
+    /// The host name or IP address.
+    pub host: String,
+    /// The TCP port.
+    pub port: u16,
+}
 
 /// A voter's identity and address.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,18 +28,25 @@ pub struct Voter {
     pub endpoint: ControllerEndpoint,
 }
 
-/// The voter set at some offset of the log.
+/// A [`VoterSet`] with the address at which this node reaches each voter.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Voters {
     all: Vec<Voter>,
-    record: Option<Arc<VotersRecord>>,
+    set: VoterSet,
+}
+
+impl AsRef<VoterSet> for Voters {
+    fn as_ref(&self) -> &VoterSet {
+        &self.set
+    }
 }
 
 impl Voters {
     /// The voter set of a static quorum (`controller.quorum.voters`).
     #[must_use]
     pub fn configured(all: Vec<Voter>) -> Self {
-        Self { all, record: None }
+        let set = VoterSet::configured(all.iter().map(|voter| voter.key).collect());
+        Self { all, set }
     }
 
     /// The voter set of a VotersRecord. Each voter's endpoint is the one named `listener`, or else
@@ -44,7 +58,7 @@ impl Voters {
             let named = endpoints.find(|endpoint| endpoint.name == *listener);
             let endpoint = named.or(voter.endpoints.first())?;
             Some(Voter {
-                key: key(voter),
+                key: ReplicaKey::of_voter(voter),
                 endpoint: ControllerEndpoint {
                     name: endpoint.name.as_str().to_owned(),
                     host: endpoint.host.as_str().to_owned(),
@@ -54,7 +68,7 @@ impl Voters {
         };
         Self {
             all: record.voters.iter().filter_map(voter).collect(),
-            record: Some(Arc::new(record)),
+            set: VoterSet::from_record(record),
         }
     }
 
@@ -68,6 +82,10 @@ impl Voters {
         }
     }
 
+    pub(crate) fn set(&self) -> &VoterSet {
+        &self.set
+    }
+
     /// Iterates over the voters in their stored order.
     pub fn iter(&self) -> std::slice::Iter<'_, Voter> {
         self.all.iter()
@@ -76,7 +94,7 @@ impl Voters {
     /// The node id and directory id of every voter.
     #[must_use]
     pub fn keys(&self) -> Vec<ReplicaKey> {
-        self.iter().map(|voter| voter.key).collect()
+        self.set.keys().to_vec()
     }
 
     /// The voter with this node id, whatever its directory id.
@@ -88,98 +106,26 @@ impl Voters {
     /// Whether this replica is a voter; see [`Voters::member`].
     #[must_use]
     pub fn has(&self, replica: ReplicaKey) -> bool {
-        self.member(replica).is_some()
+        self.set.has(replica)
     }
 
     /// This replica's key in the voter set, if it is a voter. A static quorum matches by node id
     /// only.
     #[must_use]
     pub fn member(&self, replica: ReplicaKey) -> Option<ReplicaKey> {
-        let voter = self.find(replica.id)?.key;
-        let matches = voter.directory_id.is_zero() || voter == replica;
-        matches.then_some(voter)
+        self.set.member(replica)
     }
 
     /// This replica's key in the voter set, or `replica` unchanged for an observer.
     #[must_use]
     pub fn canonical_key(&self, replica: ReplicaKey) -> ReplicaKey {
-        self.member(replica).unwrap_or(replica)
+        self.set.canonical_key(replica)
     }
 
     /// The VotersRecord that defines this set; `None` for a static quorum.
     #[must_use]
     pub fn record(&self) -> Option<&Arc<VotersRecord>> {
-        self.record.as_ref()
-    }
-}
-
-fn key(voter: &voters_record::Voter) -> ReplicaKey {
-    ReplicaKey {
-        id: voter.voter_id,
-        directory_id: voter.voter_directory_id,
-    }
-}
-
-/// A change of one voter in a dynamic quorum, or the upgrade of a static quorum to a dynamic one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum VoterChange {
-    /// Adds a voter with these endpoints (AddRaftVoter).
-    Add(ReplicaKey, Vec<ControllerEndpoint>),
-    /// Removes a voter (RemoveRaftVoter).
-    Remove(ReplicaKey),
-    /// Replaces a voter's endpoints (UpdateRaftVoter).
-    Update(ReplicaKey, Vec<ControllerEndpoint>),
-    /// Writes the configured voters to the log: the upgrade to `kraft.version` 1.
-    WriteDown,
-}
-
-/// Why a voter change is rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum VoterChangeError {
-    /// A voter with this node id exists.
-    #[error("a voter has this id already; one whose disk was replaced must be removed first")]
-    Duplicate,
-    /// No voter has this node id and directory id.
-    #[error("no voter has this id and directory id")]
-    NotFound,
-    /// The voter set would become empty.
-    #[error("it is the only voter")]
-    Last,
-}
-
-impl VoterChange {
-    /// Returns the record after the change; `None` if nothing changes.
-    ///
-    /// # Errors
-    /// If the change is not valid for this voter set.
-    pub fn apply(&self, to: &VotersRecord) -> Result<Option<VotersRecord>, VoterChangeError> {
-        let mut record = to.clone();
-        match self {
-            // The voters are already in the log.
-            Self::WriteDown => {}
-            Self::Add(new, _) if record.voters.iter().any(|v| v.voter_id == new.id) => {
-                return Err(VoterChangeError::Duplicate);
-            }
-            Self::Add(new, endpoints) => {
-                record.voters.push(voter_entry(*new, endpoints));
-                record.voters.sort_by_key(|voter| voter.voter_id);
-            }
-            Self::Remove(old) => {
-                record.voters.retain(|voter| key(voter) != *old);
-                if record.voters.len() == to.voters.len() {
-                    return Err(VoterChangeError::NotFound);
-                }
-                if record.voters.is_empty() {
-                    return Err(VoterChangeError::Last);
-                }
-            }
-            Self::Update(target, endpoints) => {
-                let mut voters = record.voters.iter_mut();
-                let voter = voters.find(|voter| key(voter) == *target);
-                *voter.ok_or(VoterChangeError::NotFound)? = voter_entry(*target, endpoints);
-            }
-        }
-        Ok((record != *to).then_some(record))
+        self.set.record()
     }
 }
 
@@ -202,23 +148,6 @@ pub fn voter_entry(key: ReplicaKey, endpoints: &[ControllerEndpoint]) -> voters_
             ..Default::default()
         },
         ..Default::default()
-    }
-}
-
-impl<I: Io> Quorum<I> {
-    /// Builds the first VotersRecord of a static quorum, with the directory id from each voter's
-    /// fetches. Returns `None` while any voter is not fetching.
-    pub(crate) fn initial_voters_record(&self) -> Option<VotersRecord> {
-        let (me, replicas) = (self.shared.settings.me, self.replicas());
-        let voter = |voter: &Voter| {
-            let mut known = replicas.iter().map(|replica| replica.key).chain([me]);
-            let key = known.find(|key| key.id == voter.key.id && !key.directory_id.is_zero())?;
-            Some(voter_entry(key, std::slice::from_ref(&voter.endpoint)))
-        };
-        Some(VotersRecord {
-            voters: self.voters().iter().map(voter).collect::<Option<_>>()?,
-            ..Default::default()
-        })
     }
 }
 
@@ -276,36 +205,6 @@ mod tests {
         assert_eq!(first(Some(record)).keys(), [replica(3)]);
         let empty = Voters::initial(None, &[], "CONTROLLER");
         assert!(empty.keys().is_empty() && empty.record().is_some());
-    }
-
-    #[test]
-    fn voters_are_added_updated_and_removed_but_the_last_cannot_be_removed() {
-        let mut record = VotersRecord {
-            voters: vec![voter_entry(replica(1), &at(1))],
-            ..Default::default()
-        };
-        let change = |record: &VotersRecord, change: VoterChange| change.apply(record);
-        let rejected = change(&record, VoterChange::Remove(replica(1)));
-        assert_eq!(rejected, Err(VoterChangeError::Last));
-        let grown = change(&record, VoterChange::Add(replica(2), at(2)));
-        record = grown.unwrap().unwrap();
-        let other_disk = ReplicaKey {
-            directory_id: Uuid::from_parts(2, 2),
-            ..replica(2)
-        };
-        let rejected = change(&record, VoterChange::Add(other_disk, at(2)));
-        assert_eq!(rejected, Err(VoterChangeError::Duplicate));
-        let rejected = change(&record, VoterChange::Remove(other_disk));
-        assert_eq!(rejected, Err(VoterChangeError::NotFound));
-        assert_eq!(
-            change(&record, VoterChange::Update(replica(2), at(2))),
-            Ok(None)
-        );
-        let moved = change(&record, VoterChange::Update(replica(2), at(3)));
-        let moved = Voters::from_record(moved.unwrap().unwrap(), "CONTROLLER");
-        assert_eq!(moved.find(2).unwrap().endpoint.port, 3);
-        let left = change(&record, VoterChange::Remove(replica(1)));
-        assert_eq!(left.unwrap().unwrap().voters.len(), 1);
     }
 
     #[test]

@@ -1,53 +1,97 @@
-//! The pending fetches of the partitions that follow one leader.
+//! Decides which connection sends each partition's pending fetch.
+//!
+//! The queue holds only names. The fetch itself is read from the partition when a request is built
+//! ([`ottla_core::partition::Partition::pending_fetch`]), so a queued entry cannot be stale, and
+//! queueing a partition once too often is harmless.
 
-use std::{collections::BTreeMap, mem, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    time::Duration,
+};
 
 use ottla_core::{
     limits::REPLICA_ERROR_BACKOFF_MIN,
     partition::{ReplicaFetch, TopicPartition},
 };
 
-use super::fetcher::SESSION;
+use crate::fetch_client::PartitionFetch;
 
-pub(super) type Fetches = BTreeMap<TopicPartition, ReplicaFetch>;
-
-/// Tracks which connection is to send each partition's fetch.
+/// The partitions that follow one leader and wait for a connection.
 #[derive(Default)]
 pub(super) struct FetchQueue {
-    /// Fetches that no connection has sent yet.
-    pub(super) new: Fetches,
-    /// Fetches that the session repeats until the leader returns data.
-    pub(super) in_session: Fetches,
-    /// Fetches that join the session with its next request. Other connections send them until then.
-    pub(super) idle: Fetches,
+    /// Partitions for the first free connection.
+    ready: BTreeSet<TopicPartition>,
+    /// Partitions that join the session with its next request. Other connections serve them until
+    /// then.
+    idle: BTreeSet<TopicPartition>,
+    /// The session's last request. The session repeats each entry until the leader responds to it.
+    in_session: BTreeMap<TopicPartition, ReplicaFetch>,
     /// The last back-off of each partition that the leader rejected.
     backoffs: BTreeMap<TopicPartition, Duration>,
 }
 
 impl FetchQueue {
-    /// Removes and returns the fetches for a connection's next request.
-    pub(super) fn take(&mut self, connection: u32) -> Fetches {
-        let mut fetches = mem::take(&mut self.new);
-        if connection == SESSION {
-            let session = mem::take(&mut self.in_session).into_iter();
-            for (name, fetch) in session.chain(mem::take(&mut self.idle)) {
-                // Keep a newer fetch if there is one.
-                fetches.entry(name).or_insert(fetch);
+    pub(super) fn push(&mut self, names: impl IntoIterator<Item = TopicPartition>) {
+        self.ready.extend(names);
+    }
+
+    /// The fetches for a connection's next request, sorted by name. `pending` returns a partition's
+    /// pending fetch if it is for this leader.
+    pub(super) fn take(
+        &mut self,
+        is_session: bool,
+        pending: impl Fn(&TopicPartition) -> Option<PartitionFetch>,
+    ) -> Vec<PartitionFetch> {
+        let mut names = mem::take(&mut self.ready);
+        if is_session {
+            names.append(&mut self.idle);
+        }
+        let mut fetches = Vec::with_capacity(names.len());
+        for name in &names {
+            match pending(name) {
+                Some(fetch) => fetches.push(fetch),
+                None => self.forget(name),
             }
         }
+        if !is_session {
+            fetches.retain(|entry| self.in_session.get(&entry.name) != Some(&entry.fetch));
+            return fetches;
+        }
+        // A partition whose fetch has changed is queued again, so it leaves the session.
+        let repeated = mem::take(&mut self.in_session).into_iter();
+        let repeated = repeated.filter(|(name, _)| !names.contains(name));
+        fetches.extend(
+            repeated.filter_map(|(name, sent)| pending(&name).filter(|it| it.fetch == sent)),
+        );
+        fetches.sort_by(|a, b| a.name.cmp(&b.name));
+        let sent = fetches
+            .iter()
+            .map(|entry| (entry.name.clone(), entry.fetch));
+        self.in_session = sent.collect();
         fetches
     }
 
-    /// Requeues the fetches that still equal `pending`. Retries return in any order, and a stale
-    /// fetch could otherwise displace the current one, which would then never be sent.
-    pub(super) fn requeue(
-        &mut self,
-        fetches: impl IntoIterator<Item = (TopicPartition, ReplicaFetch)>,
-        pending: impl Fn(&TopicPartition) -> Option<ReplicaFetch>,
-    ) {
-        let fetches = fetches.into_iter();
-        let current = fetches.filter(|(name, fetch)| pending(name).as_ref() == Some(fetch));
-        self.new.extend(current);
+    /// The session's response covers this partition. Its next fetch may be identical, and must
+    /// still be sent.
+    pub(super) fn on_session_response(&mut self, name: &TopicPartition) {
+        self.in_session.remove(name);
+    }
+
+    /// The session has ended. The caller queues its partitions again.
+    pub(super) fn on_session_error(&mut self) {
+        self.in_session.clear();
+    }
+
+    /// Resets a partition's back-off after a response. A partition that `is_idle` moves into the
+    /// session: the other connections are for active partitions, which are few if one broker leads
+    /// many.
+    pub(super) fn on_fetched(&mut self, name: &TopicPartition, is_idle: bool) {
+        self.backoffs.remove(name);
+        match is_idle {
+            true => self.idle.insert(name.clone()),
+            false => self.idle.remove(name),
+        };
     }
 
     /// The back-off before retrying these rejected partitions, or `None` if there are none. Each
@@ -68,40 +112,68 @@ impl FetchQueue {
         backoffs.min()
     }
 
-    pub(super) fn reset_backoff(&mut self, name: &TopicPartition) {
-        self.backoffs.remove(name);
-    }
-
+    /// Drops the back-off of a partition whose rejected fetch is no longer pending.
     pub(super) fn forget(&mut self, name: &TopicPartition) {
-        self.new.remove(name);
-        self.in_session.remove(name);
-        self.idle.remove(name);
         self.backoffs.remove(name);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use ottla_wire::Uuid;
+
     use super::*;
 
-    #[test]
-    fn requeued_fetch_of_an_old_epoch_does_not_displace_the_current_fetch() {
-        let name = TopicPartition::new("events", 1);
-        let fetch = |epoch, offset| ReplicaFetch {
-            leader: 1,
-            epoch,
-            offset,
-            last_epoch: Some(0),
-            log_start: 0,
-            high_watermark: 0,
+    /// Takes a request while partition `i` of `events` is at `offsets[i]`.
+    fn take(queue: &mut FetchQueue, is_session: bool, offsets: &[i64]) -> Vec<(i32, i64)> {
+        let pending = |name: &TopicPartition| {
+            let offset = *offsets.get(name.partition as usize)?;
+            Some(PartitionFetch {
+                name: name.clone(),
+                topic_id: Uuid::ZERO,
+                fetch: ReplicaFetch {
+                    leader: 1,
+                    epoch: 0,
+                    offset,
+                    last_epoch: Some(0),
+                    log_start: 0,
+                    high_watermark: 0,
+                },
+                log_start: 0,
+                empty_log_epoch: -1,
+            })
         };
-        let (rejected, lost) = (fetch(1, 138), fetch(3, 140));
+        let fetches = queue.take(is_session, pending).into_iter();
+        fetches
+            .map(|it| (it.name.partition, it.fetch.offset))
+            .collect()
+    }
+
+    fn name(partition: i32) -> TopicPartition {
+        TopicPartition::new("events", partition)
+    }
+
+    #[test]
+    fn request_has_the_current_fetch_of_each_queued_partition_that_still_follows_the_leader() {
         let mut queue = FetchQueue::default();
-        // The connection fails during the back-off of a rejected fetch, so both are requeued.
-        for again in [rejected, lost] {
-            queue.requeue([(name.clone(), again)], |_| Some(lost));
-        }
-        assert_eq!(queue.take(SESSION), Fetches::from([(name, lost)]));
+        queue.push([name(2), name(1), name(1)]);
+        assert_eq!(take(&mut queue, false, &[5, 140]), [(1, 140)]);
+        assert_eq!(take(&mut queue, false, &[5, 140]), []);
+    }
+
+    #[test]
+    fn session_repeats_a_fetch_until_it_changes_and_other_connections_do_not() {
+        let mut queue = FetchQueue::default();
+        queue.on_fetched(&name(0), true);
+        assert_eq!(take(&mut queue, false, &[5, 7]), []);
+        queue.push([name(1)]);
+        assert_eq!(take(&mut queue, true, &[5, 7]), [(0, 5), (1, 7)]);
+        queue.push([name(0), name(1)]);
+        assert_eq!(take(&mut queue, false, &[5, 8]), [(1, 8)]);
+        assert_eq!(take(&mut queue, true, &[5, 8]), [(0, 5)]);
+        queue.on_session_response(&name(0));
+        queue.push([name(0)]);
+        assert_eq!(take(&mut queue, false, &[5, 8]), [(0, 5)]);
     }
 
     #[test]
@@ -117,7 +189,7 @@ mod tests {
         assert_eq!(old_alone, [1, 2, 4, 5].map(Some));
         assert_eq!(rejected(&[&old, &new]), Some(1));
         assert_eq!(rejected(&[]), None);
-        queue.reset_backoff(&old);
+        queue.on_fetched(&old, false);
         let backoff = queue.next_backoff([&old].into_iter(), Duration::MAX);
         assert_eq!(backoff, Some(REPLICA_ERROR_BACKOFF_MIN));
     }

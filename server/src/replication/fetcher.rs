@@ -31,7 +31,7 @@ use ottla_client::{Peer, RequestError};
 use ottla_core::{
     fetch::FetchSessionHandler,
     limits::{REPLICA_FETCH_CONNECTIONS, REPLICA_RESPONSE_TIMEOUT, REPLICA_RETRY_MIN},
-    partition::{Found, LeaderLog, ReplicaFetch, TopicPartition},
+    partition::{Found, LeaderLog, TopicPartition},
     time::Instant,
 };
 use ottla_io::Io;
@@ -44,74 +44,58 @@ use ottla_wire::{
 };
 use tokio::sync::Notify;
 
-use crate::{metadata::voters_records, quorum::Quorum};
-
-use super::{
-    Shared, Source,
-    fetch_queue::{FetchQueue, Fetches},
-    fetch_size::AdaptiveFetchSize,
-    message::{
-        FetchOutcome, Follower, PartitionFetch, SessionKey, classify, fetch_request, in_session,
-    },
-    settings::FetchBytes,
-    snapshot::PartialSnapshot,
+use super::{Shared, fetch_queue::FetchQueue};
+use crate::fetch_client::{
+    self, AdaptiveFetchSize, FetchBytes, FetchOutcome, Follower, PartitionFetch, SessionKey,
+    bytes_in, classify, fetch_request, in_session,
 };
 
 /// How often a throttled partition rechecks its throttle.
 const THROTTLE_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The index of the connection that has the fetch session.
-pub(super) const SESSION: u32 = 0;
+const SESSION: u32 = 0;
 
 /// Sends the pending fetches for one leader.
 pub(super) struct Fetcher<I: Io> {
-    pub(super) shared: Arc<Shared<I>>,
-    source: Source,
+    shared: Arc<Shared<I>>,
+    leader: i32,
     queue: Mutex<FetchQueue>,
     wakeup: Notify,
     is_stopped: AtomicBool,
-    pub(super) fetch_size: AdaptiveFetchSize,
-    /// The partly downloaded metadata snapshot, kept between attempts.
-    pub(super) partial_snapshot: Mutex<Option<PartialSnapshot>>,
+    fetch_size: AdaptiveFetchSize,
 }
 
 /// One connection to the leader.
-pub(super) struct FetchConnection<I: Io> {
+struct FetchConnection<I: Io> {
     number: u32,
-    pub(super) peer: Option<Peer<I>>,
+    peer: Option<Peer<I>>,
     session: Option<FetchSessionHandler<SessionKey>>,
     /// The back-off after the next failure.
     backoff: Duration,
 }
 
 impl<I: Io> Fetcher<I> {
-    pub(super) fn start(shared: &Arc<Shared<I>>, source: Source) -> Arc<Self> {
+    pub(super) fn start(shared: &Arc<Shared<I>>, leader: i32) -> Arc<Self> {
         let fetcher = Arc::new(Self {
             shared: Arc::clone(shared),
-            source,
+            leader,
             queue: Mutex::default(),
             wakeup: Notify::new(),
             is_stopped: AtomicBool::new(false),
             fetch_size: AdaptiveFetchSize::default(),
-            partial_snapshot: Mutex::default(),
         });
-        let task = Arc::clone(&fetcher);
-        shared
-            .io
-            .spawn_detached("fetcher", Box::pin(async move { task.run().await }));
+        let task = Arc::clone(&fetcher).run();
+        shared.io.spawn_detached("fetcher", Box::pin(task));
         fetcher
     }
 
-    pub(super) fn add(self: &Arc<Self>, name: TopicPartition, fetch: ReplicaFetch) {
+    /// Queues a partition that has a new pending fetch, once its throttle allows that.
+    pub(super) fn add(self: &Arc<Self>, name: TopicPartition) {
         let Some(mut wait) = self.shared.throttle_delay(&name) else {
-            let mut queue = self.queue();
-            if queue.in_session.get(&name) != Some(&fetch) {
-                queue.new.insert(name, fetch);
-                self.wakeup.notify_one();
-            }
-            return;
+            return self.push([name]);
         };
-        let this = Arc::clone(self);
+        let (this, io) = (Arc::clone(self), &self.shared.io);
         let delayed = async move {
             while !wait.is_zero() {
                 // The throttle rate may be raised during the wait.
@@ -121,29 +105,27 @@ impl<I: Io> Fetcher<I> {
                     .await;
                 wait = this.shared.throttle_delay(&name).unwrap_or_default();
             }
-            this.requeue([(name, fetch)]);
+            this.push([name]);
         };
-        self.shared
-            .io
-            .spawn_detached("throttled", Box::pin(delayed));
+        io.spawn_detached("throttled", Box::pin(delayed));
     }
 
-    fn requeue(&self, fetches: impl IntoIterator<Item = (TopicPartition, ReplicaFetch)>) {
-        // The check runs under the queue's lock, so a newer fetch of the partition is queued after
-        // this one.
-        self.queue()
-            .requeue(fetches, |name| self.pending_fetch(name));
+    fn push(&self, names: impl IntoIterator<Item = TopicPartition>) {
+        self.queue().push(names);
         self.wakeup.notify_one();
     }
 
-    /// The partition's current pending fetch.
-    fn pending_fetch(&self, name: &TopicPartition) -> Option<ReplicaFetch> {
-        self.shared.storage.get(name)?.pending_requests().fetch
-    }
-
-    pub(super) fn forget(&self, name: &TopicPartition) {
-        self.queue().forget(name);
-        self.swap_partial_snapshot(None);
+    /// The partition's pending fetch, if it is for this leader.
+    fn pending(&self, name: &TopicPartition) -> Option<PartitionFetch> {
+        let partition = self.shared.storage.get(name)?;
+        let fetch = partition.pending_fetch()?;
+        (fetch.leader == self.leader).then(|| PartitionFetch {
+            name: name.clone(),
+            topic_id: partition.topic_id(),
+            fetch,
+            log_start: fetch.log_start,
+            empty_log_epoch: -1,
+        })
     }
 
     /// Stops the fetcher's task.
@@ -157,11 +139,10 @@ impl<I: Io> Fetcher<I> {
     }
 
     async fn run(self: Arc<Self>) {
-        let has_session = self.has_session();
         let connection = |number| FetchConnection {
             number,
             peer: None,
-            session: (has_session && number == SESSION).then(FetchSessionHandler::default),
+            session: (number == SESSION).then(FetchSessionHandler::default),
             backoff: REPLICA_RETRY_MIN,
         };
         let mut free: BTreeMap<u32, FetchConnection<I>> = (0..REPLICA_FETCH_CONNECTIONS)
@@ -169,20 +150,13 @@ impl<I: Io> Fetcher<I> {
             .collect();
         let mut in_flight = FuturesUnordered::new();
         while !self.is_stopped.load(Ordering::Acquire) {
-            while let Some((number, connection)) = free.pop_first() {
-                let fetches = self.queue().take(number);
-                let fetches = self.current_fetches(fetches);
+            while let Some(next) = free.first_entry() {
+                let is_session = *next.key() == SESSION;
+                let fetches = self.queue().take(is_session, |name| self.pending(name));
                 if fetches.is_empty() {
-                    free.insert(number, connection);
                     break;
                 }
-                if connection.session.is_some() {
-                    let entries = fetches
-                        .iter()
-                        .map(|entry| (entry.name.clone(), entry.fetch));
-                    self.queue().in_session = entries.collect();
-                }
-                in_flight.push(self.fetch(connection, fetches));
+                in_flight.push(self.fetch(next.remove(), fetches));
             }
             let wakeup = pin!(self.wakeup.notified());
             if in_flight.is_empty() {
@@ -195,54 +169,18 @@ impl<I: Io> Fetcher<I> {
         }
     }
 
-    /// Drops the fetches that are stale: a partition may have changed its leader since it was
-    /// queued.
-    fn current_fetches(&self, fetches: Fetches) -> Vec<PartitionFetch> {
-        let if_current = |(name, fetch): (TopicPartition, ReplicaFetch)| {
-            let partition = self.shared.storage.get(&name)?;
-            (partition.pending_requests().fetch == Some(fetch)).then(|| PartitionFetch {
-                topic_id: match self.source {
-                    // The metadata log's directory may have no topic id.
-                    Source::Controller(_) => Uuid::METADATA_TOPIC,
-                    Source::Broker(_) => partition.topic_id(),
-                },
-                empty_log_epoch: self.empty_log_epoch(fetch.offset),
-                name,
-                log_start: fetch.log_start,
-                fetch,
-            })
-        };
-        fetches.into_iter().filter_map(if_current).collect()
-    }
-
-    /// See [`PartitionFetch::empty_log_epoch`], for a log that ends at `offset`.
-    fn empty_log_epoch(&self, offset: i64) -> i32 {
-        let Source::Controller(_) = self.source else {
-            return -1;
-        };
-        let quorum = self.shared.metadata.quorum();
-        let snapshot = quorum.and_then(Quorum::snapshot);
-        let snapshot = snapshot.filter(|snapshot| snapshot.end_offset == offset);
-        snapshot.map_or(0, |snapshot| snapshot.epoch)
-    }
-
     /// Sends one Fetch request and handles its response or failure.
     async fn fetch(
         self: &Arc<Self>,
         mut connection: FetchConnection<I>,
         mut fetches: Vec<PartitionFetch>,
     ) -> FetchConnection<I> {
-        if let Source::Broker(_) = self.source {
-            for entry in &mut fetches {
-                if let Some(partition) = self.shared.storage.get(&entry.name) {
-                    entry.log_start = partition.durable_start().await.min(entry.log_start);
-                }
+        for entry in &mut fetches {
+            if let Some(partition) = self.shared.storage.get(&entry.name) {
+                entry.log_start = partition.durable_start().await.min(entry.log_start);
             }
         }
-        let configured = match self.source {
-            Source::Controller(_) => self.shared.fetching.metadata,
-            Source::Broker(_) => self.shared.fetching.topics,
-        };
+        let configured = self.shared.fetching.topics;
         let size = self.fetch_size.next(self.now(), configured.of_all);
         let bytes = FetchBytes {
             of_all: size.bytes,
@@ -254,44 +192,29 @@ impl<I: Io> Fetcher<I> {
         let error = match result {
             Ok((response, is_incremental)) => {
                 connection.backoff = REPLICA_RETRY_MIN;
-                let to_retry = self
-                    .deliver(&connection, fetches, response, is_incremental)
-                    .await;
-                self.retry_later(to_retry);
+                let rejected = self.deliver(&connection, fetches, response, is_incremental);
+                self.retry_later(rejected.await);
                 return connection;
             }
             Err(error) => error,
         };
-        tracing::debug!(leader = ?self.source, %error, "fetch from the leader failed");
-        let metadata = &self.shared.metadata;
-        match (self.source, fetches.first()) {
-            (Source::Controller(_), Some(entry)) => {
-                metadata.on_controller_unreachable(entry.fetch.epoch)
-            }
-            (Source::Controller(_), None) => {}
-            // Only on the first failure: a leader that only this broker cannot reach remains the
-            // leader.
-            (Source::Broker(id), _) if connection.backoff == REPLICA_RETRY_MIN => {
-                metadata.suspect_broker(self.shared.io.now().monotonic, id);
-            }
-            (Source::Broker(_), _) => {}
+        tracing::debug!(leader = self.leader, %error, "fetch from the leader failed");
+        // Only on the first failure: a leader that only this broker cannot reach remains the
+        // leader.
+        if connection.backoff == REPLICA_RETRY_MIN {
+            self.shared.metadata.suspect_broker(self.now(), self.leader);
         }
         if let Some(session) = &mut connection.session {
             session.on_error();
-            self.queue().in_session.clear();
+            self.queue().on_session_error();
         }
         self.shared.io.sleep(connection.backoff).await;
         connection.backoff = (connection.backoff * 2).min(self.backoff_max());
-        self.requeue(fetches.into_iter().map(|entry| (entry.name, entry.fetch)));
+        self.push(fetches.into_iter().map(|entry| entry.name));
         connection
     }
 
-    /// The metadata log needs no session: it is one partition that always has new records.
-    fn has_session(&self) -> bool {
-        matches!(self.source, Source::Broker(_))
-    }
-
-    pub(super) fn now(&self) -> Instant {
+    fn now(&self) -> Instant {
         self.shared.io.now().monotonic
     }
 
@@ -300,21 +223,27 @@ impl<I: Io> Fetcher<I> {
     }
 
     /// Retries the partitions that the leader rejected, with exponential back-off.
-    fn retry_later(self: &Arc<Self>, mut to_retry: Vec<PartitionFetch>) {
+    fn retry_later(self: &Arc<Self>, mut rejected: Vec<PartitionFetch>) {
         // A rejection in an old leader epoch must not increase the back-off in the new one.
-        to_retry.retain(|entry| self.pending_fetch(&entry.name) == Some(entry.fetch));
-        let names = to_retry.iter().map(|entry| &entry.name);
+        rejected.retain(|sent| {
+            let is_pending = self
+                .pending(&sent.name)
+                .is_some_and(|it| it.fetch == sent.fetch);
+            if !is_pending {
+                self.queue().forget(&sent.name);
+            }
+            is_pending
+        });
+        let names = rejected.iter().map(|entry| &entry.name);
         let Some(backoff) = self.queue().next_backoff(names, self.backoff_max()) else {
             return;
         };
-        let this = Arc::clone(self);
+        let (this, io) = (Arc::clone(self), &self.shared.io);
         let later = async move {
             this.shared.io.sleep(backoff).await;
-            this.requeue(to_retry.into_iter().map(|entry| (entry.name, entry.fetch)));
+            this.push(rejected.into_iter().map(|entry| entry.name));
         };
-        self.shared
-            .io
-            .spawn_detached("fetch-retry", Box::pin(later));
+        io.spawn_detached("fetch-retry", Box::pin(later));
     }
 
     /// Returns the response, and whether it is incremental (omits unchanged partitions).
@@ -325,46 +254,27 @@ impl<I: Io> Fetcher<I> {
         bytes: FetchBytes,
     ) -> Result<(FetchResponse, bool), RequestError> {
         let metadata = &self.shared.metadata;
-        let fetching = &self.shared.fetching;
-        let wait = match self.source {
-            Source::Controller(_) => fetching.metadata_max_wait(connection.number),
-            Source::Broker(_) => fetching.max_wait(connection.number),
-        };
+        let wait = self.shared.fetching.max_wait(connection.number);
         let me = Follower {
             id: metadata.node_id(),
             broker_epoch: metadata.broker_epoch(),
-            directory_id: match self.source {
-                Source::Controller(_) => metadata.replica_key().directory_id,
-                Source::Broker(_) => Uuid::ZERO,
-            },
+            directory_id: Uuid::ZERO,
         };
-        let peer = self.peer(connection)?;
-        let cluster_id = match self.source {
-            Source::Controller(_) => Some(metadata.cluster_id().clone()),
-            Source::Broker(_) => None,
-        };
+        let peer = self.peer(connection).ok_or(RequestError::NotSent)?;
         let timeout = wait + REPLICA_RESPONSE_TIMEOUT;
         let Some(session) = &mut connection.session else {
-            let build = |version| FetchRequest {
-                cluster_id,
-                ..fetch_request(version, me, fetches, bytes, wait)
-            };
-            let on_response = peer.call::<FetchRequest>(timeout, build);
-            return Ok((on_response.await?.1, false));
+            let build = |version| fetch_request(version, me, fetches, bytes, wait);
+            return Ok((peer.call::<FetchRequest>(timeout, build).await?.1, false));
         };
         let is_incremental = session.is_incremental();
-        let session_request = session.build_request(
-            fetches
-                .iter()
-                .map(|entry| entry.in_session(bytes))
-                .collect(),
-        );
+        let entries = fetches.iter().map(|entry| entry.in_session(bytes));
+        let session_request = session.build_request(entries.collect());
         let build = |version| in_session(version, me, fetches, bytes, wait, session_request);
         let response = peer.call::<FetchRequest>(timeout, build).await?.1;
         if response.error_code != ErrorCode::None as i16 {
             // The leader restarted, or its session cache cannot hold so many partitions.
             session.on_error();
-            self.queue().in_session.clear();
+            self.queue().on_session_error();
             return Ok((response, false));
         }
         session.on_response(response.session_id);
@@ -372,30 +282,12 @@ impl<I: Io> Fetcher<I> {
     }
 
     /// Returns the client for this connection. The leader's address may change when it restarts.
-    fn peer(&self, connection: &mut FetchConnection<I>) -> Result<Peer<I>, RequestError> {
-        let (host, port) = match self.source {
-            Source::Controller(id) => self.shared.metadata.controller_address(id),
-            Source::Broker(id) => {
-                let image = self.shared.metadata.image();
-                let broker = image.broker(id);
-                let endpoint = broker.and_then(|broker| broker.endpoint(&self.shared.listener));
-                endpoint.map(|endpoint| (endpoint.host.as_str().to_owned(), endpoint.port))
-            }
-        }
-        .ok_or(RequestError::NotSent)?;
-        let cached = connection.peer.take();
-        let cached = cached.filter(|peer| peer.address() == (host.as_str(), port));
-        let name = format!("replica-{}", self.shared.metadata.node_id());
-        let new = || {
-            Peer::new(
-                self.shared.io.clone(),
-                &host,
-                port,
-                &name,
-                REPLICA_RESPONSE_TIMEOUT,
-            )
-        };
-        Ok(connection.peer.insert(cached.unwrap_or_else(new)).clone())
+    fn peer(&self, connection: &mut FetchConnection<I>) -> Option<Peer<I>> {
+        let Shared { io, metadata, .. } = &*self.shared;
+        let image = metadata.image();
+        let endpoint = image.broker(self.leader)?.endpoint(&self.shared.listener)?;
+        let (me, address) = (metadata.node_id(), (endpoint.host.as_str(), endpoint.port));
+        Some(fetch_client::connect(io, me, &mut connection.peer, address))
     }
 
     /// Delivers the response to its partitions. Returns the fetches to retry.
@@ -406,13 +298,6 @@ impl<I: Io> Fetcher<I> {
         response: FetchResponse,
         is_incremental: bool,
     ) -> Vec<PartitionFetch> {
-        if let (Source::Controller(_), Some(quorum)) = (self.source, self.shared.metadata.quorum())
-        {
-            for node in &response.node_endpoints {
-                let port = u16::try_from(node.port).unwrap_or(0);
-                quorum.cache_leader_address(node.node_id, &node.host, port);
-            }
-        }
         let mut responses = BTreeMap::new();
         for topic in response.responses {
             for data in topic.partitions {
@@ -420,134 +305,68 @@ impl<I: Io> Fetcher<I> {
                 responses.insert(key, data);
             }
         }
-        let mut to_retry = Vec::new();
-        let mut errors = BTreeSet::new();
+        let (mut to_retry, mut errors) = (Vec::new(), BTreeSet::new());
         for entry in fetches {
             let (id, index) = (entry.topic_id, entry.name.partition);
-            let by_name = (Uuid::ZERO, Str::from(&*entry.name.topic), index);
+            let by_name = || (Uuid::ZERO, Str::from(&*entry.name.topic), index);
             let data = responses.remove(&(id, Str::new(), index));
-            let data = data.or_else(|| responses.remove(&by_name));
+            let data = data.or_else(|| responses.remove(&by_name()));
             if data.is_none() && is_incremental {
                 continue;
             }
             if connection.session.is_some() {
-                // The partition's next fetch may be identical, and must still be queued.
-                self.queue().in_session.remove(&entry.name);
+                self.queue().on_session_response(&entry.name);
             }
-            let Some(data) = data else {
-                if let Source::Controller(_) = self.source {
-                    // The node is not this cluster's active controller.
-                    self.shared
-                        .metadata
-                        .on_controller_unreachable(entry.fetch.epoch);
-                }
-                to_retry.push(entry);
-                continue;
-            };
-            let leader = (
-                data.current_leader.leader_epoch,
-                data.current_leader.leader_id,
-            );
-            let result = match classify(data) {
-                FetchOutcome::Log(result) => Some(result),
-                FetchOutcome::Snapshot(id) => self.download_snapshot(connection, &entry, id).await,
-                FetchOutcome::OffsetOutOfRange => {
+            let leader_log = match data.map(classify) {
+                Some(FetchOutcome::Log(leader_log)) => Some(leader_log),
+                Some(FetchOutcome::OffsetOutOfRange) => {
                     self.leader_offset_range(connection, &entry).await
                 }
-                FetchOutcome::Retry(code) => {
+                Some(FetchOutcome::Retry(code)) => {
                     errors.insert(code);
                     None
                 }
+                // Only the metadata log has snapshots.
+                Some(FetchOutcome::Snapshot(_)) | None => None,
             };
-            self.notify_quorum(&entry, leader, result.as_ref());
-            match (result, self.shared.storage.get(&entry.name)) {
-                (Some(result), Some(partition)) => {
-                    let has_new_data = match &result.found {
-                        Found::Records(records) => !records.is_empty(),
-                        _ => true,
-                    };
-                    self.on_partition_fetched(connection, &entry, has_new_data);
-                    if let (Source::Broker(_), Found::Records(records)) =
-                        (self.source, &result.found)
-                    {
-                        let bytes = records.len() as u64;
-                        self.shared
-                            .throttled(&entry.name, |throttle, _| throttle.moved(bytes));
-                    }
-                    let is_metadata = matches!(self.source, Source::Controller(_));
-                    let is_unpersisted = is_metadata && partition.fault().is_some();
-                    let unpersisted = is_unpersisted.then(|| result.clone());
-                    // A stale response does not describe what the log has received since.
-                    if partition.pending_requests().fetch == Some(entry.fetch) {
-                        self.update_voters(&entry, &result);
-                    }
-                    if !partition.on_fetch_response(entry.topic_id, entry.fetch, result) {
-                        to_retry.push(entry);
-                        continue;
-                    }
-                    // The log keeps fetching meanwhile, because the leader relies on its followers'
-                    // fetches.
-                    if let Some(leader_log) = unpersisted {
-                        self.apply_unpersisted(connection, &entry, leader_log).await;
-                    }
-                }
-                (None, Some(_)) => to_retry.push(entry),
-                (_, None) => {}
+            if !leader_log.is_some_and(|log| self.apply(connection, &entry, log)) {
+                to_retry.push(entry);
             }
         }
         if !errors.is_empty() {
-            tracing::debug!(leader = ?self.source, ?errors, "the leader rejected partitions of a fetch");
+            tracing::debug!(
+                leader = self.leader,
+                ?errors,
+                "the leader rejected partitions of a fetch"
+            );
         }
         to_retry
     }
 
-    /// Resets a partition's back-off. A partition whose fetch came back empty moves into the
-    /// session: the other connections are for active partitions, which are few if one broker leads
-    /// many.
-    fn on_partition_fetched(
+    /// Passes the leader's response to one partition. Returns false if the partition is gone, or
+    /// belongs to another topic of this name now.
+    fn apply(
         &self,
         connection: &FetchConnection<I>,
-        entry: &PartitionFetch,
-        has_new_data: bool,
-    ) {
-        let mut queue = self.queue();
-        queue.reset_backoff(&entry.name);
-        if !has_new_data && connection.number != SESSION && self.has_session() {
-            queue.idle.insert(entry.name.clone(), entry.fetch);
-        }
-    }
-
-    /// Reports to the quorum what a fetch of the metadata log revealed about the leader.
-    fn notify_quorum(
-        &self,
-        entry: &PartitionFetch,
-        (epoch, leader): (i32, i32),
-        result: Option<&LeaderLog>,
-    ) {
-        let Source::Controller(_) = self.source else {
-            return;
+        sent: &PartitionFetch,
+        leader_log: LeaderLog,
+    ) -> bool {
+        let Some(partition) = self.shared.storage.get(&sent.name) else {
+            return false;
         };
-        let metadata = &self.shared.metadata;
-        if let Some(result) = result {
-            let is_log = matches!(result.found, Found::Records(_));
-            let high_watermark = is_log.then_some(result.high_watermark);
-            metadata.on_controller_response(entry.fetch.epoch, high_watermark);
-            return;
+        let mut is_empty = false;
+        if let Found::Records(records) = &leader_log.found {
+            let bytes = records.len() as u64;
+            self.shared
+                .throttled(&sent.name, |throttle, _| throttle.moved(bytes));
+            is_empty = bytes == 0;
         }
-        if epoch >= 0 {
-            metadata.on_controller_hint(epoch, (leader >= 0).then_some(leader));
-        }
-        metadata.on_controller_unreachable(entry.fetch.epoch);
-    }
-
-    /// A voter set takes effect as soon as its record is in the metadata log.
-    fn update_voters(&self, entry: &PartitionFetch, result: &LeaderLog) {
-        if let (Source::Controller(_), Found::Records(records)) = (self.source, &result.found)
-            && let Some(quorum) = self.shared.metadata.quorum()
-            && !records.is_empty()
-        {
-            quorum.on_records_appended(entry.fetch.offset, voters_records(records));
-        }
+        let is_delivered = partition.on_fetch_response(sent.topic_id, sent.fetch, leader_log);
+        let is_idle = is_empty
+            && connection.number != SESSION
+            && partition.pending_fetch() == Some(sent.fetch);
+        self.queue().on_fetched(&sent.name, is_idle);
+        is_delivered
     }
 
     /// Queries the leader's log start offset and log end offset.
@@ -592,16 +411,6 @@ impl<I: Io> Fetcher<I> {
         let list_offset = response.topics.first()?.partitions.first()?;
         (list_offset.error_code == ErrorCode::None as i16).then_some(list_offset.offset)
     }
-}
-
-/// The total size of the records in a response.
-pub(super) fn bytes_in(response: &FetchResponse) -> usize {
-    let partitions = response
-        .responses
-        .iter()
-        .flat_map(|topic| &topic.partitions);
-    let records = partitions.filter_map(|data| data.records.as_ref());
-    records.map(|records| records.len()).sum()
 }
 
 /// The special ListOffsets timestamps for the log start and the log end.

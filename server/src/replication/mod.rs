@@ -1,20 +1,15 @@
 //! Replication: sends the pending requests of this broker's partitions
 //! ([`crate::storage::ReplicaOutbox`]) and delivers the responses.
 //!
-//! There is one [`fetcher`] for each leader. [`isr`] sends ISR changes to the controller, and
-//! [`dir_assignments`] reports log directories and offline replicas. None of these makes decisions:
-//! a request stays pending until its response arrives or the partition replaces it.
+//! There is one [`fetcher`] for each leader; [`crate::quorum`] fetches the metadata log. [`isr`]
+//! sends ISR changes to the controller, and [`dir_assignments`] reports log directories and offline
+//! replicas. A request stays pending until its response arrives or the partition replaces it.
 
 mod dir_assignments;
 mod fetch_queue;
-mod fetch_size;
 mod fetcher;
 mod isr;
-mod message;
 mod recovery_election;
-mod settings;
-mod snapshot;
-mod unpersisted_metadata;
 
 use std::{
     collections::BTreeMap,
@@ -31,20 +26,12 @@ use ottla_io::Io;
 use ottla_wire::Str;
 
 use self::{fetcher::Fetcher, isr::IsrChanges};
-pub(crate) use self::{message::metadata_fetch, settings::FetchSettings};
 use crate::{
-    metadata::{ClusterSettings, METADATA_PARTITION_DIR, Metadata},
+    fetch_client::FetchSettings,
+    metadata::{ClusterSettings, Metadata},
+    quorum::{METADATA_TOPIC, Quorum},
     storage::Storage,
 };
-
-/// The node that a partition is fetched from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Source {
-    /// A broker, for topic partitions.
-    Broker(i32),
-    /// A controller, for the metadata log.
-    Controller(i32),
-}
 
 /// The state that the replication tasks share.
 struct Shared<I: Io> {
@@ -99,46 +86,39 @@ pub(crate) fn start<I: Io>(
 
 async fn run<I: Io>(shared: Arc<Shared<I>>) {
     let isr = IsrChanges::start(&shared);
-    let mut fetchers: BTreeMap<Source, Arc<Fetcher<I>>> = BTreeMap::new();
-    let mut sources: BTreeMap<TopicPartition, Source> = BTreeMap::new();
+    let mut fetchers: BTreeMap<i32, Arc<Fetcher<I>>> = BTreeMap::new();
     let outbox = Arc::clone(shared.storage.outbox());
-    if shared.metadata.quorum().is_some() {
+    let quorum = shared.metadata.quorum();
+    if quorum.is_some() {
         let reporter = Box::pin(dir_assignments::run(Arc::clone(&shared)));
         shared.io.spawn_detached("dir-assignments", reporter);
     }
-    while let Some(new) = outbox.copying.next().await {
-        for name in new {
-            let pending = shared
-                .storage
-                .get(&name)
-                .map(|partition| partition.pending_requests());
-            let pending = pending.unwrap_or_default();
+    while let Some(changed) = outbox.copying.next().await {
+        for name in changed {
+            if is_metadata(&name) {
+                quorum
+                    .into_iter()
+                    .for_each(Quorum::on_pending_fetch_changed);
+                continue;
+            }
+            let Some(partition) = shared.storage.get(&name) else {
+                continue;
+            };
+            let pending = partition.pending_requests();
             if let Some(change) = pending.isr {
                 isr.add(name.clone(), change);
             }
-            let source = pending.fetch.map(|fetch| match is_metadata(&name) {
-                true => Source::Controller(fetch.leader),
-                false => Source::Broker(fetch.leader),
-            });
-            if let Some(before) = sources
-                .remove(&name)
-                .filter(|before| Some(*before) != source)
-                && let Some(fetcher) = fetchers.get(&before)
-            {
-                fetcher.forget(&name);
-            }
-            if let (Some(source), Some(fetch)) = (source, pending.fetch) {
-                let new = || Fetcher::start(&shared, source);
-                let fetcher = fetchers.entry(source).or_insert_with(new);
-                fetcher.add(name.clone(), fetch);
-                sources.insert(name, source);
+            if let Some(fetch) = pending.fetch {
+                let new = || Fetcher::start(&shared, fetch.leader);
+                fetchers.entry(fetch.leader).or_insert_with(new).add(name);
             }
         }
     }
+    quorum.into_iter().for_each(Quorum::stop_fetching);
     fetchers.values().for_each(|fetcher| fetcher.stop());
     isr.stop();
 }
 
 fn is_metadata(name: &TopicPartition) -> bool {
-    METADATA_PARTITION_DIR.starts_with(&*name.topic)
+    &*name.topic == METADATA_TOPIC
 }

@@ -16,6 +16,11 @@ impl<I: Io> PartitionHandle<I> {
         self.hosted.state().pending_requests()
     }
 
+    /// The fetch that awaits the leader's response.
+    pub(crate) fn pending_fetch(&self) -> Option<ReplicaFetch> {
+        self.hosted.state().machine.as_ref()?.pending_fetch()
+    }
+
     /// Stops leading followers until this replica is elected again.
     pub(crate) fn resign(&self) {
         self.hosted.step(replica::Input::Resign);

@@ -8,6 +8,7 @@
 
 mod empty_voters;
 mod stale_epochs;
+mod voters;
 mod world;
 
 use ottla_wire::Uuid;

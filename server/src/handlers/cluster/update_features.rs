@@ -9,6 +9,7 @@ use std::sync::Arc;
 use ottla_core::{
     controller::{Request, RequestError, Response},
     metadata::features::KRAFT_VERSION,
+    quorum::{VoterChange, voter_changes::Ack},
 };
 use ottla_io::Io;
 use ottla_wire::messages::{
@@ -18,11 +19,7 @@ use ottla_wire::messages::{
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::update_features::*;
 use crate::{
-    broker::Broker,
-    context::RequestContext,
-    handlers::errors::controller_error,
-    metadata::VoterChangeAck,
-    quorum::{Quorum, VoterChange},
+    broker::Broker, context::RequestContext, handlers::errors::controller_error, quorum::Quorum,
 };
 
 /// Applies the updates atomically, or only validates them with `validate_only`.
@@ -46,9 +43,9 @@ pub async fn handle<I: Io>(
             if validated.error_code != 0 || request.validate_only {
                 return Ok(validated);
             }
-            let written = broker
-                .metadata
-                .change_voters(VoterChange::WriteDown, VoterChangeAck::Committed);
+            let quorum = broker.metadata.quorum();
+            let upgrade = VoterChange::Upgrade(quorum.and_then(Quorum::initial_voters_record));
+            let written = broker.metadata.change_voters(upgrade, Ack::Committed);
             written.await?;
         }
         update(broker, context, &request, request.validate_only).await

@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ottla_core::{controller::RequestError, quorum::ReplicaKey};
+use ottla_core::{
+    controller::RequestError,
+    quorum::{ReplicaKey, VoterChange, voter_changes::Ack},
+};
 use ottla_io::Io;
 use ottla_wire::{
     ErrorCode,
@@ -15,8 +18,7 @@ use super::voter_changes::{
 use crate::{
     broker::Broker,
     context::RequestContext,
-    metadata::{ControllerEndpoint, VoterChangeAck},
-    quorum::{Quorum, VoterChange},
+    quorum::{ControllerEndpoint, Quorum, voter_entry},
 };
 
 /// Handles AddRaftVoter. Responds once the new voter has caught up and the change is committed.
@@ -45,14 +47,14 @@ pub async fn handle<I: Io>(
             return Err(NO_LISTENER);
         }
         let ack = match request.ack_when_committed {
-            true => VoterChangeAck::Committed,
-            false => VoterChangeAck::Appended,
+            true => Ack::Committed,
+            false => Ack::Appended,
         };
         if let Some(quorum) = broker.metadata.quorum() {
-            let is_ready = wait_for_new_voter(broker, quorum, (new, &endpoints), (ack, timeout));
+            let is_ready = wait_for_new_voter(quorum, new, &endpoints, ack, timeout);
             while_leading(quorum, is_ready).await?;
         }
-        let change = VoterChange::Add(new, endpoints);
+        let change = VoterChange::Add(voter_entry(new, &endpoints));
         broker.metadata.change_voters(change, ack).await
     };
     let (error_code, error_message) = error_fields(outcome.await);
@@ -80,20 +82,17 @@ async fn while_leading<I: Io>(
 /// Waits until the new voter has caught up and is reachable, so that it cannot stall commits. The
 /// voter change itself reports other errors.
 async fn wait_for_new_voter<I: Io>(
-    broker: &Broker<I>,
     quorum: &Quorum<I>,
-    (new, endpoints): (ReplicaKey, &[ControllerEndpoint]),
-    (ack, timeout): (VoterChangeAck, Duration),
+    new: ReplicaKey,
+    endpoints: &[ControllerEndpoint],
+    ack: Ack,
+    timeout: Duration,
 ) -> Result<(), RequestError> {
     let voters = quorum.voters();
     if voters.record().is_none() || voters.find(new.id).is_some() {
         return Ok(());
     }
-    let (metadata, io) = (&broker.metadata, &broker.io);
-    match ack {
-        VoterChangeAck::Committed => metadata.caught_up(io, quorum, new, timeout).await?,
-        VoterChangeAck::Appended => metadata.was_caught_up(io, quorum, new)?,
-    }
+    quorum.wait_until_caught_up(new, ack, timeout).await?;
     let probed = quorum.probe_api_versions(endpoints).await;
     probed.map_err(|error| {
         tracing::warn!(voter = new.id, %error, "cannot reach the new voter");

@@ -111,7 +111,11 @@ fn quorum<I: Io>(broker: &Arc<Broker<I>>, version: i16) -> PartitionData {
     }
     let voters = metadata.quorum().map(Quorum::voters).unwrap_or_default();
     let (mut current_voters, mut observers) = (vec![leader], Vec::new());
-    for replica in metadata.quorum().map(Quorum::replicas).unwrap_or_default() {
+    for replica in metadata
+        .quorum()
+        .map(Quorum::replica_progress)
+        .unwrap_or_default()
+    {
         let is_voter = voters.member(replica.key).is_some();
         let state = ReplicaState {
             replica_id: replica.key.id,
@@ -120,8 +124,8 @@ fn quorum<I: Io>(broker: &Arc<Broker<I>>, version: i16) -> PartitionData {
                 _ => Uuid::ZERO,
             },
             log_end_offset: replica.log_end,
-            last_fetch_timestamp: replica.at,
-            last_caught_up_timestamp: replica.caught_up_at,
+            last_fetch_timestamp: replica.last_fetch_ms,
+            last_caught_up_timestamp: replica.last_caught_up_ms,
             ..Default::default()
         };
         let side = if is_voter {

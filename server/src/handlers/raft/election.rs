@@ -58,7 +58,11 @@ pub(super) fn validate<'a, I: Io>(
     }
     let request = request.ok_or(ErrorCode::InvalidRequest)?;
     let quorum = broker.metadata.quorum().ok_or(ErrorCode::InvalidRequest)?;
-    if !quorum.is_addressee(ReplicaKey { id, directory_id }) {
+    if !quorum
+        .settings()
+        .me
+        .is_addressed_as(ReplicaKey { id, directory_id })
+    {
         return Err(ErrorCode::InvalidVoterKey);
     }
     if quorum.names_unknown_leader(&request) {

@@ -15,7 +15,11 @@ use ottla_wire::{
     },
 };
 
-use crate::{broker::Broker, context::RequestContext, metadata, quorum::Quorum};
+use crate::{
+    broker::Broker,
+    context::RequestContext,
+    quorum::{self, Quorum},
+};
 
 /// Returns a chunk of the snapshot, if this node leads the quorum in the requested epoch.
 pub async fn handle<I: Io>(
@@ -46,7 +50,7 @@ pub async fn handle<I: Io>(
             } else if std::mem::replace(&mut is_served, true) {
                 failed(ErrorCode::InvalidRequest)
             } else {
-                read_chunk(broker, quorum, &request, partition).await
+                read_chunk(quorum, &request, partition).await
             };
             result.index = partition.partition;
             // Kafka's replicas ignore a response from another epoch.
@@ -75,7 +79,6 @@ pub async fn handle<I: Io>(
 }
 
 async fn read_chunk<I: Io>(
-    broker: &Arc<Broker<I>>,
     quorum: &Quorum<I>,
     request: &FetchSnapshotRequest,
     requested: &fetch_snapshot_request::PartitionSnapshot,
@@ -95,7 +98,7 @@ async fn read_chunk<I: Io>(
         id: request.replica_id,
         directory_id: requested.replica_directory_id,
     });
-    let id = metadata::SnapshotId {
+    let id = quorum::SnapshotId {
         end_offset: requested.snapshot_id.end_offset,
         epoch: requested.snapshot_id.epoch,
     };
@@ -104,9 +107,7 @@ async fn read_chunk<I: Io>(
     };
     let max_bytes = usize::try_from(request.max_bytes).unwrap_or(0);
     let max_bytes = max_bytes.clamp(1, SNAPSHOT_PART_BYTES_MAX);
-    let read = broker
-        .metadata
-        .read_snapshot(&broker.io, id, position, max_bytes);
+    let read = quorum.read_snapshot(id, position, max_bytes);
     match read.await {
         Ok(chunk) if position >= chunk.size => failed(ErrorCode::PositionOutOfRange),
         Ok(chunk) => PartitionSnapshot {

@@ -2,14 +2,12 @@
 
 use std::sync::Arc;
 
-use ottla_core::quorum::ReplicaKey;
+use ottla_core::quorum::{ReplicaKey, VoterChange, voter_changes::Ack};
 use ottla_io::Io;
 use ottla_wire::messages::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 
 use super::voter_changes::{FORWARD_TIMEOUT, check_cluster, error_fields, forward};
-use crate::{
-    broker::Broker, context::RequestContext, metadata::VoterChangeAck, quorum::VoterChange,
-};
+use crate::{broker::Broker, context::RequestContext};
 
 /// Handles RemoveRaftVoter. Responds once the change is committed.
 pub async fn handle<I: Io>(
@@ -29,7 +27,7 @@ pub async fn handle<I: Io>(
         Ok(()) => {
             broker
                 .metadata
-                .change_voters(VoterChange::Remove(old), VoterChangeAck::Committed)
+                .change_voters(VoterChange::Remove(old), Ack::Committed)
                 .await
         }
         error => error,

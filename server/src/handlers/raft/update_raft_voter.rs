@@ -2,7 +2,10 @@
 
 use std::{cmp::Ordering, sync::Arc};
 
-use ottla_core::{controller::RequestError, quorum::ReplicaKey};
+use ottla_core::{
+    controller::RequestError,
+    quorum::{ReplicaKey, VoterChange, voter_changes::Ack},
+};
 use ottla_io::Io;
 use ottla_wire::{
     ErrorCode, Str,
@@ -15,8 +18,7 @@ use super::voter_changes::{NO_LISTENER, check_cluster, endpoint, error_fields};
 use crate::{
     broker::Broker,
     context::RequestContext,
-    metadata::VoterChangeAck,
-    quorum::{Quorum, VoterChange},
+    quorum::{Quorum, voter_entry},
 };
 
 /// Handles UpdateRaftVoter, with which a voter reports new endpoints.
@@ -31,15 +33,13 @@ pub async fn handle<I: Io>(
     };
     let listeners = request.listeners.iter();
     let endpoints = listeners.map(|one| endpoint(&one.name, &one.host, one.port));
-    let change = VoterChange::Update(voter, endpoints.collect());
+    let change = VoterChange::Update(voter_entry(voter, &endpoints.collect::<Vec<_>>()));
     let checked = check_cluster(broker, request.cluster_id.as_ref())
         .and_then(|()| check_epoch(broker, request.current_leader_epoch));
     let outcome = match checked {
         Ok(()) if request.listeners.is_empty() => Err(NO_LISTENER),
         Ok(()) => {
-            let changed = broker
-                .metadata
-                .change_voters(change, VoterChangeAck::Appended);
+            let changed = broker.metadata.change_voters(change, Ack::Appended);
             changed.await
         }
         error => error,

@@ -6,7 +6,7 @@ use ottla_core::controller::RequestError;
 use ottla_io::Io;
 use ottla_wire::{ApiRequest, ErrorCode, Str};
 
-use crate::{broker::Broker, context::RequestContext, metadata::ControllerEndpoint};
+use crate::{broker::Broker, context::RequestContext, quorum::ControllerEndpoint};
 
 /// The timeout for a request that is forwarded to the leader, in addition to the request's own.
 pub(super) const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);

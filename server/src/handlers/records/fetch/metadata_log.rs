@@ -24,8 +24,7 @@ use super::{
 use crate::{
     broker::{Broker, FetchSessionKey},
     handlers::records::leader_hints,
-    metadata::SnapshotId,
-    quorum::Quorum,
+    quorum::{Quorum, SnapshotId},
     storage::PartitionHandle,
 };
 
@@ -108,8 +107,7 @@ fn report_to_quorum<I: Io>(broker: &Broker<I>, replica: &Replica, end: i64) -> O
         directory_id: replica.directory_id,
     };
     // Progress on a replaced disk no longer counts, like that of an earlier broker epoch.
-    let broker_epoch = quorum.fetched(key, end).replaced;
-    quorum.voters().member(key).map(|_| broker_epoch)
+    quorum.on_replica_fetch(key, end)
 }
 
 /// Adds the quorum leader to each result, and hides a high watermark that may be below the

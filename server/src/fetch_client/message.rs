@@ -5,19 +5,18 @@ use std::{collections::BTreeSet, time::Duration};
 use ottla_core::{
     fetch::{PartitionRequest, SessionRequest},
     partition::{EpochEnd, Found, LeaderLog, ReplicaFetch, TopicPartition},
-    quorum::{LogEnd, ReplicaKey},
+    quorum::LogEnd,
 };
 use ottla_wire::{
     ErrorCode, Str, Uuid,
     messages::{
-        FetchRequest,
+        FetchRequest, FetchResponse,
         fetch_request::{FetchPartition, FetchTopic, ForgottenTopic, ReplicaState},
         fetch_response::PartitionData,
     },
 };
 
 use super::settings::FetchBytes;
-use crate::metadata::SnapshotId;
 
 /// The first version that identifies topics by id.
 const TOPIC_IDS: i16 = 13;
@@ -26,33 +25,33 @@ const REPLICA_STATE: i16 = 15;
 
 /// The identity of the fetching replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Follower {
-    pub(super) id: i32,
+pub(crate) struct Follower {
+    pub(crate) id: i32,
     /// -1 until the broker is registered.
-    pub(super) broker_epoch: i64,
+    pub(crate) broker_epoch: i64,
     /// The directory id of its metadata log replica.
-    pub(super) directory_id: Uuid,
+    pub(crate) directory_id: Uuid,
 }
 
 /// One partition of a Fetch request.
 #[derive(Clone, Debug)]
-pub(super) struct PartitionFetch {
-    pub(super) name: TopicPartition,
-    pub(super) topic_id: Uuid,
-    pub(super) fetch: ReplicaFetch,
+pub(crate) struct PartitionFetch {
+    pub(crate) name: TopicPartition,
+    pub(crate) topic_id: Uuid,
+    pub(crate) fetch: ReplicaFetch,
     /// The follower's durable log start offset. The leader uses it to acknowledge DeleteRecords.
-    pub(super) log_start: i64,
+    pub(crate) log_start: i64,
     /// The last fetched epoch to send while the log is empty. For the metadata log it is the epoch
     /// of the snapshot at which the log starts, or 0. For other logs it is -1.
-    pub(super) empty_log_epoch: i32,
+    pub(crate) empty_log_epoch: i32,
 }
 
 /// A partition in a fetch session. The topic id distinguishes a recreated topic of the same name.
-pub(super) type SessionKey = (TopicPartition, Uuid);
+pub(crate) type SessionKey = (TopicPartition, Uuid);
 
 impl PartitionFetch {
     /// The session's entry for this partition.
-    pub(super) fn in_session(&self, bytes: FetchBytes) -> (SessionKey, PartitionRequest) {
+    pub(crate) fn in_session(&self, bytes: FetchBytes) -> (SessionKey, PartitionRequest) {
         let request = PartitionRequest {
             fetch_offset: self.fetch.offset,
             max_bytes: bytes.of_each,
@@ -66,7 +65,7 @@ impl PartitionFetch {
 }
 
 /// Like [`fetch_request`], within a session: lists only the partitions whose parameters changed.
-pub(super) fn in_session(
+pub(crate) fn in_session(
     version: i16,
     me: Follower,
     fetches: &[PartitionFetch],
@@ -105,7 +104,7 @@ pub(super) fn in_session(
 }
 
 /// Builds a request for partitions that are sorted by name. `wait` becomes `max_wait_ms`.
-pub(super) fn fetch_request(
+pub(crate) fn fetch_request(
     version: i16,
     me: Follower,
     fetches: &[PartitionFetch],
@@ -163,68 +162,28 @@ pub(super) fn fetch_request(
     }
 }
 
-/// A fetch at the end of the metadata log, used only to discover the leader.
-pub(crate) fn metadata_fetch(
-    version: i16,
-    me: ReplicaKey,
-    cluster_id: &Str,
-    epoch: i32,
-    log: LogEnd,
-    wait: Duration,
-) -> FetchRequest {
-    let follower = Follower {
-        id: me.id,
-        broker_epoch: -1,
-        directory_id: me.directory_id,
-    };
-    let entry = PartitionFetch {
-        name: TopicPartition::new("__cluster_metadata", 0),
-        topic_id: Uuid::METADATA_TOPIC,
-        fetch: ReplicaFetch {
-            leader: -1,
-            epoch,
-            offset: log.offset,
-            last_epoch: Some(log.epoch),
-            log_start: 0,
-            high_watermark: i64::MAX,
-        },
-        log_start: 0,
-        empty_log_epoch: 0,
-    };
-    // No records are expected after the log end.
-    let bytes = FetchBytes {
-        least: 0,
-        of_each: 1,
-        of_all: 1,
-    };
-    FetchRequest {
-        cluster_id: Some(cluster_id.clone()),
-        ..fetch_request(version, follower, &[entry], bytes, wait)
-    }
-}
-
 /// The classified response for one partition.
 #[derive(Debug)]
-pub(super) enum FetchOutcome {
+pub(crate) enum FetchOutcome {
     /// Records, or the point at which the logs diverge.
     Log(LeaderLog),
     /// The fetch offset is outside the leader's log.
     OffsetOutOfRange,
-    /// The leader has only this snapshot for the fetch offset.
-    Snapshot(SnapshotId),
+    /// The leader has only the snapshot with this end for the fetch offset.
+    Snapshot(LogEnd),
     /// The node is not the leader, or cannot serve the partition now.
     Retry(ErrorCode),
 }
 
-pub(super) fn classify(data: PartitionData) -> FetchOutcome {
+pub(crate) fn classify(data: PartitionData) -> FetchOutcome {
     match ErrorCode::from(data.error_code) {
         ErrorCode::None => {}
         ErrorCode::OffsetOutOfRange => return FetchOutcome::OffsetOutOfRange,
         code => return FetchOutcome::Retry(code),
     }
     if data.snapshot_id.end_offset >= 0 && data.snapshot_id.epoch >= 0 {
-        return FetchOutcome::Snapshot(SnapshotId {
-            end_offset: data.snapshot_id.end_offset,
+        return FetchOutcome::Snapshot(LogEnd {
+            offset: data.snapshot_id.end_offset,
             epoch: data.snapshot_id.epoch,
         });
     }
@@ -240,4 +199,14 @@ pub(super) fn classify(data: PartitionData) -> FetchOutcome {
             false => Found::Records(data.records.unwrap_or_default()),
         },
     })
+}
+
+/// The total size of the records in a response.
+pub(crate) fn bytes_in(response: &FetchResponse) -> usize {
+    let partitions = response
+        .responses
+        .iter()
+        .flat_map(|topic| &topic.partitions);
+    let records = partitions.filter_map(|data| data.records.as_ref());
+    records.map(|records| records.len()).sum()
 }

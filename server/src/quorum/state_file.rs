@@ -1,5 +1,4 @@
-//! The quorum's control records, and the `quorum-state` file that holds a node's persisted epoch
-//! and vote (KIP-595, KIP-853).
+//! The `quorum-state` file, which holds a node's persisted epoch and vote (KIP-595, KIP-853).
 //!
 //! A node acts as leader only after its epoch is durable in that file, so it never leads twice in
 //! the same epoch, even after a crash.
@@ -9,11 +8,7 @@ use std::{io, path::Path};
 use bytes::Bytes;
 use ottla_core::quorum::{ElectionState, ReplicaKey};
 use ottla_io::Disk;
-use ottla_wire::{
-    Uuid,
-    raft::{KRaftVersionRecord, LeaderChangeMessage, VotersRecord, leader_change_message},
-    records::ControlRecord,
-};
+use ottla_wire::Uuid;
 use serde::{Deserialize, Serialize};
 
 /// The file's name in the metadata partition directory.
@@ -126,49 +121,6 @@ impl QuorumState {
         let bytes = serde_json::to_vec(self).map_err(io::Error::other)?;
         disk.replace(path, Bytes::from(bytes)).await
     }
-}
-
-/// The advertised address of a controller listener.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ControllerEndpoint {
-    /// The listener's name.
-    pub name: String,
-    /// The host name or IP address.
-    pub host: String,
-    /// The TCP port.
-    pub port: u16,
-}
-
-/// The KRaftVersionRecord and VotersRecord for a snapshot or the start of the log; empty for a
-/// static quorum.
-#[must_use]
-pub(super) fn quorum_records(voters: Option<&VotersRecord>) -> Vec<ControlRecord> {
-    let Some(voters) = voters else {
-        return Vec::new();
-    };
-    let version = KRaftVersionRecord {
-        kraft_version: 1,
-        ..Default::default()
-    };
-    vec![
-        ControlRecord::KRaftVersion(version),
-        ControlRecord::KRaftVoters(voters.clone()),
-    ]
-}
-
-/// The LeaderChange record that starts an epoch.
-#[must_use]
-pub(super) fn leader_change(node_id: i32, voters: &[i32]) -> ControlRecord {
-    let voter = |&voter_id: &i32| leader_change_message::Voter {
-        voter_id,
-        ..Default::default()
-    };
-    ControlRecord::LeaderChange(LeaderChangeMessage {
-        leader_id: node_id,
-        voters: voters.iter().map(voter).collect(),
-        granting_voters: vec![voter(&node_id)],
-        ..Default::default()
-    })
 }
 
 #[cfg(test)]

@@ -17,22 +17,22 @@ const HALVINGS_MAX: u32 = 10;
 
 /// The current fetch size for one leader. All connections to it share this, as they share the link.
 #[derive(Debug, Default)]
-pub(super) struct AdaptiveFetchSize {
+pub(crate) struct AdaptiveFetchSize {
     halvings: AtomicU32,
 }
 
 /// The size and send time of one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct RequestSize {
+pub(crate) struct RequestSize {
     halvings: u32,
     /// The request's `max_bytes`.
-    pub(super) bytes: i32,
+    pub(crate) bytes: i32,
     sent: Instant,
 }
 
 impl AdaptiveFetchSize {
     /// The size of the next request, given the configured size.
-    pub(super) fn next(&self, now: Instant, configured: i32) -> RequestSize {
+    pub(crate) fn next(&self, now: Instant, configured: i32) -> RequestSize {
         let halvings = self.halvings.load(Ordering::Relaxed);
         RequestSize {
             halvings,
@@ -42,7 +42,7 @@ impl AdaptiveFetchSize {
     }
 
     /// Adjusts the size after a request returned that many bytes, or failed.
-    pub(super) fn on_response(
+    pub(crate) fn on_response(
         &self,
         now: Instant,
         request: RequestSize,

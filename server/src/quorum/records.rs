@@ -5,7 +5,7 @@ use ottla_core::metadata::record_version;
 use ottla_wire::{
     DecodeError, EncodeError,
     metadata::MetadataRecord,
-    raft::VotersRecord,
+    raft::{KRaftVersionRecord, LeaderChangeMessage, VotersRecord, leader_change_message},
     records::{
         BatchBuilder, BatchError, BuildError, ControlBuildError, ControlError, ControlRecord,
         RecordError, RecordIter, batches,
@@ -79,7 +79,7 @@ pub enum LogRecord {
 }
 
 /// Encodes records as one batch, so that they are committed atomically.
-pub(super) fn encode_batch(
+pub(crate) fn encode_batch(
     records: &[MetadataRecord],
     metadata_version: i16,
     base_offset: i64,
@@ -97,7 +97,7 @@ pub(super) fn encode_batch(
 }
 
 /// Encodes KRaft control records as one batch.
-pub(super) fn encode_control(
+pub(crate) fn encode_control(
     records: &[ControlRecord],
     base_offset: i64,
     epoch: i32,
@@ -193,4 +193,36 @@ pub fn decode_batches<E: From<DecodeBatchError>>(
         });
     }
     Ok(decoded)
+}
+
+/// The KRaftVersionRecord and VotersRecord for a snapshot or the start of the log; empty for a
+/// static quorum.
+#[must_use]
+pub(crate) fn quorum_records(voters: Option<&VotersRecord>) -> Vec<ControlRecord> {
+    let Some(voters) = voters else {
+        return Vec::new();
+    };
+    let version = KRaftVersionRecord {
+        kraft_version: 1,
+        ..Default::default()
+    };
+    vec![
+        ControlRecord::KRaftVersion(version),
+        ControlRecord::KRaftVoters(voters.clone()),
+    ]
+}
+
+/// The LeaderChange record that starts an epoch.
+#[must_use]
+pub(crate) fn leader_change(node_id: i32, voters: &[i32]) -> ControlRecord {
+    let voter = |&voter_id: &i32| leader_change_message::Voter {
+        voter_id,
+        ..Default::default()
+    };
+    ControlRecord::LeaderChange(LeaderChangeMessage {
+        leader_id: node_id,
+        voters: voters.iter().map(voter).collect(),
+        granting_voters: vec![voter(&node_id)],
+        ..Default::default()
+    })
 }

@@ -14,15 +14,17 @@ use bytes::Bytes;
 use ottla_io::{Disk, File, OpenMode};
 use ottla_wire::{
     metadata::MetadataRecord,
-    raft::{SnapshotFooterRecord, SnapshotHeaderRecord},
+    raft::{SnapshotFooterRecord, SnapshotHeaderRecord, VotersRecord},
     records::ControlRecord,
 };
 
-use super::records::{EncodeBatchError, encode_batch, encode_control};
+use super::records::{
+    DecodeBatchError, EncodeBatchError, LogRecord, decode_batches, encode_batch, encode_control,
+};
 
 const SUFFIX: &str = ".checkpoint";
 /// Appended to the file name while the snapshot is being written.
-pub(super) const PART_SUFFIX: &str = ".part";
+pub(crate) const PART_SUFFIX: &str = ".part";
 const RECORDS_PER_BATCH: usize = 4096;
 
 /// Identifies a snapshot, which covers all records below `end_offset`.
@@ -78,7 +80,7 @@ pub enum SnapshotError {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct SnapshotContents {
+pub(crate) struct SnapshotContents {
     /// The timestamp of the last covered record; 0 for a bootstrap file.
     pub last_contained_timestamp: i64,
     /// The KRaft control records that follow the header.
@@ -118,7 +120,7 @@ pub(super) fn encode_snapshot(
 }
 
 /// Writes a snapshot atomically: the file gets its final name once it is complete and durable.
-pub(super) async fn write_snapshot<D: Disk>(
+pub(crate) async fn write_snapshot<D: Disk>(
     disk: &D,
     path: &Path,
     contents: &SnapshotContents,
@@ -163,6 +165,21 @@ pub(super) async fn write_encoded<D: Disk>(
         path: path.to_owned(),
         source,
     })
+}
+
+/// Checks a snapshot without replaying it. Returns `None` if it is corrupt or incomplete, and
+/// otherwise its VotersRecord, if any.
+pub(super) fn check_snapshot(bytes: Bytes) -> Option<Option<VotersRecord>> {
+    let (mut has_footer, mut voters) = (false, None);
+    let decoded = decode_batches(bytes, |_, record| {
+        match record {
+            LogRecord::Control(ControlRecord::SnapshotFooter(_)) => has_footer = true,
+            LogRecord::Control(ControlRecord::KRaftVoters(record)) => voters = Some(record),
+            _ => {}
+        }
+        Ok::<_, DecodeBatchError>(())
+    });
+    (decoded.is_ok() && has_footer).then_some(voters)
 }
 
 /// A chunk of a snapshot file.

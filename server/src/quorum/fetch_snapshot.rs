@@ -1,0 +1,183 @@
+//! Serves and downloads snapshots (KIP-630). A replica whose fetch offset is below the leader's log
+//! start offset fetches the latest snapshot instead.
+
+use std::{io, path::PathBuf};
+
+use bytes::{Bytes, BytesMut};
+use ottla_core::{
+    limits::{REPLICA_RESPONSE_TIMEOUT, SNAPSHOT_PART_BYTES_MAX},
+    partition::{Found, LeaderLog, ReplicaFetch},
+};
+use ottla_io::Io;
+use ottla_wire::{
+    ErrorCode, Str,
+    messages::{
+        FetchSnapshotRequest, FetchSnapshotResponse,
+        fetch_snapshot_request::{
+            PartitionSnapshot, SnapshotId as RequestedSnapshotId, TopicSnapshot,
+        },
+        fetch_snapshot_response as response,
+    },
+};
+
+use super::{
+    METADATA_TOPIC, Quorum, SnapshotError, SnapshotId,
+    fetcher::{Fetcher, unless_replaced},
+    snapshot::{SnapshotPart, check_snapshot, read_part, write_encoded},
+};
+
+const PART_BYTES_MAX: i32 = SNAPSHOT_PART_BYTES_MAX as i32;
+
+/// The downloaded prefix of a snapshot.
+pub(super) struct PartialSnapshot {
+    id: SnapshotId,
+    chunks: Vec<Bytes>,
+    /// The number of bytes downloaded.
+    position: i64,
+}
+
+/// Why a downloaded snapshot cannot be installed.
+#[derive(Debug, thiserror::Error)]
+enum InstallError {
+    /// It is corrupt or incomplete.
+    #[error("the snapshot is damaged")]
+    Damaged,
+    /// It cannot be written.
+    #[error(transparent)]
+    Write(#[from] SnapshotError),
+}
+
+impl<I: Io> Fetcher<I> {
+    /// Downloads a snapshot. The result restarts the log at the snapshot's end offset. `None` means
+    /// that the fetch must be retried.
+    pub(super) async fn download_snapshot(
+        &mut self,
+        fetch: ReplicaFetch,
+        id: SnapshotId,
+    ) -> Option<LeaderLog> {
+        let quorum = self.connection.quorum.clone();
+        let peer = self.connection.peer(fetch.leader).ok()?;
+        let now = || quorum.shared.io.now().monotonic;
+        let resumed = self.partial_snapshot.take().filter(|it| it.id == id);
+        let mut partial = resumed.unwrap_or(PartialSnapshot {
+            id,
+            chunks: Vec::new(),
+            position: 0,
+        });
+        loop {
+            let (fetch_size, position) = (&self.connection.fetch_size, partial.position);
+            let size = fetch_size.next(now(), PART_BYTES_MAX);
+            let request = quorum.snapshot_request(fetch.epoch, id, position, size.bytes);
+            let call = peer.call::<FetchSnapshotRequest>(REPLICA_RESPONSE_TIMEOUT, |_| request);
+            let result = unless_replaced(&quorum, fetch, call).await;
+            let result = result.map(|result| result.map(|(_, response)| only_part(response)));
+            if let Some(result) = &result {
+                let parts = result.as_ref().map(|part| part.iter());
+                let got = parts.map(|parts| parts.map(|it| it.unaligned_records.len()).sum());
+                fetch_size.on_response(now(), size, got);
+            }
+            let Some(Ok(part)) = result else {
+                // The request failed or was abandoned, so the downloaded prefix is still valid.
+                self.partial_snapshot = Some(partial);
+                self.connection.disconnect();
+                return None;
+            };
+            let part = part?;
+            if part.error_code != ErrorCode::None as i16
+                || part.position != position
+                || part.unaligned_records.is_empty()
+            {
+                let code = ErrorCode::from(part.error_code);
+                tracing::warn!(%code, position, "FetchSnapshot returned no usable data; retrying");
+                return None;
+            }
+            quorum.on_leader_response(fetch.epoch, None);
+            partial.position += i64::try_from(part.unaligned_records.len()).unwrap_or(i64::MAX);
+            partial.chunks.push(part.unaligned_records);
+            if partial.position >= part.size {
+                break;
+            }
+        }
+        if let Err(error) = quorum.install_snapshot(id, partial.chunks).await {
+            tracing::error!(%error, "failed to store the downloaded metadata snapshot");
+            return None;
+        }
+        Some(LeaderLog {
+            log_start: id.end_offset,
+            high_watermark: id.end_offset,
+            found: Found::Snapshot,
+        })
+    }
+}
+
+impl<I: Io> Quorum<I> {
+    fn snapshot_path(&self, id: SnapshotId) -> PathBuf {
+        self.settings().path.with_file_name(id.file_name())
+    }
+
+    /// Reads up to `max_bytes` of a local snapshot.
+    pub(crate) async fn read_snapshot(
+        &self,
+        id: SnapshotId,
+        position: u64,
+        max_bytes: usize,
+    ) -> io::Result<SnapshotPart> {
+        let path = self.snapshot_path(id);
+        read_part(self.shared.io.disk(), &path, position, max_bytes).await
+    }
+
+    /// Validates and stores a downloaded snapshot. Afterwards the log may restart at its end.
+    async fn install_snapshot(
+        &self,
+        id: SnapshotId,
+        chunks: Vec<Bytes>,
+    ) -> Result<(), InstallError> {
+        let mut whole = BytesMut::with_capacity(chunks.iter().map(Bytes::len).sum());
+        whole.extend(chunks);
+        let whole = whole.freeze();
+        let voters = check_snapshot(whole.clone()).ok_or(InstallError::Damaged)?;
+        let path = self.snapshot_path(id);
+        write_encoded(self.shared.io.disk(), &path, vec![whole]).await?;
+        self.on_log_reset(id.end_offset, voters);
+        self.on_snapshot(id);
+        Ok(())
+    }
+
+    fn snapshot_request(
+        &self,
+        current_leader_epoch: i32,
+        id: SnapshotId,
+        position: i64,
+        max_bytes: i32,
+    ) -> FetchSnapshotRequest {
+        let settings = self.settings();
+        let partition = PartitionSnapshot {
+            partition: 0,
+            current_leader_epoch,
+            snapshot_id: RequestedSnapshotId {
+                end_offset: id.end_offset,
+                epoch: id.epoch,
+                ..Default::default()
+            },
+            position,
+            replica_directory_id: settings.me.directory_id,
+            ..Default::default()
+        };
+        FetchSnapshotRequest {
+            cluster_id: Some(settings.cluster_id.clone()),
+            replica_id: settings.me.id,
+            max_bytes,
+            topics: vec![TopicSnapshot {
+                name: Str::from_static(METADATA_TOPIC),
+                partitions: vec![partition],
+                ..Default::default()
+            }],
+            ..Default::default()
+        }
+    }
+}
+
+fn only_part(response: FetchSnapshotResponse) -> Option<response::PartitionSnapshot> {
+    let topic = response.topics.into_iter().next()?;
+    topic.partitions.into_iter().next()
+}

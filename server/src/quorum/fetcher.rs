@@ -1,0 +1,280 @@
+//! Fetches the metadata log from the quorum leader (KIP-595).
+//!
+//! The log's partition decides what to fetch and applies the responses, as for any follower. This
+//! task sends the pending fetch, and reports to the election what each response reveals about the
+//! leader. When the partition replaces its fetch, for example after an election, the task abandons
+//! the request in flight with its connection.
+
+use std::{pin::pin, time::Duration};
+
+use futures_util::future::{Either, select};
+use ottla_client::{Peer, RequestError};
+use ottla_core::{
+    limits::{REPLICA_ERROR_BACKOFF_MIN, REPLICA_RESPONSE_TIMEOUT, REPLICA_RETRY_MIN},
+    partition::{Found, LeaderLog, ReplicaFetch},
+    quorum::ReplicaKey,
+};
+use ottla_io::Io;
+use ottla_wire::{
+    Uuid,
+    messages::{FetchRequest, FetchResponse, fetch_response::PartitionData},
+};
+use tokio::sync::watch;
+
+use super::{
+    Quorum, SnapshotId, fetch_snapshot::PartialSnapshot, metadata_partition,
+    records::voters_records,
+};
+use crate::fetch_client::{
+    self, AdaptiveFetchSize, FetchBytes, FetchOutcome, FetchSettings, Follower, PartitionFetch,
+    bytes_in, classify, fetch_request,
+};
+
+/// A connection to the quorum leader for Fetch and FetchSnapshot.
+pub(super) struct LeaderConnection<I: Io> {
+    pub(super) quorum: Quorum<I>,
+    settings: FetchSettings,
+    peer: Option<Peer<I>>,
+    pub(super) fetch_size: AdaptiveFetchSize,
+}
+
+impl<I: Io> LeaderConnection<I> {
+    pub(super) fn new(quorum: Quorum<I>, settings: FetchSettings) -> Self {
+        Self {
+            quorum,
+            settings,
+            peer: None,
+            fetch_size: AdaptiveFetchSize::default(),
+        }
+    }
+
+    pub(super) fn peer(&mut self, leader: i32) -> Result<Peer<I>, RequestError> {
+        let address = self.quorum.address_of(leader);
+        let (host, port) = address.ok_or(RequestError::NotSent)?;
+        let (io, me) = (&self.quorum.shared.io, self.quorum.settings().me.id);
+        Ok(fetch_client::connect(io, me, &mut self.peer, (&host, port)))
+    }
+
+    /// Drops the connection. The next request would otherwise wait for an abandoned one.
+    pub(super) fn disconnect(&mut self) {
+        self.peer = None;
+    }
+
+    /// Sends `fetch` on behalf of the replica `me`. Returns `None` if the response omits the log.
+    pub(super) async fn fetch(
+        &mut self,
+        me: ReplicaKey,
+        fetch: ReplicaFetch,
+        wait: Duration,
+    ) -> Result<Option<PartitionData>, RequestError> {
+        let peer = self.peer(fetch.leader)?;
+        let (quorum, configured) = (&self.quorum, self.settings.metadata);
+        let now = || quorum.shared.io.now().monotonic;
+        let size = self.fetch_size.next(now(), configured.of_all);
+        let bytes = FetchBytes {
+            of_all: size.bytes,
+            ..configured
+        };
+        let build = |version| quorum.fetch_request(version, me, fetch, bytes, wait);
+        let result = peer.call(wait + REPLICA_RESPONSE_TIMEOUT, build).await;
+        let got = result.as_ref().map(|(_, response)| bytes_in(response));
+        self.fetch_size.on_response(now(), size, got);
+        Ok(quorum.read_fetch_response(result?.1))
+    }
+}
+
+impl<I: Io> Quorum<I> {
+    /// Wakes the fetcher, because the metadata log's pending fetch has changed.
+    pub(crate) fn on_pending_fetch_changed(&self) {
+        self.shared.fetch_changed.send_modify(|_| {});
+    }
+
+    /// Stops the fetcher, because the storage is closed.
+    pub(crate) fn stop_fetching(&self) {
+        self.shared.fetch_changed.send_replace(false);
+    }
+
+    pub(super) fn fetch_request(
+        &self,
+        version: i16,
+        me: ReplicaKey,
+        fetch: ReplicaFetch,
+        bytes: FetchBytes,
+        wait: Duration,
+    ) -> FetchRequest {
+        let follower = Follower {
+            id: me.id,
+            broker_epoch: -1,
+            directory_id: me.directory_id,
+        };
+        let snapshot = self.snapshot().filter(|id| id.end_offset == fetch.offset);
+        let entry = PartitionFetch {
+            name: metadata_partition(),
+            // The log's directory may have no topic id.
+            topic_id: Uuid::METADATA_TOPIC,
+            fetch,
+            log_start: fetch.log_start,
+            empty_log_epoch: snapshot.map_or(0, |snapshot| snapshot.epoch),
+        };
+        FetchRequest {
+            cluster_id: Some(self.settings().cluster_id.clone()),
+            ..fetch_request(version, follower, &[entry], bytes, wait)
+        }
+    }
+
+    /// Caches the leader's address from a response, and returns the part for the metadata log.
+    pub(super) fn read_fetch_response(&self, response: FetchResponse) -> Option<PartitionData> {
+        for node in &response.node_endpoints {
+            let port = u16::try_from(node.port).unwrap_or(0);
+            self.cache_leader_address(node.node_id, &node.host, port);
+        }
+        let topic = response.responses.into_iter().next()?;
+        topic.partitions.into_iter().next()
+    }
+}
+
+/// Why a fetch must be retried.
+enum Failure {
+    /// The connection failed, or the request timed out.
+    NoResponse,
+    /// The node is not this cluster's active controller, or cannot serve the fetch now.
+    Rejected,
+}
+
+/// A fetch and its response, which the local log could not store.
+pub(super) type Unstored = Option<(ReplicaFetch, LeaderLog)>;
+
+/// The state of the fetcher's task.
+pub(super) struct Fetcher<I: Io> {
+    pub(super) connection: LeaderConnection<I>,
+    /// Marked as changed with the pending fetch. False once the storage is closed.
+    fetch_changed: watch::Receiver<bool>,
+    unstored: watch::Sender<Unstored>,
+    /// The partly downloaded snapshot, kept between attempts.
+    pub(super) partial_snapshot: Option<PartialSnapshot>,
+}
+
+impl<I: Io> Fetcher<I> {
+    pub(super) fn new(connection: LeaderConnection<I>, unstored: watch::Sender<Unstored>) -> Self {
+        Self {
+            fetch_changed: connection.quorum.shared.fetch_changed.subscribe(),
+            connection,
+            unstored,
+            partial_snapshot: None,
+        }
+    }
+
+    /// Runs until the storage is closed.
+    pub(super) async fn run(mut self) {
+        let (quorum, mut leader) = (self.connection.quorum.clone(), None);
+        let backoff_max = self.connection.settings.pause_max.max(REPLICA_RETRY_MIN);
+        let mut backoff = Duration::ZERO;
+        while *self.fetch_changed.borrow_and_update() {
+            let Some(fetch) = quorum.shared.log.pending_fetch() else {
+                let _ = self.fetch_changed.changed().await;
+                continue;
+            };
+            let previous = leader.replace((fetch.leader, fetch.epoch));
+            if previous != leader {
+                backoff = Duration::ZERO;
+            }
+            if previous.is_some_and(|(id, _)| id != fetch.leader) {
+                // Another node has another link, and its own encoding of each snapshot.
+                self.connection.fetch_size = AdaptiveFetchSize::default();
+                self.partial_snapshot = None;
+            }
+            let backoff_min = match self.fetch(fetch).await {
+                Ok(()) => Duration::ZERO,
+                Err(Failure::NoResponse) => REPLICA_RETRY_MIN,
+                Err(Failure::Rejected) => REPLICA_ERROR_BACKOFF_MIN,
+            };
+            if backoff_min.is_zero() {
+                backoff = Duration::ZERO;
+                continue;
+            }
+            quorum.on_leader_unreachable(fetch.epoch);
+            backoff = (backoff * 2).max(backoff_min).min(backoff_max);
+            let sleep = quorum.shared.io.sleep(backoff);
+            unless_replaced(&quorum, fetch, sleep).await;
+        }
+    }
+
+    /// Sends one fetch and delivers its response, unless the log replaces the fetch first.
+    async fn fetch(&mut self, fetch: ReplicaFetch) -> Result<(), Failure> {
+        let quorum = self.connection.quorum.clone();
+        let wait = self.connection.settings.metadata_max_wait();
+        let call = self.connection.fetch(quorum.settings().me, fetch, wait);
+        let Some(result) = unless_replaced(&quorum, fetch, call).await else {
+            self.connection.disconnect();
+            return Ok(());
+        };
+        let data = result.map_err(|error| {
+            tracing::debug!(leader = fetch.leader, %error, "fetch of the metadata log failed");
+            Failure::NoResponse
+        })?;
+        let data = data.ok_or(Failure::Rejected)?;
+        let hint = data.current_leader.clone();
+        let leader_log = match classify(data) {
+            FetchOutcome::Log(leader_log) => Some(leader_log),
+            FetchOutcome::Snapshot(end) => {
+                let (end_offset, epoch) = (end.offset, end.epoch);
+                let id = SnapshotId { end_offset, epoch };
+                self.download_snapshot(fetch, id).await
+            }
+            FetchOutcome::OffsetOutOfRange | FetchOutcome::Retry(_) => None,
+        };
+        let Some(leader_log) = leader_log else {
+            quorum.on_leader_hint(&hint);
+            return Err(Failure::Rejected);
+        };
+        self.deliver(fetch, leader_log);
+        Ok(())
+    }
+
+    fn deliver(&self, fetch: ReplicaFetch, leader_log: LeaderLog) {
+        let quorum = &self.connection.quorum;
+        let log = &quorum.shared.log;
+        let records = match &leader_log.found {
+            Found::Records(records) => Some(records),
+            _ => None,
+        };
+        quorum.on_leader_response(fetch.epoch, records.map(|_| leader_log.high_watermark));
+        // A voter set takes effect as soon as its record is in the log. A stale response does not
+        // describe what the log has received since.
+        if let Some(records) = records.filter(|records| !records.is_empty())
+            && log.pending_fetch() == Some(fetch)
+        {
+            quorum.on_records_appended(fetch.offset, voters_records(records));
+        }
+        if log.fault().is_some() {
+            self.unstored
+                .send_replace(Some((fetch, leader_log.clone())));
+        }
+        log.on_fetch_response(Uuid::METADATA_TOPIC, fetch, leader_log);
+    }
+}
+
+/// Runs `work`. Returns `None` if the log has another pending fetch, or is closed, before it ends.
+pub(super) async fn unless_replaced<I: Io, T>(
+    quorum: &Quorum<I>,
+    fetch: ReplicaFetch,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let mut changed = quorum.shared.fetch_changed.subscribe();
+    let is_replaced = || {
+        quorum
+            .shared
+            .log
+            .pending_fetch()
+            .is_some_and(|it| it != fetch)
+    };
+    let replaced = async {
+        while *changed.borrow_and_update() && !is_replaced() {
+            let _ = changed.changed().await;
+        }
+    };
+    match select(pin!(work), pin!(replaced)).await {
+        Either::Left((result, _)) => Some(result),
+        Either::Right(_) => None,
+    }
+}

@@ -1,0 +1,171 @@
+//! Keeps the metadata image current while the metadata log cannot be written. Otherwise this node
+//! would keep serving deleted topics, and could not free space by deleting them.
+//!
+//! The log repeats the same fetch, and receives only the first records after its end. This task
+//! fetches the rest as a non-replica, because records that are not on this node's disk must not
+//! advance the high watermark. The log keeps fetching meanwhile, because the leader relies on its
+//! followers' fetches.
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use ottla_core::{
+    partition::{Found, LeaderLog, ReplicaFetch},
+    quorum::{LogEnd, ReplicaKey},
+};
+use ottla_io::Io;
+use ottla_wire::{Uuid, records::batches};
+use tokio::sync::watch;
+
+use super::{
+    Quorum,
+    fetcher::{LeaderConnection, Unstored, unless_replaced},
+};
+use crate::fetch_client::{FetchOutcome, classify};
+
+/// The bytes to read before applying them. The rest is read after the log's next fetch response, a
+/// second later.
+const READ_BYTES: usize = 4 << 20;
+
+const NO_REPLICA: ReplicaKey = ReplicaKey {
+    id: -1,
+    directory_id: Uuid::ZERO,
+};
+
+/// Records from the leader's metadata log that the local log cannot store, because its disk is full
+/// or unwritable.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct UnpersistedFetch {
+    /// The fetch offset.
+    pub(crate) from: i64,
+    /// Complete batches from that offset on.
+    pub(crate) records: Bytes,
+    /// The leader's high watermark.
+    pub(crate) high_watermark: i64,
+}
+
+/// Complete batches from the active controller.
+struct FetchedBatches {
+    records: Bytes,
+    end: LogEnd,
+    high_watermark: i64,
+}
+
+impl<I: Io> Quorum<I> {
+    /// Records the end of the replayed metadata. It is past the log end if the log is unwritable.
+    pub(crate) fn on_replayed(&self, end: LogEnd) {
+        self.state().replayed = end;
+    }
+}
+
+/// Publishes the records of each response in `unstored`, and those after them, to `output`. Runs
+/// until the fetcher ends.
+pub(super) async fn run<I: Io>(
+    mut connection: LeaderConnection<I>,
+    mut unstored: watch::Receiver<Unstored>,
+    output: watch::Sender<UnpersistedFetch>,
+) {
+    let quorum = connection.quorum.clone();
+    while unstored.changed().await.is_ok() {
+        let Some((fetch, response)) = unstored.borrow_and_update().clone() else {
+            continue;
+        };
+        match unless_replaced(&quorum, fetch, read_on(&mut connection, fetch, response)).await {
+            Some(Some(fetched)) => drop(output.send_replace(fetched)),
+            Some(None) => {}
+            None => connection.disconnect(),
+        }
+    }
+}
+
+async fn read_on<I: Io>(
+    connection: &mut LeaderConnection<I>,
+    fetch: ReplicaFetch,
+    response: LeaderLog,
+) -> Option<UnpersistedFetch> {
+    let mut end = connection.quorum.state().replayed;
+    let (from, mut high_watermark) = (end.offset.max(fetch.offset), response.high_watermark);
+    let mut records = BytesMut::new();
+    if end.offset <= fetch.offset {
+        let first = complete_batches(response)?;
+        records.extend_from_slice(&first.records);
+        end = first.end;
+    }
+    while end.offset < high_watermark && records.len() < READ_BYTES {
+        let next = ReplicaFetch {
+            offset: end.offset,
+            last_epoch: Some(end.epoch),
+            ..fetch
+        };
+        let data = connection.fetch(NO_REPLICA, next, Duration::ZERO).await;
+        let more = match data.ok().flatten().map(classify) {
+            Some(FetchOutcome::Log(log)) => complete_batches(log),
+            _ => None,
+        };
+        let Some(more) = more.filter(|more| more.end.offset > end.offset) else {
+            break;
+        };
+        records.extend_from_slice(&more.records);
+        end = more.end;
+        // A new leader does not report its high watermark yet.
+        high_watermark = high_watermark.max(more.high_watermark);
+    }
+    (!records.is_empty()).then(|| UnpersistedFetch {
+        from,
+        records: records.freeze(),
+        high_watermark,
+    })
+}
+
+/// The complete batches of a response. As in Kafka, the last batch may be partial.
+fn complete_batches(response: LeaderLog) -> Option<FetchedBatches> {
+    let Found::Records(records) = response.found else {
+        return None;
+    };
+    let (mut all, mut end) = (batches(records.clone()), None);
+    while let Some(Ok(batch)) = all.next() {
+        end = Some(LogEnd {
+            epoch: batch.header().partition_leader_epoch,
+            offset: batch.next_offset(),
+        });
+    }
+    Some(FetchedBatches {
+        records: records.slice(..all.position()),
+        end: end?,
+        high_watermark: response.high_watermark,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use ottla_wire::records::BatchBuilder;
+
+    use super::*;
+
+    fn batch(base: i64, epoch: i32) -> Bytes {
+        let mut batch = BatchBuilder::new().base_offset(base).leader_epoch(epoch);
+        for _ in 0..2 {
+            batch.push(0, None, Some(b"record")).unwrap();
+        }
+        batch.build()
+    }
+
+    #[test]
+    fn partial_last_batch_of_a_response_is_dropped() {
+        let response = |records: Vec<u8>| LeaderLog {
+            log_start: 0,
+            high_watermark: 9,
+            found: Found::Records(records.into()),
+        };
+        let mut two = batch(5, 1).to_vec();
+        two.extend_from_slice(&batch(7, 3));
+        let mut torn = two.clone();
+        torn.extend_from_slice(&batch(9, 3)[..70]);
+        let fetched = complete_batches(response(torn)).unwrap();
+        assert_eq!(fetched.records, two);
+        let (epoch, offset) = (3, 9);
+        assert_eq!(fetched.end, LogEnd { epoch, offset });
+        assert!(complete_batches(response(two[..70].to_vec())).is_none());
+        assert!(complete_batches(response(Vec::new())).is_none());
+    }
+}
