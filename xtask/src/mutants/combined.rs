@@ -22,8 +22,9 @@ use std::{
 use super::{
     body,
     file::Mutant,
-    runner::{Simulator, cargo_build},
+    runner::{Executable, cargo_build},
     tree::Tree,
+    unit_test,
 };
 use crate::{process::Failure, sim};
 
@@ -44,13 +45,25 @@ pub mod __mutant {
 }
 "#;
 
-/// Builds one simulator with as many mutants as possible. Returns it for each included mutant, by
-/// name.
+/// Builds the simulator and the unit tests with as many mutants as possible. Returns the executable
+/// of each included mutant, by name.
 pub(super) fn build(
     tree: &Tree,
     mutants: &[Mutant],
-) -> Result<BTreeMap<String, Simulator>, Failure> {
-    let mut excluded = BTreeSet::new();
+) -> Result<BTreeMap<String, Executable>, Failure> {
+    let mut built = build_kind(tree, mutants, false)?;
+    built.append(&mut build_kind(tree, mutants, true)?);
+    Ok(built)
+}
+
+/// One build, for the mutants that have a unit test or for all others.
+fn build_kind(
+    tree: &Tree,
+    mutants: &[Mutant],
+    has_test: bool,
+) -> Result<BTreeMap<String, Executable>, Failure> {
+    let is_other_kind = |number: &usize| mutants[*number].test.is_some() != has_test;
+    let mut excluded: BTreeSet<usize> = (0..mutants.len()).filter(is_other_kind).collect();
     loop {
         let mutated = MutatedSources::new(tree, mutants, &excluded)?;
         if mutated.sites.len() < 2 {
@@ -59,7 +72,7 @@ pub(super) fn build(
         println!("building {} mutants together", mutated.sites.len());
         let program_of = |site: &MutantSite| mutants[site.number].program();
         let names: BTreeSet<&str> = mutated.sites.iter().map(program_of).collect();
-        let built = tree.with_files(&mutated.files, || compile(tree, &names))??;
+        let built = tree.with_files(&mutated.files, || compile(tree, &names, has_test))??;
         match built {
             Ok(programs) => {
                 for (name, program) in &programs {
@@ -70,7 +83,7 @@ pub(super) fn build(
                 }
                 let simulator = |site: &MutantSite| {
                     let mutant = &mutants[site.number];
-                    let simulator = Simulator {
+                    let simulator = Executable {
                         program: saved_path(tree, mutant.program()),
                         number: Some(site.number),
                     };
@@ -109,7 +122,6 @@ impl MutatedSources {
             let source = tree.original(&mutant.file);
             if let Ok(source) = source
                 && !excluded.contains(&number)
-                && mutant.test.is_none()
                 && let Some(switch) = switch(&source, mutant, number)
             {
                 let (at, text) = switch;
@@ -191,13 +203,21 @@ fn crate_root(file: &str) -> Option<String> {
 type Compiled = Result<BTreeMap<String, PathBuf>, Vec<(String, usize)>>;
 
 /// Builds `programs` in the copy of the tree.
-fn compile(tree: &Tree, programs: &BTreeSet<&str>) -> Result<Compiled, Failure> {
-    let output = cargo_build(tree, programs.iter().copied())?;
+fn compile(tree: &Tree, programs: &BTreeSet<&str>, are_tests: bool) -> Result<Compiled, Failure> {
+    let output = match are_tests {
+        true => unit_test::cargo_build(tree, programs.iter().copied())?,
+        false => cargo_build(tree, programs.iter().copied())?,
+    };
     if !output.status.success() {
         let errors = errors(&String::from_utf8_lossy(&output.stderr));
         return Ok(Err(errors));
     }
-    let built = |name: &&str| Ok(((*name).to_owned(), sim::executable(&output, name)?));
+    let find = if are_tests {
+        unit_test::executable
+    } else {
+        sim::executable
+    };
+    let built = |name: &&str| Ok(((*name).to_owned(), find(&output, name)?));
     let built: Result<_, Failure> = programs.iter().map(built).collect();
     built.map(Ok)
 }

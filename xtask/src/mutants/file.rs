@@ -110,9 +110,10 @@ fn scenario_seeds() -> u64 {
 }
 
 impl Mutant {
-    /// The executable that should fail with this mutant.
+    /// The executable that should fail with this mutant, or the package whose unit test should.
     pub(super) fn program(&self) -> &str {
-        self.example.as_deref().unwrap_or(PROGRAM)
+        let package = self.test.as_ref().map(|test| test.package.as_str());
+        package.or(self.example.as_deref()).unwrap_or(PROGRAM)
     }
 
     /// Parses a mutant file. The error includes the line, the key and the expected value.

@@ -21,9 +21,23 @@ mod table;
 mod tree;
 mod unit_test;
 
-use std::{collections::BTreeMap, fs, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::PathBuf,
+    sync::{
+        atomic::{AtomicUsize, Ordering},
+        mpsc,
+    },
+    thread,
+};
 
-use self::{file::Mutant, runner::FuzzOptions, table::Table, tree::Tree};
+use self::{
+    file::Mutant,
+    runner::{Executable, FuzzOptions, Verdict},
+    table::Table,
+    tree::Tree,
+};
 use crate::process::{Failure, root};
 
 const USAGE: &str = "\
@@ -37,7 +51,7 @@ build. Invariants in parentheses caught a mutant but are not the ones that its f
   --dir DIR      read the mutants from DIR (mutants/)
   --list         print names and descriptions without running anything
   --seeds N      fuzz each mutant with at most N seeds, overriding its file (200)
-  --jobs N       run N seeds concurrently (one per core)
+  --jobs N       run N processes concurrently (one per core)
   --no-shrink    do not shrink failures
   --shrink-seconds N
                  stop shrinking after N seconds (60)
@@ -88,39 +102,42 @@ fn load_table(options: &Options) -> Result<Table, Failure> {
     Ok(table)
 }
 
-/// Runs the mutants in sequence. `--write` saves the table after each, so that a long run can be
-/// interrupted.
+/// Runs the mutants. `--write` saves the table after each, so that a long run can be interrupted.
 fn try_all(mut mutants: Vec<Mutant>, options: &Options) -> Result<(), Failure> {
     // Group the mutants by crate, to rebuild fewer crates.
     mutants.sort_by(|a, b| (&a.file, &a.name).cmp(&(&b.file, &b.name)));
-    let path = root().join(TABLE);
     let mut table = load_table(options)?;
     let tree = Tree::open()?;
     let built = match options.fuzz.keep {
         true => BTreeMap::new(),
         false => combined::build(&tree, &mutants)?,
     };
-    // Run the mutants of the combined build first.
-    mutants.sort_by_key(|mutant| !built.contains_key(&mutant.name));
-    let mut uncaught = Vec::new();
-    for (at, mutant) in mutants.iter().enumerate() {
-        println!("[{}/{}] {}", at + 1, mutants.len(), mutant.name);
-        let verdict = match (&mutant.test, built.get(&mutant.name)) {
-            (Some(test), _) => unit_test::try_one(&tree, mutant, test)?,
-            (None, Some(simulator)) => {
-                runner::find_failure(&tree, simulator, mutant, &options.fuzz)?
-            }
-            (None, None) => runner::try_one(&tree, mutant, &options.fuzz)?,
-        };
-        println!("    {verdict}");
+    let (mut uncaught, mut done) = (Vec::new(), 0);
+    let mut record = |mutant: &Mutant, verdict: Verdict| {
+        done += 1;
+        println!("[{done}/{}] {}\n    {verdict}", mutants.len(), mutant.name);
         if !verdict.is_caught() {
             uncaught.push(mutant.name.clone());
         }
         table.set(mutant, &verdict);
-        if options.write {
-            let text = table.page();
-            fs::write(&path, text).map_err(|error| Failure::Start(TABLE.into(), error))?;
-        }
+        let saved = options
+            .write
+            .then(|| fs::write(root().join(TABLE), table.page()));
+        saved
+            .unwrap_or(Ok(()))
+            .map_err(|error| Failure::Start(TABLE.into(), error))
+    };
+    let combined = mutants
+        .iter()
+        .filter_map(|it| Some((it, built.get(&it.name)?)));
+    let combined: Vec<_> = combined.collect();
+    try_combined(&tree, &combined, &options.fuzz, &mut record)?;
+    for mutant in mutants.iter().filter(|it| !built.contains_key(&it.name)) {
+        let verdict = match &mutant.test {
+            Some(test) => unit_test::try_one(&tree, mutant, test)?,
+            None => runner::try_one(&tree, mutant, &options.fuzz)?,
+        };
+        record(mutant, verdict)?;
     }
     println!("\n{}", table.text());
     match uncaught.len() {
@@ -131,6 +148,39 @@ fn try_all(mut mutants: Vec<Mutant>, options: &Options) -> Result<(), Failure> {
             uncaught.join(", ")
         ))),
     }
+}
+
+/// Runs the mutants of the combined builds concurrently, one process each. Most fail with their
+/// first seed, so concurrent seeds of one mutant would be wasted.
+fn try_combined(
+    tree: &Tree,
+    mutants: &[(&Mutant, &Executable)],
+    fuzz: &FuzzOptions,
+    record: &mut dyn FnMut(&Mutant, Verdict) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let (next, (sender, verdicts)) = (AtomicUsize::new(0), mpsc::channel());
+    let one_job = FuzzOptions {
+        jobs: Some(1),
+        ..fuzz.clone()
+    };
+    let work = |sender: mpsc::Sender<_>| {
+        while let Some(&(mutant, program)) = mutants.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let verdict = match &mutant.test {
+                Some(test) => unit_test::run(tree, program, test),
+                None => runner::find_failure(tree, program, mutant, &one_job),
+            };
+            if sender.send((mutant, verdict)).is_err() {
+                return;
+            }
+        }
+    };
+    thread::scope(|scope| {
+        for sender in std::iter::repeat_n(sender, fuzz.concurrency()) {
+            scope.spawn(move || work(sender));
+        }
+        let mut verdicts = verdicts.into_iter();
+        verdicts.try_for_each(|(mutant, verdict)| record(mutant, verdict?))
+    })
 }
 
 /// Selects the named mutants, or all if `names` is empty.

@@ -17,7 +17,7 @@ use crate::{process::Failure, sim};
 const PROCESS: &str = "process";
 
 /// A scenario that runs longer is assumed to be in a loop that does not advance simulated time.
-const RUN_SECONDS_MAX: u32 = 300;
+pub(super) const RUN_SECONDS_MAX: u32 = 300;
 
 /// After this time, shrinking stops with the smallest failure so far.
 const SHRINK_SECONDS_MAX: u64 = 60;
@@ -38,6 +38,14 @@ pub(super) struct FuzzOptions {
     pub(super) shrink_seconds: Option<u64>,
     /// Saves each mutant's simulator executable.
     pub(super) keep: bool,
+}
+
+impl FuzzOptions {
+    /// How many processes run at a time.
+    pub(super) fn concurrency(&self) -> usize {
+        let cores = || thread::available_parallelism().map_or(1, usize::from);
+        self.jobs.map_or_else(cores, |jobs| jobs.max(1) as usize)
+    }
 }
 
 /// The result for one mutant.
@@ -115,21 +123,21 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// A simulator executable that contains a mutant.
+/// A simulator or a unit test executable that contains a mutant.
 #[derive(Clone, Debug)]
-pub(super) struct Simulator {
+pub(super) struct Executable {
     pub(super) program: PathBuf,
     /// The mutant's number, if the executable contains several.
     pub(super) number: Option<usize>,
 }
 
-impl Simulator {
+impl Executable {
     fn command(&self, tree: &Tree) -> Command {
         self.start(tree, Command::new(&self.program))
     }
 
-    /// Like [`Simulator::command`], with a timeout.
-    fn with_timeout(&self, seconds: u32, tree: &Tree) -> Command {
+    /// Like [`Executable::command`], with a timeout.
+    pub(super) fn with_timeout(&self, seconds: u32, tree: &Tree) -> Command {
         let mut command = Command::new("timeout");
         command.arg(seconds.to_string()).arg(&self.program);
         self.start(tree, command)
@@ -157,7 +165,7 @@ pub(super) fn try_one(
                 keep(tree, &program, mutant)?;
             }
             let number = None;
-            find_failure(tree, &Simulator { program, number }, mutant, fuzz)
+            find_failure(tree, &Executable { program, number }, mutant, fuzz)
         }
     })?;
     result.unwrap_or_else(|reason| Ok(Verdict::NotApplied(reason)))
@@ -209,7 +217,7 @@ fn keep(tree: &Tree, simulator: &Path, mutant: &Mutant) -> Result<(), Failure> {
 /// Runs the mutant's scenario, and then fuzzes if the scenario passes.
 pub(super) fn find_failure(
     tree: &Tree,
-    simulator: &Simulator,
+    simulator: &Executable,
     mutant: &Mutant,
     fuzz: &FuzzOptions,
 ) -> Result<Verdict, Failure> {
@@ -219,7 +227,7 @@ pub(super) fn find_failure(
     let start_time = Instant::now();
     let mut found = None;
     if let Some(scenario) = &mutant.scenario {
-        let failure = run_scenario(tree, simulator, mutant, scenario)?;
+        let failure = run_scenario(tree, simulator, mutant, scenario, fuzz)?;
         found = failure.map(|(seed, invariants)| (seed, seed, Some(scenario), invariants));
     }
     let seeds = fuzz.seeds.unwrap_or(mutant.seeds);
@@ -251,7 +259,7 @@ pub(super) fn find_failure(
         );
     }
     for path in &mutant.scenarios {
-        if run_scenario(tree, simulator, mutant, path)?.is_none() {
+        if run_scenario(tree, simulator, mutant, path, fuzz)?.is_none() {
             passed_scenarios.push(path.display().to_string());
         }
     }
@@ -280,7 +288,7 @@ pub(super) fn find_failure(
 /// Runs an example application with increasing seeds until one fails. Its failures are not shrunk.
 fn run_application(
     tree: &Tree,
-    simulator: &Simulator,
+    simulator: &Executable,
     mutant: &Mutant,
     fuzz: &FuzzOptions,
 ) -> Result<Verdict, Failure> {
@@ -306,17 +314,17 @@ fn run_application(
     }))
 }
 
-/// Runs a scenario with one seed per core at a time, until it fails. Returns the seed and the
+/// Runs a scenario with several seeds at a time, until it fails. Returns the seed and the
 /// violated invariants.
 fn run_scenario(
     tree: &Tree,
-    simulator: &Simulator,
+    simulator: &Executable,
     mutant: &Mutant,
     scenario: &Path,
+    fuzz: &FuzzOptions,
 ) -> Result<Option<(u64, Vec<String>)>, Failure> {
-    let cores = thread::available_parallelism().map_or(1, usize::from);
     let seeds: Vec<u64> = (1..=mutant.scenario_seeds).collect();
-    for chunk in seeds.chunks(cores) {
+    for chunk in seeds.chunks(fuzz.concurrency()) {
         let failures = thread::scope(|scope| {
             let run = |&seed| scope.spawn(move || run_seed(tree, simulator, scenario, seed));
             let running: Vec<_> = chunk.iter().map(run).collect();
@@ -337,7 +345,7 @@ fn run_scenario(
 /// Runs a scenario with one seed, and returns the violated invariants.
 fn run_seed(
     tree: &Tree,
-    simulator: &Simulator,
+    simulator: &Executable,
     scenario: &Path,
     seed: u64,
 ) -> Result<Vec<String>, Failure> {
@@ -356,7 +364,7 @@ fn run_seed(
 /// cannot shrink.
 fn shrink(
     tree: &Tree,
-    simulator: &Simulator,
+    simulator: &Executable,
     mutant: &Mutant,
     scenario: Option<&PathBuf>,
     (seed, seconds): (u64, u64),

@@ -1,50 +1,73 @@
 //! Runs mutants that a unit test should catch.
 
 use std::{
+    path::PathBuf,
     process::{Command, Output, Stdio},
     time::Instant,
 };
 
 use super::{
     file::{Mutant, Test},
-    runner::{Verdict, first_error},
+    runner::{Executable, RUN_SECONDS_MAX, Verdict, first_error},
     tree::Tree,
 };
-use crate::process::Failure;
+use crate::{process::Failure, sim};
 
-/// Builds the package's tests with the mutant applied, and runs the test that should fail.
+/// Builds the package's tests with only this mutant, and runs the test that should fail.
 pub(super) fn try_one(tree: &Tree, mutant: &Mutant, test: &Test) -> Result<Verdict, Failure> {
     let result = tree.with(mutant, || {
-        let built = cargo(tree, test, &["--no-run"])?;
+        let built = cargo_build(tree, std::iter::once(test.package.as_str()))?;
         if !built.status.success() {
             return Ok(Verdict::NotBuilt(first_error(&built)));
         }
-        let start_time = Instant::now();
-        let ran = cargo(tree, test, &["--", "--exact", &test.path])?;
-        let seconds = start_time.elapsed().as_secs();
-        let stdout = String::from_utf8_lossy(&ran.stdout);
-        if !stdout.lines().any(|line| line == "running 1 test") {
-            let reason = format!("{} has no test {}", test.package, test.path);
-            return Ok(Verdict::NotApplied(reason));
-        }
-        Ok(match ran.status.success() {
-            true => Verdict::Survived { seeds: 1, seconds },
-            false => Verdict::Tested {
-                test: test.path.clone(),
-                seconds,
-            },
-        })
+        let (program, number) = (executable(&built, &test.package)?, None);
+        run(tree, &Executable { program, number }, test)
     })?;
     result.unwrap_or_else(|reason| Ok(Verdict::NotApplied(reason)))
 }
 
-fn cargo(tree: &Tree, test: &Test, arguments: &[&str]) -> Result<Output, Failure> {
+/// Runs the test that should fail.
+pub(super) fn run(tree: &Tree, tests: &Executable, test: &Test) -> Result<Verdict, Failure> {
+    let start_time = Instant::now();
+    let mut command = tests.with_timeout(RUN_SECONDS_MAX, tree);
+    let ran = command.args(["--exact", &test.path]).output();
+    let ran = ran.map_err(|error| Failure::Start(test.path.clone(), error))?;
+    let seconds = start_time.elapsed().as_secs();
+    let stdout = String::from_utf8_lossy(&ran.stdout);
+    if !stdout.lines().any(|line| line == "running 1 test") {
+        let reason = format!("{} has no test {}", test.package, test.path);
+        return Ok(Verdict::NotApplied(reason));
+    }
+    Ok(match ran.status.success() {
+        true => Verdict::Survived { seeds: 1, seconds },
+        false => Verdict::Tested {
+            test: test.path.clone(),
+            seconds,
+        },
+    })
+}
+
+/// Builds the unit tests of `packages` in the copy of the tree.
+pub(super) fn cargo_build<'a>(
+    tree: &Tree,
+    packages: impl Iterator<Item = &'a str>,
+) -> Result<Output, Failure> {
     Command::new("cargo")
-        .args(["test", "--lib", "--package", &test.package])
-        .args(arguments)
+        .args([
+            "test",
+            "--lib",
+            "--no-run",
+            "--message-format=json-render-diagnostics",
+        ])
+        .args(packages.flat_map(|package| ["--package", package]))
         .current_dir(tree.root())
         .env("CARGO_TARGET_DIR", tree.target())
         .stdin(Stdio::null())
         .output()
         .map_err(|error| Failure::Start("cargo test".into(), error))
+}
+
+/// Finds a package's unit tests in the output of [`cargo_build`].
+pub(super) fn executable(output: &Output, package: &str) -> Result<PathBuf, Failure> {
+    sim::executable(output, &package.replace('-', "_"))
 }
