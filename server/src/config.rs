@@ -12,6 +12,8 @@
 mod acted_on;
 mod cordoned;
 mod directories;
+#[cfg(test)]
+mod documented;
 mod environment;
 mod error;
 mod load;
