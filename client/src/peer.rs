@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use ottla_io::Io;
 use ottla_wire::{ApiRequest, Str};
 use tokio::sync::Mutex;
@@ -78,14 +79,20 @@ impl<I: Io> Peer<I> {
     }
 
     async fn connection(&self) -> Result<Connection, RequestError> {
-        let Shared {
-            host, port, config, ..
-        } = &*self.shared;
         let mut current = self.shared.connection.lock().await;
         if let Some(connection) = current.as_ref().filter(|connection| connection.is_open()) {
             return Ok(connection.clone());
         }
-        let opened = Connection::open(&self.io, host, *port, config).await?;
+        let opened = self.open().await?;
         Ok(current.insert(opened).clone())
+    }
+
+    /// Boxed, so that the handshake is compiled once and not into every caller of [`Peer::call`].
+    #[inline(never)]
+    fn open(&self) -> BoxFuture<'_, Result<Connection, RequestError>> {
+        let Shared {
+            host, port, config, ..
+        } = &*self.shared;
+        Box::pin(Connection::open(&self.io, host, *port, config))
     }
 }

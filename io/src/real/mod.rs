@@ -19,6 +19,7 @@ mod termination;
 use std::{
     future::Future,
     io,
+    pin::{Pin, pin},
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -110,7 +111,12 @@ where
         .max_blocking_threads(BLOCKING_THREADS_MAX)
         .build()?;
     let io = RealIo::new(runtime.handle().clone());
-    let output = runtime.block_on(program(io));
+    let output = {
+        // Erase the type. The compiler would otherwise copy the whole program into each codegen
+        // unit that has a part of `block_on`.
+        let program: Pin<&mut dyn Future<Output = F::Output>> = pin!(program(io));
+        runtime.block_on(program)
+    };
     // Join the threads. Detaching a thread while it exits has crashed the process (in
     // `pthread_detach` of glibc 2.36).
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);

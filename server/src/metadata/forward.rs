@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use ottla_core::controller::{ProducerIdBlock, Request, RequestError, Response};
 use ottla_io::Io;
 use ottla_wire::{
@@ -19,8 +20,18 @@ use crate::quorum::Quorum;
 /// client.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Forwards one request, without retries.
-pub(super) async fn to_controller<I: Io>(
+/// Forwards one request, without retries. The future has the code of every API. It is boxed, so
+/// that it is compiled once and not into every caller.
+#[inline(never)]
+pub(super) fn to_controller<I: Io>(
+    quorum: &Quorum<I>,
+    broker_epoch: i64,
+    request: Request,
+) -> BoxFuture<'_, Result<Response, RequestError>> {
+    Box::pin(forward(quorum, broker_epoch, request))
+}
+
+async fn forward<I: Io>(
     quorum: &Quorum<I>,
     broker_epoch: i64,
     request: Request,
