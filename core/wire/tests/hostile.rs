@@ -9,6 +9,7 @@ use ottla_wire::codec::{ALLOCATION_FACTOR, ALLOCATION_FLOOR};
 use ottla_wire::messages::{ApiKey, RequestBody, ResponseBody};
 use ottla_wire::metadata::MetadataRecord;
 use ottla_wire::{DecodeError, Decoder, Encoder, Message, group, share, transaction};
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 
 /// Counts the total bytes that each thread allocates, including freed memory.
 struct CountingAllocator;
@@ -44,20 +45,18 @@ fn allocated_by<T>(run: impl FnOnce() -> T) -> (T, usize) {
     (outcome, ALLOCATED.get() - before)
 }
 
-/// SplitMix64: the same bytes on every run.
-struct Noise(u64);
+/// The same bytes on every run.
+struct Noise(Xoshiro256PlusPlus);
 
 impl Noise {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z ^ (z >> 27)
+    fn new(seed: u64) -> Self {
+        Self(Xoshiro256PlusPlus::seed_from_u64(seed))
     }
 
     /// Generates mostly small bytes, so that lengths and counts are often plausible.
     fn frame(&mut self, len: usize) -> Bytes {
         let byte = |n: u64| if n & 0x300 == 0 { n as u8 } else { n as u8 & 3 };
-        (0..len).map(|_| byte(self.next())).collect()
+        (0..len).map(|_| byte(self.0.random())).collect()
     }
 }
 
@@ -78,7 +77,7 @@ fn read_both(api: ApiKey, version: i16, frame: &Bytes) {
 
 #[test]
 fn random_frames_never_panic_any_api_in_any_version() {
-    let mut noise = Noise(1);
+    let mut noise = Noise::new(1);
     for &api in ApiKey::ALL {
         for version in api.valid_versions() {
             for round in 0..150 {
@@ -102,7 +101,7 @@ fn frames_of_one_byte_repeated_never_panic_any_api() {
 
 #[test]
 fn random_records_never_panic() {
-    let mut noise = Noise(2);
+    let mut noise = Noise::new(2);
     for round in 0..20_000 {
         let mut frame = noise.frame(round % 80).to_vec();
         if let [first, second, third, ..] = &mut frame[..] {

@@ -22,6 +22,7 @@ use ottla_wire::{
         update_features_request::FeatureUpdateKey,
     },
 };
+use rand::{RngExt, SeedableRng};
 
 use crate::{
     broker::{Process, binary, errors_of, free_port},
@@ -82,7 +83,14 @@ fn killing_one_of_three_brokers_at_a_time_loses_nothing() {
     let (kills, seed) = kills_and_seed();
     real::run(|io| async move {
         let nodes = (0..NODES).map(|index| Some(start(dir.path(), &all, index)));
-        let run = kill_in_turn(&io, dir.path(), &all, nodes.collect(), kills, Rng(seed));
+        let run = kill_in_turn(
+            &io,
+            dir.path(),
+            &all,
+            nodes.collect(),
+            kills,
+            Rng::seed_from_u64(seed),
+        );
         let within = Duration::from_secs(90 + 5 * kills);
         // Pin the future here, so that the brokers that it owns are still alive after a timeout.
         let mut run = std::pin::pin!(run);
@@ -135,15 +143,15 @@ async fn kill_in_turn(
     let mut load = Load::start(io, addresses.join(","), 3).await;
     let admin = Admin::new(io.clone(), &addresses).unwrap();
     for _ in 0..kills {
-        for _ in 0..rng.below(500) {
+        for _ in 0..rng.random_range(0..500) {
             load.acknowledged.recv().await.unwrap();
         }
         wait_for_full_isr(io, &admin).await;
-        let index = usize::try_from(rng.below(NODES as u64)).unwrap();
+        let index = rng.random_range(0..NODES);
         nodes[index].take().unwrap().kill();
         // Earlier acknowledgements do not show that the surviving brokers make progress.
         while load.acknowledged.try_recv().is_ok() {}
-        for _ in 0..rng.below(500) {
+        for _ in 0..rng.random_range(0..500) {
             load.acknowledged.recv().await.unwrap();
         }
         nodes[index] = Some(start(dir, all, index));

@@ -33,6 +33,7 @@ use ottla_io::{
     Clock, Spawn, Task,
     real::{self, RealIo},
 };
+use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc;
 
 use crate::broker::{Process, command, free_port};
@@ -64,18 +65,7 @@ pub(crate) struct ConsumerHistory {
     committed: BTreeMap<i32, i64>,
 }
 
-/// SplitMix64.
-pub(crate) struct Rng(pub(crate) u64);
-
-impl Rng {
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % bound
-    }
-}
+pub(crate) type Rng = rand::rngs::Xoshiro256PlusPlus;
 
 fn number_from(name: &str) -> Option<u64> {
     env::var(name).ok().map(|text| text.parse().unwrap())
@@ -347,20 +337,21 @@ async fn crash_repeatedly(
     let mut topics: BTreeSet<Str> = BTreeSet::from([TOPIC.into(), "__consumer_offsets".into()]);
     for kill in 0..kills {
         // Vary the time to the next crash, from immediate to thousands of records.
-        let bound = [1, 50, 500, 3_000][usize::try_from(rng.below(4)).unwrap()];
-        for _ in 0..rng.below(bound) {
+        let bound = [1, 50, 500, 3_000][rng.random_range(0..4_usize)];
+        for _ in 0..rng.random_range(0..bound) {
             acknowledged.recv().await.unwrap();
         }
-        if rng.below(2) == 0 {
+        if rng.random_ratio(1, 2) {
             change_topics(&admin, kill, &mut topics).await;
         }
 
         model.crash(broker);
-        if rng.below(4) == 0 {
+        if rng.random_ratio(1, 4) {
             // Also crash during recovery. The sleep picks the crash time; it does not wait for a
             // condition.
             let starting = model.command(&data, port).spawn().unwrap();
-            io.sleep(Duration::from_micros(rng.below(150_000))).await;
+            io.sleep(Duration::from_micros(rng.random_range(0..150_000)))
+                .await;
 
             model.crash(Process::unready(starting, &data, port));
         }
@@ -405,7 +396,7 @@ pub(crate) fn crash_under_load(model: &dyn CrashModel, data: &Path) {
     let broker = model.start(data, free_port());
     let within = Duration::from_secs(60 + 2 * kills);
     real::run(|io| async move {
-        let run = run(io.clone(), model, broker, kills, Rng(seed));
+        let run = run(io.clone(), model, broker, kills, Rng::seed_from_u64(seed));
         io.timeout(within, run).await.expect("the run timed out");
     })
     .unwrap();
