@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 
 use crate::{
     connection::{Connection, ConnectionConfig},
-    error::RequestError,
+    error::{ConnectError, RequestError},
 };
 
 /// A connection that opens on first use and reopens after it ends. Clones share it.
@@ -89,7 +89,7 @@ impl<I: Io> Peer<I> {
 
     /// Boxed, so that the handshake is compiled once and not into every caller of [`Peer::call`].
     #[inline(never)]
-    fn open(&self) -> BoxFuture<'_, Result<Connection, RequestError>> {
+    fn open(&self) -> BoxFuture<'_, Result<Connection, ConnectError>> {
         let Shared {
             host, port, config, ..
         } = &*self.shared;

@@ -65,7 +65,7 @@ impl BrokerLifecycle {
         timeouts.quorum_fetch_timeout = settings.timing.fetch;
         let mut task = LifecycleTask {
             io: io.clone(),
-            broker_changes: BrokerChanges(metadata.subscribe()),
+            broker_changes: BrokerChanges(metadata.cache.subscribe()),
             metadata,
             machine: Lifecycle::new(io.now().monotonic, timeouts, previous_epoch),
             endpoints,
@@ -134,12 +134,15 @@ impl<I: Io> LifecycleTask<I> {
                     want_fence,
                     want_shut_down,
                 }) => Request::Heartbeat(BrokerHeartbeatRequest {
-                    broker_id: self.metadata.node_id(),
+                    broker_id: self.metadata.cache.node_id(),
                     broker_epoch,
-                    current_metadata_offset: self.metadata.applied_offset(),
+                    current_metadata_offset: self.metadata.cache.applied_offset(),
                     want_fence,
                     want_shut_down,
-                    cordoned_log_dirs: self.metadata.cordoned_log_dirs(),
+                    cordoned_log_dirs: self
+                        .metadata
+                        .status
+                        .cordoned_log_dirs(&self.metadata.cache.image()),
                     unknown_tagged_fields: vec![clock_field(self.io.now().wall)],
                     ..Default::default()
                 }),
@@ -147,22 +150,22 @@ impl<I: Io> LifecycleTask<I> {
                 Some(Output::Rejected(error)) => {
                     let why =
                         format!("the controller rejected this broker's registration: {error}");
-                    return self.metadata.fail(why);
+                    return self.metadata.status.fail(why);
                 }
             };
-            input = Input::Response(self.metadata.submit(request).await);
+            input = Input::Response(self.metadata.controller.submit(request).await);
         }
     }
 
     /// Steps the machine and publishes its state, which must precede the returned request.
     fn step(&mut self, input: Input) -> Option<Output> {
         let node = NodeStatus {
-            is_ready: self.metadata.is_live(),
+            is_ready: self.metadata.cache.is_live(),
             is_shutting_down: *self.shutting_down.borrow(),
-            session_timeout: self.metadata.session_timeout(),
+            session_timeout: self.metadata.cache.session_timeout(),
         };
         let output = self.machine.step(self.io.now().monotonic, node, input);
-        self.metadata.publish_lifecycle(&self.machine);
+        self.metadata.status.publish_lifecycle(&self.machine);
         self.registered.send_replace(self.machine.broker_epoch());
         output
     }
@@ -172,16 +175,16 @@ impl<I: Io> LifecycleTask<I> {
         let timer = OptionFuture::from(due.map(|due| self.io.sleep_until(due)));
         tokio::select! {
             biased;
-            () = self.metadata.reregistration_requested() => Input::DataLoss,
+            () = self.metadata.status.reregistration_requested() => Input::DataLoss,
             Ok(()) = self.shutting_down.changed() => Input::Tick,
-            () = self.metadata.controller_moved() => Input::ControllerMoved,
+            () = self.metadata.controller.moved() => Input::ControllerMoved,
             () = self.broker_changes.next() => Input::BrokersChanged,
             Some(()) = timer => Input::Tick,
         }
     }
 
     fn registration(&self, previous_broker_epoch: i64) -> BrokerRegistrationRequest {
-        let registration = self.metadata.registration(self.incarnation);
+        let registration = self.metadata.status.registration(self.incarnation);
         let listener = |endpoint: &Endpoint| Listener {
             name: endpoint.listener.clone(),
             host: endpoint.host.clone(),
@@ -197,7 +200,7 @@ impl<I: Io> LifecycleTask<I> {
         };
         BrokerRegistrationRequest {
             broker_id: registration.broker_id,
-            cluster_id: self.metadata.cluster_id().clone(),
+            cluster_id: self.metadata.cache.cluster_id().clone(),
             incarnation_id: registration.incarnation,
             listeners: self.endpoints.iter().map(listener).collect(),
             features: registration.features.iter().map(feature).collect(),

@@ -53,14 +53,16 @@ impl<I: Io> Broker<I> {
         };
         let groups = Groups::new(io.clone(), storage.clone(), settings.groups.clone());
         let listener_groups = groups.clone();
-        metadata.add_listener(move |image, delta| listener_groups.publish(image, delta));
+        metadata
+            .cache
+            .add_listener(move |image, delta| listener_groups.publish(image, delta));
         // A cluster node knows the cluster's quotas only once the first image is published.
         let warned = Once::new();
-        metadata.add_listener(move |image, _| {
+        metadata.cache.add_listener(move |image, _| {
             warned.call_once(|| describe_client_quotas::warn_of_quotas(image))
         });
         let node_id = settings.node_id;
-        metadata.add_listener(move |image, delta| {
+        metadata.cache.add_listener(move |image, delta| {
             metadata::config_warnings::warn_of_configs(node_id, image, delta);
         });
         let fetch_sessions = FetchSessions::new(
@@ -128,7 +130,7 @@ impl<I: Io> Broker<I> {
                 endpoint.port = address.port();
             }
         }
-        if self.metadata.quorum().is_some() {
+        if self.metadata.raft.quorum().is_some() {
             // A cluster node reports its endpoints when it registers.
             return Ok((network, endpoints));
         }
@@ -159,7 +161,7 @@ impl<I: Io> RunningBroker<I> {
     /// cluster rejects its registration. The caller must then shut it down. It recovers at the next
     /// start.
     pub fn failed(&self) -> impl Future<Output = Arc<str>> + Send + use<I> {
-        let mut failed = self.broker.metadata.failed();
+        let mut failed = self.broker.metadata.status.failed();
         async move {
             let failed = failed.wait_for(Option::is_some).await;
             let reason = failed.ok().and_then(|reason| reason.clone());
@@ -191,7 +193,7 @@ impl<I: Io> RunningBroker<I> {
         // then look for another coordinator.
         self.broker.groups.shutdown();
         let metadata = &self.broker.metadata;
-        if let Some(quorum) = metadata.quorum() {
+        if let Some(quorum) = metadata.raft.quorum() {
             quorum.stop().await;
         }
         self.network.shutdown(&self.broker).await;
@@ -199,7 +201,11 @@ impl<I: Io> RunningBroker<I> {
         let epoch = match &self.lifecycle {
             Some(lifecycle) => lifecycle.epoch(),
             // A standalone node registered itself at start-up.
-            None => metadata.quorum().is_none().then(|| metadata.broker_epoch()),
+            None => metadata
+                .raft
+                .quorum()
+                .is_none()
+                .then(|| metadata.cache.broker_epoch()),
         };
         match epoch {
             Some(epoch) => self.broker.storage.shutdown_as(epoch).await,

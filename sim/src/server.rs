@@ -371,7 +371,7 @@ impl Server {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let serves = |running: &RunningBroker<SimIo>| {
-            !self.is_broker || running.broker().metadata.is_unfenced()
+            !self.is_broker || running.broker().metadata.status.is_unfenced()
         };
         self.with(|state| state.running.as_ref().is_some_and(serves))
             && self.node.process().is_some()
@@ -390,7 +390,8 @@ impl Server {
     /// The offset of the last applied metadata record, or `None` if the server is not running.
     #[must_use]
     pub fn applied_offset(&self) -> Option<i64> {
-        let applied = |running: &RunningBroker<SimIo>| running.broker().metadata.applied_offset();
+        let applied =
+            |running: &RunningBroker<SimIo>| running.broker().metadata.cache.applied_offset();
         self.with(|state| state.running.as_ref().map(applied))
     }
 

@@ -155,7 +155,7 @@ fn print_banner(config: &BrokerConfig, running: &RunningBroker<RealIo>) -> std::
         None => String::new(),
     };
     let ottla = tool::program_name();
-    let cluster = running.broker().metadata.cluster_id().clone();
+    let cluster = running.broker().metadata.cache.cluster_id().clone();
     let mut out = std::io::stdout().lock();
     writeln!(
         out,

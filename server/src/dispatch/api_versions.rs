@@ -52,13 +52,16 @@ pub async fn handle<I: Io>(
             max_version: feature.supported.max,
             ..Default::default()
         });
-    let epoch = broker.metadata.applied_offset();
-    let image = broker.metadata.image();
+    let epoch = broker.metadata.cache.applied_offset();
+    let image = broker.metadata.cache.image();
     let in_log = image
         .features()
         .iter()
         .map(|(name, &level)| (name.clone(), level));
-    let quorum = (Str::from_static(KRAFT.name), broker.metadata.quorum_level());
+    let quorum = (
+        Str::from_static(KRAFT.name),
+        broker.metadata.raft.quorum_level(),
+    );
     let is_served = |name: &str| find(name).is_some_and(|feature| feature.is_served);
     let finalized = in_log
         .chain([quorum])

@@ -27,6 +27,7 @@ pub async fn handle<I: Io>(
     };
     if broker
         .metadata
+        .raft
         .quorum()
         .is_some_and(|quorum| !quorum.is_leader())
     {

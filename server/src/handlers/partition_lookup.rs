@@ -20,7 +20,7 @@ pub(super) fn resolve<I: Io>(
     if by_id {
         // A topic whose partitions failed to open exists only in the image.
         let known = broker.storage.topic_name(id).or_else(|| {
-            let image = broker.metadata.image();
+            let image = broker.metadata.cache.image();
             image.topic_name(id).map(|name| Arc::from(name.as_str()))
         });
         return known
@@ -55,7 +55,7 @@ pub(super) fn find_hosted<I: Io>(
     id: Uuid,
 ) -> Result<PartitionHandle<I>, ErrorCode> {
     let expected_id = match id.is_zero() {
-        true => broker.metadata.image().topic_id(&name.topic),
+        true => broker.metadata.cache.image().topic_id(&name.topic),
         false => Some(id),
     };
     let has_expected_id = |partition: &PartitionHandle<I>| {
@@ -68,7 +68,7 @@ pub(super) fn find_hosted<I: Io>(
         .get(name)
         .filter(has_expected_id)
         .ok_or_else(|| {
-            let image = broker.metadata.image();
+            let image = broker.metadata.cache.image();
             let topic = image.topic(&name.topic);
             if !id.is_zero() && topic.is_some_and(|topic| topic.id != id) {
                 return ErrorCode::UnknownTopicId;
@@ -93,7 +93,7 @@ pub(super) struct OfflineReplicas {
 impl OfflineReplicas {
     pub(super) fn of<I: Io>(broker: &Broker<I>) -> Self {
         Self {
-            node_id: broker.metadata.node_id(),
+            node_id: broker.metadata.cache.node_id(),
             replicas: broker.storage.offline_replicas(),
         }
     }

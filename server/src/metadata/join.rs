@@ -3,28 +3,22 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, RwLock, atomic::AtomicI64},
+    sync::Arc,
 };
 
 use ottla_core::{
-    controller::{Controller, ControllerSettings, ProducerIdBlock},
-    limits::{CONTROLLER_REQUESTS_WAITING_MAX, METADATA_DELTAS_WAITING_MAX},
     metadata::MetadataImage,
     quorum::{ElectionState, LogEnd, ReplicaKey, VoterHistory},
 };
 use ottla_io::Io;
 use ottla_wire::{Str, Uuid};
-use tokio::sync::{Mutex, broadcast, mpsc, watch};
 
 use super::{
-    ClusterSettings, Metadata, MetadataSettings, Shared, StartError,
-    clock::ClockSkewDetector,
-    cluster::Cluster,
-    controller_registration,
-    driver::Driver,
+    BrokerStatus, ClusterSettings, Metadata, MetadataCache, MetadataSettings, StartError,
+    controller_client,
+    controller_driver::{Driver, Member},
     format::BootstrapSettings,
     load::{Loaded, load_bootstrap, load_snapshot, log_voters},
-    member::Member,
     partition_config::metadata_partition_config,
     publish::Publisher,
     start::{directory_id, format, random_uuid, read_quorum_state, registration},
@@ -32,7 +26,7 @@ use super::{
 use crate::{
     quorum::{
         AutoJoinSettings, METADATA_PARTITION_DIR, QUORUM_STATE, Quorum, QuorumSettings,
-        QuorumState, Voters, metadata_partition,
+        QuorumState, RaftManager, Voters, metadata_partition,
     },
     storage::{Leadership, PartitionHandle, Storage},
 };
@@ -51,19 +45,11 @@ pub(super) async fn join<I: Io>(
     let stored = read_quorum_state(&io, &dir).await?;
     let stored = stored.as_ref().map(QuorumState::election);
     let log = open_log(&storage, &settings, stored.map_or(0, |state| state.epoch)).await?;
-    let controller = || {
-        Controller::new(ControllerSettings {
-            node_id: settings.node_id,
-            is_alone: false,
-            file: settings.file.clone(),
-            max_bytes_between_snapshots: settings.max_bytes_between_snapshots,
-            max_snapshot_interval: settings.max_snapshot_interval,
-        })
-    };
+    let controller = || settings.new_controller();
     let (controller, loaded) = load_snapshot(&io, dir.clone(), controller).await?;
     let bootstrap = load_bootstrap(&io, &settings.metadata_log_dir).await?;
 
-    let failed = watch::channel(None).0;
+    let status = BrokerStatus::new(registration(&io, &settings, &storage).await?, false);
     let history = history(&settings, cluster, &loaded, &log, &dir).await?;
     let is_static = history.at(i64::MAX).record().is_none();
     let state = ElectionState::recover(stored, log.durable_end().unwrap_or_default(), is_static);
@@ -80,49 +66,33 @@ pub(super) async fn join<I: Io>(
         history,
         state,
         storage.clone(),
-        log.clone(),
-        failed.clone(),
+        log,
+        status.failed.clone(),
     );
     if let Some(id) = loaded.snapshot {
         quorum.on_snapshot(id);
     }
-    quorum.on_replayed(LogEnd {
-        epoch: loaded.epoch,
-        offset: loaded.next_offset,
-    });
-    let member = Member {
-        quorum: quorum.clone(),
-        leader: quorum.leader(),
-        unpersisted: quorum.start_fetching(cluster.fetching),
-        next: loaded.next_offset,
+    let (epoch, offset) = (loaded.epoch, loaded.next_offset);
+    let unpersisted = quorum.start_fetching(cluster.fetching);
+    let member = Member::new(
+        quorum.clone(),
+        unpersisted,
+        LogEnd { epoch, offset },
         bootstrap,
-        clock: ClockSkewDetector::default(),
-    };
-    let (requests, receiver) = mpsc::channel(CONTROLLER_REQUESTS_WAITING_MAX);
-    let shared = Arc::new(Shared {
-        cluster_id: Str::from(storage.cluster_id()),
-        directory_id,
-        epoch: state.epoch,
-        voters: None,
-        registration: registration(&io, &settings, &storage).await?,
-        log,
-        // Clients are not served from this image until the node has caught up.
-        image: RwLock::new(MetadataImage::clone(controller.image())),
-        applied: AtomicI64::new(loaded.next_offset - 1),
-        requests,
-        listeners: std::sync::Mutex::new(Vec::new()),
-        published: broadcast::channel(METADATA_DELTAS_WAITING_MAX).0,
-        failed,
-        producer_ids: Mutex::new(ProducerIdBlock {
-            first: 0,
-            length: 0,
-        }),
-        settings: Arc::clone(&settings),
-        cluster: Some(Cluster::new(quorum.clone())),
-    });
+    );
+    let cluster_id = Str::from(storage.cluster_id());
+    // Clients are not served from this image until the node has caught up.
+    let image = MetadataImage::clone(controller.image());
+    let cache = MetadataCache::new(
+        Arc::clone(&settings),
+        cluster_id,
+        image,
+        loaded.next_offset - 1,
+    );
+    let (metadata, receiver) = Metadata::new(cache, RaftManager::of_quorum(quorum.clone()), status);
     let mut driver = Driver::new(
         io.clone(),
-        Arc::clone(&shared),
+        metadata.clone(),
         controller,
         Publisher::new(storage, Arc::clone(&settings)),
         dir,
@@ -131,10 +101,10 @@ pub(super) async fn join<I: Io>(
     driver.voter_changes = Some(voter_changes);
     let running = driver.run(receiver, Some(member));
     io.spawn_detached("metadata", Box::pin(running));
-    let metadata = Metadata { shared };
     if cluster.roles.controller {
-        let own = controller_registration::registration(&settings, random_uuid(&io));
-        let registering = controller_registration::run(io.clone(), metadata.clone(), own);
+        let own = controller_client::registration::request(&settings, random_uuid(&io));
+        let registering =
+            controller_client::registration::run(io.clone(), Arc::clone(&metadata.controller), own);
         io.spawn_detached("own-registration", Box::pin(registering));
         let (is_named, joins) = (cluster.is_named, cluster.joins_quorum);
         let auto_join = quorum.maintain_voter_entry(AutoJoinSettings { is_named, joins });

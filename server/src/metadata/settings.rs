@@ -4,6 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use ottla_core::{
     config::{Entries, listeners},
+    controller::{Controller, ControllerSettings},
     limits::DISCONNECT_ELECTION_DELAY_MAX,
     metadata::Endpoint,
     quorum::Timing,
@@ -73,6 +74,17 @@ pub struct ClusterSettings {
 }
 
 impl MetadataSettings {
+    /// A controller with an empty image.
+    pub(super) fn new_controller(&self) -> Controller {
+        Controller::new(ControllerSettings {
+            node_id: self.node_id,
+            is_alone: self.cluster.is_none(),
+            file: self.file.clone(),
+            max_bytes_between_snapshots: self.max_bytes_between_snapshots,
+            max_snapshot_interval: self.max_snapshot_interval,
+        })
+    }
+
     /// Extracts the settings from a validated configuration.
     #[must_use]
     pub fn new(config: &BrokerConfig) -> Self {

@@ -1,27 +1,18 @@
 //! Startup of a standalone node: formats the directory if needed, and becomes leader of the quorum
 //! and of all partitions.
 
-use std::{
-    io,
-    path::PathBuf,
-    sync::{Arc, RwLock, atomic::AtomicI64},
-};
+use std::{io, path::PathBuf, sync::Arc};
 
 use ottla_core::{
-    controller::{
-        Controller, ControllerSettings, Input, ProducerIdBlock, Request, RequestError, Response,
-        SelfRegistration, broker_features,
-    },
-    limits::{CONTROLLER_REQUESTS_WAITING_MAX, METADATA_DELTAS_WAITING_MAX},
+    controller::{Input, Request, RequestError, Response, SelfRegistration, broker_features},
     log::checkpoint,
 };
 use ottla_io::{Disk, Io};
 use ottla_wire::{Str, Uuid};
-use tokio::sync::{Mutex, broadcast, mpsc, watch};
 
 use super::{
-    Metadata, MetadataSettings, Shared, controller_registration,
-    driver::{DriveError, Driver},
+    BrokerStatus, Metadata, MetadataCache, MetadataSettings, controller_client,
+    controller_driver::{DriveError, Driver},
     format::{BootstrapSettings, FormatSettings, format_if_needed},
     join::join,
     load::{LoadError, Loaded, load_bootstrap, load_log, load_snapshot},
@@ -30,8 +21,8 @@ use super::{
 };
 use crate::{
     quorum::{
-        EncodeBatchError, METADATA_PARTITION_DIR, QUORUM_STATE, QuorumState, SnapshotError,
-        encode_control, leader_change, metadata_partition, quorum_records,
+        EncodeBatchError, METADATA_PARTITION_DIR, QUORUM_STATE, QuorumState, RaftManager,
+        SnapshotError, encode_control, leader_change, metadata_partition, quorum_records,
     },
     storage::{Acks, AppendError, CreateError, Origin, PartitionHandle, Storage},
 };
@@ -135,15 +126,7 @@ impl<I: Io> Metadata<I> {
             .create(name.clone(), id, config, known_epoch)
             .await?;
 
-        let new_controller = || {
-            Controller::new(ControllerSettings {
-                node_id: settings.node_id,
-                is_alone: true,
-                file: settings.file.clone(),
-                max_bytes_between_snapshots: settings.max_bytes_between_snapshots,
-                max_snapshot_interval: settings.max_snapshot_interval,
-            })
-        };
+        let new_controller = || settings.new_controller();
         let (mut controller, mut loaded) = load_snapshot(&io, dir.clone(), new_controller).await?;
         load_log(&log, dir.clone(), &mut controller, &mut loaded).await?;
         let bootstrap = load_bootstrap(&io, &settings.metadata_log_dir).await?;
@@ -154,31 +137,16 @@ impl<I: Io> Metadata<I> {
         storage.set_leader(&name, epoch);
         let log_end = begin_epoch(&io, &log, settings.node_id, epoch, &loaded).await?;
 
-        let (requests, receiver) = mpsc::channel(CONTROLLER_REQUESTS_WAITING_MAX);
-        let shared = Arc::new(Shared {
-            cluster_id: Str::from(storage.cluster_id()),
-            directory_id,
-            epoch,
-            voters: loaded.voters.map(Arc::new),
-            registration: registration(&io, &settings, &storage).await?,
-            log,
-            image: RwLock::new(controller.image().clone()),
-            applied: AtomicI64::new(log_end - 1),
-            requests,
-            listeners: std::sync::Mutex::new(Vec::new()),
-            published: broadcast::channel(METADATA_DELTAS_WAITING_MAX).0,
-            failed: watch::channel(None).0,
-            producer_ids: Mutex::new(ProducerIdBlock {
-                first: 0,
-                length: 0,
-            }),
-            settings: Arc::clone(&settings),
-            cluster: None,
-        });
+        let (cluster_id, image) = (Str::from(storage.cluster_id()), controller.image().clone());
+        let (metadata, receiver) = Self::new(
+            MetadataCache::new(Arc::clone(&settings), cluster_id, image, log_end - 1),
+            RaftManager::standalone(log, directory_id, epoch, loaded.voters),
+            BrokerStatus::new(registration(&io, &settings, &storage).await?, true),
+        );
         let publisher = Publisher::new(storage, Arc::clone(&settings));
         let mut driver = Driver::new(
             io.clone(),
-            Arc::clone(&shared),
+            metadata.clone(),
             controller,
             publisher,
             dir,
@@ -195,7 +163,7 @@ impl<I: Io> Metadata<I> {
         driver.go_live();
         driver.finish_effects().await?;
         io.spawn_detached("metadata", Box::pin(driver.run(receiver, None)));
-        Ok(Self { shared })
+        Ok(metadata)
     }
 }
 
@@ -343,12 +311,12 @@ async fn register<I: Io>(
     incarnation: Uuid,
 ) -> Result<(), StartError> {
     if driver.controller.image().supports_controller_registration() {
-        let controller = controller_registration::registration(settings, incarnation);
+        let controller = controller_client::registration::request(settings, incarnation);
         driver
             .call(Request::RegisterController(controller))
             .await??;
     }
-    let registration = Box::new(driver.shared.registration.clone());
+    let registration = Box::new(driver.metadata.status.registration.clone());
     driver.call(Request::RegisterBroker(registration)).await??;
     let broker_id = settings.node_id;
     driver.call(Request::UnfenceBroker { broker_id }).await??;

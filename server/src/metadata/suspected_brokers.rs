@@ -15,17 +15,17 @@ use ottla_core::{limits::LEADER_SUSPICION_PERIOD, time::Instant};
 /// The broker epoch and expiry time of each suspicion. A broker with a different epoch has
 /// restarted and is not suspected.
 #[derive(Debug, Default)]
-pub(super) struct SuspectedBrokers(Mutex<BTreeMap<i32, (i64, Instant)>>);
+pub(crate) struct SuspectedBrokers(Mutex<BTreeMap<i32, (i64, Instant)>>);
 
 impl SuspectedBrokers {
     /// Suspects a broker that closed its connection or did not respond.
-    pub(super) fn insert(&self, now: Instant, id: i32, epoch: i64) {
+    pub(crate) fn insert(&self, now: Instant, id: i32, epoch: i64) {
         let mut suspected = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         suspected.insert(id, (epoch, now.after(LEADER_SUSPICION_PERIOD)));
     }
 
     /// Whether the broker is suspected in this epoch, so that its leaderships may be about to move.
-    pub(super) fn contains(&self, now: Instant, id: i32, epoch: i64) -> bool {
+    pub(crate) fn contains(&self, now: Instant, id: i32, epoch: i64) -> bool {
         let suspected = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let found = suspected.get(&id);
         found.is_some_and(|(suspected, until)| *suspected == epoch && now < *until)

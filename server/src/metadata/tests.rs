@@ -3,16 +3,18 @@
 use std::{
     future::Future,
     path::{Path, PathBuf},
+    sync::RwLock,
     time::Duration,
 };
 
 use futures_util::FutureExt;
 use ottla_core::{
     controller::{Request, Response},
-    metadata::SupportedVersions,
+    metadata::{ConfigResource, MetadataDelta, MetadataImage, SupportedVersions},
 };
 use ottla_io::{Clock, Disk, real::RealIo};
 use ottla_wire::{
+    Str, Uuid,
     messages::{
         BrokerRegistrationRequest, CreateTopicsRequest, DeleteTopicsRequest,
         broker_registration_request::Feature, create_topics_request::CreatableTopic,
@@ -82,6 +84,7 @@ impl Node {
         };
         match self
             .metadata
+            .controller
             .submit(Request::CreateTopics(request))
             .await
             .unwrap()
@@ -98,6 +101,7 @@ impl Node {
         };
         match self
             .metadata
+            .controller
             .submit(Request::DeleteTopics(request))
             .await
             .unwrap()
@@ -124,15 +128,15 @@ async fn until(io: &RealIo, condition: impl Fn() -> bool) {
 fn an_empty_directory_is_formatted_and_led_in_epoch_1() {
     run(|io, dir| async move {
         let node = start(&io, &config(&dir, &[])).await;
-        assert_eq!(node.metadata.leader_epoch(), 1);
+        assert_eq!(node.metadata.raft.leader_epoch(), 1);
         {
-            let image = node.metadata.image();
+            let image = node.metadata.cache.image();
             assert_eq!(image.metadata_version(), 30);
             assert_eq!(image.feature("transaction.version"), 2);
             let broker = image.broker(1).unwrap();
             assert!(broker.is_active());
             assert_eq!(broker.endpoint("PLAINTEXT").unwrap().port, 9092);
-            assert_eq!(broker.log_dirs, [node.metadata.directory_id()]);
+            assert_eq!(broker.log_dirs, [node.metadata.raft.directory_id()]);
             let default = ConfigResource::broker_default();
             assert_eq!(image.config(&default, "min.insync.replicas"), Some("1"));
         }
@@ -163,28 +167,31 @@ fn acknowledged_changes_are_visible_immediately_and_survive_a_restart() {
         assert!(node.hosts("orders", 2) && node.hosts("gone", 0));
         assert_eq!(node.delete("gone").await, 0);
         assert!(!node.hosts("gone", 0));
-        let before = node.metadata.image().topic("orders").unwrap().clone();
-        let first = node.metadata.next_producer_id().await.unwrap();
-        assert_eq!(node.metadata.next_producer_id().await.unwrap(), first + 1);
+        let before = node.metadata.cache.image().topic("orders").unwrap().clone();
+        let first = node.metadata.controller.next_producer_id().await.unwrap();
+        assert_eq!(
+            node.metadata.controller.next_producer_id().await.unwrap(),
+            first + 1
+        );
         node.stop().await;
 
         let node = start(&io, &config).await;
-        assert_eq!(node.metadata.leader_epoch(), 2);
+        assert_eq!(node.metadata.raft.leader_epoch(), 2);
         assert!(node.hosts("orders", 2) && !node.hosts("gone", 0));
-        let after = node.metadata.image().topic("orders").unwrap().clone();
+        let after = node.metadata.cache.image().topic("orders").unwrap().clone();
         assert_eq!(after.id, before.id);
         assert_eq!(
             after.partitions[&0].leader_epoch, 1,
             "a restarted leader has a new epoch"
         );
         assert_eq!(
-            node.metadata.image().topic_configs("orders")["cleanup.policy"],
+            node.metadata.cache.image().topic_configs("orders")["cleanup.policy"],
             "compact"
         );
-        assert!(node.metadata.image().topic_configs("gone").is_empty());
+        assert!(node.metadata.cache.image().topic_configs("gone").is_empty());
         // The previous run's producer id block is never reused.
         assert_eq!(
-            node.metadata.next_producer_id().await.unwrap(),
+            node.metadata.controller.next_producer_id().await.unwrap(),
             first + 1000
         );
         node.stop().await;
@@ -207,7 +214,7 @@ fn a_start_from_a_snapshot_gives_the_same_image_as_one_from_the_log() {
             "{snapshots:?}"
         );
         let ids = |node: &Node| {
-            let image = node.metadata.image();
+            let image = node.metadata.cache.image();
             image
                 .topics()
                 .map(|t| (t.name.clone(), t.id))
@@ -217,7 +224,7 @@ fn a_start_from_a_snapshot_gives_the_same_image_as_one_from_the_log() {
         node.stop().await;
         let node = start(&io, &config).await;
         assert_eq!(ids(&node), before);
-        assert_eq!(node.metadata.image().metadata_version(), 30);
+        assert_eq!(node.metadata.cache.image().metadata_version(), 30);
         node.stop().await;
     });
 }
@@ -250,7 +257,7 @@ fn corrupt_latest_snapshot_falls_back_to_the_previous_one() {
         io.disk().replace(&part, whole).await.unwrap();
 
         let node = start(&io, &config).await;
-        assert_eq!(node.metadata.image().topics().count(), topics);
+        assert_eq!(node.metadata.cache.image().topics().count(), topics);
         assert!(io.disk().metadata(&part).await.is_err());
         node.stop().await;
     });
@@ -261,7 +268,7 @@ fn a_partition_that_cannot_be_opened_is_opened_once_the_disk_allows_it() {
     run(|io, dir| async move {
         let node = start(&io, &config(&dir, &[])).await;
         let (sender, mut changes) = mpsc::unbounded_channel();
-        node.metadata.add_listener(move |_, delta| {
+        node.metadata.cache.add_listener(move |_, delta| {
             for (_, change) in delta.changed_topics() {
                 let _ = sender.send((change.name.clone(), change.partitions.clone()));
             }
@@ -289,7 +296,7 @@ fn no_op_request_completes_while_partitions_are_being_created() {
         // Polling once submits the request.
         assert!(creating.as_mut().now_or_never().is_none());
         let nothing_new = Request::UnfenceBroker { broker_id: 1 };
-        node.metadata.submit(nothing_new).await.unwrap();
+        node.metadata.controller.submit(nothing_new).await.unwrap();
         assert!(creating.as_mut().now_or_never().is_none());
         // A request that changes metadata waits for the earlier change.
         assert_eq!(node.create("small", 1, &[]).await, 0);
@@ -307,8 +314,11 @@ fn controller_handles_requests_while_its_node_opens_partitions_at_startup() {
         let node = start(&io, &config(&dir, &clustered)).await;
         let metadata = &node.metadata;
         // Wait until the node has registered itself as a controller.
-        until(&io, || metadata.image().controllers().next().is_some()).await;
-        let broker = metadata.shared.registration.clone();
+        until(&io, || {
+            metadata.cache.image().controllers().next().is_some()
+        })
+        .await;
+        let broker = metadata.status.registration.clone();
         let feature = |(name, versions): (Str, SupportedVersions)| Feature {
             name,
             min_supported_version: versions.min,
@@ -322,19 +332,21 @@ fn controller_handles_requests_while_its_node_opens_partitions_at_startup() {
             log_dirs: broker.log_dirs,
             ..Default::default()
         };
-        let registered = metadata.submit(Request::TakeIn(Box::new(request)));
+        let registered = metadata
+            .controller
+            .submit(Request::TakeIn(Box::new(request)));
         registered.await.unwrap();
         let unfence = Request::UnfenceBroker { broker_id: 1 };
-        metadata.submit(unfence.clone()).await.unwrap();
+        metadata.controller.submit(unfence.clone()).await.unwrap();
         assert_eq!(node.create("large", 300, &[]).await, 0);
         assert!(!node.hosts("large", 0));
         // Make the node treat that registration as its own.
-        metadata.registration(broker.incarnation);
+        metadata.status.registration(broker.incarnation);
         let mut creating = Box::pin(node.create("small", 1, &[]));
         assert!(creating.as_mut().now_or_never().is_none());
-        until(&io, || metadata.image().topic("small").is_some()).await;
+        until(&io, || metadata.cache.image().topic("small").is_some()).await;
         // This request changes nothing.
-        metadata.submit(unfence).await.unwrap();
+        metadata.controller.submit(unfence).await.unwrap();
         assert!(creating.as_mut().now_or_never().is_none());
         assert_eq!(creating.await, 0);
         assert!((0..300).all(|partition| node.hosts("large", partition)));
@@ -475,7 +487,7 @@ fn listener_sees_every_change_before_the_response() {
         node.create("early", 1, &[]).await;
         let seen = Arc::new(std::sync::Mutex::new(Vec::new()));
         let sink = Arc::clone(&seen);
-        node.metadata.add_listener(move |_, delta| {
+        node.metadata.cache.add_listener(move |_, delta| {
             sink.lock()
                 .unwrap()
                 .extend(delta.changed_topics().map(|(_, c)| c.name.to_string()));
@@ -538,9 +550,9 @@ fn directory_written_by_apache_kafka_loads_unchanged() {
         let config = config(&dir, &[]);
         for epoch in 2..4 {
             let node = start(&io, &config).await;
-            assert_eq!(node.metadata.leader_epoch(), epoch);
+            assert_eq!(node.metadata.raft.leader_epoch(), epoch);
             {
-                let image = node.metadata.image();
+                let image = node.metadata.cache.image();
                 let topics: Vec<_> = image.topics().map(|t| t.name.as_str()).collect();
                 assert_eq!(topics, ["t1"]);
                 let topic = image.topic("t1").unwrap();
@@ -560,7 +572,7 @@ fn directory_written_by_apache_kafka_loads_unchanged() {
             }
             assert!(node.hosts("t1", 2) && !node.hosts("gone", 0));
             assert_eq!(
-                node.metadata.voters().unwrap().voters[0].endpoints[0].port,
+                node.metadata.raft.voters().unwrap().voters[0].endpoints[0].port,
                 21371
             );
             node.stop().await;

@@ -81,11 +81,15 @@ impl<I: Io> Partitions<I> {
             let hosted = self.storage.get(&name);
             hosted.map_or(1, |hosted| hosted.config().min_insync_replicas)
         };
-        Counts::of(&self.metadata.image(), self.metadata.node_id(), min_isr)
+        Counts::of(
+            &self.metadata.cache.image(),
+            self.metadata.cache.node_id(),
+            min_isr,
+        )
     }
 
     fn is_controller(&self) -> bool {
-        let quorum = self.metadata.quorum();
+        let quorum = self.metadata.raft.quorum();
         quorum.is_none_or(crate::quorum::Quorum::is_leader)
     }
 }

@@ -43,7 +43,7 @@ impl ConnectionQuotas {
         );
         let listener_quotas = Arc::clone(&quotas);
         let settings = Arc::new(broker.settings.metadata.clone());
-        broker.metadata.add_listener(move |image, delta| {
+        broker.metadata.cache.add_listener(move |image, delta| {
             if changes_broker_config(&settings, delta) {
                 listener_quotas.resize(max_connections(&settings, image));
             }
@@ -52,7 +52,7 @@ impl ConnectionQuotas {
         // listener.
         quotas.resize(max_connections(
             &broker.settings.metadata,
-            &broker.metadata.image(),
+            &broker.metadata.cache.image(),
         ));
         quotas
     }

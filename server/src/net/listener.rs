@@ -204,12 +204,12 @@ async fn accept<I: Io>(
     alive: mpsc::Sender<()>,
 ) {
     let name = settings.name;
-    if !settings.is_for_controllers && shared.broker.metadata.quorum().is_some() {
+    if !settings.is_for_controllers && shared.broker.metadata.raft.quorum().is_some() {
         // Until the broker is unfenced, it could serve stale metadata to clients.
         tokio::select! {
             biased;
             _ = phase.wait_for(|phase| *phase != Phase::Serving) => return,
-            () = shared.broker.metadata.wait_until_unfenced() => {}
+            () = shared.broker.metadata.status.wait_until_unfenced() => {}
         }
     }
     let mut failed_at = None;
@@ -282,7 +282,9 @@ impl<I: Io> Shared<I> {
     /// Waits until the creation rate allows another connection.
     async fn throttle_creation(&self) {
         let (io, metadata) = (&self.broker.io, &self.broker.metadata);
-        let rate = metadata.with_broker_layers(|_, layers| connections_per_second(layers));
+        let rate = metadata
+            .cache
+            .with_broker_layers(|_, layers| connections_per_second(layers));
         let wait = {
             let mut creation_throttle = self
                 .creation_throttle
@@ -315,7 +317,9 @@ impl<I: Io> Shared<I> {
     ) -> Option<ConnectionGuard<I>> {
         let ip = ip.to_canonical();
         let metadata = &self.broker.metadata;
-        let limits = metadata.with_broker_layers(|_, layers| PerIpLimits::new(layers));
+        let limits = metadata
+            .cache
+            .with_broker_layers(|_, layers| PerIpLimits::new(layers));
         let max = self.hosts.limit(&self.broker.io, &limits, ip).await;
         {
             let mut per_ip = self.per_ip.lock().unwrap_or_else(PoisonError::into_inner);
@@ -397,7 +401,8 @@ async fn serve<I: Io>(
         shared
             .broker
             .metadata
-            .on_broker_disconnected(&shared.broker.io, *broker_id);
+            .controller
+            .probe_for_exits(&shared.broker.io, Some(*broker_id));
     }
     match &closed {
         CloseReason::Idle => marks::CONNECTION_IDLE.reach(),

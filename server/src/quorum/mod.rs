@@ -6,6 +6,7 @@
 //! | election | this file; `driver.rs`, `wire.rs`, `state_file.rs`, `leader_discovery.rs`, `mismatches.rs` |
 //! | voter set | `voters.rs`, `membership.rs`, `voter_changes.rs`, `auto_join.rs` |
 //! | following the leader | `fetcher.rs`, `fetch_snapshot.rs`, `unpersisted.rs` |
+//! | the log, also on a standalone node | `raft_manager.rs` |
 //! | formats | `records.rs`, `snapshot.rs` |
 //!
 //! The election is behind a mutex, and any task that receives an event steps it. One task executes
@@ -23,6 +24,7 @@ mod fetcher;
 mod leader_discovery;
 mod membership;
 mod mismatches;
+mod raft_manager;
 mod records;
 mod snapshot;
 mod state_file;
@@ -69,6 +71,7 @@ use self::{
 };
 pub use self::{
     connections::LeaderRequestError,
+    raft_manager::RaftManager,
     records::{DecodeBatchError, EncodeBatchError, LogRecord, decode_batches},
     snapshot::{SnapshotError, SnapshotId, list_snapshots},
     state_file::{QUORUM_STATE, QuorumState},

@@ -22,7 +22,7 @@ use super::{Shared, is_metadata, recovery_election::request_election};
 
 /// Reports assignments until the storage is closed.
 pub(super) async fn run<I: Io>(shared: Arc<Shared<I>>) {
-    let mut machine = Assignments::new(shared.metadata.node_id());
+    let mut machine = Assignments::new(shared.metadata.cache.node_id());
     while let Some(mut input) = next_input(&shared, &machine).await {
         while let Some(directories) = step(&shared, &mut machine, input) {
             input = send(&shared, directories).await;
@@ -56,7 +56,7 @@ fn step<I: Io>(
     input: Input,
 ) -> Option<Vec<DirectoryData>> {
     // The image stays locked, so that a confirmation cannot overwrite one from newer metadata.
-    let image = shared.metadata.image();
+    let image = shared.metadata.cache.image();
     let (mut next, mut outputs, mut request) = (Some(input), Vec::new(), None);
     while let Some(input) = next.take() {
         machine.step(shared.io.now().monotonic, &image, input, &mut outputs);
@@ -69,7 +69,7 @@ fn step<I: Io>(
                     shared.storage.confirm_move_target(&name, directory);
                 }
                 Output::Send(directories) => request = Some(directories),
-                Output::Reregister => shared.metadata.request_reregistration(),
+                Output::Reregister => shared.metadata.status.request_reregistration(),
                 Output::StartElection(election) => {
                     let election = Box::pin(request_election(Arc::clone(shared), election));
                     shared.io.spawn_detached("recovery-election", election);
@@ -94,7 +94,7 @@ fn inspect<I: Io>(
     let names = names.into_iter().filter(|name| !is_metadata(name));
     let replicas = names.map(|name| {
         let partition = image.partition(&name.topic, name.partition);
-        let assigned = partition.and_then(|it| it.directory(shared.metadata.node_id()));
+        let assigned = partition.and_then(|it| it.directory(shared.metadata.cache.node_id()));
         let local = LocalReplica {
             hosted: storage.get(&name).map(|replica| replica.status()),
             directory: storage.directory_of(&name),
@@ -116,12 +116,12 @@ async fn send<I: Io>(shared: &Shared<I>, directories: Vec<DirectoryData>) -> Inp
         }
     }
     let request = Request::AssignReplicas(AssignReplicasToDirsRequest {
-        broker_id: shared.metadata.node_id(),
-        broker_epoch: shared.metadata.broker_epoch(),
+        broker_id: shared.metadata.cache.node_id(),
+        broker_epoch: shared.metadata.cache.broker_epoch(),
         directories,
         ..Default::default()
     });
-    match shared.metadata.submit(request).await {
+    match shared.metadata.controller.submit(request).await {
         Ok(Response::AssignReplicas(response)) => Input::Response(response),
         _ => Input::RequestFailed,
     }

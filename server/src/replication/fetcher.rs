@@ -201,8 +201,13 @@ impl<I: Io> Fetcher<I> {
         tracing::debug!(leader = self.leader, %error, "fetch from the leader failed");
         // Only on the first failure: a leader that only this broker cannot reach remains the
         // leader.
-        if connection.backoff == REPLICA_RETRY_MIN {
-            self.shared.metadata.suspect_broker(self.now(), self.leader);
+        let metadata = &self.shared.metadata;
+        if connection.backoff == REPLICA_RETRY_MIN
+            && let Some(leader) = metadata.cache.image().broker(self.leader)
+        {
+            metadata
+                .suspected
+                .insert(self.now(), leader.id, leader.epoch);
         }
         if let Some(session) = &mut connection.session {
             session.on_error();
@@ -256,8 +261,8 @@ impl<I: Io> Fetcher<I> {
         let metadata = &self.shared.metadata;
         let wait = self.shared.fetching.max_wait(connection.number);
         let me = Follower {
-            id: metadata.node_id(),
-            broker_epoch: metadata.broker_epoch(),
+            id: metadata.cache.node_id(),
+            broker_epoch: metadata.cache.broker_epoch(),
             directory_id: Uuid::ZERO,
         };
         let peer = self.peer(connection).ok_or(RequestError::NotSent)?;
@@ -284,9 +289,12 @@ impl<I: Io> Fetcher<I> {
     /// Returns the client for this connection. The leader's address may change when it restarts.
     fn peer(&self, connection: &mut FetchConnection<I>) -> Option<Peer<I>> {
         let Shared { io, metadata, .. } = &*self.shared;
-        let image = metadata.image();
+        let image = metadata.cache.image();
         let endpoint = image.broker(self.leader)?.endpoint(&self.shared.listener)?;
-        let (me, address) = (metadata.node_id(), (endpoint.host.as_str(), endpoint.port));
+        let (me, address) = (
+            metadata.cache.node_id(),
+            (endpoint.host.as_str(), endpoint.port),
+        );
         Some(fetch_client::connect(io, me, &mut connection.peer, address))
     }
 
@@ -397,7 +405,7 @@ impl<I: Io> Fetcher<I> {
             ..Default::default()
         };
         let request = ListOffsetsRequest {
-            replica_id: self.shared.metadata.node_id(),
+            replica_id: self.shared.metadata.cache.node_id(),
             topics: vec![ListOffsetsTopic {
                 name: Str::from(&*entry.name.topic),
                 partitions: vec![partition],

@@ -75,7 +75,7 @@ impl IsrChanges {
                 request,
                 with_epochs: true,
             };
-            let results = match shared.metadata.submit(request).await {
+            let results = match shared.metadata.controller.submit(request).await {
                 Ok(Response::AlterPartition(response)) => results(&response),
                 _ => BTreeMap::new(),
             };
@@ -140,8 +140,8 @@ impl IsrChanges {
             }
         }
         let request = AlterPartitionRequest {
-            broker_id: shared.metadata.node_id(),
-            broker_epoch: shared.metadata.broker_epoch(),
+            broker_id: shared.metadata.cache.node_id(),
+            broker_epoch: shared.metadata.cache.broker_epoch(),
             topics,
             ..Default::default()
         };

@@ -52,8 +52,8 @@ impl<I: Io> Shared<I> {
         name: &TopicPartition,
         act: impl FnOnce(&mut Throttle, u64) -> T,
     ) -> Option<T> {
-        let me = self.metadata.node_id();
-        let rate = throttles::rate(&self.metadata.image(), Side::Follower, me, me, name)?;
+        let me = self.metadata.cache.node_id();
+        let rate = throttles::rate(&self.metadata.cache.image(), Side::Follower, me, me, name)?;
         let mut throttle = self.throttle.lock().unwrap_or_else(PoisonError::into_inner);
         Some(act(&mut throttle, rate))
     }
@@ -88,7 +88,7 @@ async fn run<I: Io>(shared: Arc<Shared<I>>) {
     let isr = IsrChanges::start(&shared);
     let mut fetchers: BTreeMap<i32, Arc<Fetcher<I>>> = BTreeMap::new();
     let outbox = Arc::clone(shared.storage.outbox());
-    let quorum = shared.metadata.quorum();
+    let quorum = shared.metadata.raft.quorum();
     if quorum.is_some() {
         let reporter = Box::pin(dir_assignments::run(Arc::clone(&shared)));
         shared.io.spawn_detached("dir-assignments", reporter);
@@ -121,4 +121,21 @@ async fn run<I: Io>(shared: Arc<Shared<I>>) {
 
 fn is_metadata(name: &TopicPartition) -> bool {
     &*name.topic == METADATA_TOPIC
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn topic_whose_name_is_a_prefix_of_the_metadata_topic_is_an_ordinary_topic() {
+        let topics = [
+            "_",
+            "__cluster",
+            "__cluster_metadata",
+            "__cluster_metadata-0",
+        ];
+        let results = topics.map(|topic| is_metadata(&TopicPartition::new(topic, 0)));
+        assert_eq!(results, [false, false, true, false]);
+    }
 }

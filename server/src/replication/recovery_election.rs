@@ -12,11 +12,11 @@ use super::Shared;
 
 /// Sends ElectLeaders for the partitions for which the controller did not elect a leader itself.
 pub(super) async fn request_election<I: Io>(shared: Arc<Shared<I>>, election: RecoveryElection) {
-    let mut updates = shared.metadata.subscribe();
+    let mut updates = shared.metadata.cache.subscribe();
     let deadline = election.next_timer();
     let leaderless = loop {
         let now = shared.io.now().monotonic;
-        let result = election.poll(now, &shared.metadata.image());
+        let result = election.poll(now, &shared.metadata.cache.image());
         if let Some(leaderless) = result {
             break leaderless;
         }
@@ -41,7 +41,12 @@ pub(super) async fn request_election<I: Io>(shared: Arc<Shared<I>>, election: Re
         ..Default::default()
     };
     // If this fails, the controller elects a leader at its next leader rebalance.
-    if let Err(error) = shared.metadata.submit(Request::ElectLeaders(request)).await {
+    if let Err(error) = shared
+        .metadata
+        .controller
+        .submit(Request::ElectLeaders(request))
+        .await
+    {
         tracing::debug!(%error, "ElectLeaders failed");
     }
 }

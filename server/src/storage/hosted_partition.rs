@@ -8,7 +8,9 @@ use std::{
 use ottla_core::{
     limits::CACHED_READ_POSITIONS_MAX,
     log::Effect,
-    partition::{Answer, AppendError, EffectId, Input, Output, Partition, Ticket, TopicPartition},
+    partition::{
+        Answer, AppendError, EffectId, Input, IsrChange, Output, Partition, Ticket, TopicPartition,
+    },
     replica::{self, Replica},
     time::Instant,
 };
@@ -16,10 +18,7 @@ use ottla_io::Io;
 use tokio::sync::{Notify, oneshot};
 
 use super::{
-    Uuid,
-    effect_executor::LogLocation,
-    log_location::PauseRequest,
-    outbox::{PendingRequests, ReplicaOutbox},
+    Uuid, effect_executor::LogLocation, log_location::PauseRequest, outbox::ReplicaOutbox,
     partition_dirs::METADATA_TOPIC,
 };
 
@@ -65,8 +64,9 @@ pub(super) struct ReplicaState {
     /// The move that waits for all changes to the files to pause.
     pub(super) pause_request: Option<PauseRequest>,
     name: TopicPartition,
-    /// The pending requests to other nodes. Changes are signalled through `outbox`.
-    pending: PendingRequests,
+    /// The ISR change that awaits the controller's response.
+    pub(super) pending_isr: Option<IsrChange>,
+    /// Signals changes of that, and of the partition's pending fetch.
     outbox: Arc<ReplicaOutbox>,
     /// See [`ReplicaState::has_new_anchor`].
     anchor: Option<i64>,
@@ -145,7 +145,7 @@ impl<I: Io> HostedPartition<I> {
             wakes_at: None,
             pause_request: None,
             name: name.clone(),
-            pending: PendingRequests::default(),
+            pending_isr: None,
             outbox: Arc::clone(&location.outbox),
             read_positions: VecDeque::new(),
             waiting: BTreeMap::new(),
@@ -273,18 +273,15 @@ impl ReplicaState {
                         let _ = waiting.send(answer);
                     }
                 }
-                Output::Fetch(fetch) => {
-                    self.pending.fetch = fetch;
-                    self.outbox.copying.mark_dirty(&self.name);
-                }
+                Output::Fetch(_) => self.outbox.copying.mark_dirty(&self.name),
                 Output::AlterIsr(change) => {
-                    self.pending.isr = Some(change);
+                    self.pending_isr = Some(change);
                     self.outbox.copying.mark_dirty(&self.name);
                 }
                 Output::Reopen { .. } => {
                     self.read_positions.clear();
                     self.effects.clear();
-                    self.pending = PendingRequests::default();
+                    self.pending_isr = None;
                 }
             },
             replica::Output::FaultChanged => self.outbox.placing.mark_dirty(&self.name),
@@ -317,15 +314,6 @@ impl ReplicaState {
         self.read_positions
             .remove(at)
             .map(|(.., position)| position)
-    }
-
-    pub(super) fn pending_requests(&self) -> PendingRequests {
-        self.pending.clone()
-    }
-
-    /// Lets the caller clear a pending request whose response has arrived.
-    pub(super) fn update_pending(&mut self, update: impl FnOnce(&mut PendingRequests)) {
-        update(&mut self.pending);
     }
 
     /// Whether the point at which crash recovery can start has advanced since the last call.

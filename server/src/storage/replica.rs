@@ -1,7 +1,7 @@
 //! The interface between a partition and the replication tasks.
 
 use ottla_core::{
-    partition::{Input, IsrAnswer, IsrChange, LeaderLog, ReplicaFetch},
+    partition::{Input, IsrAnswer, IsrChange, LeaderLog, Partition, ReplicaFetch},
     quorum::LogEnd,
     replica::{self, Fault, assignments::HostedReplica},
     time::Instant,
@@ -13,12 +13,16 @@ use super::{PartitionHandle, PendingRequests, ReplicaFault, Uuid};
 impl<I: Io> PartitionHandle<I> {
     /// The partition's pending Fetch and AlterPartition requests.
     pub fn pending_requests(&self) -> PendingRequests {
-        self.hosted.state().pending_requests()
+        let state = self.hosted.state();
+        PendingRequests {
+            fetch: state.partition().and_then(Partition::pending_fetch),
+            isr: state.pending_isr.clone(),
+        }
     }
 
     /// The fetch that awaits the leader's response.
     pub(crate) fn pending_fetch(&self) -> Option<ReplicaFetch> {
-        self.hosted.state().machine.as_ref()?.pending_fetch()
+        self.hosted.state().partition()?.pending_fetch()
     }
 
     /// Stops leading followers until this replica is elected again.
@@ -75,18 +79,16 @@ impl<I: Io> PartitionHandle<I> {
         if !self.hosted.is_of(topic_id) {
             return false;
         }
-        self.hosted.state().update_pending(|pending| {
-            pending.fetch.take_if(|fetch| *fetch == to);
-        });
         self.hosted.send(Input::LeaderAnswered { to, leader });
         true
     }
 
     /// Delivers the controller's response to the ISR change `to`.
     pub fn on_alter_partition_response(&self, to: IsrChange, answer: IsrAnswer) {
-        self.hosted.state().update_pending(|pending| {
-            pending.isr.take_if(|change| *change == to);
-        });
+        self.hosted
+            .state()
+            .pending_isr
+            .take_if(|change| *change == to);
         self.hosted.send(Input::IsrAnswered { to, answer });
     }
 

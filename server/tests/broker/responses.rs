@@ -94,7 +94,7 @@ fn appended_produce_releases_its_frame_while_it_waits_for_a_follower() {
         let follower_never_fetches = Leadership::Here {
             epoch: 1,
             version: 1,
-            members: vec![(broker.metadata.node_id(), true), (99, true)],
+            members: vec![(broker.metadata.cache.node_id(), true), (99, true)],
         };
         let name = TopicPartition::new("t", 0);
         let storage = &broker.storage;
@@ -177,7 +177,7 @@ fn request_by_topic_id_does_not_match_an_older_topic_of_the_same_name() {
         let (former, config) = (Uuid::from_parts(7, 7), PartitionConfig::default());
         let created = broker.storage.create(name, former, config, 0);
         created.await.unwrap();
-        let new = broker.metadata.image().topic_id("t").unwrap();
+        let new = broker.metadata.cache.image().topic_id("t").unwrap();
         let mut stream = env.connect().await;
         for (topic_id, expected) in [
             (new, ErrorCode::NotLeaderOrFollower),
@@ -214,7 +214,7 @@ fn request_by_topic_id_does_not_match_an_older_topic_of_the_same_name() {
 fn recreated_topic_is_not_served_from_the_old_topics_partition() {
     with_broker(&[], |env| async move {
         create(&env, "t").await;
-        let topic_id = env.broker().metadata.image().topic("t").unwrap().id;
+        let topic_id = env.broker().metadata.cache.image().topic("t").unwrap().id;
         let (storage, name) = (&env.broker().storage, TopicPartition::new("t", 0));
         let config = storage.get(&name).unwrap().config();
         // Simulates a broker that has just seen the deletion and the re-creation, and has not yet
@@ -355,7 +355,7 @@ fn replication_throttle_rate_is_described_as_set() {
     /// `ConfigType` of a long.
     const LONG: i8 = 5;
     with_broker(&[], |env| async move {
-        let id = env.broker().metadata.node_id();
+        let id = env.broker().metadata.cache.node_id();
         let admin = Admin::new(env.io.clone(), [env.address.to_string()]).unwrap();
         let (broker, rate) = (
             ConfigResource::broker(id),
@@ -455,7 +455,7 @@ fn duplicate_group_in_a_request_is_returned_once() {
 fn topic_id_requested_under_many_names_is_described_once() {
     with_broker(&[], |env| async move {
         create(&env, "t").await;
-        let topic_id = env.broker().metadata.image().topic("t").unwrap().id;
+        let topic_id = env.broker().metadata.cache.image().topic("t").unwrap().id;
         let topic = |number: i32| MetadataRequestTopic {
             topic_id,
             name: Some(number.to_string().into()),

@@ -1,6 +1,6 @@
 //! A node's persisted election state for the metadata quorum, read directly from its disk.
 
-use ottla::metadata::QuorumState;
+use ottla::quorum::QuorumState;
 
 use super::WorkloadEvent;
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use ottla::metadata::METADATA_PARTITION_DIR;
+use ottla::quorum::METADATA_PARTITION_DIR;
 use ottla_client::Topic;
 
 use super::harness::Harness;

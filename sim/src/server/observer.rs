@@ -14,7 +14,7 @@ use std::{
 
 use ottla::{
     broker::Broker,
-    metadata::{METADATA_PARTITION_DIR, SnapshotId},
+    quorum::{METADATA_PARTITION_DIR, SnapshotId},
     storage::TopicPartition as StoragePartition,
 };
 use ottla_core::metadata::{MetadataDelta, MetadataImage, PartitionImage};
@@ -70,11 +70,12 @@ impl ClusterObserver {
             broker: Arc::downgrade(broker),
             next: Arc::new(AtomicI64::new(snapshot_end)),
         };
-        let id = broker.metadata.node_id();
+        let id = broker.metadata.cache.node_id();
         self.state().brokers.insert(id, Arc::downgrade(broker));
         let listener = observed.clone();
         broker
             .metadata
+            .cache
             .add_listener(move |image, delta| listener.on_metadata_change(image, delta));
         observed
     }
@@ -99,7 +100,7 @@ impl ObservedNode {
                 if let Some(partition) = image.partition_by_id(topic, index)
                     && let Some(leader) = partition.leader()
                 {
-                    let is_leader = leader == broker.metadata.node_id();
+                    let is_leader = leader == broker.metadata.cache.node_id();
                     let name = StoragePartition::new(change.name.as_str(), index);
                     let log_end = is_leader
                         .then(|| log_end(&broker, &name, partition))
@@ -184,7 +185,7 @@ impl ObservedNode {
         let Some(broker) = self.broker.upgrade() else {
             return;
         };
-        let applied = broker.metadata.applied_offset();
+        let applied = broker.metadata.cache.applied_offset();
         let mut next = self.next.load(Ordering::Relaxed);
         if applied < next {
             return;

@@ -18,7 +18,7 @@ pub async fn handle<I: Io>(
         broker_id: request.broker_id,
         broker_epoch: Some(request.broker_epoch),
     };
-    match broker.metadata.submit_local(request).await {
+    match broker.metadata.controller.submit_local(request).await {
         Ok(Response::ProducerIds(block)) => AllocateProducerIdsResponse {
             producer_id_start: block.first,
             producer_id_len: i32::try_from(block.length).unwrap_or(i32::MAX),

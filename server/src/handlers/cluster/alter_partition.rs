@@ -21,7 +21,7 @@ pub async fn handle<I: Io>(
         request,
         with_epochs: context.api_version >= WITH_EPOCHS,
     };
-    match broker.metadata.submit_local(request).await {
+    match broker.metadata.controller.submit_local(request).await {
         Ok(Response::AlterPartition(response)) => response,
         outcome => AlterPartitionResponse {
             error_code: controller_error_code(&outcome),

@@ -16,6 +16,7 @@ pub async fn handle<I: Io>(
 ) -> AssignReplicasToDirsResponse {
     match broker
         .metadata
+        .controller
         .submit_local(Request::AssignReplicas(request))
         .await
     {

@@ -18,6 +18,7 @@ pub async fn handle<I: Io>(
     let broker_id = request.broker_id;
     match broker
         .metadata
+        .controller
         .submit_local(Request::Heartbeat(request))
         .await
     {

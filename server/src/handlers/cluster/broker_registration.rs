@@ -21,11 +21,11 @@ pub async fn handle<I: Io>(
         error_code: code,
         ..Default::default()
     };
-    if request.cluster_id != *broker.metadata.cluster_id() {
+    if request.cluster_id != *broker.metadata.cache.cluster_id() {
         return rejected(ErrorCode::InconsistentClusterId as i16);
     }
     let request = Request::TakeIn(Box::new(request));
-    match broker.metadata.submit_local(request).await {
+    match broker.metadata.controller.submit_local(request).await {
         Ok(Response::Registered { broker_epoch }) => BrokerRegistrationResponse {
             broker_epoch,
             ..Default::default()

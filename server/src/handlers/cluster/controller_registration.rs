@@ -18,7 +18,7 @@ pub async fn handle<I: Io>(
     request: ControllerRegistrationRequest,
 ) -> ControllerRegistrationResponse {
     let request = Request::RegisterController(request);
-    match broker.metadata.submit_local(request).await {
+    match broker.metadata.controller.submit_local(request).await {
         Ok(_) => ControllerRegistrationResponse::default(),
         Err(error) => ControllerRegistrationResponse {
             error_code: error.code as i16,

@@ -73,20 +73,23 @@ fn controllers<I: Io>(
         port: port.into(),
         ..Default::default()
     };
-    let (metadata, me) = (&broker.metadata, broker.metadata.node_id());
-    let (leader, voters) = match metadata.quorum() {
+    let (metadata, me) = (&broker.metadata, broker.metadata.cache.node_id());
+    let (leader, voters) = match metadata.raft.quorum() {
         Some(quorum) => {
             let voters = quorum.voters();
             let voters = voters.iter().map(|one| (one.key.id, one.endpoint.clone()));
             (quorum.leader().borrow().id, voters.collect())
         }
-        None => (Some(me), vec![(me, metadata.settings().controller.clone())]),
+        None => (
+            Some(me),
+            vec![(me, metadata.cache.settings().controller.clone())],
+        ),
     };
     let mut nodes: BTreeMap<i32, DescribeClusterBroker> = voters
         .iter()
         .map(|(id, endpoint)| (*id, node(*id, &endpoint.host, endpoint.port)))
         .collect();
-    for registered in metadata.image().controllers() {
+    for registered in metadata.cache.image().controllers() {
         let mut endpoints = registered.end_points.iter();
         let endpoint = endpoints.find(|one| *one.name == *context.connection.listener);
         if let Some(endpoint) = endpoint {
@@ -97,7 +100,7 @@ fn controllers<I: Io>(
     }
     DescribeClusterResponse {
         endpoint_type: CONTROLLERS,
-        cluster_id: metadata.cluster_id().clone(),
+        cluster_id: metadata.cache.cluster_id().clone(),
         controller_id: leader.unwrap_or(-1),
         brokers: nodes.into_values().collect(),
         ..Default::default()
@@ -109,7 +112,7 @@ fn describe<I: Io>(
     context: &RequestContext,
     request: &DescribeClusterRequest,
 ) -> DescribeClusterResponse {
-    let image = broker.metadata.image();
+    let image = broker.metadata.cache.image();
     let shown = image
         .brokers()
         .filter(|b| !b.fenced || request.include_fenced_brokers);
@@ -126,8 +129,8 @@ fn describe<I: Io>(
     });
     let mut response = DescribeClusterResponse {
         endpoint_type: BROKERS,
-        cluster_id: broker.metadata.cluster_id().clone(),
-        controller_id: broker.metadata.node_id(),
+        cluster_id: broker.metadata.cache.cluster_id().clone(),
+        controller_id: broker.metadata.cache.node_id(),
         brokers: brokers.collect(),
         ..Default::default()
     };

@@ -61,8 +61,13 @@ pub async fn handle<I: Io>(
         create_missing(broker, names.filter_map(|t| t.name.as_ref())).await;
     }
     let now = broker.io.now().monotonic;
-    let image = broker.metadata.image();
-    let is_suspected = |other: &&BrokerRegistration| broker.metadata.is_suspected(now, other);
+    let image = broker.metadata.cache.image();
+    let is_suspected = |other: &&BrokerRegistration| {
+        broker
+            .metadata
+            .suspected
+            .contains(now, other.id, other.epoch)
+    };
     let suspected = image.alive_brokers().filter(is_suspected);
     let view = View {
         suspected: suspected.map(|suspected| suspected.id).collect(),
@@ -88,8 +93,8 @@ pub async fn handle<I: Io>(
     };
     let mut response = MetadataResponse {
         brokers: view.brokers(),
-        cluster_id: Some(broker.metadata.cluster_id().clone()),
-        controller_id: broker.metadata.node_id(),
+        cluster_id: Some(broker.metadata.cache.cluster_id().clone()),
+        controller_id: broker.metadata.cache.node_id(),
         topics,
         ..Default::default()
     };
@@ -107,11 +112,15 @@ pub async fn handle<I: Io>(
 /// Creates the missing topics, if the configuration allows it. A topic whose creation fails or is
 /// slow is reported as unknown.
 async fn create_missing<'a, I: Io>(broker: &Arc<Broker<I>>, names: impl Iterator<Item = &'a Str>) {
-    if !broker.metadata.broker_flag("auto.create.topics.enable") {
+    if !broker
+        .metadata
+        .cache
+        .broker_flag("auto.create.topics.enable")
+    {
         return;
     }
     let missing: BTreeSet<Str> = {
-        let image = broker.metadata.image();
+        let image = broker.metadata.cache.image();
         let is_missing =
             |name: &&Str| image.topic(name).is_none() && validate_topic_name(name).is_ok();
         names.filter(is_missing).map(Str::detach).collect()

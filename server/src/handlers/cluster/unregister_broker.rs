@@ -21,12 +21,16 @@ pub async fn handle<I: Io>(
     // A running cluster broker registers again. A standalone broker registers only at start-up, and
     // would lead nothing until then.
     let is_standalone =
-        broker.metadata.quorum().is_none() && broker_id == broker.metadata.node_id();
+        broker.metadata.raft.quorum().is_none() && broker_id == broker.metadata.cache.node_id();
     let outcome = match is_standalone {
         true => Err(STANDALONE_BROKER),
         false => {
             let request = Request::UnregisterBroker { broker_id };
-            broker.metadata.submit_for(context, request).await
+            broker
+                .metadata
+                .controller
+                .submit_for(context, request)
+                .await
         }
     };
     let (error_code, error_message) = match outcome {

@@ -43,9 +43,9 @@ pub async fn handle<I: Io>(
             if validated.error_code != 0 || request.validate_only {
                 return Ok(validated);
             }
-            let quorum = broker.metadata.quorum();
+            let quorum = broker.metadata.raft.quorum();
             let upgrade = VoterChange::Upgrade(quorum.and_then(Quorum::initial_voters_record));
-            let written = broker.metadata.change_voters(upgrade, Ack::Committed);
+            let written = broker.metadata.raft.change_voters(upgrade, Ack::Committed);
             written.await?;
         }
         update(broker, context, &request, request.validate_only).await
@@ -74,13 +74,13 @@ fn upgrades_kraft_version<I: Io>(
     context: &RequestContext,
     request: &UpdateFeaturesRequest,
 ) -> bool {
-    let quorum = broker.metadata.quorum();
+    let quorum = broker.metadata.raft.quorum();
     let is_handled_locally =
         context.connection.is_for_controllers || quorum.is_none_or(Quorum::is_leader);
     let mut updates = request.feature_updates.iter();
     let requests_upgrade =
         updates.any(|update| update.feature == *KRAFT_VERSION && update.max_version_level > 0);
-    is_handled_locally && requests_upgrade && broker.metadata.quorum_level() == 0
+    is_handled_locally && requests_upgrade && broker.metadata.raft.quorum_level() == 0
 }
 
 async fn update<I: Io>(
@@ -89,7 +89,7 @@ async fn update<I: Io>(
     request: &UpdateFeaturesRequest,
     validate_only: bool,
 ) -> Result<UpdateFeaturesResponse, RequestError> {
-    let voters = broker.metadata.quorum().map(Quorum::voters);
+    let voters = broker.metadata.raft.quorum().map(Quorum::voters);
     let request = Request::UpdateFeatures {
         request: UpdateFeaturesRequest {
             validate_only,
@@ -101,9 +101,14 @@ async fn update<I: Io>(
             .iter()
             .map(|voter| voter.key.id)
             .collect(),
-        quorum_level: broker.metadata.quorum_level(),
+        quorum_level: broker.metadata.raft.quorum_level(),
     };
-    match broker.metadata.submit_for(context, request).await? {
+    match broker
+        .metadata
+        .controller
+        .submit_for(context, request)
+        .await?
+    {
         Response::UpdateFeatures(response) => Ok(response),
         other => {
             let (error_code, error_message) = controller_error(&Ok(other));

@@ -61,6 +61,7 @@ async fn replace_stored<I: Io>(
         .collect();
     let (error_code, message) = match broker
         .metadata
+        .controller
         .submit_for(context, Request::AlterConfigs(request))
         .await
     {

@@ -81,7 +81,7 @@ fn check<I: Io>(
     name: &Str,
     change: impl FnOnce(&mut Entries),
 ) -> Option<(Str, Str)> {
-    let checked = broker.metadata.with_broker_layers(|image, own| {
+    let checked = broker.metadata.cache.with_broker_layers(|image, own| {
         // The broker that forwarded a request has checked it against its own file. A controller
         // that is also a broker checks cluster defaults again: admin clients may reach it directly.
         let is_own = name.is_empty() && image.broker(broker.settings.node_id).is_some();

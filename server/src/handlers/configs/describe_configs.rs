@@ -57,13 +57,13 @@ pub async fn handle<I: Io>(
 ) -> DescribeConfigsResponse {
     // Lock the image for one resource at a time: a waiting writer blocks all other readers.
     let describe = |resource| {
-        broker.metadata.with_broker_layers(|image, layers| {
+        broker.metadata.cache.with_broker_layers(|image, layers| {
             let describer = Describer {
                 image,
                 layers,
                 loggers: &broker.settings.loggers,
                 secret_keys: &broker.settings.secret_keys,
-                node_id: broker.metadata.node_id(),
+                node_id: broker.metadata.cache.node_id(),
                 with_synonyms: request.include_synonyms,
                 with_docs: request.include_documentation,
             };

@@ -101,7 +101,7 @@ fn alter_loggers_of<I: Io>(
     validate_only: bool,
 ) -> Result<(), (ErrorCode, String)> {
     let invalid = |message: String| Err((ErrorCode::InvalidRequest, message));
-    let node_id = broker.metadata.node_id();
+    let node_id = broker.metadata.cache.node_id();
     let name = &resource.resource_name;
     match name.parse::<i32>() {
         Ok(id) if id == node_id => {}
@@ -139,6 +139,7 @@ async fn alter_stored<I: Io>(
         .collect();
     let outcome = broker
         .metadata
+        .controller
         .submit_for(context, Request::IncrementalAlterConfigs(request))
         .await;
     let (error_code, message) = match outcome {

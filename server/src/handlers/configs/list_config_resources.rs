@@ -26,7 +26,7 @@ pub async fn handle<I: Io>(
             ..Default::default()
         };
     };
-    let image = broker.metadata.image();
+    let image = broker.metadata.cache.image();
     let mut found: Vec<(ResourceType, Str)> = Vec::new();
     for kind in types {
         match kind {

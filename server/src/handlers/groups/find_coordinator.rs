@@ -95,8 +95,13 @@ fn look_up<I: Io>(
     key: &Str,
 ) -> Option<Coordinator> {
     let now = broker.io.now().monotonic;
-    let is_suspected = |other: &BrokerRegistration| broker.metadata.is_suspected(now, other);
-    let image = broker.metadata.image();
+    let is_suspected = |other: &BrokerRegistration| {
+        broker
+            .metadata
+            .suspected
+            .contains(now, other.id, other.epoch)
+    };
+    let image = broker.metadata.cache.image();
     coordinator(&image, &context.connection.listener, key, is_suspected)
 }
 
@@ -128,24 +133,24 @@ fn coordinator(
 
 /// Creates the offsets topic if it is missing. If that takes long, the client retries.
 async fn ensure_offsets_topic<I: Io>(broker: &Arc<Broker<I>>) {
-    let exists = broker.metadata.image().topic(OFFSETS_TOPIC).is_some();
+    let exists = broker.metadata.cache.image().topic(OFFSETS_TOPIC).is_some();
     if exists {
         return;
     }
     let mut topic = new_topic(&broker.metadata, &Str::from_static(OFFSETS_TOPIC));
     // The default of 3 is lowered for a cluster that may never grow. A configured value is not, and
     // neither is the default where other nodes vote: their brokers may still be starting.
-    let is_default = broker.metadata.with_broker_layers(|_, layers| {
+    let is_default = broker.metadata.cache.with_broker_layers(|_, layers| {
         let found = layers.broker("offsets.topic.replication.factor");
         found.iter().all(|found| found.source == Source::Default)
     });
-    let voters = broker.metadata.quorum().map(Quorum::voters);
+    let voters = broker.metadata.raft.quorum().map(Quorum::voters);
     let voters = voters.unwrap_or_default().keys();
     let is_alone = voters
         .iter()
-        .all(|voter| voter.id == broker.metadata.node_id());
+        .all(|voter| voter.id == broker.metadata.cache.node_id());
     if is_default && is_alone {
-        let brokers = broker.metadata.image().alive_brokers().count();
+        let brokers = broker.metadata.cache.image().alive_brokers().count();
         let replicas = i16::try_from(brokers).unwrap_or(i16::MAX).max(1);
         topic.replication_factor = topic.replication_factor.min(replicas);
     }

@@ -34,7 +34,7 @@ pub async fn handle<I: Io>(
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut response = OffsetCommitResponse::default();
     {
-        let image = broker.metadata.image();
+        let image = broker.metadata.cache.image();
         for topic in request.topics {
             let (known, topic_response) = split(&image, topic, by_id);
             topics.push(known);

@@ -25,7 +25,7 @@ pub async fn handle<I: Io>(
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut response = OffsetDeleteResponse::default();
     {
-        let image = broker.metadata.image();
+        let image = broker.metadata.cache.image();
         for topic in request.topics {
             let mut topic_response = OffsetDeleteResponseTopic {
                 name: topic.name.clone(),

@@ -61,7 +61,7 @@ async fn fetch<I: Io>(
         ..Default::default()
     };
     let topics = group.topics.map(|topics| {
-        let image = broker.metadata.image();
+        let image = broker.metadata.cache.image();
         let mut known = Vec::with_capacity(topics.len());
         for topic in deduplicate(topics) {
             match resolve(&image, &topic.name, topic.topic_id, by_id) {
@@ -97,7 +97,7 @@ async fn fetch<I: Io>(
     .await
     {
         Response::OffsetFetch(Ok(topics)) => {
-            let image = broker.metadata.image();
+            let image = broker.metadata.cache.image();
             for mut topic in topics {
                 let id = if all {
                     let id = image.topic_id(&topic.topic.name).unwrap_or(Uuid::ZERO);

@@ -34,7 +34,7 @@ pub(super) async fn call_coordinator<I: Io>(
     let Some(not_coordinator) = not_coordinator else {
         return response;
     };
-    let is_leased = broker.metadata.is_leased(broker.io.now().monotonic);
+    let is_leased = broker.metadata.status.is_leased(broker.io.now().monotonic);
     match broker.groups.is_confirmed(group_id, is_leased).await {
         true => response,
         false => not_coordinator,

@@ -40,7 +40,11 @@ pub async fn handle<I: Io>(
                 .is_none_or(|requested| requested.contains(&name))
     };
     // At older metadata versions the controller ignores cordons when it places replicas.
-    let supports_cordons = broker.metadata.image().supports_cordoned_directories();
+    let supports_cordons = broker
+        .metadata
+        .cache
+        .image()
+        .supports_cordoned_directories();
     let mut results = Vec::new();
     for directory in broker.storage.directories() {
         let disk = broker.io.disk();

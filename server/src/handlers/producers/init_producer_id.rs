@@ -34,7 +34,7 @@ pub async fn handle<I: Io>(
         });
     }
     // An idempotent producer has no epoch to bump at the broker: it gets a new id instead.
-    match broker.metadata.next_producer_id().await {
+    match broker.metadata.controller.next_producer_id().await {
         Ok(producer_id) => InitProducerIdResponse {
             producer_id,
             producer_epoch: 0,

@@ -50,12 +50,12 @@ pub async fn handle<I: Io>(
             true => Ack::Committed,
             false => Ack::Appended,
         };
-        if let Some(quorum) = broker.metadata.quorum() {
+        if let Some(quorum) = broker.metadata.raft.quorum() {
             let is_ready = wait_for_new_voter(quorum, new, &endpoints, ack, timeout);
             while_leading(quorum, is_ready).await?;
         }
         let change = VoterChange::Add(voter_entry(new, &endpoints));
-        broker.metadata.change_voters(change, ack).await
+        broker.metadata.raft.change_voters(change, ack).await
     };
     let (error_code, error_message) = error_fields(outcome.await);
     AddRaftVoterResponse {

@@ -38,6 +38,7 @@ pub async fn handle<I: Io>(
     }
     if let Some(local_quorum) = broker
         .metadata
+        .raft
         .quorum()
         .filter(|local_quorum| !local_quorum.is_leader())
     {
@@ -97,21 +98,26 @@ fn downgrade_to_v1(mut response: DescribeQuorumResponse) -> DescribeQuorumRespon
 fn quorum<I: Io>(broker: &Arc<Broker<I>>, version: i16) -> PartitionData {
     let metadata = &broker.metadata;
     let now = broker.io.now().wall.0;
-    let offsets = metadata.log().offsets();
+    let offsets = metadata.raft.log().offsets();
     let mut leader = ReplicaState {
-        replica_id: metadata.node_id(),
+        replica_id: metadata.cache.node_id(),
         log_end_offset: offsets.log_end,
         last_fetch_timestamp: now,
         last_caught_up_timestamp: now,
         ..Default::default()
     };
     // A static quorum does not know its members' directories.
-    if version >= 2 && metadata.voters().is_some() {
-        leader.replica_directory_id = metadata.directory_id();
+    if version >= 2 && metadata.raft.voters().is_some() {
+        leader.replica_directory_id = metadata.raft.directory_id();
     }
-    let voters = metadata.quorum().map(Quorum::voters).unwrap_or_default();
+    let voters = metadata
+        .raft
+        .quorum()
+        .map(Quorum::voters)
+        .unwrap_or_default();
     let (mut current_voters, mut observers) = (vec![leader], Vec::new());
     for replica in metadata
+        .raft
         .quorum()
         .map(Quorum::replica_progress)
         .unwrap_or_default()
@@ -156,8 +162,8 @@ fn quorum<I: Io>(broker: &Arc<Broker<I>>, version: i16) -> PartitionData {
     }
     current_voters.sort_by_key(|voter| voter.replica_id);
     PartitionData {
-        leader_id: metadata.node_id(),
-        leader_epoch: metadata.leader_epoch(),
+        leader_id: metadata.cache.node_id(),
+        leader_epoch: metadata.raft.leader_epoch(),
         high_watermark: offsets.high_watermark,
         current_voters,
         observers,
@@ -166,7 +172,7 @@ fn quorum<I: Io>(broker: &Arc<Broker<I>>, version: i16) -> PartitionData {
 }
 
 fn nodes<I: Io>(broker: &Arc<Broker<I>>) -> Vec<Node> {
-    if let Some(quorum) = broker.metadata.quorum() {
+    if let Some(quorum) = broker.metadata.raft.quorum() {
         let node = |voter: &Voter| Node {
             node_id: voter.key.id,
             listeners: vec![Listener {
@@ -179,8 +185,8 @@ fn nodes<I: Io>(broker: &Arc<Broker<I>>) -> Vec<Node> {
         };
         return quorum.voters().iter().map(node).collect();
     }
-    let endpoint = &broker.metadata.settings().controller;
-    let voters = broker.metadata.voters();
+    let endpoint = &broker.metadata.cache.settings().controller;
+    let voters = broker.metadata.raft.voters();
     let listeners = match voters.as_ref().and_then(|voters| voters.voters.first()) {
         Some(voter) => voter
             .endpoints
@@ -200,7 +206,7 @@ fn nodes<I: Io>(broker: &Arc<Broker<I>>) -> Vec<Node> {
         }],
     };
     vec![Node {
-        node_id: broker.metadata.node_id(),
+        node_id: broker.metadata.cache.node_id(),
         listeners,
         ..Default::default()
     }]

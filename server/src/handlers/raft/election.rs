@@ -18,7 +18,7 @@ pub(super) fn endpoint<I: Io>(
     context: &RequestContext,
     leader: i32,
 ) -> Option<(i32, Str, u16)> {
-    let quorum = broker.metadata.quorum()?;
+    let quorum = broker.metadata.raft.quorum()?;
     let (host, port) = quorum.address_of(leader)?;
     (context.api_version >= 1).then(|| (leader, Str::from(host), port))
 }
@@ -52,12 +52,16 @@ pub(super) fn validate<'a, I: Io>(
     (id, directory_id): (i32, Uuid),
     request: Option<Request>,
 ) -> Result<(&'a Quorum<I>, Request), ErrorCode> {
-    let is_other = |id: &&Str| **id != *broker.metadata.cluster_id();
+    let is_other = |id: &&Str| **id != *broker.metadata.cache.cluster_id();
     if cluster_id.filter(is_other).is_some() {
         return Err(ErrorCode::InconsistentClusterId);
     }
     let request = request.ok_or(ErrorCode::InvalidRequest)?;
-    let quorum = broker.metadata.quorum().ok_or(ErrorCode::InvalidRequest)?;
+    let quorum = broker
+        .metadata
+        .raft
+        .quorum()
+        .ok_or(ErrorCode::InvalidRequest)?;
     if !quorum
         .settings()
         .me

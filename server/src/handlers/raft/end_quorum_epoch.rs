@@ -17,7 +17,7 @@ pub async fn handle<I: Io>(
     _context: &RequestContext,
     request: EndQuorumEpochRequest,
 ) -> EndQuorumEpochResponse {
-    if let Some(quorum) = broker.metadata.quorum()
+    if let Some(quorum) = broker.metadata.raft.quorum()
         && !quorum.has_disk_space().await
     {
         // This node is low on disk space too, and a leader that cannot write is better than none.

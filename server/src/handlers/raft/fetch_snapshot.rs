@@ -32,10 +32,10 @@ pub async fn handle<I: Io>(
         ..Default::default()
     };
     let cluster_id = request.cluster_id.as_ref();
-    if cluster_id.is_some_and(|id| *id != *broker.metadata.cluster_id()) {
+    if cluster_id.is_some_and(|id| *id != *broker.metadata.cache.cluster_id()) {
         return rejected(ErrorCode::InconsistentClusterId);
     }
-    let Some(quorum) = broker.metadata.quorum() else {
+    let Some(quorum) = broker.metadata.raft.quorum() else {
         return rejected(ErrorCode::InvalidRequest);
     };
     let mut topics = Vec::new();
@@ -44,7 +44,7 @@ pub async fn handle<I: Io>(
     for topic in &request.topics {
         let mut partitions = Vec::new();
         for partition in &topic.partitions {
-            let is_metadata = *topic.name == *broker.metadata.log().name().topic;
+            let is_metadata = *topic.name == *broker.metadata.raft.log().name().topic;
             let mut result = if !is_metadata || partition.partition != 0 {
                 failed(ErrorCode::UnknownTopicOrPartition)
             } else if std::mem::replace(&mut is_served, true) {

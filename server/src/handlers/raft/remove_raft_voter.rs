@@ -27,6 +27,7 @@ pub async fn handle<I: Io>(
         Ok(()) => {
             broker
                 .metadata
+                .raft
                 .change_voters(VoterChange::Remove(old), Ack::Committed)
                 .await
         }

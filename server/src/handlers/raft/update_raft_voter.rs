@@ -39,14 +39,19 @@ pub async fn handle<I: Io>(
     let outcome = match checked {
         Ok(()) if request.listeners.is_empty() => Err(NO_LISTENER),
         Ok(()) => {
-            let changed = broker.metadata.change_voters(change, Ack::Appended);
+            let changed = broker.metadata.raft.change_voters(change, Ack::Appended);
             changed.await
         }
         error => error,
     };
     UpdateRaftVoterResponse {
         error_code: error_fields(outcome).0,
-        current_leader: broker.metadata.quorum().map(leader).unwrap_or_default(),
+        current_leader: broker
+            .metadata
+            .raft
+            .quorum()
+            .map(leader)
+            .unwrap_or_default(),
         ..Default::default()
     }
 }
@@ -66,7 +71,7 @@ fn leader<I: Io>(quorum: &Quorum<I>) -> CurrentLeader {
 
 /// Checks that this node is the leader in `epoch`. An update from an earlier epoch may be stale.
 fn check_epoch<I: Io>(broker: &Broker<I>, epoch: i32) -> Result<(), RequestError> {
-    let Some(quorum) = broker.metadata.quorum() else {
+    let Some(quorum) = broker.metadata.raft.quorum() else {
         return Ok(());
     };
     let known = quorum.leader().borrow().epoch;

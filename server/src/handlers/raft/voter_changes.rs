@@ -21,6 +21,7 @@ pub(super) async fn forward<I: Io, R: ApiRequest + Clone + Send>(
 ) -> Result<R::Response, R> {
     let leads_elsewhere = broker
         .metadata
+        .raft
         .quorum()
         .filter(|quorum| !quorum.is_leader());
     match leads_elsewhere {
@@ -37,7 +38,7 @@ pub(super) fn check_cluster<I: Io>(
     broker: &Broker<I>,
     id: Option<&Str>,
 ) -> Result<(), RequestError> {
-    match id.is_none_or(|id| *id == *broker.metadata.cluster_id()) {
+    match id.is_none_or(|id| *id == *broker.metadata.cache.cluster_id()) {
         true => Ok(()),
         false => Err(OTHER_CLUSTER),
     }

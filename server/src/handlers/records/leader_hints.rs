@@ -53,7 +53,7 @@ impl<'a, I: Io> Hints<'a, I> {
     /// Returns a partition's leader (-1 for none) and leader epoch, and records the leader's
     /// endpoint.
     fn leader(&mut self, name: &Str, id: Uuid, partition: i32) -> Option<(i32, i32)> {
-        let image = self.broker.metadata.image();
+        let image = self.broker.metadata.cache.image();
         let topic: Option<&TopicImage> = match id.is_zero() {
             true => image.topic(name),
             false => image.topic_by_id(id),
@@ -71,7 +71,7 @@ impl<'a, I: Io> Hints<'a, I> {
 
 /// The endpoint of the active controller.
 fn controller<I: Io>(broker: &Broker<I>) -> Option<fetch::NodeEndpoint> {
-    let quorum = broker.metadata.quorum()?;
+    let quorum = broker.metadata.raft.quorum()?;
     let node_id = quorum.leader().borrow().id?;
     let (host, port) = quorum.address_of(node_id)?;
     Some(fetch::NodeEndpoint {

@@ -70,7 +70,7 @@ async fn list<I: Io>(
     let epoch = (requested.current_leader_epoch >= 0).then_some(requested.current_leader_epoch);
     let needs_confirmation = isolation.needs_leader() && !spec.is_start();
     if needs_confirmation {
-        let is_leased = broker.metadata.is_leased(broker.io.now().monotonic);
+        let is_leased = broker.metadata.status.is_leased(broker.io.now().monotonic);
         let confirmed = partition.confirm_leadership(is_leased).await;
         confirmed.map_err(|error| errors::of_query(&error))?;
     }

@@ -287,7 +287,7 @@ fn extra_sync_timeout<I: Io>(
     since: Instant,
     (name, id, index): (&Str, Uuid, i32),
 ) -> Duration {
-    let image = broker.metadata.image();
+    let image = broker.metadata.cache.image();
     let topic = image.topic_by_id(id).or_else(|| image.topic(name));
     let partition = topic.and_then(|topic| topic.partition(index));
     match partition.is_some_and(|partition| partition.replicas.len() == 1) {

@@ -41,7 +41,7 @@ pub async fn handle<I: Io>(
     request: DescribeClientQuotasRequest,
 ) -> DescribeClientQuotasResponse {
     let entries = read_filter(&request.components)
-        .map(|filter| find(&broker.metadata.image(), &filter, request.strict));
+        .map(|filter| find(&broker.metadata.cache.image(), &filter, request.strict));
     match entries {
         Ok(entries) => DescribeClientQuotasResponse {
             entries: Some(entries),

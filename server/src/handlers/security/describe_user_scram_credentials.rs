@@ -25,7 +25,7 @@ pub async fn handle<I: Io>(
     let users = request.users.unwrap_or_default();
     let names: Vec<Str> = users.into_iter().map(|user| user.name).collect();
     DescribeUserScramCredentialsResponse {
-        results: find(&broker.metadata.image(), &names),
+        results: find(&broker.metadata.cache.image(), &names),
         ..Default::default()
     }
 }

@@ -17,7 +17,12 @@ pub async fn handle<I: Io>(
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
     let request = Request::AlterReassignments(request);
-    let (error_code, error_message) = match broker.metadata.submit_for(context, request).await {
+    let (error_code, error_message) = match broker
+        .metadata
+        .controller
+        .submit_for(context, request)
+        .await
+    {
         Ok(Response::AlterReassignments(response)) => return response,
         outcome => controller_error(&outcome),
     };

@@ -50,7 +50,12 @@ async fn submit<I: Io>(broker: &Broker<I>, topics: Vec<CreatableTopic>) {
         topics,
         ..Default::default()
     };
-    match broker.metadata.submit(Request::CreateTopics(request)).await {
+    match broker
+        .metadata
+        .controller
+        .submit(Request::CreateTopics(request))
+        .await
+    {
         Ok(Response::CreateTopics(response)) => {
             for topic in response.topics {
                 let code = ErrorCode::from(topic.error_code);

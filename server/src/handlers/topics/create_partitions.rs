@@ -23,6 +23,7 @@ pub async fn handle<I: Io>(
     let names: Vec<Str> = request.topics.iter().map(|t| t.name.clone()).collect();
     let outcome = broker
         .metadata
+        .controller
         .submit_for(context, Request::CreatePartitions(request))
         .await;
     let (error_code, message) = match outcome {

@@ -21,7 +21,12 @@ pub async fn handle<I: Io>(
 ) -> CreateTopicsResponse {
     let names: Vec<Str> = request.topics.iter().map(|t| t.name.clone()).collect();
     let request = Request::CreateTopics(request);
-    let (error_code, message) = match broker.metadata.submit_for(context, request).await {
+    let (error_code, message) = match broker
+        .metadata
+        .controller
+        .submit_for(context, request)
+        .await
+    {
         Ok(Response::CreateTopics(response)) => return response,
         outcome => controller_error(&outcome),
     };

@@ -29,9 +29,14 @@ pub async fn handle<I: Io>(
         .iter()
         .map(|topic| (topic.name.clone(), topic.topic_id));
     let requested: Vec<_> = named.chain(stated).collect();
-    let (error_code, message) = if broker.metadata.broker_flag("delete.topic.enable") {
+    let (error_code, message) = if broker.metadata.cache.broker_flag("delete.topic.enable") {
         let request = Request::DeleteTopics(request);
-        match broker.metadata.submit_for(context, request).await {
+        match broker
+            .metadata
+            .controller
+            .submit_for(context, request)
+            .await
+        {
             Ok(Response::DeleteTopics(response)) => return response,
             outcome => controller_error(&outcome),
         }

@@ -35,13 +35,14 @@ pub async fn handle<I: Io>(
 ) -> DescribeTopicPartitionsResponse {
     let limit = match broker
         .metadata
+        .cache
         .broker_value("max.request.partition.size.limit")
     {
         Some(Value::Integer(limit)) => i32::try_from(limit).unwrap_or(i32::MAX),
         _ => 2000,
     };
     let limit = usize::try_from(limit.min(request.response_partition_limit).max(1)).unwrap_or(1);
-    let image = broker.metadata.image();
+    let image = broker.metadata.cache.image();
     let view = View {
         image: &image,
         listener: &context.connection.listener,

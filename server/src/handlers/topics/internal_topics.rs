@@ -70,7 +70,7 @@ static INTERNAL: [Internal; 3] = [
 
 /// The CreateTopics entry for the automatic creation of `name`.
 pub(crate) fn new_topic<I: Io>(metadata: &Metadata<I>, name: &Str) -> CreatableTopic {
-    let number = |key: &str| match metadata.broker_value(key) {
+    let number = |key: &str| match metadata.cache.broker_value(key) {
         Some(Value::Integer(number)) => Some(number),
         _ => None,
     };

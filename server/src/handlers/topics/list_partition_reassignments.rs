@@ -15,7 +15,12 @@ pub async fn handle<I: Io>(
     request: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
     let request = Request::ListReassignments(request);
-    let (error_code, error_message) = match broker.metadata.submit_for(context, request).await {
+    let (error_code, error_message) = match broker
+        .metadata
+        .controller
+        .submit_for(context, request)
+        .await
+    {
         Ok(Response::ListReassignments(response)) => return response,
         outcome => controller_error(&outcome),
     };

@@ -74,7 +74,7 @@ async fn confirm_leader_before_out_of_range<I: Io>(
     fetches: &[PartitionFetch<I>],
     results: &mut [PartitionResponse],
 ) {
-    let is_leased = broker.metadata.is_leased(broker.io.now().monotonic);
+    let is_leased = broker.metadata.status.is_leased(broker.io.now().monotonic);
     let confirmed = fetches
         .iter()
         .zip(results)

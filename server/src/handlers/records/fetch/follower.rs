@@ -64,7 +64,7 @@ impl Replica {
     /// Rejects fetches with a stale broker epoch, and for partitions that are not assigned to the
     /// replica. Their offsets must not advance the high watermark (KIP-903).
     fn check<I: Io>(&self, broker: &Broker<I>, fetches: &mut [PartitionFetch<I>]) {
-        let image = broker.metadata.image();
+        let image = broker.metadata.cache.image();
         let registered = image.broker(self.id).map_or(-1, |broker| broker.epoch);
         let is_stale = (0..registered).contains(&self.broker_epoch);
         for fetch in fetches {
@@ -91,7 +91,7 @@ impl Replica {
         fetches: &[PartitionFetch<I>],
         broker_epoch: impl Fn(i64) -> Option<i64>,
     ) {
-        if self.id == fetch.broker.metadata.node_id() {
+        if self.id == fetch.broker.metadata.cache.node_id() {
             // This node sent the fetch to discover the leader
             // (`controller.quorum.bootstrap.servers` may include it), and has since become the
             // leader.
@@ -118,7 +118,10 @@ impl Replica {
 /// Sets each partition's throttle state. A throttled partition gets no records while the rate is
 /// exceeded.
 fn throttle<I: Io>(broker: &Broker<I>, replica: &Replica, fetches: &mut [PartitionFetch<I>]) {
-    let (image, me) = (broker.metadata.image(), broker.metadata.node_id());
+    let (image, me) = (
+        broker.metadata.cache.image(),
+        broker.metadata.cache.node_id(),
+    );
     let now = broker.io.now().monotonic;
     for fetch in fetches {
         let Ok(partition) = &fetch.partition else {

@@ -48,7 +48,7 @@ pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>, replica: Option<Replica>
     }
     let permit = read::wait_and_reserve(broker, memory, limits, &fetches).await;
     // Sample this before the read, because the high watermark may become known during it.
-    let is_high_watermark_unknown = broker.metadata.log().is_high_watermark_unknown();
+    let is_high_watermark_unknown = broker.metadata.raft.log().is_high_watermark_unknown();
     let mut results =
         read::read_all(&fetches, limits.max_bytes, permit, PartitionResponse::new).await;
     if replica.is_none() {
@@ -78,7 +78,7 @@ fn partitions<I: Io>(fetch: &Fetch<'_, I>, visibility: Visibility) -> Vec<Partit
 }
 
 fn find<I: Io>(broker: &Broker<I>, key: &FetchSessionKey) -> Result<PartitionHandle<I>, ErrorCode> {
-    let log = broker.metadata.log();
+    let log = broker.metadata.raft.log();
     let is_metadata_topic = key.topic_id == Uuid::METADATA_TOPIC || key.topic == *log.name().topic;
     match is_metadata_topic && key.partition == log.name().partition {
         true => Ok(log.clone()),
@@ -93,13 +93,14 @@ fn has_empty_log<I: Io>(broker: &Broker<I>, requested: &PartitionRequest) -> boo
         end_offset: requested.fetch_offset,
         epoch: requested.last_fetched_epoch,
     };
-    requested.fetch_offset == 0 || broker.metadata.quorum().and_then(Quorum::snapshot) == Some(end)
+    requested.fetch_offset == 0
+        || broker.metadata.raft.quorum().and_then(Quorum::snapshot) == Some(end)
 }
 
 /// Reports the replica's log end offset to the quorum. Returns the broker epoch with which the
 /// progress counts, or `None` for an observer, which does not advance the high watermark.
 fn report_to_quorum<I: Io>(broker: &Broker<I>, replica: &Replica, end: i64) -> Option<i64> {
-    let Some(quorum) = broker.metadata.quorum() else {
+    let Some(quorum) = broker.metadata.raft.quorum() else {
         return Some(replica.broker_epoch);
     };
     let key = ReplicaKey {
@@ -118,7 +119,7 @@ fn add_quorum_leader<I: Io>(
     is_high_watermark_unknown: bool,
     results: &mut [PartitionResponse],
 ) {
-    let Some(quorum) = broker.metadata.quorum() else {
+    let Some(quorum) = broker.metadata.raft.quorum() else {
         return;
     };
     let leader = *quorum.leader().borrow();
@@ -143,7 +144,7 @@ fn offer_snapshot<I: Io>(
     fetches: &[PartitionFetch<I>],
     results: &mut [PartitionResponse],
 ) {
-    let snapshot = broker.metadata.quorum().and_then(Quorum::snapshot);
+    let snapshot = broker.metadata.raft.quorum().and_then(Quorum::snapshot);
     let Some(SnapshotId { end_offset, epoch }) = snapshot else {
         return;
     };

@@ -44,7 +44,7 @@ pub async fn handle<I: Io>(
     context: &RequestContext,
     request: FetchRequest,
 ) -> FetchResponse {
-    let is_ours = |id: &Str| *id == *broker.metadata.cluster_id();
+    let is_ours = |id: &Str| *id == *broker.metadata.cache.cluster_id();
     if !request.cluster_id.as_ref().is_none_or(is_ours) {
         return response::failed(ErrorCode::InconsistentClusterId);
     }

@@ -18,9 +18,9 @@ pub(super) fn select<I: Io>(
     if !broker.settings.reads_by_rack || request.rack_id.is_empty() {
         return;
     }
-    let image = broker.metadata.image();
+    let image = broker.metadata.cache.image();
     let (rack, listener) = (&request.rack_id, &*context.connection.listener);
-    let me = image.broker(broker.metadata.node_id());
+    let me = image.broker(broker.metadata.cache.node_id());
     if me.is_some_and(|me| me.rack.as_ref() == Some(rack)) {
         return;
     }

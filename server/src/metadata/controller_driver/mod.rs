@@ -1,10 +1,18 @@
-//! The metadata task: steps the controller and executes its outputs.
+//! The controller's driver: one task that steps the controller and executes its outputs.
+//!
+//! `effects` applies committed changes to this node, `snapshots` writes and deletes snapshots, and
+//! `member` alternates between following and leading on a node of a multi-node cluster.
+
+mod clock;
+mod effects;
+mod member;
+mod snapshots;
 
 use std::{
     collections::{BTreeMap, VecDeque},
     future::Future,
     path::PathBuf,
-    sync::{Arc, PoisonError},
+    sync::Arc,
 };
 
 use bytes::{Bytes, BytesMut};
@@ -14,29 +22,27 @@ use ottla_core::{
         AppendRejection, Controller, Input, Output, Request, RequestError, Response, Seed,
     },
     limits::METADATA_BATCH_BYTES_MAX,
-    marks,
     metadata::ReplayError,
     partition::Ticket,
     time::Instant,
 };
-use ottla_io::{Disk, Io, Task};
+use ottla_io::Io;
 use ottla_wire::{metadata::MetadataRecord, raft::VotersRecord};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::{
-    ControllerEvent, Shared, effects::Effects, load::LoadError, member::Member, publish::Publisher,
+pub(super) use self::member::Member;
+use self::{
+    effects::Effects,
+    snapshots::{SnapshotTask, snapshot_finished},
 };
+use super::{BrokerStatus, ControllerEvent, LoadError, Metadata, publish::Publisher};
 use crate::{
     quorum::{
-        DecodeBatchError, EncodeBatchError, Leader, SnapshotContents, SnapshotError, SnapshotId,
-        VoterChangeDriver, VoterRequest, encode_batch, encode_control, list_snapshots,
-        quorum_records, write_snapshot,
+        DecodeBatchError, EncodeBatchError, Leader, VoterChangeDriver, VoterRequest, encode_batch,
+        encode_control,
     },
     storage::{Acks, AppendError, AppendOptions, Appended, Origin, ReadError, Storage},
 };
-
-/// The latest snapshot is kept, and the previous one in case the latest is corrupt.
-const SNAPSHOTS_KEPT: usize = 2;
 
 /// A fatal error of the metadata task.
 #[derive(Debug, thiserror::Error)]
@@ -75,47 +81,44 @@ struct AppendOutcome {
 }
 
 /// An encoded batch that is waiting to be appended.
-pub(super) struct Batch {
-    pub(super) base_offset: i64,
-    pub(super) bytes: Bytes,
+struct Batch {
+    base_offset: i64,
+    bytes: Bytes,
     /// The batch's VotersRecord and its offset, if it has one.
-    pub(super) voters: Option<(i64, VotersRecord)>,
+    voters: Option<(i64, VotersRecord)>,
 }
-
-/// A snapshot write in progress.
-type SnapshotTask = Task<Result<SnapshotId, SnapshotError>>;
 
 type Responder = oneshot::Sender<Result<Response, RequestError>>;
 
 pub(super) struct Driver<I: Io> {
-    pub(super) io: I,
-    pub(super) shared: Arc<Shared<I>>,
+    io: I,
+    pub(super) metadata: Metadata<I>,
     pub(super) controller: Controller,
-    pub(super) publisher: Publisher<I>,
-    pub(super) dir: PathBuf,
-    pub(super) last_timestamp: i64,
+    publisher: Publisher<I>,
+    dir: PathBuf,
+    last_timestamp: i64,
     /// The epoch in which this node is or was leader.
-    pub(super) epoch: i32,
+    epoch: i32,
     /// The only append in flight. Later batches wait and are appended together, so that the log
     /// never holds a batch that depends on a rejected one.
     appending: Option<BoxFuture<'static, AppendOutcome>>,
-    pub(super) batches: VecDeque<Batch>,
+    batches: VecDeque<Batch>,
     /// The log rejected the last append. The error is logged once, not for every request.
     is_rejecting: bool,
     waiting: BTreeMap<Ticket, Responder>,
     /// `None` on a standalone node.
     pub(super) voter_changes: Option<VoterChangeDriver<I>>,
     next_ticket: u64,
-    pub(super) snapshot: Option<SnapshotTask>,
-    pub(super) effects: Effects,
+    snapshot: Option<SnapshotTask>,
+    effects: Effects,
     /// Whether changes are applied to the local partitions; false during startup.
-    pub(super) is_live: bool,
+    is_live: bool,
 }
 
 impl<I: Io> Driver<I> {
     pub(super) fn new(
         io: I,
-        shared: Arc<Shared<I>>,
+        metadata: Metadata<I>,
         controller: Controller,
         publisher: Publisher<I>,
         dir: PathBuf,
@@ -123,7 +126,7 @@ impl<I: Io> Driver<I> {
     ) -> Self {
         Self {
             io,
-            shared,
+            metadata,
             controller,
             publisher,
             dir,
@@ -176,7 +179,7 @@ impl<I: Io> Driver<I> {
         member: Option<Member<I>>,
     ) {
         let mut guard = EndGuard {
-            shared: Arc::clone(&self.shared),
+            status: Arc::clone(&self.metadata.status),
             is_ended: false,
         };
         self.run_to_end(&mut requests, member).await;
@@ -188,8 +191,14 @@ impl<I: Io> Driver<I> {
         requests: &mut mpsc::Receiver<ControllerEvent>,
         member: Option<Member<I>>,
     ) {
-        let brokers = self.shared.image().brokers().map(|one| one.id).collect();
-        super::probe::reach_brokers(&self.io, &self.shared, &brokers);
+        let brokers = self
+            .metadata
+            .cache
+            .image()
+            .brokers()
+            .map(|one| one.id)
+            .collect();
+        self.metadata.controller.reach_brokers(&self.io, &brokers);
         let ended = match member {
             None => self.serve(requests, None).await,
             Some(mut member) => self.run_member(&mut member, requests).await,
@@ -207,9 +216,7 @@ impl<I: Io> Driver<I> {
                     self.reply(ticket, answer);
                 }
             }
-            self.shared
-                .failed
-                .send_replace(Some(error.to_string().into()));
+            self.metadata.status.fail(error.to_string());
             self.voter_changes = None;
             requests.close();
             while let Some(event) = requests.recv().await {
@@ -220,12 +227,12 @@ impl<I: Io> Driver<I> {
 
     /// Serves requests as the active controller, until all senders are dropped or this node loses
     /// leadership of the epoch in `led`.
-    pub(super) async fn serve(
+    async fn serve(
         &mut self,
         requests: &mut mpsc::Receiver<ControllerEvent>,
         mut led: Option<(&mut watch::Receiver<Leader>, i32)>,
     ) -> Result<(), DriveError> {
-        let node_id = self.shared.settings.node_id;
+        let node_id = self.metadata.cache.node_id();
         loop {
             self.append_voter_change()?;
             let timer = self.sleep_until(self.controller.next_timer().map(|(at, _)| at));
@@ -280,10 +287,7 @@ impl<I: Io> Driver<I> {
     }
 
     /// Completes at `at`; never if it is `None`.
-    pub(super) fn sleep_until(
-        &self,
-        at: Option<Instant>,
-    ) -> impl Future<Output = ()> + Send + use<I> {
+    fn sleep_until(&self, at: Option<Instant>) -> impl Future<Output = ()> + Send + use<I> {
         let io = self.io.clone();
         async move {
             match at {
@@ -297,7 +301,7 @@ impl<I: Io> Driver<I> {
     fn reject_disk_full(&self, sender: Responder) {
         // The requester may be gone.
         let _ = sender.send(Err(RequestError::append_rejected(AppendRejection::Full)));
-        if let Some(quorum) = self.shared.quorum() {
+        if let Some(quorum) = self.metadata.raft.quorum() {
             quorum.yield_leadership();
         }
     }
@@ -348,7 +352,7 @@ impl<I: Io> Driver<I> {
         }
         self.drop_batches();
         self.step(Input::AppendRefused { why })?;
-        if let (AppendRejection::Full, Some(quorum)) = (why, self.shared.quorum()) {
+        if let (AppendRejection::Full, Some(quorum)) = (why, self.metadata.raft.quorum()) {
             quorum.yield_leadership();
         }
         Ok(())
@@ -356,7 +360,7 @@ impl<I: Io> Driver<I> {
 
     /// Steps the controller and executes its outputs. It never blocks, so other requests are served
     /// meanwhile.
-    pub(super) fn step(&mut self, input: Input) -> Result<(), DriveError> {
+    fn step(&mut self, input: Input) -> Result<(), DriveError> {
         let mut out = Vec::new();
         self.controller.step(self.io.now(), input, &mut out)?;
         let mut effects = Vec::new();
@@ -378,11 +382,7 @@ impl<I: Io> Driver<I> {
         Ok(())
     }
 
-    pub(super) fn append(
-        &mut self,
-        base_offset: i64,
-        records: &[MetadataRecord],
-    ) -> Result<(), DriveError> {
+    fn append(&mut self, base_offset: i64, records: &[MetadataRecord]) -> Result<(), DriveError> {
         let now = self.io.now().wall.0;
         let version = self.controller.image().metadata_version();
         let bytes = encode_batch(records, version, base_offset, self.epoch, now)?;
@@ -413,14 +413,14 @@ impl<I: Io> Driver<I> {
         Ok(())
     }
 
-    pub(super) fn on_voters_committed(&mut self, last_offset: i64) {
+    fn on_voters_committed(&mut self, last_offset: i64) {
         if let Some(voter_changes) = &mut self.voter_changes {
             voter_changes.on_committed(last_offset);
         }
     }
 
     /// Appends as many queued batches as fit in one append, unless one is in flight.
-    pub(super) fn start_append(&mut self) {
+    fn start_append(&mut self) {
         if self.appending.is_some() {
             return;
         }
@@ -439,7 +439,12 @@ impl<I: Io> Driver<I> {
         }
         let bytes = all.len() as u64;
         let appending = self.append_as_leader(self.epoch, all.freeze());
-        if let Some(quorum) = self.shared.quorum().filter(|_| !voter_records.is_empty()) {
+        if let Some(quorum) = self
+            .metadata
+            .raft
+            .quorum()
+            .filter(|_| !voter_records.is_empty())
+        {
             quorum.on_records_appended(expected, voter_records);
         }
         self.appending = Some(Box::pin(async move {
@@ -452,7 +457,7 @@ impl<I: Io> Driver<I> {
     }
 
     /// Appends batches as leader of `epoch`. The append fails if another epoch has started.
-    pub(super) fn append_as_leader(
+    fn append_as_leader(
         &self,
         epoch: i32,
         batches: Bytes,
@@ -462,11 +467,11 @@ impl<I: Io> Driver<I> {
             origin: Origin::RaftLeader,
             expected_leader_epoch: Some(epoch),
         };
-        self.shared.log.append_with(batches, options)
+        self.metadata.raft.log().append_with(batches, options)
     }
 
     /// Abandons the append in flight and all queued batches.
-    pub(super) fn abandon_appends(&mut self) {
+    fn abandon_appends(&mut self) {
         self.appending = None;
         self.drop_batches();
     }
@@ -478,73 +483,11 @@ impl<I: Io> Driver<I> {
         }
     }
 
-    pub(super) fn reply(&mut self, ticket: Ticket, answer: Result<Response, RequestError>) {
+    fn reply(&mut self, ticket: Ticket, answer: Result<Response, RequestError>) {
         if let Some(sender) = self.waiting.remove(&ticket) {
             // The requester may be gone.
             let _ = sender.send(answer);
         }
-    }
-
-    pub(super) fn start_snapshot(&mut self, end_offset: i64) {
-        // The image has nothing of an open metadata transaction, so a snapshot would lose it.
-        let is_open = self.publisher.transactions.open_since().is_some();
-        let Some(epoch) = self.shared.log.epoch_of(end_offset - 1) else {
-            return;
-        };
-        // If the log is unwritable, a restart would find a gap between the log and the snapshot.
-        let is_ahead = end_offset > self.shared.log.log_end();
-        if self.snapshot.is_some() || is_open || is_ahead {
-            return;
-        }
-        let id = SnapshotId { end_offset, epoch };
-        let contents = {
-            let image = self
-                .shared
-                .image
-                .read()
-                .unwrap_or_else(PoisonError::into_inner);
-            SnapshotContents {
-                last_contained_timestamp: self.last_timestamp,
-                quorum: quorum_records(self.shared.voters_at(end_offset).as_deref()),
-                records: image.to_records(),
-                metadata_version: image.metadata_version(),
-            }
-        };
-        let (io, path) = (self.io.clone(), self.dir.join(id.file_name()));
-        self.snapshot = Some(self.io.spawn("metadata-snapshot", async move {
-            let now = io.now().wall.0;
-            write_snapshot(io.disk(), &path, &contents, id.epoch, now).await?;
-            Ok(id)
-        }));
-    }
-
-    /// Handles the end of a snapshot write. A failure only slows the next startup, and is retried
-    /// later.
-    pub(super) async fn snapshot_done(
-        &mut self,
-        outcome: Option<Result<SnapshotId, SnapshotError>>,
-    ) -> Result<(), DriveError> {
-        self.snapshot = None;
-        match outcome {
-            Some(Ok(id)) => {
-                if let Some(quorum) = self.shared.quorum() {
-                    quorum.on_snapshot(id);
-                }
-                marks::METADATA_SNAPSHOT_MADE.reach();
-                self.step(Input::SnapshotTaken {
-                    end_offset: id.end_offset,
-                })?;
-                self.clean().await;
-            }
-            Some(Err(error)) => tracing::error!(%error, "a metadata snapshot cannot be written"),
-            None => tracing::error!("the metadata snapshot task was aborted"),
-        }
-        Ok(())
-    }
-
-    /// Deletes old snapshots, and the log prefix that no retained snapshot needs.
-    fn clean(&self) -> impl Future<Output = ()> + Send + use<I> {
-        clean(self.io.clone(), self.dir.clone(), Arc::clone(&self.shared))
     }
 }
 
@@ -561,61 +504,24 @@ async fn has_space_for<I: Io>(request: &Request, storage: &Storage<I>) -> bool {
 }
 
 /// The next submitted voter change; `None` on a standalone node.
-pub(super) async fn next_voter_request<I: Io>(
+async fn next_voter_request<I: Io>(
     voter_changes: &mut Option<VoterChangeDriver<I>>,
 ) -> Option<VoterRequest> {
     voter_changes.as_mut()?.next_request().await
 }
 
-/// Completes when the snapshot write ends; never if there is none. `None` means that its task was
-/// aborted.
-pub(super) async fn snapshot_finished(
-    snapshot: &mut Option<SnapshotTask>,
-) -> Option<Result<SnapshotId, SnapshotError>> {
-    match snapshot {
-        Some(task) => task.await.ok(),
-        None => std::future::pending().await,
-    }
-}
-
 /// Reports a fatal error if the metadata task ends unexpectedly. After such a bug no request would
 /// ever get a response.
-struct EndGuard<I: Io> {
-    shared: Arc<Shared<I>>,
+struct EndGuard {
+    status: Arc<BrokerStatus>,
     is_ended: bool,
 }
 
-impl<I: Io> Drop for EndGuard<I> {
+impl Drop for EndGuard {
     fn drop(&mut self) {
         if !self.is_ended {
             let why = "the metadata task ended unexpectedly";
-            self.shared.failed.send_replace(Some(why.into()));
-        }
-    }
-}
-
-async fn clean<I: Io>(io: I, dir: PathBuf, shared: Arc<Shared<I>>) {
-    let snapshots = match list_snapshots(io.disk(), &dir).await {
-        Ok(snapshots) => snapshots,
-        Err(error) => {
-            tracing::warn!(%error, "the metadata snapshots cannot be listed");
-            return;
-        }
-    };
-    let Some(kept_from) = snapshots.len().checked_sub(SNAPSHOTS_KEPT) else {
-        return;
-    };
-    let oldest = snapshots[kept_from].end_offset;
-    if oldest > shared.log.log_start()
-        && let Err(error) = shared.log.delete_records(oldest).await
-    {
-        tracing::warn!(%error, "cannot advance the metadata log start offset");
-        return;
-    }
-    for id in &snapshots[..kept_from] {
-        let path = dir.join(id.file_name());
-        if let Err(error) = io.disk().remove_file(&path).await {
-            tracing::warn!(path = %path.display(), %error, "an old snapshot cannot be removed");
+            self.status.fail(why.to_owned());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The metadata task on a node in a multi-node cluster.
+//! The controller's driver on a node in a multi-node cluster.
 //!
 //! As a follower or observer, it replays committed records and applies them. As a new leader, it
 //! appends the epoch's LeaderChange record and replays everything before it. Only then does it
@@ -18,13 +18,16 @@ use ottla_wire::{metadata::MetadataRecord, records::ControlRecord};
 use tokio::sync::{mpsc, watch};
 
 use super::{
-    ControllerEvent,
+    DriveError, Driver,
     clock::{self, ClockSkewDetector},
-    driver::{DriveError, Driver, next_voter_request, snapshot_finished},
-    load::{LoadError, load_snapshot},
-    probe::probe_for_exits,
+    next_voter_request,
+    snapshots::snapshot_finished,
 };
 use crate::{
+    metadata::{
+        ControllerEvent,
+        load::{LoadError, load_snapshot},
+    },
     quorum::{Leader, LogRecord, Quorum, UnpersistedFetch, decode_batches, encode_control},
     storage::{AppendError, Isolation, QueryError, ReadError},
 };
@@ -36,19 +39,43 @@ const READ_BYTES: usize = 4 << 20;
 const LOG_WAIT: Duration = Duration::from_millis(100);
 
 /// Driver state that a standalone node does not need.
-pub(super) struct Member<I: Io> {
-    pub(super) quorum: Quorum<I>,
-    pub(super) leader: watch::Receiver<Leader>,
+pub(crate) struct Member<I: Io> {
+    quorum: Quorum<I>,
+    leader: watch::Receiver<Leader>,
     /// Records from the leader that the local log cannot store.
-    pub(super) unpersisted: watch::Receiver<UnpersistedFetch>,
+    unpersisted: watch::Receiver<UnpersistedFetch>,
     /// The offset after the last record that was replayed.
-    pub(super) next: i64,
+    next: i64,
     /// The records of `bootstrap.checkpoint`.
-    pub(super) bootstrap: Vec<MetadataRecord>,
-    pub(super) clock: ClockSkewDetector,
+    bootstrap: Vec<MetadataRecord>,
+    clock: ClockSkewDetector,
 }
 
 impl<I: Io> Member<I> {
+    /// The image contains the records below `replayed`.
+    pub(crate) fn new(
+        quorum: Quorum<I>,
+        unpersisted: watch::Receiver<UnpersistedFetch>,
+        replayed: LogEnd,
+        bootstrap: Vec<MetadataRecord>,
+    ) -> Self {
+        quorum.on_replayed(replayed);
+        Self {
+            leader: quorum.leader(),
+            quorum,
+            unpersisted,
+            next: replayed.offset,
+            bootstrap,
+            clock: ClockSkewDetector::default(),
+        }
+    }
+
+    /// Records that replay continues at `offset`, after a record of `epoch`.
+    fn on_replayed(&mut self, epoch: i32, offset: i64) {
+        self.next = offset;
+        self.quorum.on_replayed(LogEnd { epoch, offset });
+    }
+
     fn leader_epoch(&self, node_id: i32) -> Option<i32> {
         let leader = *self.leader.borrow();
         (leader.id == Some(node_id)).then_some(leader.epoch)
@@ -62,7 +89,7 @@ impl<I: Io> Driver<I> {
         member: &mut Member<I>,
         requests: &mut mpsc::Receiver<ControllerEvent>,
     ) -> Result<(), DriveError> {
-        let node_id = self.shared.settings.node_id;
+        let node_id = self.metadata.cache.node_id();
         loop {
             if member.quorum.is_stopped() {
                 return Ok(());
@@ -99,7 +126,11 @@ impl<I: Io> Driver<I> {
         requests: &mut mpsc::Receiver<ControllerEvent>,
     ) -> Result<(), DriveError> {
         let reopen = self.sleep_until(self.next_reopen());
-        let committed = self.shared.log.wait_beyond(member.next, Isolation::Settled);
+        let committed = self
+            .metadata
+            .raft
+            .log()
+            .wait_beyond(member.next, Isolation::Settled);
         let timer = self.sleep_until(self.controller.next_timer().map(|(at, _)| at));
         let snapshot = snapshot_finished(&mut self.snapshot);
         tokio::select! {
@@ -134,8 +165,9 @@ impl<I: Io> Driver<I> {
     async fn catch_up(&mut self, member: &mut Member<I>) -> Result<(), DriveError> {
         let from = member.next;
         let read = self
-            .shared
-            .log
+            .metadata
+            .raft
+            .log()
             .read_from(from, READ_BYTES, Isolation::Settled);
         let bytes = match read.await {
             Ok(bytes) => bytes,
@@ -197,9 +229,7 @@ impl<I: Io> Driver<I> {
             let (offset, record) = (*offset, record.clone());
             replay(&mut self.controller, offset, record)?;
         }
-        member.next = decoded.next_offset.min(end);
-        let (epoch, offset) = (decoded.epoch, member.next);
-        member.quorum.on_replayed(LogEnd { epoch, offset });
+        member.on_replayed(decoded.epoch, decoded.next_offset.min(end));
         if let Some(skew) = member.clock.observe(decoded.timestamp, self.io.now()) {
             clock::log_skew(skew);
         }
@@ -242,10 +272,8 @@ impl<I: Io> Driver<I> {
         let image = controller.image().clone();
         self.controller = controller;
         self.last_timestamp = self.last_timestamp.max(loaded.timestamp);
-        member.next = loaded.next_offset;
-        let (epoch, offset) = (loaded.epoch, member.next);
-        member.quorum.on_replayed(LogEnd { epoch, offset });
-        let delta = self.publisher.replace(&self.shared.image, image);
+        member.on_replayed(loaded.epoch, loaded.next_offset);
+        let delta = self.publisher.replace(&self.metadata.cache.image, image);
         self.apply_change(member.next - 1, delta);
         Ok(())
     }
@@ -253,8 +281,8 @@ impl<I: Io> Driver<I> {
     /// Makes this node the active controller in `epoch`. Returns false if it cannot, or if it loses
     /// leadership first.
     async fn activate(&mut self, member: &mut Member<I>, epoch: i32) -> Result<bool, DriveError> {
-        let node_id = self.shared.settings.node_id;
-        let base = self.shared.log.log_end();
+        let node_id = self.metadata.cache.node_id();
+        let base = self.metadata.raft.log().log_end();
         let records = member.quorum.begin_epoch(base);
         let first = encode_control(&records, base, epoch, self.io.now().wall.0)?;
         let deposed = |leader: &Leader| (leader.epoch, leader.id) != (epoch, Some(node_id));
@@ -289,7 +317,7 @@ impl<I: Io> Driver<I> {
             bootstrap: member.bootstrap.clone(),
         })?;
         tracing::info!(epoch, "this node is the active controller");
-        probe_for_exits(&self.io, &self.shared, None);
+        self.metadata.controller.probe_for_exits(&self.io, None);
         if !member.quorum.is_voter() {
             // This node was only needed to commit its own removal, which is now done.
             member.quorum.resign();
@@ -301,9 +329,7 @@ impl<I: Io> Driver<I> {
     fn deactivate(&mut self, member: &mut Member<I>) -> Result<(), DriveError> {
         self.abandon_appends();
         self.step(Input::AppendFailed)?;
-        member.next = self.next_to_publish();
-        let (epoch, offset) = (self.epoch, member.next);
-        member.quorum.on_replayed(LogEnd { epoch, offset });
+        member.on_replayed(self.epoch, self.next_to_publish());
         Ok(())
     }
 }

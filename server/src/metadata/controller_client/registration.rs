@@ -1,6 +1,8 @@
 //! Controller registration (KIP-919): a controller's endpoint and supported features. A feature can
 //! be enabled only if every controller supports it.
 
+use std::sync::Arc;
+
 use ottla_core::{
     controller::{Request, broker_features},
     limits::{VOTER_AUTO_JOIN_BACKOFF, VOTER_AUTO_JOIN_INTERVAL},
@@ -15,10 +17,11 @@ use ottla_wire::{
     },
 };
 
-use super::{Metadata, MetadataSettings};
+use super::ControllerClient;
+use crate::metadata::MetadataSettings;
 
 /// Builds the registration request of this controller incarnation.
-pub(super) fn registration(
+pub(crate) fn request(
     settings: &MetadataSettings,
     incarnation: Uuid,
 ) -> ControllerRegistrationRequest {
@@ -44,18 +47,18 @@ pub(super) fn registration(
 
 /// Keeps this controller registered in a multi-node cluster, once the metadata version supports
 /// that.
-pub(super) async fn run<I: Io>(
+pub(crate) async fn run<I: Io>(
     io: I,
-    metadata: Metadata<I>,
+    client: Arc<ControllerClient<I>>,
     registration: ControllerRegistrationRequest,
 ) {
-    let Some(quorum) = metadata.quorum().cloned() else {
+    let Some(quorum) = &client.quorum else {
         return;
     };
     let (id, incarnation) = (registration.controller_id, registration.incarnation_id);
     while !quorum.is_stopped() {
         let (is_new, is_due) = {
-            let image = metadata.image();
+            let image = client.cache.image();
             let mut known = image.controllers();
             let is_known =
                 known.any(|one| (one.controller_id, one.incarnation_id) == (id, incarnation));
@@ -68,7 +71,7 @@ pub(super) async fn run<I: Io>(
         };
         if is_due {
             let request = Request::RegisterController(registration.clone());
-            if let Err(error) = metadata.submit(request).await {
+            if let Err(error) = client.submit(request).await {
                 tracing::debug!(%error, "this controller is not registered yet");
             }
         }

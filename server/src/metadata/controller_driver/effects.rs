@@ -3,11 +3,7 @@
 //! seconds. Meanwhile the controller keeps handling requests and heartbeats; only outputs that
 //! depend on those partitions wait.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{collections::VecDeque, time::Duration};
 
 use ottla_core::{
     controller::Output,
@@ -19,11 +15,8 @@ use ottla_core::{
 };
 use ottla_io::Io;
 
-use super::{
-    Published,
-    driver::{DriveError, Driver},
-    publish::PartitionUpdate,
-};
+use super::{DriveError, Driver};
+use crate::metadata::{Metadata, Published, publish::PartitionUpdate};
 
 /// Committed changes that are not fully applied yet.
 #[derive(Default)]
@@ -87,9 +80,9 @@ impl<I: Io> Driver<I> {
                     last_offset,
                     records,
                 } => {
-                    let delta = self
-                        .publisher
-                        .replay(&self.shared.image, &records, last_offset)?;
+                    let delta =
+                        self.publisher
+                            .replay(&self.metadata.cache.image, &records, last_offset)?;
                     self.apply_change(last_offset, delta);
                 }
                 Output::Reply { ticket, answer } => self.reply(ticket, answer),
@@ -101,30 +94,43 @@ impl<I: Io> Driver<I> {
 
     /// Applies a change of the image to the local partitions and the metadata listeners.
     pub(super) fn apply_change(&mut self, last_offset: i64, delta: MetadataDelta) {
-        self.shared.applied.store(last_offset, Ordering::Release);
-        super::probe::reach_brokers(&self.io, &self.shared, &delta.brokers);
+        self.metadata.cache.set_applied_offset(last_offset);
+        self.metadata
+            .controller
+            .reach_brokers(&self.io, &delta.brokers);
         self.on_voters_committed(last_offset);
         if self.is_live && !delta.is_empty() {
             let trigger = Trigger::New(last_offset);
             self.start_change(Change { delta, trigger });
-        } else if !self.is_live && self.shared.is_registered() {
+        } else if !self.is_live && self.is_registered() {
             // Metadata from before this incarnation registered names stale leaders, so it was not
             // applied.
             self.go_live();
         }
     }
 
+    /// A standalone node goes live explicitly, after it has elected itself for its partitions.
+    fn is_registered(&self) -> bool {
+        let Metadata {
+            cache,
+            raft,
+            status,
+            ..
+        } = &self.metadata;
+        raft.quorum().is_some() && status.is_registered(&cache.image())
+    }
+
     /// Starts applying changes to the local partitions, beginning with the whole image.
-    pub(super) fn go_live(&mut self) {
+    pub(crate) fn go_live(&mut self) {
         self.is_live = true;
         let mut delta = MetadataDelta::default();
-        delta.mark_all(&self.shared.image());
+        delta.mark_all(&self.metadata.cache.image());
         let trigger = Trigger::Start;
         self.start_change(Change { delta, trigger });
     }
 
     fn start_change(&mut self, change: Change) {
-        let (io, image) = (&self.io, &self.shared.image);
+        let (io, image) = (&self.io, &self.metadata.cache.image);
         let update = match change.trigger {
             Trigger::Start => self.publisher.apply_image(io, image),
             Trigger::New(_) | Trigger::Retry(_) => {
@@ -155,17 +161,15 @@ impl<I: Io> Driver<I> {
         match trigger {
             Trigger::Start => {
                 self.effects.retries.schedule(now, unopened, None);
-                self.shared.go_live();
-                self.shared.notify_listeners(&delta);
+                self.metadata.cache.set_live();
+                self.metadata.cache.notify_listeners(&delta);
             }
             Trigger::New(offset) => {
                 self.effects.retries.schedule(now, unopened, None);
-                self.shared.notify_listeners(&delta);
-                // There may be no subscriber.
-                let _ = self
-                    .shared
-                    .published
-                    .send(Arc::new(Published { offset, delta }));
+                self.metadata.cache.notify_listeners(&delta);
+                self.metadata
+                    .cache
+                    .notify_subscribers(Published { offset, delta });
             }
             Trigger::Retry(waited) => {
                 for (id, index) in &unopened {
@@ -173,14 +177,14 @@ impl<I: Io> Driver<I> {
                 }
                 self.effects.retries.schedule(now, unopened, Some(waited));
                 if !delta.is_empty() {
-                    self.shared.notify_listeners(&delta);
+                    self.metadata.cache.notify_listeners(&delta);
                 }
             }
         }
     }
 
     /// Waits until all committed changes are applied.
-    pub(super) async fn finish_effects(&mut self) -> Result<(), DriveError> {
+    pub(crate) async fn finish_effects(&mut self) -> Result<(), DriveError> {
         while self.effects.in_flight.is_some() {
             let unopened = self.effects.partitions_updated().await;
             self.on_partitions_updated(unopened)?;
@@ -190,7 +194,7 @@ impl<I: Io> Driver<I> {
 
     /// The offset after the last record that is in the image or queued for it.
     pub(super) fn next_to_publish(&self) -> i64 {
-        let applied = self.shared.applied.load(Ordering::Acquire);
+        let applied = self.metadata.cache.applied_offset();
         self.effects.last_offset().unwrap_or(applied) + 1
     }
 
@@ -202,7 +206,7 @@ impl<I: Io> Driver<I> {
 
     /// Retries the partitions that failed to open.
     pub(super) fn reopen(&mut self) {
-        let retry = self.effects.retries.take(&self.shared.image());
+        let retry = self.effects.retries.take(&self.metadata.cache.image());
         if let Some((delta, waited)) = retry {
             let trigger = Trigger::Retry(waited);
             self.start_change(Change { delta, trigger });

@@ -20,7 +20,7 @@ use ottla_core::{
 use ottla_io::{Io, Net};
 use tokio::io::AsyncReadExt;
 
-use super::{ControllerEvent, Shared};
+use super::{ControllerClient, ControllerEvent};
 
 /// The longest back-off between attempts to reach a broker for the first time. Kafka's brokers open
 /// their listeners only after they are unfenced, and some addresses never accept the controller.
@@ -34,29 +34,66 @@ fn lock(reachability: &Mutex<Reachability>) -> MutexGuard<'_, Reachability> {
     reachability.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// On a controller node, starts to connect to each of these brokers that is newly unfenced.
-pub(super) fn reach_brokers<I: Io>(io: &I, shared: &Shared<I>, ids: &BTreeSet<i32>) {
-    let (Some(settings), Some(cluster)) = (&shared.settings.cluster, &shared.cluster) else {
-        return;
-    };
-    if !settings.roles.controller || ids.is_empty() {
-        return;
-    }
-    let (image, listener) = (shared.image(), &settings.inter_broker_listener);
-    let reachability = &cluster.probes.0;
-    for &id in ids.iter().filter(|id| **id != shared.settings.node_id) {
-        let Some(broker) = image.broker(id).filter(|broker| !broker.fenced) else {
-            lock(reachability).forget(id);
-            continue;
+impl<I: Io> ControllerClient<I> {
+    /// On a controller node, starts to connect to each of these brokers that is newly unfenced.
+    pub(crate) fn reach_brokers(&self, io: &I, ids: &BTreeSet<i32>) {
+        let Some(settings) = &self.cache.settings().cluster else {
+            return;
         };
-        // A node without the broker role does not know the inter-broker listener's name.
-        let endpoint = broker.endpoint(listener).or(broker.endpoints.first());
-        if let Some(endpoint) = endpoint
-            && lock(reachability).track(id, broker.epoch)
-        {
-            let (state, epoch) = (Arc::downgrade(reachability), broker.epoch);
-            let task = reach(io.clone(), state, (id, epoch), endpoint.clone());
-            io.spawn_detached("reach", Box::pin(task));
+        if !settings.roles.controller || ids.is_empty() {
+            return;
+        }
+        let (image, listener) = (self.cache.image(), &settings.inter_broker_listener);
+        let reachability = &self.probes.0;
+        for &id in ids.iter().filter(|id| **id != self.cache.node_id()) {
+            let Some(broker) = image.broker(id).filter(|broker| !broker.fenced) else {
+                lock(reachability).forget(id);
+                continue;
+            };
+            // A node without the broker role does not know the inter-broker listener's name.
+            let endpoint = broker.endpoint(listener).or(broker.endpoints.first());
+            if let Some(endpoint) = endpoint
+                && lock(reachability).track(id, broker.epoch)
+            {
+                let (state, epoch) = (Arc::downgrade(reachability), broker.epoch);
+                let task = reach(io.clone(), state, (id, epoch), endpoint.clone());
+                io.spawn_detached("reach", Box::pin(task));
+            }
+        }
+    }
+
+    /// Reports to the controller if a broker now refuses connections: `only` the one whose
+    /// heartbeat connection has closed, or all of them when this node becomes the active
+    /// controller.
+    pub(crate) fn probe_for_exits(&self, io: &I, only: Option<i32>) {
+        if self.quorum.is_none() {
+            return;
+        }
+        let image = self.cache.image();
+        let others = image.alive_brokers();
+        let others = others.filter(|broker| broker.id != self.cache.node_id());
+        for broker in others.filter(|broker| only.is_none_or(|only| only == broker.id)) {
+            let (id, requests) = (broker.id, self.requests.clone());
+            let report = move |is_gone| {
+                // If the queue is full, the session expires by itself.
+                let _ = requests.try_send(ControllerEvent::BrokerLost(id, is_gone));
+            };
+            if only.is_some() {
+                // A later heartbeat cancels this.
+                report(false);
+            }
+            let Some(address) = lock(&self.probes.0).reached_at(id, broker.epoch) else {
+                continue;
+            };
+            let task_io = io.clone();
+            let probe = async move {
+                let refused =
+                    task_io.timeout(REPLICA_RESPONSE_TIMEOUT, until_refused(&task_io, address));
+                if refused.await.is_some() {
+                    report(true);
+                }
+            };
+            io.spawn_detached("probe", Box::pin(probe));
         }
     }
 }
@@ -95,42 +132,6 @@ async fn first_accepting<I: Io>(io: &I, endpoint: &Endpoint) -> Option<SocketAdd
         }
     }
     None
-}
-
-/// Reports to the controller if a broker now refuses connections: `only` the one whose heartbeat
-/// connection has closed, or all of them when this node becomes the active controller.
-pub(super) fn probe_for_exits<I: Io>(io: &I, shared: &Arc<Shared<I>>, only: Option<i32>) {
-    let Some(cluster) = &shared.cluster else {
-        return;
-    };
-    let image = shared.image();
-    let others = image.alive_brokers();
-    let others = others.filter(|broker| broker.id != shared.settings.node_id);
-    for broker in others.filter(|broker| only.is_none_or(|only| only == broker.id)) {
-        let (id, shared) = (broker.id, Arc::clone(shared));
-        let report = move |is_gone| {
-            // If the queue is full, the session expires by itself.
-            let _ = shared
-                .requests
-                .try_send(ControllerEvent::BrokerLost(id, is_gone));
-        };
-        if only.is_some() {
-            // A later heartbeat cancels this.
-            report(false);
-        }
-        let Some(address) = lock(&cluster.probes.0).reached_at(id, broker.epoch) else {
-            continue;
-        };
-        let task_io = io.clone();
-        let probe = async move {
-            let refused =
-                task_io.timeout(REPLICA_RESPONSE_TIMEOUT, until_refused(&task_io, address));
-            if refused.await.is_some() {
-                report(true);
-            }
-        };
-        io.spawn_detached("probe", Box::pin(probe));
-    }
 }
 
 /// Completes when `address` refuses a connection. The kernel may still accept connections for a

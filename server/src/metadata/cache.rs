@@ -1,0 +1,197 @@
+//! The committed metadata that this node has applied. Only the controller's driver changes it.
+
+use std::{
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard,
+        atomic::{AtomicBool, AtomicI64, Ordering},
+    },
+    time::Duration,
+};
+
+use ottla_core::{
+    config::{Layers, Value},
+    limits::METADATA_DELTAS_WAITING_MAX,
+    metadata::{ConfigResource, MetadataDelta, MetadataImage},
+};
+use ottla_wire::Str;
+use tokio::sync::broadcast;
+
+use super::MetadataSettings;
+
+/// A committed metadata change that this node has applied.
+#[derive(Clone, Debug)]
+pub struct Published {
+    /// The offset of the change's last record.
+    pub offset: i64,
+    /// The changed entities. Their current state is in the image.
+    pub delta: MetadataDelta,
+}
+
+type MetadataListener = Box<dyn Fn(&MetadataImage, &MetadataDelta) + Send + Sync>;
+
+/// The metadata image, the configuration that follows from it, and notifications of its changes.
+pub struct MetadataCache {
+    settings: Arc<MetadataSettings>,
+    cluster_id: Str,
+    pub(super) image: RwLock<MetadataImage>,
+    applied: AtomicI64,
+    is_live: AtomicBool,
+    listeners: Mutex<Vec<MetadataListener>>,
+    published: broadcast::Sender<Arc<Published>>,
+}
+
+impl MetadataCache {
+    /// `image` contains the records up to and including the offset `applied`.
+    pub(super) fn new(
+        settings: Arc<MetadataSettings>,
+        cluster_id: Str,
+        image: MetadataImage,
+        applied: i64,
+    ) -> Self {
+        Self {
+            settings,
+            cluster_id,
+            image: RwLock::new(image),
+            applied: AtomicI64::new(applied),
+            is_live: AtomicBool::new(false),
+            listeners: Mutex::default(),
+            published: broadcast::channel(METADATA_DELTAS_WAITING_MAX).0,
+        }
+    }
+
+    /// The image of the committed metadata. Do not hold the guard while waiting: it blocks
+    /// publication.
+    pub fn image(&self) -> RwLockReadGuard<'_, MetadataImage> {
+        self.image.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The offset of the last record that is in the image.
+    #[must_use]
+    pub fn applied_offset(&self) -> i64 {
+        self.applied.load(Ordering::Acquire)
+    }
+
+    /// The settings that were passed to [`Metadata::start`](super::Metadata::start).
+    #[must_use]
+    pub fn settings(&self) -> &MetadataSettings {
+        &self.settings
+    }
+
+    /// `node.id`.
+    #[must_use]
+    pub fn node_id(&self) -> i32 {
+        self.settings.node_id
+    }
+
+    /// The cluster id from `meta.properties`.
+    #[must_use]
+    pub fn cluster_id(&self) -> &Str {
+        &self.cluster_id
+    }
+
+    /// This broker's epoch; -1 until the image contains its registration.
+    #[must_use]
+    pub fn broker_epoch(&self) -> i64 {
+        let image = self.image();
+        image
+            .broker(self.node_id())
+            .map_or(-1, |broker| broker.epoch)
+    }
+
+    /// Calls `read` with the image and this broker's configuration layers, including the dynamic
+    /// ones.
+    pub fn with_broker_layers<T>(&self, read: impl FnOnce(&MetadataImage, &Layers<'_>) -> T) -> T {
+        let image = self.image();
+        let layers = Layers {
+            broker: image.configs(&ConfigResource::broker(self.settings.node_id)),
+            cluster: image.configs(&ConfigResource::broker_default()),
+            file: &self.settings.file,
+        };
+        read(&image, &layers)
+    }
+
+    /// The effective value of a broker key, including dynamic changes.
+    #[must_use]
+    pub fn broker_value(&self, name: &str) -> Option<Value> {
+        self.with_broker_layers(|_, layers| layers.broker_value(name))
+    }
+
+    /// Whether the effective value of a boolean broker key is true.
+    #[must_use]
+    pub fn broker_flag(&self, name: &str) -> bool {
+        self.broker_value(name) == Some(Value::Boolean(true))
+    }
+
+    /// The effective value of a topic key, including broker defaults.
+    #[must_use]
+    pub fn topic_value(&self, topic: &str, name: &str) -> Option<Value> {
+        self.with_broker_layers(|image, layers| {
+            layers.topic_value(name, image.topic_configs(topic))
+        })
+    }
+
+    /// How long the controller waits for a heartbeat before it fences a broker.
+    pub(crate) fn session_timeout(&self) -> Duration {
+        match self.broker_value("broker.session.timeout.ms") {
+            Some(Value::Integer(ms)) => Duration::from_millis(ms.max(0).cast_unsigned()),
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Registers a listener for metadata changes. It is called after each change is applied to the
+    /// local partitions and before the response is sent. Its first call covers the whole image. It
+    /// must not block or lock the image.
+    pub fn add_listener(
+        &self,
+        listener: impl Fn(&MetadataImage, &MetadataDelta) + Send + Sync + 'static,
+    ) {
+        let mut listeners = self.listeners();
+        if self.is_live() {
+            let image = self.image();
+            let mut all = MetadataDelta::default();
+            all.mark_all(&image);
+            listener(&image, &all);
+        }
+        listeners.push(Box::new(listener));
+    }
+
+    /// Subscribes to future changes, each sent after this node has applied it. A receiver that gets
+    /// a lag error must read the image instead.
+    #[must_use]
+    pub fn subscribe(&self) -> broadcast::Receiver<Arc<Published>> {
+        self.published.subscribe()
+    }
+
+    /// Whether metadata changes are applied to the local partitions. Until then, the broker would
+    /// serve partitions that are not open yet.
+    pub(crate) fn is_live(&self) -> bool {
+        self.is_live.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_live(&self) {
+        self.is_live.store(true, Ordering::Release);
+    }
+
+    pub(super) fn set_applied_offset(&self, offset: i64) {
+        self.applied.store(offset, Ordering::Release);
+    }
+
+    pub(super) fn notify_listeners(&self, delta: &MetadataDelta) {
+        let listeners = self.listeners();
+        let image = self.image();
+        for listener in &*listeners {
+            listener(&image, delta);
+        }
+    }
+
+    pub(super) fn notify_subscribers(&self, change: Published) {
+        // There may be no subscriber.
+        let _ = self.published.send(Arc::new(change));
+    }
+
+    fn listeners(&self) -> MutexGuard<'_, Vec<MetadataListener>> {
+        self.listeners
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,142 @@
+//! Sends requests to the active controller: through the local driver's queue if this node is the
+//! quorum leader, and otherwise over the network.
+
+mod forward;
+mod probe;
+pub(super) mod registration;
+
+use std::sync::Arc;
+
+use ottla_core::{
+    controller::{ProducerIdBlock, Request, RequestError, Response},
+    limits::CONTROLLER_REQUESTS_WAITING_MAX,
+};
+use ottla_io::Io;
+use ottla_wire::ErrorCode;
+use tokio::sync::{Mutex, mpsc, oneshot};
+
+use self::probe::Probes;
+use super::MetadataCache;
+use crate::{context::RequestContext, quorum::Quorum};
+
+/// An event in the controller driver's queue.
+pub(super) enum ControllerEvent {
+    /// A controller request and the channel for its response.
+    Request(Request, oneshot::Sender<Result<Response, RequestError>>),
+    /// A broker's connection closed. The flag is true if its process is known to have exited.
+    BrokerLost(i32, bool),
+}
+
+impl ControllerEvent {
+    /// Responds with NOT_CONTROLLER.
+    pub(super) fn reject(self) {
+        let error = RequestError::not_controller();
+        // The requester may be gone.
+        match self {
+            Self::Request(_, sender) => drop(sender.send(Err(error))),
+            Self::BrokerLost(..) => {}
+        }
+    }
+}
+
+/// A node's channel to the active controller.
+pub struct ControllerClient<I: Io> {
+    cache: Arc<MetadataCache>,
+    /// `None` on a standalone node.
+    quorum: Option<Quorum<I>>,
+    requests: mpsc::Sender<ControllerEvent>,
+    producer_ids: Mutex<ProducerIdBlock>,
+    probes: Probes,
+}
+
+impl<I: Io> ControllerClient<I> {
+    /// Also returns the queue that the local controller's driver must read.
+    pub(super) fn new(
+        cache: Arc<MetadataCache>,
+        quorum: Option<Quorum<I>>,
+    ) -> (Self, mpsc::Receiver<ControllerEvent>) {
+        let (requests, receiver) = mpsc::channel(CONTROLLER_REQUESTS_WAITING_MAX);
+        let client = Self {
+            cache,
+            quorum,
+            requests,
+            producer_ids: Mutex::new(ProducerIdBlock {
+                first: 0,
+                length: 0,
+            }),
+            probes: Probes::default(),
+        };
+        (client, receiver)
+    }
+
+    /// Sends a request to the active controller, locally or on another node. Returns after the
+    /// change is durable. If the controller is local, this node has also applied the change.
+    pub async fn submit(&self, request: Request) -> Result<Response, RequestError> {
+        match &self.quorum {
+            Some(quorum) if !quorum.is_leader() => {
+                forward::to_controller(quorum, self.cache.broker_epoch(), request).await
+            }
+            _ => self.submit_local(request).await,
+        }
+    }
+
+    /// Like [`ControllerClient::submit`], for a request from the network. A request on a controller
+    /// listener is never forwarded.
+    pub async fn submit_for(
+        &self,
+        context: &RequestContext,
+        request: Request,
+    ) -> Result<Response, RequestError> {
+        match context.connection.is_for_controllers {
+            true => self.submit_local(request).await,
+            false => self.submit(request).await,
+        }
+    }
+
+    /// Sends a request to the local controller, without forwarding.
+    pub(crate) async fn submit_local(&self, request: Request) -> Result<Response, RequestError> {
+        let (sender, response) = oneshot::channel();
+        let event = ControllerEvent::Request(request, sender);
+        let sent = self.requests.send(event).await;
+        sent.map_err(|_| RequestError::not_controller())?;
+        response
+            .await
+            .unwrap_or_else(|_| Err(RequestError::not_controller()))
+    }
+
+    /// Allocates a unique producer id from this broker's block.
+    pub async fn next_producer_id(&self) -> Result<i64, RequestError> {
+        let mut block = self.producer_ids.lock().await;
+        if block.length == 0 {
+            let broker_id = self.cache.node_id();
+            match self
+                .submit(Request::AllocateProducerIds {
+                    broker_id,
+                    broker_epoch: None,
+                })
+                .await?
+            {
+                Response::ProducerIds(new) => *block = new,
+                _ => return Err(UNEXPECTED_RESPONSE),
+            }
+        }
+        let id = block.first;
+        block.first += 1;
+        block.length -= 1;
+        Ok(id)
+    }
+
+    /// Completes when the active controller changes or the connection to it closes.
+    pub(crate) async fn moved(&self) {
+        match &self.quorum {
+            Some(quorum) => quorum.leader_moved().await,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+/// The response type does not match the request, which is a bug.
+const UNEXPECTED_RESPONSE: RequestError = RequestError {
+    code: ErrorCode::UnknownServerError,
+    message: "The controller's response does not match the request type.",
+};
