@@ -7,15 +7,13 @@
 //! 3. [`dispatch`] decodes requests and encodes responses.
 //! 4. [`handlers`] serve each API.
 //! 5. [`broker`] holds the state that all requests share, including [`settings`] and [`metrics`].
-//! 6. [`metadata`], [`coordinator`], [`storage`] and the other drivers run the state machines.
+//! 6. The drivers run the state machines: `replication` and `broker_lifecycle`, [`metadata`],
+//!    [`quorum`] and [`coordinator`], and [`storage`].
 //!
 //! The binary (`main.rs`) adds the command line and the real backend. The simulator runs the same
 //! [`broker::Broker`] on a simulated backend.
 //!
-//! The state machines for logs, partitions, groups, the quorum and the controller are in
-//! `ottla-core`. Some safety rules are implemented in this crate: the replica lifecycle
-//! ([`storage`]), the broker lifecycle and its lease (`broker_lifecycle`, [`metadata`]), the checks
-//! on voter changes, and the reconciliation of local replicas with the metadata.
+//! The state machines and their safety rules are in `ottla-core`.
 
 pub mod broker;
 mod broker_lifecycle;

@@ -51,13 +51,13 @@ Runs the same workloads on Ottla and on other brokers in turn, and prints a tabl
   --pairs N       run each workload N times on each broker (5)
   --scale F       multiply the workload sizes by F, such as 0.1 for a quick run (1)
   --json FILE     write every sample to FILE
-  --write         save the table in docs/benchmarks/side-by-side.md
+  --write         save the table in target/side-by-side.md
   --profile       profile Ottla in each row with Linux's perf
   --list          print the rows
 ";
 
 /// The file that `--write` updates.
-const RESULTS_PAGE: &str = "docs/benchmarks/side-by-side.md";
+const RESULTS_PAGE: &str = "target/side-by-side.md";
 
 #[derive(Debug, PartialEq)]
 struct Options {

@@ -1,4 +1,4 @@
-//! Reads, checks and updates the limits in `docs/benchmarks/counts.toml`.
+//! Reads, checks and updates the limits in `xtask/counts.toml`.
 
 use std::{collections::BTreeMap, fmt, fs, path::PathBuf};
 
@@ -57,7 +57,7 @@ fn rounded(count: f64) -> f64 {
 }
 
 fn path() -> PathBuf {
-    root().join("docs/benchmarks/counts.toml")
+    root().join("xtask/counts.toml")
 }
 
 impl Limits {
@@ -71,7 +71,7 @@ impl Limits {
 
     fn parse(text: &str) -> Result<Self, Failure> {
         let document: Document = toml::from_str(text)
-            .map_err(|error| Failure::Found(format!("docs/benchmarks/counts.toml: {error}")))?;
+            .map_err(|error| Failure::Found(format!("xtask/counts.toml: {error}")))?;
         let limits = document.limit.into_iter();
         let limits = limits.map(|limit| ((limit.what.clone(), limit.unit.clone()), limit));
         Ok(Self(limits.collect()))

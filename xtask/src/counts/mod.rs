@@ -3,7 +3,7 @@
 //! Wall time on a shared machine is too noisy for CI. CI instead checks the instructions,
 //! allocations and copied bytes of the hot functions under valgrind ([`hot`]), the system calls of
 //! a release build ([`calls`]), and the broker's operations on the simulated disk ([`disk`]). Each
-//! count has a limit in `docs/benchmarks/counts.toml` ([`limits`]), and exceeding it fails the
+//! count has a limit in `xtask/counts.toml` ([`limits`]), and exceeding it fails the
 //! command. `--write` updates the limits and records the reason.
 
 #![allow(clippy::print_stdout, reason = "the table is the command's output")]
@@ -22,7 +22,7 @@ const USAGE: &str = "\
 usage: cargo xtask counts [OPTION...]
 
 Counts instructions, allocations, copies, system calls and disk operations. Fails if a count
-exceeds its limit in docs/benchmarks/counts.toml. Needs valgrind, strace and kcat, and installs
+exceeds its limit in xtask/counts.toml. Needs valgrind, strace and kcat, and installs
 them with apt-get when run as root.
 
   --only LIST     count only these comma-separated groups (hot, calls, disk); fail if one cannot run

@@ -28,7 +28,7 @@ const COPIED_AS_IS: [&str; 10] = [
     "docs/replication.md",
     "docs/loading.md",
     "docs/adr",
-    "docs/benchmarks",
+    "docs/performance.md",
     "client/load/examples",
     "scenarios",
 ];
