@@ -1,8 +1,8 @@
-//! Finds the log directories that a file means, where programs decode their names differently.
+//! Resolves the configured log directories when Kafka and Ottla decode their paths differently.
 //!
 //! Kafka decodes `server.properties` as Latin-1, so for a UTF-8 file with `log.dirs=/däta` it
 //! stores its data in `/dÃ¤ta`. A node that looked only in `/däta` would format a new cluster
-//! there. The node therefore uses the spelling under which formatted directories exist.
+//! there. The node therefore uses the decoding whose paths are formatted log directories.
 
 use std::{
     collections::BTreeSet,
@@ -78,8 +78,8 @@ fn formatted(
     }
 }
 
-/// Sets the directory keys in `entries` to the spelling that holds the data, and returns a warning
-/// if Kafka's spelling differs.
+/// Sets the directory keys in `entries` to the decoded paths that hold the data. Returns a warning
+/// if Kafka decodes the paths differently.
 ///
 /// `latin1` holds the directory keys as Kafka decodes them. `templates` holds the unresolved text
 /// of each key that has placeholders.
@@ -105,7 +105,8 @@ fn choose_spelling(
     let mut kafka = entries.clone();
     let protected = latin1.iter();
     kafka.extend(protected.map(|(key, value)| (key.clone(), protect_whitespace(key, value))));
-    // Ottla 0.1 decoded a whole file as Latin-1 if any line was not UTF-8, and trimmed as here.
+    // Ottla 0.1 decoded a whole file as Latin-1 if any line was not UTF-8. Unlike Kafka, it trimmed
+    // Unicode whitespace from the paths.
     let mut trimmed = entries.clone();
     trimmed.extend(latin1.clone());
 

@@ -1,4 +1,4 @@
-//! Released names of `workload::raw`.
+//! Deprecated aliases of renamed items in `workload::raw`.
 
 use std::time::Duration;
 

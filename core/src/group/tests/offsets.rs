@@ -174,7 +174,7 @@ fn oversized_metadata_fails_only_its_partition() {
     };
     let expected = [(0, None), (1, Some(GroupError::OffsetMetadataTooLarge))];
     assert_eq!(results[0].partitions, expected);
-    // Java counts characters.
+    // As in Kafka, the limit counts UTF-16 code units, not UTF-8 bytes.
     request.topics[0].partitions.truncate(1);
     request.topics[0].partitions[0].metadata = Some("éééé".into());
     let ticket = f.send(Request::OffsetCommit(request));
@@ -412,7 +412,7 @@ fn offsets_and_group_expire_after_the_last_member_leaves() {
     let mut f = Fixture::new();
     let members = f.stable("g", 1);
     f.commit("g", Some(&members[0]), 1).unwrap();
-    // It consumes the topic for two weeks without a commit.
+    // The member consumes the topic for two weeks without a commit.
     for _ in 0..2 * 7 * 24 * 450 {
         f.advance(seconds(8));
         assert_eq!(f.heartbeat("g", &members[0]), Ok(()));

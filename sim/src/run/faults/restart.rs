@@ -59,9 +59,9 @@ impl Harness {
 
     /// Waits for an unsynced write whose header crosses a sector boundary.
     ///
-    /// One write in forty starts so close to a boundary that a lost sector can look like a
-    /// different valid value. By chance alone, a power loss would hit one only once in thousands of
-    /// runs.
+    /// In one write in forty, losing a sector can change a header field that no checksum covers to
+    /// another valid value. By chance alone, a power loss would hit such a write only once in
+    /// thousands of runs.
     async fn wait_for_split_header(&self, server: &Server) {
         let disk = server.node().disk();
         for _ in 0..SPLIT_HEADER_POLLS {
