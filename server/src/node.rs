@@ -97,6 +97,10 @@ impl<I: Io> Broker<I> {
             }),
             Err(error) => {
                 broker.groups.shutdown();
+                if let Some(quorum) = broker.metadata.raft.quorum() {
+                    quorum.stop().await;
+                    quorum.stop_fetching();
+                }
                 broker.storage.shutdown().await;
                 Err(error)
             }

@@ -1,4 +1,4 @@
-//! Released names of the `load` module.
+//! Deprecated names of the `load` module.
 
 use std::{fmt, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Released names of `controller`.
+//! Deprecated names of `controller`.
 
 use ottla_wire::RawTaggedField;
 

@@ -1,4 +1,4 @@
-//! Released names in [`crate::fetch`] that have been renamed.
+//! Deprecated names in [`crate::fetch`] that have been renamed.
 
 use alloc::collections::BTreeMap;
 

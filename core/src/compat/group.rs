@@ -1,4 +1,4 @@
-//! Released names of `group`.
+//! Deprecated names of `group`.
 
 use ottla_wire::Str;
 

@@ -1,4 +1,4 @@
-//! Released names in [`crate::log`] that have been renamed.
+//! Deprecated names in [`crate::log`] that have been renamed.
 
 use alloc::string::String;
 

@@ -1,4 +1,4 @@
-//! Released names in [`crate::log::moving`] that have been renamed.
+//! Deprecated names in [`crate::log::moving`] that have been renamed.
 
 use alloc::vec::Vec;
 

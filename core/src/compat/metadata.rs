@@ -1,4 +1,4 @@
-//! Released names of `metadata`.
+//! Deprecated names of `metadata`.
 
 use crate::metadata::{BrokerRegistration, MetadataImage};
 

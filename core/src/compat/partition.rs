@@ -1,4 +1,4 @@
-//! Released names in [`crate::partition`] that have been renamed.
+//! Deprecated names in [`crate::partition`] that have been renamed.
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,4 @@
-//! Released names of `quorum`.
+//! Deprecated names of `quorum`.
 
 use crate::quorum::{ElectionResponse, VoterHistory};
 

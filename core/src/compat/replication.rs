@@ -1,4 +1,4 @@
-//! Released names in [`crate::replication`] that have been renamed.
+//! Deprecated names in [`crate::replication`] that have been renamed.
 
 use crate::{replication::Replication, time::Instant};
 

@@ -33,7 +33,7 @@ pub type Beginning = BootstrapSettings;
 #[doc(hidden)]
 pub type FirstVoters = InitialVoters;
 
-#[deprecated(note = "use `METADATA_PARTITION_DIR`")]
+#[deprecated(note = "use `quorum::METADATA_PARTITION_DIR`")]
 #[doc(hidden)]
 pub const METADATA_FOLDER: &str = METADATA_PARTITION_DIR;
 

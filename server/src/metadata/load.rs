@@ -191,7 +191,7 @@ pub(super) async fn load_snapshot<I: Io>(
     dir: PathBuf,
     new: impl Fn() -> Controller,
 ) -> Result<(Controller, Loaded), LoadError> {
-    remove_parts(io, &dir).await;
+    remove_partial_snapshots(io, &dir).await;
     let found = list_snapshots(io.disk(), &dir).await;
     let found = found.map_err(|source| LoadError::Io {
         path: dir.clone(),
@@ -240,7 +240,7 @@ pub(super) async fn log_voters<I: Io>(
 }
 
 /// Deletes partially written snapshots.
-async fn remove_parts<I: Io>(io: &I, dir: &Path) {
+async fn remove_partial_snapshots<I: Io>(io: &I, dir: &Path) {
     let Ok(entries) = io.disk().list(dir).await else {
         return;
     };

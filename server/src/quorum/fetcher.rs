@@ -225,6 +225,10 @@ impl<I: Io> Fetcher<I> {
         };
         let Some(leader_log) = leader_log else {
             quorum.on_leader_hint(&hint);
+            if is_replaced(&quorum, fetch) {
+                // An abandoned download says nothing about the leader.
+                return Ok(());
+            }
             return Err(Failure::Rejected);
         };
         self.deliver(fetch, leader_log);
@@ -254,6 +258,11 @@ impl<I: Io> Fetcher<I> {
     }
 }
 
+fn is_replaced<I: Io>(quorum: &Quorum<I>, fetch: ReplicaFetch) -> bool {
+    let pending = quorum.shared.log.pending_fetch();
+    pending.is_some_and(|pending| pending != fetch)
+}
+
 /// Runs `work`. Returns `None` if the log has another pending fetch, or is closed, before it ends.
 pub(super) async fn unless_replaced<I: Io, T>(
     quorum: &Quorum<I>,
@@ -261,15 +270,8 @@ pub(super) async fn unless_replaced<I: Io, T>(
     work: impl Future<Output = T>,
 ) -> Option<T> {
     let mut changed = quorum.shared.fetch_changed.subscribe();
-    let is_replaced = || {
-        quorum
-            .shared
-            .log
-            .pending_fetch()
-            .is_some_and(|it| it != fetch)
-    };
     let replaced = async {
-        while *changed.borrow_and_update() && !is_replaced() {
+        while *changed.borrow_and_update() && !is_replaced(quorum, fetch) {
             let _ = changed.changed().await;
         }
     };

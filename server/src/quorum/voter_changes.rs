@@ -97,6 +97,10 @@ impl<I: Io> VoterChangeDriver<I> {
     }
 
     pub(crate) fn on_request(&mut self, VoterRequest(change, ack, sender): VoterRequest) {
+        if sender.is_closed() {
+            // The requester has given up.
+            return;
+        }
         let from = Ticket(self.next_ticket);
         self.next_ticket += 1;
         self.waiting.insert(from, sender);

@@ -1,4 +1,4 @@
-//! Released names of `app`.
+//! Deprecated names of `app`.
 
 use crate::app::{CoverageMark, ProcessContext};
 

@@ -1,4 +1,4 @@
-//! Released names of `check`.
+//! Deprecated names of `check`.
 
 use crate::{check::History, event::TopicPartition};
 

@@ -1,4 +1,4 @@
-//! Released names of `counts`.
+//! Deprecated names of `counts`.
 
 use crate::counts::IoCost;
 

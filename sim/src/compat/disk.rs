@@ -1,4 +1,4 @@
-//! Released names of `disk`.
+//! Deprecated names of `disk`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Released names of `event`.
+//! Deprecated names of `event`.
 
 use crate::event::{
     Annotation, BatchPosition, DeliveryGuarantee, Event, EventKind, IndexedSegment, NodeId,

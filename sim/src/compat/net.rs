@@ -1,4 +1,4 @@
-//! Released names of `net`.
+//! Deprecated names of `net`.
 
 use crate::net::{ConnectPolicy, DelayDistribution, Link, LinkState, Network};
 

@@ -1,4 +1,4 @@
-//! Released names of `process`.
+//! Deprecated names of `process`.
 
 use crate::process::Process;
 

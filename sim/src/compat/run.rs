@@ -1,4 +1,4 @@
-//! Released names of `run`.
+//! Deprecated names of `run`.
 
 use crate::{
     run::{Harness, TraceEntry},

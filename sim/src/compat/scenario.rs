@@ -1,4 +1,4 @@
-//! Released names of `scenario`.
+//! Deprecated names of `scenario`.
 
 use crate::scenario::{FaultKind, Scenario, Span, Workload};
 

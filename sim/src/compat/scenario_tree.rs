@@ -1,4 +1,4 @@
-//! Released names of `scenario::tree`.
+//! Deprecated names of `scenario::tree`.
 
 use toml::Table;
 

@@ -1,4 +1,4 @@
-//! Released names of `server`.
+//! Deprecated names of `server`.
 
 use tokio::sync::Mutex;
 

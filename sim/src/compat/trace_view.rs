@@ -1,4 +1,4 @@
-//! Released names of `trace_view`.
+//! Deprecated names of `trace_view`.
 
 use crate::{
     event::Recording,

@@ -1,4 +1,4 @@
-//! Released names of `workload`.
+//! Deprecated names of `workload`.
 
 #[deprecated(note = "use `faulty_producer`")]
 #[doc(hidden)]

@@ -1,4 +1,4 @@
-//! Released names of `workload::member`.
+//! Deprecated names of `workload::member`.
 
 use crate::{
     event::Recorder,

@@ -1,4 +1,4 @@
-//! Released names of `workload::producer`.
+//! Deprecated names of `workload::producer`.
 
 use ottla_client::ClientConfig;
 

@@ -57,15 +57,15 @@ pub(crate) async fn run<I: Io>(
     };
     let (id, incarnation) = (registration.controller_id, registration.incarnation_id);
     while !quorum.is_stopped() {
-        let (is_new, is_due) = {
+        let (is_starting, is_due) = {
             let image = client.cache.image();
             let mut known = image.controllers();
             let is_known =
                 known.any(|one| (one.controller_id, one.incarnation_id) == (id, incarnation));
             // A node that has just started does not know the cluster's features yet.
-            let is_new = image.features().is_empty();
+            let is_starting = image.features().is_empty();
             (
-                is_new,
+                is_starting,
                 image.supports_controller_registration() && !is_known,
             )
         };
@@ -75,7 +75,7 @@ pub(crate) async fn run<I: Io>(
                 tracing::debug!(%error, "this controller is not registered yet");
             }
         }
-        io.sleep(match is_new || is_due {
+        io.sleep(match is_starting || is_due {
             true => VOTER_AUTO_JOIN_BACKOFF,
             false => VOTER_AUTO_JOIN_INTERVAL,
         })
