@@ -256,6 +256,7 @@ impl Recorder {
         state.hash.add(&event);
         state.count += 1;
         state.last_at = event.at;
+        crate::watchdog::on_event(event.at);
         if state.keep_all || matches!(event.what, EventKind::Work(_) | EventKind::Violation(_)) {
             state.events.push(event);
         }

@@ -30,6 +30,8 @@ mod compat;
 #[cfg(madsim)]
 pub mod counts;
 #[cfg(madsim)]
+mod cpu_time;
+#[cfg(madsim)]
 pub mod disk;
 #[cfg(madsim)]
 pub mod event;
@@ -63,6 +65,8 @@ pub mod timeline;
 pub mod trace_view;
 #[cfg(madsim)]
 pub mod wall;
+#[cfg(madsim)]
+mod watchdog;
 #[cfg(madsim)]
 pub mod workload;
 #[cfg(madsim)]

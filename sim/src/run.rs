@@ -22,6 +22,7 @@ use std::{
     hash::BuildHasher,
     mem::ManuallyDrop,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    sync::mpsc,
     thread,
     time::Duration,
 };
@@ -39,7 +40,7 @@ use crate::{
     hash::EventHash,
     outage,
     scenario::{Scenario, Span},
-    timeline,
+    timeline, watchdog,
     world::World,
 };
 
@@ -106,14 +107,28 @@ pub(crate) fn run_with(
     keep_all: bool,
 ) -> Outcome {
     let scenario = scenario.clone();
-    let thread = thread::Builder::new()
-        .stack_size(STACK_BYTES)
-        .spawn(move || run_on_this_thread(&scenario, processes, seed, keep_all));
-    match thread.map(thread::JoinHandle::join) {
-        Ok(Ok(outcome)) => outcome,
-        Ok(Err(panic)) => resume_unwind(panic),
-        Err(error) => panic!("cannot spawn the simulation thread: {error}"),
+    let (sender, running) = mpsc::channel();
+    let run = move || {
+        let _running = sender;
+        run_on_this_thread(&scenario, processes, seed, keep_all)
+    };
+    let thread = thread::Builder::new().stack_size(STACK_BYTES).spawn(run);
+    let thread =
+        thread.unwrap_or_else(|error| panic!("cannot spawn the simulation thread: {error}"));
+    if let Some(virtual_time) = watchdog::watch(&running) {
+        let detail = format!(
+            "virtual time stayed at {virtual_time:.3?} for {} CPU seconds",
+            watchdog::STALL_CPU_MAX.as_secs()
+        );
+        // The thread ends with the process.
+        return Outcome {
+            seed,
+            virtual_time,
+            violations: vec![Violation::new("endless_run", detail)],
+            ..Outcome::default()
+        };
     }
+    thread.join().unwrap_or_else(|panic| resume_unwind(panic))
 }
 
 fn run_on_this_thread(
@@ -138,6 +153,7 @@ fn run_on_this_thread(
             harness.run().await;
         });
     }));
+    watchdog::disarm();
     let Some(recorder) = recorder else {
         unreachable!("the recorder is created first");
     };

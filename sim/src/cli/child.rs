@@ -12,8 +12,9 @@ use std::{
 };
 
 use super::report::Report;
+use crate::cpu_time;
 
-/// More CPU time than any seed needs. A run that exceeds it loops without advancing virtual time.
+/// More CPU time than any seed needs. This limit ends a run that advances too slowly to end.
 const CPU_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// More wall-clock time than a seed needs on a tenth of a CPU. A run that exceeds it is blocked.
@@ -95,7 +96,8 @@ impl Job {
             }
             let elapsed = start.elapsed();
             let timed_out = elapsed > WALL_TIME_MAX
-                || elapsed > CPU_TIME_MAX && cpu_time(child.id()) > CPU_TIME_MAX;
+                || elapsed > CPU_TIME_MAX
+                    && cpu_time::of_process(child.id()).is_none_or(|used| used > CPU_TIME_MAX);
             if timed_out || stop() {
                 // The child may have just exited.
                 let _ = child.kill();
@@ -117,23 +119,6 @@ impl Job {
             let stderr = errors.join().unwrap_or_default();
             Report::failure("lost_process", describe_exit(status, &stderr))
         }))
-    }
-}
-
-/// The CPU time of a process, or `Duration::MAX` if it is unavailable.
-fn cpu_time(pid: u32) -> Duration {
-    // proc_pid_stat(5): the name may contain any character. The 12th and 13th fields after it are
-    // user and system time, in hundredths of a second.
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let fields = stat
-        .rsplit(')')
-        .next()
-        .unwrap_or_default()
-        .split_whitespace();
-    let times: Vec<u64> = fields.skip(11).take(2).flat_map(str::parse).collect();
-    match times[..] {
-        [user, system] => Duration::from_millis(10 * (user + system)),
-        _ => Duration::MAX,
     }
 }
 

@@ -20,12 +20,12 @@ use super::{
     source::{self, RunSpec},
     totals::Totals,
 };
-use crate::scenario::Scenario;
+use crate::{cpu_time, scenario::Scenario};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
     /// The number of seeds, across all shards.
-    #[arg(long, required_unless_present = "time")]
+    #[arg(long, required_unless_present_any = ["time", "cpu_time"])]
     seeds: Option<u64>,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
@@ -40,6 +40,9 @@ pub(super) struct Arguments {
     /// Starts no new seed after this time: 90s, 10m, 2h.
     #[arg(long, value_parser = parse::time)]
     time: Option<Duration>,
+    /// Starts no new seed after the runs have used this much CPU time, on all cores together.
+    #[arg(long, value_parser = parse::time, value_name = "TIME")]
+    cpu_time: Option<Duration>,
     /// Runs one shard of the seeds, such as 3/8. `marks` merges the shards' reports.
     #[arg(long, value_name = "N/M")]
     shard: Option<Shard>,
@@ -142,6 +145,10 @@ impl Fuzz<'_> {
                 .arguments
                 .time
                 .is_some_and(|time| self.started.elapsed() >= time)
+            || self
+                .arguments
+                .cpu_time
+                .is_some_and(|time| cpu_time::of_children() >= time)
             || (state.totals.failed > 0 && !self.arguments.keep_going);
         if finished {
             return None;
@@ -198,6 +205,7 @@ impl Fuzz<'_> {
         state.progress.end();
         let totals = &mut state.totals;
         totals.seconds = self.started.elapsed().as_secs_f64();
+        totals.cpu_seconds = cpu_time::of_children().as_secs_f64();
         totals.sort();
         totals.print();
         if self.arguments.marks {

@@ -23,6 +23,8 @@ pub(super) struct Totals {
     pub(super) passed: u64,
     pub(super) failed: u64,
     pub(super) seconds: f64,
+    #[serde(default)]
+    pub(super) cpu_seconds: f64,
     pub(super) virtual_ms: u64,
     pub(super) events: u64,
     pub(super) acknowledged: u64,
@@ -66,6 +68,7 @@ impl Totals {
         self.passed += other.passed;
         self.failed += other.failed;
         self.seconds += other.seconds;
+        self.cpu_seconds += other.cpu_seconds;
         self.virtual_ms += other.virtual_ms;
         self.events += other.events;
         self.acknowledged += other.acknowledged;

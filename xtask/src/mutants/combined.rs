@@ -45,33 +45,37 @@ pub mod __mutant {
 }
 "#;
 
-/// Builds the simulator and the unit tests with as many mutants as possible. Returns the executable
+/// Builds the simulator and the unit tests that the `selected` mutants need. Returns the executable
 /// of each included mutant, by name.
+///
+/// The simulator contains `all` mutants, so that another selection needs only an incremental build.
 pub(super) fn build(
     tree: &Tree,
-    mutants: &[Mutant],
+    all: &[Mutant],
+    selected: &[Mutant],
 ) -> Result<BTreeMap<String, Executable>, Failure> {
-    let mut built = build_kind(tree, mutants, false)?;
-    built.append(&mut build_kind(tree, mutants, true)?);
+    let (tested, simulated): (Vec<_>, Vec<_>) =
+        selected.iter().cloned().partition(|it| it.test.is_some());
+    let mut built = build_together(tree, all, &simulated, false)?;
+    built.append(&mut build_together(tree, &tested, &tested, true)?);
     Ok(built)
 }
 
-/// One build, for the mutants that have a unit test or for all others.
-fn build_kind(
+/// One build with as many of `mutants` as possible.
+fn build_together(
     tree: &Tree,
     mutants: &[Mutant],
+    selected: &[Mutant],
     has_test: bool,
 ) -> Result<BTreeMap<String, Executable>, Failure> {
-    let is_other_kind = |number: &usize| mutants[*number].test.is_some() != has_test;
-    let mut excluded: BTreeSet<usize> = (0..mutants.len()).filter(is_other_kind).collect();
+    let names: BTreeSet<&str> = selected.iter().map(Mutant::program).collect();
+    let mut excluded = BTreeSet::new();
     loop {
         let mutated = MutatedSources::new(tree, mutants, &excluded)?;
-        if mutated.sites.len() < 2 {
+        if mutated.sites.is_empty() || selected.is_empty() {
             return Ok(BTreeMap::new());
         }
         println!("building {} mutants together", mutated.sites.len());
-        let program_of = |site: &MutantSite| mutants[site.number].program();
-        let names: BTreeSet<&str> = mutated.sites.iter().map(program_of).collect();
         let built = tree.with_files(&mutated.files, || compile(tree, &names, has_test))??;
         match built {
             Ok(programs) => {
@@ -89,7 +93,13 @@ fn build_kind(
                     };
                     (mutant.name.clone(), simulator)
                 };
-                return Ok(mutated.sites.iter().map(simulator).collect());
+                let is_selected = |site: &&MutantSite| selected.contains(&mutants[site.number]);
+                return Ok(mutated
+                    .sites
+                    .iter()
+                    .filter(is_selected)
+                    .map(simulator)
+                    .collect());
             }
             Err(errors) => excluded.extend(mutated.to_blame(mutants, &errors)),
         }

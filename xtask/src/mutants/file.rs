@@ -20,6 +20,9 @@ pub(super) struct Mutant {
     /// The file's name without `.toml`.
     #[serde(skip)]
     pub(super) name: String,
+    /// Whether the mutant is from the mechanical sample, and has no file.
+    #[serde(skip)]
+    pub(super) is_generated: bool,
     /// The bug, in one sentence.
     #[serde(alias = "says")]
     pub(super) description: String,
@@ -110,6 +113,32 @@ fn scenario_seeds() -> u64 {
 }
 
 impl Mutant {
+    /// A mutant without a file, which any invariant may catch.
+    pub(super) fn generated(
+        name: String,
+        description: String,
+        file: &str,
+        find: &str,
+        replace: String,
+    ) -> Self {
+        Self {
+            name,
+            is_generated: true,
+            description,
+            file: file.to_owned(),
+            find: find.to_owned(),
+            replace,
+            invariant: Invariants::default(),
+            test: None,
+            example: None,
+            scenario: None,
+            scenarios: Vec::new(),
+            scenario_seeds: scenario_seeds(),
+            seeds: SEEDS,
+            cluster: true,
+        }
+    }
+
     /// The executable that should fail with this mutant, or the package whose unit test should.
     pub(super) fn program(&self) -> &str {
         let package = self.test.as_ref().map(|test| test.package.as_str());

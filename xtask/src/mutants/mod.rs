@@ -16,6 +16,8 @@ mod combined;
 mod file;
 #[path = "../../../sim/src/check/aliases.rs"]
 mod invariant_aliases;
+mod mechanical;
+mod random_only;
 mod runner;
 mod table;
 mod tree;
@@ -51,6 +53,15 @@ build. Invariants in parentheses caught a mutant but are not the ones that its f
   --dir DIR      read the mutants from DIR (mutants/)
   --list         print names and descriptions without running anything
   --seeds N      fuzz each mutant with at most N seeds, overriding its file (200)
+  --random-only  ignore the mutants' scenarios, tests and hints; run `cargo sim fuzz` with its
+                 defaults, and report the seeds and CPU seconds until it fails
+  --cpu-seconds N
+                 with --random-only, give up after N CPU seconds for each mutant (600)
+  --sample N     also run N of the mutants that name a scenario
+  --mechanical N also run N generated mutants: a negated condition, a dropped statement or a
+                 shifted bound; implies --random-only
+  --sample-seed N
+                 choose another sample for --sample and --mechanical (1)
   --jobs N       run N processes concurrently (one per core)
   --no-shrink    do not shrink failures
   --shrink-seconds N
@@ -66,6 +77,9 @@ const TABLE: &str = "target/mutants.md";
 struct Options {
     dir: Option<PathBuf>,
     names: Vec<String>,
+    sample: usize,
+    mechanical: usize,
+    sample_seed: Option<u64>,
     list: bool,
     write: bool,
     fuzz: FuzzOptions,
@@ -78,7 +92,19 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         .dir
         .clone()
         .unwrap_or_else(|| root().join("mutants"));
-    let mutants = selected(file::read_all(&dir)?, &options.names)?;
+    let mut all = file::read_all(&dir)?;
+    let mut mutants = selected(&all, &options)?;
+    let seed = options.sample_seed.unwrap_or(1);
+    if options.mechanical > 0 {
+        let generated = mechanical::sample(&root(), options.mechanical, seed)?;
+        all.extend(generated.clone());
+        mutants.extend(generated);
+    }
+    if options.fuzz.random_only.is_some() {
+        all.iter_mut()
+            .chain(&mut mutants)
+            .for_each(|mutant| mutant.test = None);
+    }
     if options.list {
         let longest = mutants.iter().map(|mutant| mutant.name.len()).max();
         for mutant in &mutants {
@@ -87,7 +113,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         }
         return Ok(());
     }
-    try_all(mutants, &options)
+    try_all(&all, mutants, &options)
 }
 
 /// Loads the saved table, without the rows of mutants that have been removed.
@@ -103,20 +129,21 @@ fn load_table(options: &Options) -> Result<Table, Failure> {
 }
 
 /// Runs the mutants. `--write` saves the table after each, so that a long run can be interrupted.
-fn try_all(mut mutants: Vec<Mutant>, options: &Options) -> Result<(), Failure> {
+fn try_all(all: &[Mutant], mut mutants: Vec<Mutant>, options: &Options) -> Result<(), Failure> {
     // Group the mutants by crate, to rebuild fewer crates.
     mutants.sort_by(|a, b| (&a.file, &a.name).cmp(&(&b.file, &b.name)));
     let mut table = load_table(options)?;
     let tree = Tree::open()?;
     let built = match options.fuzz.keep {
         true => BTreeMap::new(),
-        false => combined::build(&tree, &mutants)?,
+        false => combined::build(&tree, all, &mutants)?,
     };
     let (mut uncaught, mut done) = (Vec::new(), 0);
     let mut record = |mutant: &Mutant, verdict: Verdict| {
         done += 1;
         println!("[{done}/{}] {}\n    {verdict}", mutants.len(), mutant.name);
-        if !verdict.is_caught() {
+        let is_invalid = mutant.is_generated && matches!(verdict, Verdict::NotBuilt(_));
+        if !verdict.is_caught() && !is_invalid {
             uncaught.push(mutant.name.clone());
         }
         table.set(mutant, &verdict);
@@ -135,6 +162,10 @@ fn try_all(mut mutants: Vec<Mutant>, options: &Options) -> Result<(), Failure> {
     for mutant in mutants.iter().filter(|it| !built.contains_key(&it.name)) {
         let verdict = match &mutant.test {
             Some(test) => unit_test::try_one(&tree, mutant, test)?,
+            // A generated mutant is in a function, so it would not compile alone either.
+            None if mutant.is_generated && !options.fuzz.keep => {
+                Verdict::NotBuilt("the change does not compile".to_owned())
+            }
             None => runner::try_one(&tree, mutant, &options.fuzz)?,
         };
         record(mutant, verdict)?;
@@ -183,17 +214,23 @@ fn try_combined(
     })
 }
 
-/// Selects the named mutants, or all if `names` is empty.
-fn selected(all: Vec<Mutant>, names: &[String]) -> Result<Vec<Mutant>, Failure> {
-    for name in names {
-        if !all.iter().any(|mutant| mutant.name == *name) {
+/// Selects the named mutants and the sample, or all if nothing is selected.
+fn selected(all: &[Mutant], options: &Options) -> Result<Vec<Mutant>, Failure> {
+    let mut names: Vec<&String> = options.names.iter().collect();
+    for name in &names {
+        if !all.iter().any(|mutant| mutant.name == **name) {
             return Err(Failure::Found(format!(
                 "unknown mutant {name}; --list shows all mutants"
             )));
         }
     }
-    let is_selected = |mutant: &Mutant| names.is_empty() || names.contains(&mutant.name);
-    Ok(all.into_iter().filter(is_selected).collect())
+    let with_scenario = all.iter().filter(|mutant| mutant.scenario.is_some());
+    let mut sample: Vec<&String> = with_scenario.map(|mutant| &mutant.name).collect();
+    sample.sort_by_key(|name| mechanical::rank(options.sample_seed.unwrap_or(1), &[name]));
+    names.extend(sample.into_iter().take(options.sample));
+    let selects_all = names.is_empty() && options.mechanical == 0;
+    let is_selected = |mutant: &&Mutant| selects_all || names.contains(&&mutant.name);
+    Ok(all.iter().filter(is_selected).cloned().collect())
 }
 
 fn parse(arguments: &[String]) -> Result<Options, Failure> {
@@ -201,7 +238,7 @@ fn parse(arguments: &[String]) -> Result<Options, Failure> {
     let mut arguments = arguments.iter();
     while let Some(argument) = arguments.next() {
         let mut value = || arguments.next().ok_or(Failure::Usage(USAGE));
-        let number = |text: &String| text.parse().map_err(|_| Failure::Usage(USAGE));
+        let number = |text: &String| text.parse::<u64>().map_err(|_| Failure::Usage(USAGE));
         match argument.as_str() {
             "--dir" => options.dir = Some(PathBuf::from(value()?)),
             "--list" => options.list = true,
@@ -209,6 +246,22 @@ fn parse(arguments: &[String]) -> Result<Options, Failure> {
             "--no-shrink" => options.fuzz.no_shrink = true,
             "--shrink-seconds" => {
                 options.fuzz.shrink_seconds = Some(value().and_then(number)?);
+            }
+            "--random-only" => {
+                options
+                    .fuzz
+                    .random_only
+                    .get_or_insert(random_only::CPU_SECONDS);
+            }
+            "--cpu-seconds" => options.fuzz.random_only = Some(value().and_then(number)?),
+            "--sample" => options.sample = value().and_then(number)? as usize,
+            "--sample-seed" => options.sample_seed = Some(value().and_then(number)?),
+            "--mechanical" => {
+                options.mechanical = value().and_then(number)? as usize;
+                options
+                    .fuzz
+                    .random_only
+                    .get_or_insert(random_only::CPU_SECONDS);
             }
             "--keep" => options.fuzz.keep = true,
             "--seeds" => options.fuzz.seeds = Some(value().and_then(number)?),

@@ -10,7 +10,7 @@ use std::{
     time::Instant,
 };
 
-use super::{combined::VARIABLE, file::Mutant, tree::Tree};
+use super::{combined::VARIABLE, file::Mutant, random_only, tree::Tree};
 use crate::{process::Failure, sim};
 
 /// The invariant name reported if the simulator exits without a report or times out.
@@ -38,6 +38,8 @@ pub(super) struct FuzzOptions {
     pub(super) shrink_seconds: Option<u64>,
     /// Saves each mutant's simulator executable.
     pub(super) keep: bool,
+    /// Uses only random seeds, for this many CPU seconds.
+    pub(super) random_only: Option<u64>,
 }
 
 impl FuzzOptions {
@@ -132,7 +134,7 @@ pub(super) struct Executable {
 }
 
 impl Executable {
-    fn command(&self, tree: &Tree) -> Command {
+    pub(super) fn command(&self, tree: &Tree) -> Command {
         self.start(tree, Command::new(&self.program))
     }
 
@@ -223,6 +225,9 @@ pub(super) fn find_failure(
 ) -> Result<Verdict, Failure> {
     if mutant.example.is_some() {
         return run_application(tree, simulator, mutant, fuzz);
+    }
+    if let Some(seconds) = fuzz.random_only {
+        return random_only::find_failure(tree, simulator, mutant, (seconds, fuzz.concurrency()));
     }
     let start_time = Instant::now();
     let mut found = None;
