@@ -1,4 +1,4 @@
-//! The voter set at one offset of the metadata log, and the changes that lead to the next (KIP-853).
+//! The voter set at one offset of the metadata log, and its valid changes (KIP-853).
 
 use alloc::{sync::Arc, vec::Vec};
 

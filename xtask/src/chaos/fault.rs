@@ -25,7 +25,7 @@ pub(crate) fn poll_until<T>(timeout: Duration, mut poll: impl FnMut() -> Option<
     }
 }
 
-/// SplitMix64. It is not a generator of `rand`, because a `--seed` must keep giving the same faults.
+/// SplitMix64 rather than `rand`, because a `--seed` must keep giving the same faults.
 pub(super) struct Rng(pub(super) u64);
 
 impl Rng {

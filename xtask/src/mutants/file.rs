@@ -203,6 +203,14 @@ mod tests {
     use super::*;
     use crate::process::root;
 
+    /// Whether any file at or below `path` contains `text`.
+    fn contains(path: &Path, text: &str) -> bool {
+        match fs::read_dir(path) {
+            Ok(entries) => entries.flatten().any(|entry| contains(&entry.path(), text)),
+            Err(_) => fs::read_to_string(path).is_ok_and(|contents| contents.contains(text)),
+        }
+    }
+
     #[test]
     fn every_shipped_mutant_applies_and_names_an_existing_check() {
         let mutants = read_all(&root().join("mutants")).expect("the mutants are valid");
@@ -226,19 +234,14 @@ mod tests {
             }
             if let Some(Test { path, .. }) = &mutant.test {
                 let function = path.rsplit("::").next().unwrap_or(path);
-                let file = root().join(&mutant.file);
-                // Search the tests of the file's module and of its parent module.
-                let dirs = file.ancestors().skip(1).take(2);
-                let tests = dirs.flat_map(|dir| {
-                    let tests = fs::read_dir(dir.join("tests")).into_iter().flatten();
-                    let tests = tests.map(|entry| entry.expect("the entry is readable").path());
-                    tests.chain([dir.join("tests.rs")])
-                });
-                let mut files = tests.chain([file.clone()]);
-                let exists = files.any(|file| {
-                    let text = fs::read_to_string(file).unwrap_or_default();
-                    text.contains(&format!("fn {function}("))
-                });
+                let (package, _) = mutant
+                    .file
+                    .rsplit_once("src/")
+                    .expect("the file is in a crate");
+                let exists = contains(
+                    &root().join(package).join("src"),
+                    &format!("fn {function}("),
+                );
                 assert!(exists, "{name}: unknown test {path}");
             }
         }

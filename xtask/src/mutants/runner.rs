@@ -22,9 +22,6 @@ pub(super) const RUN_SECONDS_MAX: u32 = 300;
 /// After this time, shrinking stops with the smallest failure so far.
 const SHRINK_SECONDS_MAX: u64 = 60;
 
-/// Level 1 builds in a tenth of the time of level 2, and most mutants need few seeds.
-const OPT_LEVEL: &str = "1";
-
 /// Options for the failure search.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct FuzzOptions {
@@ -183,7 +180,7 @@ pub(super) fn cargo_build<'a>(
         command.args(["--example", example]);
     }
     command
-        .env("CARGO_PROFILE_SIM_OPT_LEVEL", OPT_LEVEL)
+        .env("CARGO_PROFILE_SIM_DEBUG", "none")
         .stderr(Stdio::piped())
         .output()
         .map_err(|error| Failure::Start("cargo build".into(), error))
