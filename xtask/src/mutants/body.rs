@@ -17,6 +17,12 @@ pub(super) fn around(source: &str, piece: &Range<usize>) -> Option<Range<usize>>
     innermost.can_return.then(|| innermost.range.clone())
 }
 
+/// Whether `piece` is in the body of any function.
+pub(super) fn is_in_function(source: &str, piece: &Range<usize>) -> bool {
+    let contains = |body: &Body| body.range.start <= piece.start && piece.end <= body.range.end;
+    bodies(source).iter().any(contains)
+}
+
 #[derive(Debug)]
 struct Body {
     range: Range<usize>,

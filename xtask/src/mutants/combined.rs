@@ -10,6 +10,9 @@
 //! }
 //! ```
 //!
+//! A function that returns `impl Trait` cannot have two bodies. There, `find` must be an
+//! expression, and the switch surrounds it.
+//!
 //! A mutant that is outside any function, or does not compile in this form, is built separately.
 
 use std::{
@@ -132,11 +135,11 @@ impl MutatedSources {
             let source = tree.original(&mutant.file);
             if let Ok(source) = source
                 && !excluded.contains(&number)
-                && let Some(switch) = switch(&source, mutant, number)
             {
-                let (at, text) = switch;
-                let of_file = switches.entry(&mutant.file).or_default();
-                of_file.push((at, number, text));
+                for (at, text) in switch(&source, mutant, number) {
+                    let of_file = switches.entry(&mutant.file).or_default();
+                    of_file.push((at, number, text));
+                }
             }
         }
         let mut mutated = Self {
@@ -150,11 +153,11 @@ impl MutatedSources {
             for (at, number, text) in of_file {
                 let at = at + moved;
                 let first = source[..at].lines().count();
-                mutated.sites.push(MutantSite {
+                mutated.sites.extend((text != END).then(|| MutantSite {
                     number,
                     file: file.to_owned(),
                     lines: first..=first + text.lines().count(),
-                });
+                }));
                 source.insert_str(at, &text);
                 moved += text.len();
             }
@@ -193,14 +196,34 @@ impl MutatedSources {
     }
 }
 
-/// Returns the position and text of the code to insert for a mutant.
-fn switch(source: &str, mutant: &Mutant, number: usize) -> Option<(usize, String)> {
-    mutant.apply(source).ok()?;
-    let at = source.find(&mutant.find)?;
-    let body = body::around(source, &(at..at + mutant.find.len()))?;
-    let mutated_body = source[body.clone()].replacen(&mutant.find, &mutant.replace, 1);
-    let text = format!("\nif crate::__mutant::is({number}) {{ return {{{mutated_body}}}; }}\n");
-    Some((body.start, text))
+/// Closes a switch that surrounds an expression.
+const END: &str = " })";
+
+/// Returns the positions and texts of the code to insert for a mutant. It is empty if the mutant
+/// needs a build of its own.
+fn switch(source: &str, mutant: &Mutant, number: usize) -> Vec<(usize, String)> {
+    let (Ok(mutated), Some(at)) = (mutant.apply(source), source.find(&mutant.find)) else {
+        return Vec::new();
+    };
+    // `find` may extend beyond the function, only to be unique.
+    let (find, replace) = (mutant.find.as_bytes(), mutant.replace.as_bytes());
+    let same = |(a, b): &(&u8, &u8)| a == b;
+    let prefix = find.iter().zip(replace).take_while(same).count();
+    let rests = (find[prefix..].iter().rev(), replace[prefix..].iter().rev());
+    let suffix = rests.0.zip(rests.1).take_while(same).count();
+    let changed = at + prefix..at + find.len() - suffix;
+    let is_active = format!("crate::__mutant::is({number})");
+    if let Some(body) = body::around(source, &changed) {
+        let body_end = mutated.len() - (source.len() - body.end);
+        let mutated_body = &mutated[body.start..body_end];
+        let text = format!("\nif {is_active} {{ return {{{mutated_body}}}; }}\n");
+        return vec![(body.start, text)];
+    }
+    if !body::is_in_function(source, &changed) {
+        return Vec::new();
+    }
+    let start = format!("(if {is_active} {{ {} }} else {{ ", mutant.replace);
+    vec![(at, start), (at + find.len(), END.to_owned())]
 }
 
 /// The crate root of the library that contains `file`.
@@ -251,18 +274,38 @@ fn errors(text: &str) -> Vec<(String, usize)> {
 mod tests {
     use super::*;
 
+    fn combined(source: &str, find: &str, replace: &str) -> String {
+        let text = format!(
+            "description = 'a'\nfile = 'a/src/b.rs'\nfind = '{find}'\nreplace = '{replace}'\ninvariant = 'run'\n"
+        );
+        let mutant = Mutant::parse("m", &text).expect("the input is valid");
+        let mut source = source.to_owned();
+        for (at, text) in switch(&source, &mutant, 7).into_iter().rev() {
+            source.insert_str(at, &text);
+        }
+        source.replace("crate::__mutant::", "").replace('\n', " ")
+    }
+
     #[test]
     fn mutated_body_is_inserted_before_the_original() {
-        let text = "description = 'a'\nfile = 'a/src/b.rs'\nfind = '+ 1'\nreplace = '+ 2'\ninvariant = 'run'\n";
-        let mutant = Mutant::parse("m", text).expect("the input is valid");
-        let source = "fn a() -> u8 { b() + 1 }";
-        let (at, text) = switch(source, &mutant, 7).expect("the mutant is in a function");
-        assert_eq!(at, source.find('{').expect("it exists") + 1);
-        assert!(text.contains("is(7) { return { b() + 2 }; }"), "{text}");
+        let expected = "fn a() -> u8 { if is(7) { return { b() + 20 }; }  b() + 1 } fn b";
+        let source = "fn a() -> u8 { b() + 1 } fn b";
+        assert_eq!(combined(source, "+ 1", "+ 20"), expected);
+        assert_eq!(combined(source, "1 } fn b", "20 } fn b"), expected);
         assert_eq!(
             crate_root("core/wire/src/codec/mod.rs").as_deref(),
             Some("core/wire/src/lib.rs")
         );
+    }
+
+    #[test]
+    fn switch_surrounds_the_expression_if_the_function_returns_impl_trait() {
+        assert_eq!(
+            combined("fn a() -> impl A { b(c + 1) }", "c + 1", "c"),
+            "fn a() -> impl A { b((if is(7) { c } else { c + 1 })) }"
+        );
+        let constant = "const A: u8 = 1;";
+        assert_eq!(combined(constant, "1", "2"), constant);
     }
 
     #[test]
