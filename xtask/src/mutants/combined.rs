@@ -104,7 +104,13 @@ fn build_together(
                     .map(simulator)
                     .collect());
             }
-            Err(errors) => excluded.extend(mutated.to_blame(mutants, &errors)),
+            Err(text) => match mutated.to_blame(mutants, &errors(&text)) {
+                blamed if blamed.is_empty() => {
+                    let text = format!("the build failed outside the mutated files:\n{text}");
+                    return Err(Failure::Found(text));
+                }
+                blamed => excluded.extend(blamed),
+            },
         }
     }
 }
@@ -175,7 +181,7 @@ impl MutatedSources {
     }
 
     /// Selects the mutants to exclude after compile errors. It prefers mutants whose body has an
-    /// error, then all mutants in a file with an error, and finally all mutants.
+    /// error, and then all mutants in a file with an error.
     fn to_blame(&self, mutants: &[Mutant], errors: &[(String, usize)]) -> Vec<usize> {
         let numbers = |matches: &dyn Fn(&MutantSite) -> bool| -> Vec<usize> {
             let sites = self.sites.iter().filter(|site| matches(site));
@@ -186,7 +192,7 @@ impl MutatedSources {
             errors.any(|(file, line)| file.ends_with(&site.file) && site.lines.contains(line))
         };
         let is_near = |site: &MutantSite| errors.iter().any(|(file, _)| file.ends_with(&site.file));
-        let blamed = [numbers(&is_in), numbers(&is_near), numbers(&|_| true)];
+        let blamed = [numbers(&is_in), numbers(&is_near)];
         let blamed = blamed.into_iter().find(|blamed| !blamed.is_empty());
         let blamed = blamed.unwrap_or_default();
         for number in &blamed {
@@ -232,8 +238,8 @@ fn crate_root(file: &str) -> Option<String> {
     Some(format!("{dir}src/lib.rs"))
 }
 
-/// The executables by name, or the file and line of each compile error.
-type Compiled = Result<BTreeMap<String, PathBuf>, Vec<(String, usize)>>;
+/// The executables by name, or the compiler's errors.
+type Compiled = Result<BTreeMap<String, PathBuf>, String>;
 
 /// Builds `programs` in the copy of the tree.
 fn compile(tree: &Tree, programs: &BTreeSet<&str>, are_tests: bool) -> Result<Compiled, Failure> {
@@ -242,8 +248,7 @@ fn compile(tree: &Tree, programs: &BTreeSet<&str>, are_tests: bool) -> Result<Co
         false => cargo_build(tree, programs.iter().copied())?,
     };
     if !output.status.success() {
-        let errors = errors(&String::from_utf8_lossy(&output.stderr));
-        return Ok(Err(errors));
+        return Ok(Err(String::from_utf8_lossy(&output.stderr).into_owned()));
     }
     let find = if are_tests {
         unit_test::executable
