@@ -13,6 +13,7 @@ extern crate alloc;
 
 pub mod batch;
 pub mod broker_lifecycle;
+pub mod buggify;
 mod compat;
 pub mod config;
 pub mod controller;
@@ -24,6 +25,7 @@ pub mod log;
 pub mod marks;
 pub mod metadata;
 pub mod partition;
+pub mod probe;
 pub mod quorum;
 pub mod random;
 pub mod replica;

@@ -23,7 +23,10 @@ use tokio::sync::{
     watch,
 };
 
-use crate::metadata::{ClusterSettings, Metadata, Published};
+use crate::{
+    buggify,
+    metadata::{ClusterSettings, Metadata, Published},
+};
 
 /// A handle to the task that registers this broker and sends its heartbeats.
 pub(crate) struct BrokerLifecycle {
@@ -153,6 +156,7 @@ impl<I: Io> LifecycleTask<I> {
                     return self.metadata.status.fail(why);
                 }
             };
+            buggify::pause!(self.io, LATE_HEARTBEAT);
             input = Input::Response(self.metadata.controller.submit(request).await);
         }
     }

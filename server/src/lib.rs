@@ -17,6 +17,7 @@
 
 pub mod broker;
 mod broker_lifecycle;
+mod buggify;
 mod compat;
 pub mod config;
 pub mod context;

@@ -7,6 +7,7 @@
 
 mod invariants;
 mod lease;
+pub(crate) mod probe;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -114,6 +115,8 @@ impl Lifecycle {
 
     /// Handles one input.
     pub fn step(&mut self, now: Instant, node: NodeStatus, input: Input) -> Option<Output> {
+        let sampled =
+            crate::probe::ENABLED.then(|| (self.abstract_state(now), probe::kind(&input)));
         let output = match input {
             Input::Tick => self.on_tick(now, node),
             Input::Response(response) => self.on_response(now, node, response),
@@ -130,6 +133,9 @@ impl Lifecycle {
             Input::BrokersChanged => self.heartbeat_early(now, node),
         };
         let output = output.or_else(|| self.fence_after_data_loss());
+        if let Some(sampled) = sampled {
+            probe::MACHINE.report(sampled, self.abstract_state(now));
+        }
         if cfg!(debug_assertions) {
             self.assert_invariants(output);
         }

@@ -30,6 +30,7 @@ pub(crate) mod leadership;
 mod names;
 mod partitions;
 mod placement;
+pub(crate) mod probe;
 mod random;
 mod reachability;
 mod reassign;
@@ -305,6 +306,7 @@ impl Controller {
         input: Input,
         out: &mut Vec<Output>,
     ) -> Result<(), ReplayError> {
+        let sampled = crate::probe::ENABLED.then(|| (self.abstract_state(), probe::kind(&input)));
         match input {
             Input::Replay { offset, record } => self.replay(offset, record)?,
             Input::BecameLeader {
@@ -351,6 +353,9 @@ impl Controller {
                     self.append_in_parts(records, None, out)?;
                 }
             }
+        }
+        if let Some(sampled) = sampled {
+            probe::MACHINE.report(sampled, self.abstract_state());
         }
         if cfg!(debug_assertions) {
             self.assert_invariants();

@@ -26,6 +26,7 @@ mod invariants;
 mod join;
 mod member;
 mod offsets;
+pub(crate) mod probe;
 mod rebalance;
 mod records;
 mod replay;

@@ -139,6 +139,15 @@ impl GroupShard {
 
     /// Handles one input and appends the resulting outputs to `out`.
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
+        let sampled =
+            crate::probe::ENABLED.then(|| (self.abstract_state(), super::probe::kind(&input)));
+        self.handle(now, input, out);
+        if let Some(sampled) = sampled {
+            super::probe::MACHINE.report(sampled, self.abstract_state());
+        }
+    }
+
+    fn handle(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
         // An overdue timer means that the broker stalled. Check on every input, because a queued
         // request may arrive before the timer.
         let due = self.timers.next().map(|(at, _)| at);

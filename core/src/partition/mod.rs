@@ -19,6 +19,7 @@ mod deletion;
 mod follower;
 mod invariants;
 mod isr;
+pub(crate) mod probe;
 mod query;
 #[cfg(test)]
 mod tests;
@@ -372,7 +373,11 @@ impl Partition {
 
     /// Handles one input and pushes the resulting actions to `out`.
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
+        let sampled = crate::probe::ENABLED.then(|| (self.abstract_state(), probe::kind(&input)));
         self.handle(now, input, out);
+        if let Some(sampled) = sampled {
+            probe::MACHINE.report(sampled, self.abstract_state());
+        }
         if cfg!(debug_assertions) {
             self.assert_invariants();
         }

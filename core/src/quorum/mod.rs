@@ -33,6 +33,7 @@ mod empty_voter;
 mod history;
 mod invariants;
 mod membership;
+pub(crate) mod probe;
 mod request;
 #[cfg(test)]
 mod tests;
@@ -175,7 +176,11 @@ impl Election {
     /// log.
     pub fn step(&mut self, now: Instant, log: LogEnd, input: Input, out: &mut Vec<Output>) {
         let before = self.state;
+        let sampled = crate::probe::ENABLED.then(|| (self.abstract_state(), probe::kind(&input)));
         self.handle(now, log, input, out);
+        if let Some(sampled) = sampled {
+            probe::MACHINE.report(sampled, self.abstract_state());
+        }
         if cfg!(debug_assertions) {
             self.assert_invariants(before);
         }

@@ -32,7 +32,10 @@ use super::{
     GroupSettings,
     load::{load, wait_until_committed},
 };
-use crate::storage::{Acks, AppendError, AppendOptions, Appended, Origin, PartitionHandle};
+use crate::{
+    buggify,
+    storage::{Acks, AppendError, AppendOptions, Appended, Origin, PartitionHandle},
+};
 
 /// A handle to the shard of a partition that this node leads. Clones share the state.
 pub(super) struct Shard<I: Io> {
@@ -395,7 +398,7 @@ impl<I: Io> Shared<I> {
 
     async fn load(&self) -> Result<(), super::load::LoadError> {
         self.update_batch_bytes_max(&mut self.lock());
-        let read_bytes = self.settings.load_read_bytes;
+        let read_bytes = buggify::TINY_GROUP_LOAD.choose(self.settings.load_read_bytes, 1);
         let end = load(&self.io, &self.handle, read_bytes, |inputs| {
             let mut state = self.lock();
             for input in inputs {
@@ -430,6 +433,7 @@ impl<I: Io> Shared<I> {
             tokio::select! {
                 biased;
                 done = append_finished(&mut in_flight) => {
+                    buggify::pause!(self.io, LATE_COORDINATOR_COMMIT);
                     if let Some(ended) = self.report(in_flight.take(), done) {
                         return ended;
                     }

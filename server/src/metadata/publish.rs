@@ -18,6 +18,7 @@ use ottla_wire::metadata::MetadataRecord;
 
 use super::MetadataSettings;
 use crate::{
+    buggify,
     parallel_io::{IoConcurrency, run_parallel_io},
     storage::{CreateError, Leadership, PartitionHandle, Storage, TopicPartition},
 };
@@ -141,6 +142,7 @@ impl<I: Io> Publisher<I> {
         // Use a separate task: it holds locks that other tasks wait for, and the metadata task may
         // be waiting for those tasks.
         let task = io.spawn("follow-change", async move {
+            buggify::pause!(task_io, LATE_PARTITION_UPDATE);
             let mut unopened = run_actions(&task_io, &storage, plan.removals).await;
             for action in plan.updates {
                 unopened.extend(run_action(storage.clone(), action).await);

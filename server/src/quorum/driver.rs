@@ -7,7 +7,7 @@ use ottla_core::quorum::{ElectionState, Input, Output, ReplicaKey, Request};
 use ottla_io::Io;
 
 use super::{Leader, Quorum, QuorumState, metadata_partition, wire};
-use crate::storage::Leadership;
+use crate::{buggify, storage::Leadership};
 
 /// The back-off while the metadata log is being reopened.
 const LOG_WAIT: Duration = Duration::from_millis(100);
@@ -20,6 +20,7 @@ pub(super) async fn run<I: Io>(quorum: Quorum<I>) {
     let io = quorum.shared.io.clone();
     loop {
         while let Some(output) = { quorum.state().outputs.pop_front() } {
+            buggify::pause!(io, LATE_ELECTION_OUTPUT);
             if let Err(error) = quorum.execute(output).await {
                 tracing::error!(%error, "cannot persist the vote and epoch in quorum-state");
                 let why = format!("quorum-state cannot be written: {error}");
@@ -42,6 +43,9 @@ pub(super) async fn run<I: Io>(quorum: Quorum<I>) {
             let wakeup = pin!(quorum.shared.wakeup.notified());
             matches!(select(wakeup, pin!(timer)).await, Either::Right(_))
         };
+        if quorum.is_leader() && buggify::EARLY_RESIGNATION.is_forced() {
+            quorum.yield_leadership();
+        }
         if is_due && !quorum.step(Input::Timer) {
             io.sleep(LOG_WAIT).await;
         }

@@ -25,6 +25,7 @@ use super::{
     fetcher::{Fetcher, unless_replaced},
     snapshot::{SnapshotPart, check_snapshot, read_part, write_encoded},
 };
+use crate::buggify;
 
 const PART_BYTES_MAX: i32 = SNAPSHOT_PART_BYTES_MAX as i32;
 
@@ -66,7 +67,10 @@ impl<I: Io> Fetcher<I> {
         });
         loop {
             let (fetch_size, position) = (&self.connection.fetch_size, partial.position);
-            let size = fetch_size.next(now(), PART_BYTES_MAX);
+            let size = fetch_size.next(
+                now(),
+                buggify::TINY_SNAPSHOT_CHUNK.choose(PART_BYTES_MAX, 100),
+            );
             let request = quorum.snapshot_request(fetch.epoch, id, position, size.bytes);
             let call = peer.call::<FetchSnapshotRequest>(REPLICA_RESPONSE_TIMEOUT, |_| request);
             let result = unless_replaced(&quorum, fetch, call).await;

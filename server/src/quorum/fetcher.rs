@@ -25,9 +25,12 @@ use super::{
     Quorum, SnapshotId, fetch_snapshot::PartialSnapshot, metadata_partition,
     records::voters_records,
 };
-use crate::fetch_client::{
-    self, AdaptiveFetchSize, FetchBytes, FetchOutcome, FetchSettings, Follower, PartitionFetch,
-    bytes_in, classify, fetch_request,
+use crate::{
+    buggify,
+    fetch_client::{
+        self, AdaptiveFetchSize, FetchBytes, FetchOutcome, FetchSettings, Follower, PartitionFetch,
+        bytes_in, classify, fetch_request,
+    },
 };
 
 /// A connection to the quorum leader for Fetch and FetchSnapshot.
@@ -72,7 +75,7 @@ impl<I: Io> LeaderConnection<I> {
         let now = || quorum.shared.io.now().monotonic;
         let size = self.fetch_size.next(now(), configured.of_all);
         let bytes = FetchBytes {
-            of_all: size.bytes,
+            of_all: buggify::TINY_METADATA_FETCH.choose(size.bytes, 1),
             ..configured
         };
         let build = |version| quorum.fetch_request(version, me, fetch, bytes, wait);
@@ -232,6 +235,9 @@ impl<I: Io> Fetcher<I> {
             return Err(Failure::Rejected);
         };
         self.deliver(fetch, leader_log);
+        if buggify::EARLY_FETCH_TIMEOUT.is_forced() {
+            return Err(Failure::NoResponse);
+        }
         Ok(())
     }
 

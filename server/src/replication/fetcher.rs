@@ -45,9 +45,12 @@ use ottla_wire::{
 use tokio::sync::Notify;
 
 use super::{Shared, fetch_queue::FetchQueue};
-use crate::fetch_client::{
-    self, AdaptiveFetchSize, FetchBytes, FetchOutcome, Follower, PartitionFetch, SessionKey,
-    bytes_in, classify, fetch_request, in_session,
+use crate::{
+    buggify,
+    fetch_client::{
+        self, AdaptiveFetchSize, FetchBytes, FetchOutcome, Follower, PartitionFetch, SessionKey,
+        bytes_in, classify, fetch_request, in_session,
+    },
 };
 
 /// How often a throttled partition rechecks its throttle.
@@ -183,7 +186,7 @@ impl<I: Io> Fetcher<I> {
         let configured = self.shared.fetching.topics;
         let size = self.fetch_size.next(self.now(), configured.of_all);
         let bytes = FetchBytes {
-            of_all: size.bytes,
+            of_all: buggify::TINY_REPLICA_FETCH.choose(size.bytes, 1),
             ..configured
         };
         let result = self.send_fetch(&mut connection, &fetches, bytes).await;
@@ -192,6 +195,7 @@ impl<I: Io> Fetcher<I> {
         let error = match result {
             Ok((response, is_incremental)) => {
                 connection.backoff = REPLICA_RETRY_MIN;
+                buggify::pause!(self.shared.io, LATE_FETCH_RESPONSE);
                 let rejected = self.deliver(&connection, fetches, response, is_incremental);
                 self.retry_later(rejected.await);
                 return connection;
@@ -337,6 +341,7 @@ impl<I: Io> Fetcher<I> {
                 // Only the metadata log has snapshots.
                 Some(FetchOutcome::Snapshot(_)) | None => None,
             };
+            let leader_log = leader_log.filter(|_| !buggify::REPEATED_FETCH.is_forced());
             if !leader_log.is_some_and(|log| self.apply(connection, &entry, log)) {
                 to_retry.push(entry);
             }

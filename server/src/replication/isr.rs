@@ -25,6 +25,7 @@ use ottla_wire::{
 use tokio::sync::Notify;
 
 use super::Shared;
+use crate::buggify;
 
 /// The ISR changes that local leaders have proposed and that are not sent yet.
 pub(super) struct IsrChanges {
@@ -75,10 +76,13 @@ impl IsrChanges {
                 request,
                 with_epochs: true,
             };
+            buggify::pause!(shared.io, LATE_ALTER_PARTITION);
             let results = match shared.metadata.controller.submit(request).await {
+                _ if buggify::REPEATED_ALTER_PARTITION.is_forced() => BTreeMap::new(),
                 Ok(Response::AlterPartition(response)) => results(&response),
                 _ => BTreeMap::new(),
             };
+            buggify::pause!(shared.io, LATE_ALTER_PARTITION_RESPONSE);
             let mut needs_retry = false;
             for (name, change) in changes {
                 let id = ids.get(&name).copied().unwrap_or_default();

@@ -24,6 +24,7 @@ use super::{
     log_location::PauseRequest,
     recovery,
 };
+use crate::buggify;
 
 /// What woke the task.
 enum Event {
@@ -48,7 +49,10 @@ pub(super) async fn run<I: Io>(hosted: Arc<HostedPartition<I>>, storage: Weak<Sh
                 Event::Timer => {
                     hosted.send(Input::Timer);
                 }
-                Event::Done(done) => report(&hosted, &mut executor, done).await,
+                Event::Done(done) => {
+                    buggify::pause!(hosted.io, LATE_DISK_COMPLETION);
+                    report(&hosted, &mut executor, done).await;
+                }
             },
             Action::Pause => {
                 pause(&hosted).await;

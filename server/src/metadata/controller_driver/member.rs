@@ -24,6 +24,7 @@ use super::{
     snapshots::snapshot_finished,
 };
 use crate::{
+    buggify,
     metadata::{
         ControllerEvent,
         load::{LoadError, load_snapshot},
@@ -163,12 +164,15 @@ impl<I: Io> Driver<I> {
 
     /// Replays one read of committed records.
     async fn catch_up(&mut self, member: &mut Member<I>) -> Result<(), DriveError> {
-        let from = member.next;
+        let (from, max_bytes) = (
+            member.next,
+            buggify::TINY_METADATA_READ.choose(READ_BYTES, 1),
+        );
         let read = self
             .metadata
             .raft
             .log()
-            .read_from(from, READ_BYTES, Isolation::Settled);
+            .read_from(from, max_bytes, Isolation::Settled);
         let bytes = match read.await {
             Ok(bytes) => bytes,
             Err(ReadError::Query(QueryError::OffsetOutOfRange { log_start, .. }))

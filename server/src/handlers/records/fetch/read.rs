@@ -28,6 +28,7 @@ use ottla_wire::ErrorCode;
 
 use crate::{
     broker::{Broker, ResponseMemory, ResponsePermit},
+    buggify,
     handlers::errors,
     storage::{FetchQuery, Isolation, PartitionHandle, ReadError, ReadPlan},
 };
@@ -104,6 +105,7 @@ pub(crate) async fn wait_and_reserve<I: Io>(
         FetchStart::Complete => {}
         FetchStart::Delay(delayed) => wait(io, delayed, fetches).await,
     }
+    buggify::pause!(io, LATE_FETCH_READ);
     let waited = io.now().monotonic.since(began);
     let timeout = limits
         .max_wait

@@ -1,0 +1,107 @@
+//! Lets the simulator observe the machines' transitions and force unusual choices in the drivers.
+//!
+//! A [`Machine`] describes its state as a few facets, such as a role. The simulator counts each
+//! pair of state and input as coverage, and can trigger a fault when a facet is entered or an input
+//! arrives. In a production build [`ENABLED`] is false, and the compiler removes all of this.
+
+use core::time::Duration;
+
+/// Whether this is a simulator build.
+pub const ENABLED: bool = cfg!(madsim);
+
+/// One value for each facet of a [`Machine`]. Unused facets are empty.
+pub type State = [&'static str; 4];
+
+/// The abstract states and inputs of a state machine.
+#[derive(Debug)]
+pub struct Machine {
+    /// The prefix of the machine's events in a scenario.
+    pub name: &'static str,
+    /// The possible values of each facet. Values are unique within the machine.
+    pub facets: &'static [&'static [&'static str]],
+    /// The kinds of input, named after their enum variants.
+    pub inputs: &'static [&'static str],
+}
+
+/// Every machine that reports its transitions.
+pub static MACHINES: &[&Machine] = &[
+    &crate::broker_lifecycle::probe::MACHINE,
+    &crate::controller::probe::MACHINE,
+    &crate::group::probe::MACHINE,
+    &crate::partition::probe::MACHINE,
+    &crate::quorum::probe::MACHINE,
+];
+
+/// The simulator's side. Its methods must not step a machine.
+pub trait Listener: Sync {
+    /// A machine has handled `input`.
+    fn on_transition(&self, machine: &'static Machine, from: State, input: &'static str, to: State);
+    /// Whether to take the unusual path at `point` now. The delay is for points that pause.
+    fn force(&self, point: &'static crate::buggify::Point) -> Option<Duration>;
+}
+
+#[cfg(madsim)]
+mod installed {
+    extern crate std;
+
+    pub(super) static LISTENER: std::sync::OnceLock<&'static dyn super::Listener> =
+        std::sync::OnceLock::new();
+}
+
+/// Sets the process's listener. Later calls have no effect.
+#[cfg(madsim)]
+pub fn install(listener: &'static dyn Listener) {
+    installed::LISTENER.get_or_init(|| listener);
+}
+
+#[inline(always)]
+pub(crate) fn listener() -> Option<&'static dyn Listener> {
+    #[cfg(madsim)]
+    return installed::LISTENER.get().copied();
+    #[cfg(not(madsim))]
+    None
+}
+
+impl Machine {
+    /// Reports a step, from the state and input kind that were sampled before it.
+    pub(crate) fn report(&'static self, (from, input): (State, &'static str), to: State) {
+        if let Some(listener) = listener() {
+            listener.on_transition(self, from, input, to);
+        }
+    }
+}
+
+/// Defines `INPUTS`, and `kind`, which names an input. A variant that wraps another enum can be
+/// split into that enum's variants. The match is exhaustive, so a new variant must be added.
+macro_rules! input_kinds {
+    ($input:ident { $($variant:ident)* } $($pattern:pat => $inner:ident: $enum:ident { $($part:ident)* })?) => {
+        const INPUTS: &[&str] = &[$(stringify!($variant),)* $($(stringify!($part),)*)?];
+
+        pub(super) fn kind(input: &$input) -> &'static str {
+            match input {
+                $($input::$variant { .. } => stringify!($variant),)*
+                $($pattern => match $inner {
+                    $($enum::$part { .. } => stringify!($part),)*
+                },)?
+            }
+        }
+    };
+}
+pub(crate) use input_kinds;
+
+#[cfg(test)]
+mod tests {
+    use alloc::{collections::BTreeSet, vec::Vec};
+
+    use super::*;
+
+    #[test]
+    fn facet_values_and_inputs_are_unique_within_a_machine() {
+        for machine in MACHINES {
+            let values = machine.facets.iter().flat_map(|facet| facet.iter());
+            let names: Vec<_> = values.chain(machine.inputs).collect();
+            let unique: BTreeSet<_> = names.iter().collect();
+            assert_eq!(unique.len(), names.len(), "{}", machine.name);
+        }
+    }
+}
