@@ -114,6 +114,7 @@ impl Simulation {
                 workload: Workload::empty(Span(Duration::from_secs(20))),
                 faults: Vec::new(),
                 chaos: None,
+                buggify: None,
                 expect: Expect {
                     acknowledged_min: 0,
                     ..Expect::default()
@@ -194,6 +195,7 @@ impl Simulation {
             node: node.to_owned(),
             lasts: Span(lasts),
             with: Parameters::default(),
+            when: None,
         });
         self
     }

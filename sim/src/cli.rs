@@ -9,6 +9,7 @@
 
 mod check;
 mod child;
+mod corpus;
 mod counts;
 mod determinism;
 mod failure_group;

@@ -28,7 +28,10 @@ pub use self::{
     stored::{PartitionFiles, StoredBatch},
     work::{Contents, DeliveryGuarantee, RecordId, TopicPartition, WorkloadEvent},
 };
-pub(crate) use self::{quorum_state::controller_known, stored::batches};
+pub(crate) use self::{
+    quorum_state::{controller_known, election_state},
+    stored::batches,
+};
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::event::*;
 use crate::{
@@ -209,6 +212,8 @@ pub struct Recording {
     names: Vec<Arc<str>>,
     causes: Vec<String>,
     faults: BTreeMap<&'static str, u64>,
+    /// The invariant of each [`EventKind::Violation`] that has one, by its text.
+    invariants: BTreeMap<String, &'static str>,
 }
 
 impl Recorder {
@@ -246,6 +251,7 @@ impl Recorder {
 
     /// Records an event at the current virtual time.
     pub fn record(&self, node: NodeId, what: EventKind) {
+        crate::probes::on_recorded(node, &what);
         let event = Event {
             at: self.clock.now(),
             node,
@@ -260,6 +266,12 @@ impl Recorder {
         if state.keep_all || matches!(event.what, EventKind::Work(_) | EventKind::Violation(_)) {
             state.events.push(event);
         }
+    }
+
+    /// Records the violation of an invariant that is checked while the run goes on.
+    pub(crate) fn violation(&self, node: NodeId, invariant: &'static str, detail: String) {
+        self.lock().invariants.insert(detail.clone(), invariant);
+        self.record(node, EventKind::Violation(detail));
     }
 
     /// Records a workload event.
@@ -356,6 +368,11 @@ impl Recording {
     #[must_use]
     pub fn faults(&self) -> &BTreeMap<&'static str, u64> {
         &self.faults
+    }
+
+    /// The invariant of the [`EventKind::Violation`] with this text.
+    pub(crate) fn invariant_of(&self, detail: &str) -> &'static str {
+        self.invariants.get(detail).copied().unwrap_or("run")
     }
 
     /// The name of a cause, or `?` if it is unknown.

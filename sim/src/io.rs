@@ -100,6 +100,7 @@ impl Spawn for SimIo {
     fn spawn_detached(&self, name: &'static str, future: BoxFuture<'static, ()>) {
         // A destructor of a dead process may spawn a task, which must not run.
         if self.process.is_alive() {
+            let future = crate::probes::observed(self.process.node(), future);
             drop(
                 self.node
                     .spawn(self.recorder.caused(name.to_owned(), future)),

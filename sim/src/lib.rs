@@ -36,6 +36,8 @@ pub mod disk;
 #[cfg(madsim)]
 pub mod event;
 #[cfg(madsim)]
+mod ground_truth;
+#[cfg(madsim)]
 pub mod hash;
 #[cfg(madsim)]
 pub mod io;
@@ -47,6 +49,8 @@ mod musl;
 pub mod net;
 #[cfg(madsim)]
 pub mod outage;
+#[cfg(madsim)]
+mod probes;
 #[cfg(madsim)]
 pub mod process;
 #[cfg(madsim)]

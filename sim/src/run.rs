@@ -18,7 +18,7 @@ mod liveness;
 mod orphaned_dirs;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     hash::BuildHasher,
     mem::ManuallyDrop,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -38,7 +38,7 @@ use crate::{
     check::{self, History, Violation},
     event::{EventKind, NodeId, Recorder, Recording, WorkloadEvent},
     hash::EventHash,
-    outage,
+    outage, probes,
     scenario::{Scenario, Span},
     timeline, watchdog,
     world::World,
@@ -67,6 +67,8 @@ pub struct Outcome {
     pub marks: BTreeMap<&'static str, u64>,
     /// The coverage marks defined by an application, with their hit counts.
     pub own_marks: &'static [&'static CoverageMark],
+    /// The abstract transitions that the machines of [`ottla_core::probe`] went through.
+    pub transitions: BTreeSet<String>,
     /// The violated invariants and expectations. Empty if the run passed.
     pub violations: Vec<Violation>,
     /// One line of text per event. Empty unless all events were kept.
@@ -154,12 +156,16 @@ fn run_on_this_thread(
         });
     }));
     watchdog::disarm();
+    let transitions = probes::finish();
     let Some(recorder) = recorder else {
         unreachable!("the recorder is created first");
     };
     let recorder = ManuallyDrop::new(recorder);
     let panicked = finished.err().map(|panic| panic_text(&*panic));
-    check_run(&recorder, scenario, seed, panicked)
+    Outcome {
+        transitions,
+        ..check_run(&recorder, scenario, seed, panicked)
+    }
 }
 
 fn check_run(
@@ -199,7 +205,10 @@ fn check_run(
     }
     for event in recording.events() {
         if let EventKind::Violation(detail) = &event.what {
-            violations.push(Violation::new("run", detail.as_str()));
+            violations.push(Violation::new(
+                recording.invariant_of(detail),
+                detail.as_str(),
+            ));
         }
     }
     let lines = |kept: bool| match kept {
@@ -221,6 +230,7 @@ fn check_run(
         outage: outage.map(|outage| outage.lasted).unwrap_or_default(),
         marks: coverage_counts(),
         own_marks: &[],
+        transitions: BTreeSet::new(),
         violations,
         timeline: lines(recording.keeps_all()),
         trace: match recording.keeps_all() {

@@ -26,6 +26,7 @@ use self::observer::{ClusterObserver, ObservedNode};
 use crate::{
     event::{EventKind, WorkloadEvent},
     io::SimIo,
+    probes,
     scenario::{Cluster, Member},
     world::{Node, World},
 };
@@ -279,6 +280,9 @@ impl Server {
                 this.world.recorder().record(this.node.id(), what);
                 if let Some(reason) = &failure {
                     this.check_exit_reason(reason);
+                }
+                if let Some(running) = &running {
+                    probes::ground_truth(|it| it.on_started(this.node.id(), running.broker()));
                 }
                 let failed = running.as_ref().map(RunningBroker::failed);
                 this.record_truncations();

@@ -272,6 +272,17 @@ impl fmt::Display for WorkloadEvent {
                     "consumer {consumer} fetches the committed offset of {group} for {partition}"
                 )
             }
+            Self::CommitObserved {
+                group,
+                partition,
+                offset,
+                ..
+            } => {
+                write!(
+                    f,
+                    "a broker returns the committed offset {offset} of {group} for {partition}"
+                )
+            }
             Self::CommitFound {
                 group,
                 consumer: _,

@@ -140,6 +140,49 @@ fn history_is_independent_of_working_directory_and_environment() {
     assert!(text.contains("identical in both runs"), "{text}");
 }
 
+const AIMED: &str = "\
+[[topics]]
+name = 'events'
+partitions = 1
+[workload]
+producers = 1
+consumers = 1
+duration = '2s'
+[[faults]]
+at = '0s'
+fault = 'power-loss'
+node = '@node'
+when = { event = 'response:Produce', skip = 2, delay = '20us' }
+";
+
+#[test]
+fn trigger_starts_its_fault_or_is_reported_with_its_line() {
+    let dir = TestDir::new("trigger");
+    let (status, text) = dir.sim(&["replay", &dir.file("fires.toml", AIMED)]);
+    assert_eq!(status, Some(0), "{text}");
+    assert!(text.contains("response:Produce triggers power-loss"));
+    // A single node sends no Vote.
+    let never = AIMED.replace("response:Produce", "request:Vote");
+    let (status, text) = dir.sim(&["run", &dir.file("never.toml", &never)]);
+    assert_eq!(status, Some(1), "{text}");
+    assert!(text.contains("unfired_trigger: line 12: "), "{text}");
+    let optional = never.replace("skip = 2", "optional = true");
+    let (status, text) = dir.sim(&["run", &dir.file("optional.toml", &optional)]);
+    assert_eq!(status, Some(0), "{text}");
+}
+
+#[test]
+fn shrunk_scenario_with_a_trigger_still_fails_for_the_same_reason() {
+    let dir = TestDir::new("shrink-trigger");
+    let lossy = "seed = 1\n[cluster.config]\n'log.flush.interval.messages' = '1000000'\n";
+    let file = dir.file("aimed.toml", &format!("{lossy}{AIMED}"));
+    let (status, text) = dir.sim(&["shrink", &file, "--out", "small.toml"]);
+    assert_eq!(status, Some(0), "{text}");
+    let (status, text) = dir.sim(&["run", "small.toml"]);
+    assert_eq!(status, Some(1), "{text}");
+    assert!(!text.contains("unfired_trigger"), "{text}");
+}
+
 #[test]
 fn shards_cover_all_seeds_and_their_reports_add_up() {
     let dir = TestDir::new("shards");

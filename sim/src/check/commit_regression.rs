@@ -85,6 +85,12 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
                 partition,
                 offset,
             }
+            | WorkloadEvent::CommitObserved {
+                group,
+                consumer,
+                partition,
+                offset,
+            }
             | WorkloadEvent::Resumed {
                 group,
                 consumer,
@@ -103,6 +109,10 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
                     );
                     let promised = writes.iter().filter_map(|write| write.acknowledged).max();
                     regressions.push(Finding::new(detail).promised(promised).seen(index));
+                }
+                if matches!(work, WorkloadEvent::CommitObserved { .. }) {
+                    // An outsider's request fences no commit.
+                    continue;
                 }
                 if *consumer == 0 {
                     // Consumer 0 is the final read, which runs with no commit in flight.

@@ -85,8 +85,12 @@ impl Violation {
     pub fn promise(&self) -> &'static str {
         let name = canonical_name(self.invariant);
         let known = INVARIANTS.iter().find(|invariant| invariant.name == name);
-        match (known, self.invariant) {
-            (Some(invariant), _) => invariant.promise,
+        let mut while_running = crate::ground_truth::INVARIANTS.iter();
+        let while_running = while_running.find(|(known, _)| *known == name);
+        let promise = known.map(|it| it.promise).or(while_running.map(|it| it.1));
+        match (promise, self.invariant) {
+            (Some(promise), _) => promise,
+            (None, "unfired_trigger") => "Every trigger that is not optional fires.",
             (None, "panic") => "Nothing panics.",
             (None, "expect") => "The scenario's expectations are met.",
             (None, _) => "The run completes as specified.",

@@ -3,7 +3,7 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Condvar, Mutex, MutexGuard, PoisonError},
     thread,
     time::{Duration, Instant},
 };
@@ -11,7 +11,9 @@ use std::{
 use super::{
     CommandResult, Status, UsageError,
     child::Job,
-    command_name, determinism,
+    command_name,
+    corpus::Corpus,
+    determinism,
     failure_group::DETERMINISM,
     junit::{self, Case},
     parse::{self, Shard},
@@ -20,7 +22,7 @@ use super::{
     source::{self, RunSpec},
     totals::Totals,
 };
-use crate::{cpu_time, scenario::Scenario};
+use crate::{cpu_time, random::SimRandom, scenario::Scenario};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
@@ -30,7 +32,7 @@ pub(super) struct Arguments {
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Generates only multi-node clusters. Without this or `--single`, one seed in four generates a
+    /// Generates only multi-node clusters. Without this or `--single`, every other seed generates a
     /// cluster, under a separate seed number.
     #[arg(long)]
     cluster: bool,
@@ -58,6 +60,13 @@ pub(super) struct Arguments {
     /// Prints how often each coverage mark was reached.
     #[arg(long)]
     marks: bool,
+    /// Prints the states and inputs of the machines that no run combined.
+    #[arg(long)]
+    transitions: bool,
+    /// Runs only generated seeds. By default one run in three mutates an earlier run that reached a
+    /// new transition.
+    #[arg(long)]
+    no_mutations: bool,
     /// Writes the totals as JSON.
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
@@ -69,18 +78,21 @@ pub(super) struct Arguments {
     failures: PathBuf,
 }
 
-/// A cluster takes three times as long as a single broker.
-const CLUSTER_ONE_IN: u64 = 4;
+/// A cluster takes three times as long as a single broker, but most of the rules concern clusters.
+const CLUSTER_ONE_IN: u64 = 2;
 
 /// State shared by the worker threads.
 struct Fuzz<'a> {
     arguments: &'a Arguments,
     started: Instant,
     state: Mutex<State>,
+    /// Notified when a result has entered the corpus.
+    corpus_changed: Condvar,
 }
 
 struct State {
     next: u64,
+    corpus: Corpus,
     totals: Totals,
     cases: Vec<Case>,
     /// Errors from writing files. They fail the command at the end, but do not stop fuzzing.
@@ -96,8 +108,10 @@ pub(super) fn fuzz(arguments: &Arguments) -> CommandResult {
     let fuzz = Fuzz {
         arguments,
         started: Instant::now(),
+        corpus_changed: Condvar::new(),
         state: Mutex::new(State {
             next: 0,
+            corpus: Corpus::default(),
             totals: Totals {
                 shard: arguments.shard.map(|shard| shard.to_string()),
                 ..Totals::default()
@@ -130,11 +144,44 @@ impl Fuzz<'_> {
 
     fn work(&self) {
         while let Some((nth, seed)) = self.next() {
+            let (spec, job) = self.plan(nth, seed);
             let started = Instant::now();
             let twice = self.arguments.twice.is_some_and(|of| nth % of.max(1) == 0);
-            let report = run_seed(seed, self.arguments.cluster, twice);
-            self.record(seed, &report, started.elapsed());
+            let report = run_job(&spec, &job, twice);
+            self.record((nth, seed), spec, &report, started.elapsed());
         }
+    }
+
+    /// The run in the place of `seed`: the seed's own scenario, or a mutation of an earlier one. A
+    /// mutation has no `args` until its file is written.
+    fn plan(&self, nth: u64, seed: u64) -> (RunSpec, Job) {
+        let cluster = self.arguments.cluster;
+        let is_early =
+            |state: &mut State| !self.arguments.no_mutations && !state.corpus.is_ready_for(nth);
+        let state = self.corpus_changed.wait_while(self.lock(), is_early);
+        let state = state.unwrap_or_else(PoisonError::into_inner);
+        let Some((scenario, seed)) = state
+            .corpus
+            .mutation(nth, &mut SimRandom::new(seed, "mutation"))
+        else {
+            return (
+                source::generated(seed, cluster),
+                Job::generated(seed, cluster),
+            );
+        };
+        let job = Job {
+            scenario: toml::to_string(&scenario).ok(),
+            ..Job::generated(seed, false)
+        };
+        let args = String::new();
+        (
+            RunSpec {
+                scenario,
+                seed,
+                args,
+            },
+            job,
+        )
     }
 
     /// Returns the next seed's index within this shard, and the seed.
@@ -164,31 +211,54 @@ impl Fuzz<'_> {
         })
     }
 
-    fn record(&self, seed: u64, report: &Report, elapsed: Duration) {
+    fn record(
+        &self,
+        (nth, seed): (u64, u64),
+        mut spec: RunSpec,
+        report: &Report,
+        elapsed: Duration,
+    ) {
         let mut state = self.lock();
-        let new = state.totals.add(seed, report);
+        let is_new_cause = state.totals.add(seed, report);
         if let Some(first) = report.violations.first() {
-            let spec = source::generated(seed, self.arguments.cluster);
-            state.progress.print(&format_failure(&spec, report));
-            if new {
-                match write_scenario(&self.arguments.failures, &spec, first) {
+            // Only its file can replay a mutation.
+            if is_new_cause || spec.args.is_empty() {
+                match write_scenario(&self.arguments.failures, seed, &spec, first) {
                     Ok(file) => {
-                        if let Some(cause) = state.totals.causes.last_mut() {
+                        if spec.args.is_empty() {
+                            spec.args.clone_from(&file);
+                        }
+                        if let Some(cause) = state.totals.causes.last_mut().filter(|_| is_new_cause)
+                        {
                             cause.file = Some(file);
                         }
                     }
                     Err(error) => state.write_errors.push(error),
                 }
             }
+            state.progress.print(&format_failure(seed, &spec, report));
         }
         if self.arguments.junit.is_some() {
-            let violations = report.violations.clone();
+            let (args, violations) = (spec.args, report.violations.clone());
             state.cases.push(Case {
                 seed,
-                cluster: self.arguments.cluster,
+                args,
                 elapsed,
                 violations,
             });
+        }
+        if !self.arguments.no_mutations {
+            let transitions = report
+                .violations
+                .is_empty()
+                .then(|| report.transitions.clone());
+            state.corpus.add(
+                nth,
+                spec.scenario,
+                spec.seed,
+                transitions.unwrap_or_default(),
+            );
+            self.corpus_changed.notify_all();
         }
         let State {
             progress, totals, ..
@@ -214,6 +284,9 @@ impl Fuzz<'_> {
         // One shard proves nothing about coverage. `marks` checks all shards together.
         let requires_coverage = totals.requires_coverage() && self.arguments.shard.is_none();
         totals.print_reached();
+        if self.arguments.transitions {
+            totals.print_unreached_transitions();
+        }
         // A short run reaches few marks, and a list of the others would bury a failure.
         let all_reached = !requires_coverage || totals.print_unreached(requires_coverage);
         print_failure_groups(totals);
@@ -233,16 +306,16 @@ impl Fuzz<'_> {
     }
 }
 
-/// Runs one seed once or twice, each time in a new process.
-fn run_seed(seed: u64, cluster: bool, twice: bool) -> Report {
-    let first = Job::generated(seed, cluster).run(|| false);
+/// Runs a job once or twice, each time in a new process.
+fn run_job(spec: &RunSpec, job: &Job, twice: bool) -> Report {
+    let first = job.run(|| false);
     let mut report = first.unwrap_or_else(|| Report::failure("lost_process", String::new()));
     if !twice {
         return report;
     }
     let other_environment = Job {
         other_environment: true,
-        ..Job::generated(seed, cluster)
+        ..job.clone()
     };
     let second = other_environment.run(|| false).unwrap_or_default();
     if second != report {
@@ -251,8 +324,8 @@ fn run_seed(seed: u64, cluster: bool, twice: bool) -> Report {
             "the same seed gave {} ({} events) and {} ({} events)",
             one.0, one.1, other.0, other.1
         );
-        let spec = source::generated(seed, cluster);
-        if let Ok(Err(divergence)) = determinism::compare_runs(seed, Some(spec.scenario.to_toml()))
+        if let Ok(Err(divergence)) =
+            determinism::compare_runs(spec.seed, Some(spec.scenario.to_toml()))
         {
             detail = format!("{detail}\n{divergence}");
         }
@@ -264,8 +337,8 @@ fn run_seed(seed: u64, cluster: bool, twice: bool) -> Report {
     report
 }
 
-fn format_failure(spec: &RunSpec, report: &Report) -> String {
-    let mut lines = vec![format!("seed {} FAILED", spec.seed)];
+fn format_failure(seed: u64, spec: &RunSpec, report: &Report) -> String {
+    let mut lines = vec![format!("seed {seed} FAILED")];
     let violations = report.violations.iter();
     lines.extend(violations.map(|violation| format!("  VIOLATION {violation}")));
     let twice = match report.violates(DETERMINISM) {
@@ -309,11 +382,12 @@ fn print_failure_groups(totals: &Totals) {
 /// Writes a generated scenario as a standalone file, and returns its path.
 fn write_scenario(
     dir: &Path,
+    number: u64,
     spec: &RunSpec,
     violation: &ReportedViolation,
 ) -> Result<String, String> {
     let seed = spec.seed;
-    let file = dir.join(format!("seed-{seed}.toml"));
+    let file = dir.join(format!("seed-{number}.toml"));
     let scenario = Scenario {
         seed: Some(seed),
         ..spec.scenario.with_generated_faults(seed)
@@ -321,7 +395,11 @@ fn write_scenario(
     let text = format!(
         "{}# Generated by fuzz: {}. `shrink` minimizes it.\n{}",
         comment(&violation.to_string()),
-        spec.args,
+        if spec.args.is_empty() {
+            "a mutation of an earlier run"
+        } else {
+            &spec.args
+        },
         scenario.to_toml()
     );
     let write = || -> io::Result<()> {

@@ -2,14 +2,14 @@
 
 use std::{fmt::Write as _, time::Duration};
 
-use super::{command_name, report::ReportedViolation, source};
+use super::{command_name, report::ReportedViolation};
 
 /// The result of one seed.
 #[derive(Clone, Debug)]
 pub(super) struct Case {
     pub(super) seed: u64,
-    /// Whether `--cluster` was given.
-    pub(super) cluster: bool,
+    /// The arguments with which `replay` repeats the run.
+    pub(super) args: String,
     pub(super) elapsed: Duration,
     pub(super) violations: Vec<ReportedViolation>,
 }
@@ -37,8 +37,7 @@ pub(super) fn text(cases: &[Case], overall: &[String]) -> String {
         match case.violations.split_first() {
             None => text.push_str("/>\n"),
             Some((first, _)) => {
-                let again = source::seed_args(seed, case.cluster);
-                let again = format!("again: {} replay {again}", command_name());
+                let again = format!("again: {} replay {}", command_name(), case.args);
                 let all = case.violations.iter().map(ToString::to_string);
                 let all: Vec<String> = all.chain([again]).collect();
                 failure(&mut text, &first.invariant, &first.detail, &all.join("\n"));
@@ -86,7 +85,7 @@ mod tests {
     fn seeds_are_sorted_and_violations_become_escaped_failures() {
         let case = |seed, violations| Case {
             seed,
-            cluster: false,
+            args: format!("--seed {seed}"),
             elapsed: Duration::from_millis(1500),
             violations,
         };

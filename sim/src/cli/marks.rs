@@ -29,6 +29,7 @@ pub(super) fn marks(arguments: &Arguments) -> CommandResult {
         println!("fewer than {SEEDS_FOR_MARKS} seeds: unreached coverage marks are not a failure");
     }
     totals.print_reached();
+    totals.print_unreached_transitions();
     let all_reached = totals.print_unreached(totals.requires_coverage());
     println!("{} passed, {} failed", totals.passed, totals.failed);
     Ok(Status::passed(all_reached && totals.failed == 0))

@@ -1,6 +1,9 @@
 //! The result of one run, as text for the user and as JSON from a child process.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +21,7 @@ pub(super) struct Report {
     pub(super) outage_ms: u64,
     pub(super) faults: BTreeMap<String, u64>,
     pub(super) marks: BTreeMap<String, u64>,
+    pub(super) transitions: BTreeSet<String>,
     pub(super) violations: Vec<ReportedViolation>,
 }
 
@@ -52,6 +56,7 @@ impl Report {
             read: outcome.read,
             faults: counts(&outcome.faults),
             marks: counts(&outcome.marks),
+            transitions: outcome.transitions.clone(),
             violations: violations
                 .map(|violation| ReportedViolation {
                     invariant: violation.invariant.to_owned(),

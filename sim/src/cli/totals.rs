@@ -34,6 +34,9 @@ pub(super) struct Totals {
     pub(super) outages: BTreeMap<u64, u64>,
     pub(super) faults: BTreeMap<String, u64>,
     pub(super) marks: BTreeMap<String, u64>,
+    /// The number of runs that reached each abstract transition.
+    #[serde(default)]
+    pub(super) transitions: BTreeMap<String, u64>,
     pub(super) causes: Vec<FailureGroup>,
 }
 
@@ -51,6 +54,9 @@ impl Totals {
         *self.outages.entry(report.outage_ms).or_default() += 1;
         sum(&mut self.faults, &report.faults);
         sum(&mut self.marks, &report.marks);
+        for transition in &report.transitions {
+            *self.transitions.entry(transition.clone()).or_default() += 1;
+        }
         match report.violations.first() {
             None => {
                 self.passed += 1;
@@ -78,6 +84,7 @@ impl Totals {
         }
         sum(&mut self.faults, &other.faults);
         sum(&mut self.marks, &other.marks);
+        sum(&mut self.transitions, &other.transitions);
         for cause in &other.causes {
             let violation = report::ReportedViolation {
                 invariant: cause.invariant.clone(),
@@ -166,6 +173,18 @@ impl Totals {
     pub(super) fn print_reached(&self) {
         let all = marks::ALL.len();
         println!("marks: {} of {all} reached", all - self.unreached().len());
+        let rare = self.transitions.values().filter(|runs| **runs == 1).count();
+        println!(
+            "transitions: {} reached, {rare} of them by one run only",
+            self.transitions.len()
+        );
+    }
+
+    /// Prints the states and inputs of the machines that no run combined.
+    pub(super) fn print_unreached_transitions(&self) {
+        for line in crate::probes::unreached(self.transitions.keys()) {
+            println!("  {line}");
+        }
     }
 
     /// Prints the unreached coverage marks. Returns false if they fail the command.

@@ -44,6 +44,14 @@ impl DirectoryChange {
         }
     }
 
+    /// The directory that loses an entry, or else the one that gains it.
+    pub(super) fn directory(&self) -> u64 {
+        match self {
+            Self::Link { directory, .. } | Self::Unlink { directory, .. } => *directory,
+            Self::Rename { from, .. } => *from,
+        }
+    }
+
     fn affects(&self, of: u64) -> bool {
         match self {
             Self::Link { directory, .. } | Self::Unlink { directory, .. } => *directory == of,

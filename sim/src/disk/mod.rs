@@ -23,6 +23,7 @@ mod power_loss;
 mod state;
 mod survival;
 mod syncs;
+mod worst_case;
 
 use std::{
     collections::BTreeMap,
@@ -33,7 +34,7 @@ use std::{
     time::Duration,
 };
 
-use ottla::metadata::QUORUM_STATE;
+use ottla::quorum::QUORUM_STATE;
 use ottla_io::{
     Disk, OpenMode,
     cache::DirectIoCache,
@@ -42,13 +43,17 @@ use ottla_io::{
 };
 use tokio::sync::watch;
 
+pub(crate) use self::worst_case::SafeSegment;
 use self::{corruption::Misdirection, file::OpenGuard, state::DiskState, syncs::SyncTarget};
 pub use self::{faults::DiskFaults, file::SimFile, power_loss::PowerLossStats};
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::disk::*;
 use crate::{
     clock::SimClock,
-    event::{Annotation, EventKind, NodeId, Recorder, WorkloadEvent, controller_known},
+    event::{
+        Annotation, EventKind, NodeId, Recorder, WorkloadEvent, controller_known, election_state,
+    },
+    probes,
     process::Process,
     random::SimRandom,
 };
@@ -400,6 +405,15 @@ impl Disk for SimDisk {
                 && let Some(known) = controller_known(state.contents(to))
             {
                 self.record(EventKind::Work(known));
+            }
+            if to.ends_with(QUORUM_STATE)
+                && let Some(state) = election_state(state.contents(to))
+            {
+                probes::note(|changes| changes.elections.push((self.device.node, state)));
+            }
+            if to.ends_with("recovery-point-offset-checkpoint") {
+                let file = (self.device.node, state.contents(to).to_vec());
+                probes::note(|changes| changes.recovery_points.push(file));
             }
             Ok(())
         })

@@ -1,13 +1,18 @@
 //! A node's persisted election state for the metadata quorum, read directly from its disk.
 
 use ottla::quorum::QuorumState;
+use ottla_core::quorum::ElectionState;
 
 use super::WorkloadEvent;
 
+pub(crate) fn election_state(quorum_state: &[u8]) -> Option<ElectionState> {
+    let state: QuorumState = serde_json::from_slice(quorum_state).ok()?;
+    Some(state.election())
+}
+
 /// The event for the leader in a `quorum-state` file, if the file names one.
 pub(crate) fn controller_known(quorum_state: &[u8]) -> Option<WorkloadEvent> {
-    let state: QuorumState = serde_json::from_slice(quorum_state).ok()?;
-    let state = state.election();
+    let state = election_state(quorum_state)?;
     let (epoch, leader) = (state.epoch, state.leader?);
     Some(WorkloadEvent::ControllerKnown { epoch, leader })
 }

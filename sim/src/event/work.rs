@@ -509,6 +509,17 @@ pub enum WorkloadEvent {
         /// A description of the report.
         how: String,
     },
+    /// OffsetFetch returned a committed offset to a client that is not in the group.
+    CommitObserved {
+        /// The group ID.
+        group: Arc<str>,
+        /// The number in the [`WorkloadEvent::CommitAsked`] of the request.
+        consumer: u32,
+        /// The partition concerned.
+        partition: TopicPartition,
+        /// The committed offset, or -1.
+        offset: i64,
+    },
 }
 
 impl WorkloadEvent {
@@ -538,6 +549,7 @@ impl WorkloadEvent {
             | Self::CommitSent { partition, .. }
             | Self::CommitAsked { partition, .. }
             | Self::CommitFound { partition, .. }
+            | Self::CommitObserved { partition, .. }
             | Self::Resumed { partition, .. }
             | Self::DeletionAsked { partition, .. }
             | Self::Deleted { partition, .. }

@@ -21,6 +21,7 @@
 //! Every host has its own address and a loopback address.
 
 mod connect;
+mod frames;
 mod link;
 mod pipe;
 mod state;
@@ -34,6 +35,7 @@ use std::{
 
 use ottla_io::Net;
 
+pub(crate) use self::frames::Exchange;
 use self::state::NetState;
 pub use self::{
     connect::SimListener,
@@ -48,6 +50,9 @@ use crate::{
     process::Process,
     random::SimRandom,
 };
+
+/// One direction of a connection: its number, and the end that sends.
+pub(crate) type PipeId = (u64, usize);
 
 /// The network that connects all nodes of a run.
 #[derive(Clone)]
@@ -109,6 +114,13 @@ impl Network {
         let (count, wakers) = self.lock().reset_between(one, other);
         wakers.into_iter().for_each(std::task::Waker::wake);
         count
+    }
+
+    /// Delivers the messages that are held back on a pipe now.
+    pub(crate) fn release(&self, (connection, end): PipeId) {
+        if let Some(connection) = self.lock().connections.get_mut(&connection) {
+            connection.pipes[end].release(self.clock.now());
+        }
     }
 
     /// Whether any data is in flight to a receiver that may still read it.

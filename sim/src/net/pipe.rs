@@ -124,6 +124,15 @@ impl Pipe {
         self.last_arrival = self.last_arrival.max(earliest);
     }
 
+    /// Makes all items in flight arrive at `now`, if they would arrive later.
+    pub(super) fn release(&mut self, now: u64) {
+        for item in &mut self.items {
+            item.arrives = item.arrives.min(now);
+        }
+        self.last_arrival = self.last_arrival.min(now);
+        self.wake_reader();
+    }
+
     pub(super) fn take(&mut self, now: u64, len: usize) -> ReadResult {
         let Some(front) = self.items.front_mut() else {
             return if self.ended {

@@ -8,11 +8,20 @@ use std::{
     task::Waker,
 };
 
+use bytes::Bytes;
+
 use super::{
-    link::{ConnectPolicy, LATENCY_NANOS_MAX, Link, LinkState},
+    PipeId,
+    frames::{Found, Frames},
+    link::{ConnectPolicy, HOLD_NANOS_MAX, LATENCY_NANOS_MAX, Link, LinkState},
     pipe::Pipe,
 };
-use crate::{event::NodeId, process::Process, random::SimRandom};
+use crate::{
+    event::NodeId,
+    probes::{self, Occurrence, Treatment},
+    process::Process,
+    random::SimRandom,
+};
 
 /// The length of a listener's accept queue.
 const BACKLOG: usize = 128;
@@ -52,6 +61,36 @@ pub(super) struct Connection {
     pub(super) ends: [End; 2],
     /// `pipes[n]` carries the data that end n sends.
     pub(super) pipes: [Pipe; 2],
+    pub(super) frames: Frames,
+}
+
+impl Connection {
+    /// Queues bytes, unless a fault intercepts a message that starts in them.
+    pub(super) fn transmit(&mut self, pipe: PipeId, bytes: &[u8], now: u64, mut arrives: u64) {
+        let (number, end) = pipe;
+        let ends = Occurrence {
+            node: self.ends[end].node,
+            peer: self.ends[1 - end].node,
+        };
+        let mut is_dropped = false;
+        self.frames.scan(end, bytes, |found| match found {
+            Found::Start(message) => match probes::on_message(message, ends, pipe) {
+                Treatment::Deliver => {}
+                Treatment::Hold => arrives = arrives.max(now + HOLD_NANOS_MAX),
+                Treatment::Drop => is_dropped = true,
+            },
+            Found::Captured(exchange, frame) => {
+                probes::note(|changes| changes.frames.push((number, end == 1, exchange, frame)));
+            }
+        });
+        if !is_dropped {
+            return self.pipes[end].push(Bytes::copy_from_slice(bytes), now, arrives);
+        }
+        for pipe in &mut self.pipes {
+            pipe.push_reset(0, true);
+            pipe.wakers().for_each(Waker::wake);
+        }
+    }
 }
 
 pub(super) struct End {
@@ -215,6 +254,7 @@ impl NetState {
                 end(target, to, None),
             ],
             pipes: [Pipe::default(), Pipe::default()],
+            frames: Frames::default(),
         };
         self.connections.insert(number, connection);
         if let Some(listening) = self.listeners.get_mut(&(target, to.port())) {

@@ -8,7 +8,6 @@ use std::{
     task::{Context, Poll},
 };
 
-use bytes::Bytes;
 use ottla_io::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -171,7 +170,7 @@ impl SimStream {
             return None;
         }
         if taken > 0 {
-            pipe.push(Bytes::copy_from_slice(&buffer[..taken]), now, arrives);
+            connection.transmit((self.number, self.end), &buffer[..taken], now, arrives);
         }
         Some(Ok(taken))
     }

@@ -18,6 +18,7 @@ use crate::{
     scenario::Workload,
     workload::{
         admin::{self, AdminPlan},
+        auditor::{self, AuditorPlan},
         consumer::{self, ConsumerPlan, Start},
         faulty_producer::FaultyProducerPlan,
         list_offsets, malformed_client,
@@ -60,6 +61,8 @@ pub(super) enum Role {
     Admin,
     /// Sends malformed requests and invalid batches.
     Malformed,
+    /// Writes to and reads from every broker.
+    Auditor,
     /// A process of an application under test.
     Application,
 }
@@ -74,6 +77,7 @@ impl Role {
             "timer" => Self::ListOffsets,
             "admin" => Self::Admin,
             "hostile" => Self::Malformed,
+            "auditor" => Self::Auditor,
             _ => Self::Consumer,
         }
     }
@@ -228,6 +232,15 @@ impl Harness {
                 };
                 let own = self.own_topics().clone();
                 admin::administer(io, recorder, plan, own, random, stop).boxed()
+            }
+            Role::Auditor => {
+                let plan = AuditorPlan {
+                    number,
+                    bootstrap,
+                    groups: vec![MEMBERS.into(), READERS.into()],
+                    partition: self.any_partition("auditor"),
+                };
+                auditor::run(io, recorder, plan, random, stop).boxed()
             }
             Role::Malformed => {
                 let plan = FaultyProducerPlan {

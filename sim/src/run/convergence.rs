@@ -15,6 +15,7 @@ use super::harness::Harness;
 use crate::{
     event::{Replica, TopicPartition, WorkloadEvent, first_divergence},
     io::SimIo,
+    probes,
     workload::consumer,
 };
 
@@ -161,8 +162,8 @@ impl Harness {
         }
     }
 
-    /// Completes when reassignments and leader balancing are done. Until then, `pending` describes
-    /// the remaining work.
+    /// Completes when reassignments, leader balancing and voter changes are done. Until then,
+    /// `pending` describes the remaining work.
     async fn all_reassigned(&self, pending: &RefCell<String>) {
         let io = self.checker_node().start();
         let Some(admin) = consumer::admin(io, &self.bootstrap()) else {
@@ -172,19 +173,32 @@ impl Harness {
             pending.replace(change);
             self.world().clock().sleep(POLL_INTERVAL).await;
         }
+        while let Some(id) =
+            probes::ground_truth(|it| it.missing_voter(self.controller_ids())).flatten()
+        {
+            pending.replace(format!("controller {id} has not rejoined the voters"));
+            self.world().clock().sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Requests an unclean election for leaderless partitions after a disk replacement.
     ///
     /// If the last ISR member lost its disk, no replica is eligible to lead. The operator knows
-    /// that the disk will not return, and accepts the data loss.
+    /// that the disk will not return, and accepts the data loss. A partition that is leaderless
+    /// for any other reason stays so, and fails the run.
     async fn elect_unclean_after_wipe(&self, admin: &Admin<SimIo>) {
         if !self.world().recorder().lock().faults().contains_key("wipe") {
             return;
         }
         let mut offline = Vec::new();
         for topic in admin.list_topics().await.unwrap_or_default() {
-            let leaderless = topic.partitions.iter().filter(|one| one.leader.is_none());
+            let is_explained = |index| {
+                let dir = format!("{}-{index}", topic.name);
+                probes::ground_truth(|it| it.has_only_wiped_candidates(&dir)) == Some(true)
+            };
+            let partitions = topic.partitions.iter();
+            let leaderless =
+                partitions.filter(|one| one.leader.is_none() && is_explained(one.index));
             let name = |index| ottla_client::TopicPartition::new(topic.name.clone(), index);
             offline.extend(leaderless.map(|one| name(one.index)));
         }

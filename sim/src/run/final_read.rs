@@ -30,7 +30,7 @@ const PIPELINED_REQUESTS: u32 = 150;
 /// How many times the pipelined requests may be attempted.
 const PIPELINE_ATTEMPTS: u32 = 5;
 /// The number of timestamp lookups per partition on the idle cluster.
-const TIMESTAMP_LOOKUPS: u64 = 20;
+const TIMESTAMP_LOOKUPS: u64 = 40;
 
 /// The first producer number for the writes that follow the workload.
 const LAST_PRODUCERS: u32 = 900_000;
@@ -287,10 +287,21 @@ impl Harness {
         partition: &TopicPartition,
     ) {
         let span = self.world().clock().now() / 1_000_000;
+        // Every other lookup is next to a record's exact timestamp, where a wrong bound shows.
+        let mut boundary = None;
         for step in 0..TIMESTAMP_LOOKUPS {
-            let time = io.now().wall.0 - (span * step / TIMESTAMP_LOOKUPS).cast_signed();
+            let spread = io.now().wall.0 - (span * step / TIMESTAMP_LOOKUPS).cast_signed();
+            let exact = boundary.take();
+            let time = exact.unwrap_or(spread);
             self.record_event(list_offsets::request_event(partition, time));
             if let Ok(found) = list_offsets::look_up(raw, partition, time).await {
+                if let WorkloadEvent::TimeFound {
+                    timestamp: at @ 1..,
+                    ..
+                } = found
+                {
+                    boundary = exact.is_none().then_some(at - 1 + (step % 3).cast_signed());
+                }
                 self.record_event(found);
             }
         }

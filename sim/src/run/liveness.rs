@@ -66,7 +66,7 @@ impl Harness {
         }
     }
 
-    fn any_partition(&self, label: &str) -> TopicPartition {
+    pub(super) fn any_partition(&self, label: &str) -> TopicPartition {
         let partitions = self.partitions();
         let mut random = self.world().random(label);
         partitions[random.index(partitions.len())].clone()

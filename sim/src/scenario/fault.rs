@@ -4,11 +4,28 @@ use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Parameters, Scenario, Span};
+use super::{Parameters, Scenario, Span, Trigger};
 use crate::random::SimRandom;
 
 /// The label of the random stream from which [`Chaos`] generates faults.
 pub const FAULTS_STREAM: &str = "faults";
+
+/// Values of a fault's `node` that are resolved when the fault starts.
+pub mod target {
+    /// The node on which the trigger's event occurred. For a message, that is its sender.
+    pub const NODE: &str = "@node";
+    /// The receiver of the trigger's message.
+    pub const PEER: &str = "@peer";
+    /// All servers except [`NODE`].
+    pub const OTHERS: &str = "@others";
+    /// All servers. As the only entry of `peers`, all servers except the fault's node.
+    pub const SERVERS: &str = "@servers";
+    /// The active controller, if there is one.
+    pub const CONTROLLER: &str = "@controller";
+
+    pub(crate) const OF_TRIGGER: [&str; 3] = [NODE, PEER, OTHERS];
+    pub(crate) const ALL: [&str; 5] = [NODE, PEER, OTHERS, SERVERS, CONTROLLER];
+}
 
 /// A scheduled fault: one `[[faults]]` table.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -27,6 +44,9 @@ pub struct Fault {
     /// Parameters specific to the fault kind.
     #[serde(default, skip_serializing_if = "is_default")]
     pub with: Parameters,
+    /// The event to wait for, from `at` on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub when: Option<Trigger>,
 }
 
 fn is_default(parameters: &Parameters) -> bool {
@@ -103,6 +123,10 @@ pub enum FaultKind {
     ClockDrift,
     /// The node's wall clock is changed permanently.
     ClockJump,
+    /// Requests or responses of one API that the node sends are held back.
+    HoldMessage,
+    /// The connection is reset when the node sends a request or response of one API.
+    DropMessage,
 }
 
 /// Generates random faults from the seed: the `[chaos]` table.
@@ -147,6 +171,7 @@ impl Chaos {
             node,
             lasts: Span(Duration::from_millis(lasts)),
             with,
+            when: None,
         }
     }
 }
@@ -174,6 +199,7 @@ fn slow_disk_before(fault: &Fault, brokers: &[String], random: &mut SimRandom) -
         node: fault.node.clone(),
         lasts: Span(BEFORE + Duration::from_millis(100)),
         with: Parameters::default(),
+        when: None,
     })
 }
 
@@ -247,7 +273,7 @@ impl FaultKind {
     }
 
     /// Whether the fault is a full or partial network partition.
-    fn is_network_partition(self) -> bool {
+    pub(super) fn is_network_partition(self) -> bool {
         matches!(self, Self::CutTo | Self::CutFrom | Self::Cut)
     }
 
@@ -333,6 +359,8 @@ impl FaultKind {
             Self::ClockSkew => "clock-skew",
             Self::ClockDrift => "clock-drift",
             Self::ClockJump => "clock-jump",
+            Self::HoldMessage => "hold-message",
+            Self::DropMessage => "drop-message",
         }
     }
 }

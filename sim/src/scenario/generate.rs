@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::{
     AssignorKind, Chaos, Cluster, Expect, Fault, FaultKind, Parameters, Scenario, Span, Topic,
-    Workload,
+    Workload, focus,
 };
 use crate::random::SimRandom;
 
@@ -15,21 +15,114 @@ use crate::random::SimRandom;
 /// a dozen other seeds, and would add records but no faults.
 const BATCHES_MAX: u64 = 600;
 
+/// The same for a dense run; see [`Scenario::make_dense`].
+const DENSE_BATCHES_MAX: u64 = 150;
+
 /// One run in this many ignores [`BATCHES_MAX`].
 const HEAVY_ONE_IN: u64 = 20;
 
 /// One cluster in this many has a single fault, which allows a bound on the write outage.
-const ONE_FAULT_ONE_IN: u64 = 12;
-
-/// All partitions must accept writes within this time after a single fault ends. Data blocked by a
-/// network partition arrives up to 3.5 s late.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(5);
+const ONE_FAULT_ONE_IN: u64 = 7;
 
 impl Scenario {
     /// Generates a single-broker scenario from a seed. The enabled fault kinds are random too
     /// (swarm testing), so that rare combinations occur often.
     #[must_use]
     pub fn generate(seed: u64) -> Self {
+        let mut scenario = Self::with_chaos(seed);
+        let mut random = SimRandom::new(seed, "dense");
+        if random.chance(2, 3) {
+            scenario.make_dense(&mut random);
+        }
+        scenario
+    }
+
+    /// Shortens the run and lightens its load.
+    pub(super) fn shorten(&mut self, duration: Span, batches_max: u64) {
+        self.workload.duration = duration;
+        self.workload = limit_batch_count(self.workload.clone(), batches_max);
+        self.workload.payload_bytes_max = self.workload.payload_bytes_max.min(300);
+        self.expect.idle_checks = false;
+        for fault in self
+            .faults
+            .iter_mut()
+            .filter(|it| it.fault.is_clock_fault())
+        {
+            fault.lasts = duration;
+        }
+        // A tenth of the bytes must still roll and delete several segments.
+        for (key, value) in self.topics.iter_mut().flat_map(|topic| &mut topic.config) {
+            if let ("internal.segment.bytes" | "retention.bytes", Ok(bytes)) =
+                (key.as_str(), value.parse::<u64>())
+            {
+                *value = (bytes / 10).max(4096).to_string();
+            }
+        }
+    }
+
+    /// Makes a short run whose clients, settings and faults concentrate on one protocol.
+    fn make_dense(&mut self, random: &mut SimRandom) {
+        let focus = self.random_focus(random);
+        let is = |other| std::ptr::eq(focus, other);
+        let workload = &mut self.workload;
+        workload.auditors = u32::from(is(&focus::SESSIONS) || random.chance(1, 2));
+        let mut batches_max = DENSE_BATCHES_MAX;
+        if is(&focus::GROUPS) {
+            workload.members = workload.members.max(random.pick(&[2, 3]));
+            workload.instances = workload.instances.min(1) * workload.members;
+        } else if random.chance(1, 2) {
+            // A group makes the end of a run slow.
+            (workload.members, workload.instances) = (0, 0);
+        }
+        if is(&focus::STORAGE) || is(&focus::PRODUCERS) {
+            workload.timers = workload.timers.max(random.pick(&[0, 1]));
+            (workload.pause_max, batches_max) = (Span::default(), BATCHES_MAX);
+        }
+        if is(&focus::REPLICATION) && random.chance(1, 2) {
+            // Batches then follow each other before they are committed.
+            self.topics[0].partitions = 1;
+            (workload.pause_max, batches_max) = (Span::default(), BATCHES_MAX / 2);
+        }
+        if is(&focus::PRODUCERS) && random.chance(1, 2) {
+            // Most batches must be split.
+            workload.payload_bytes_max = 150;
+            let config = &mut self.topics[0].config;
+            config.insert("max.message.bytes".to_owned(), "400".to_owned());
+        }
+        if self.is_cluster() {
+            self.vary_replication(random);
+        }
+        let duration = Span(Duration::from_secs(random.within(6..=12)));
+        self.shorten(duration, batches_max);
+        self.drop_impossible_faults();
+        self.expect.acknowledged_min = 0;
+        self.aim_faults(focus, random);
+    }
+
+    /// Makes timeouts expire during a short fault, and varies what a commit and an election need.
+    fn vary_replication(&mut self, random: &mut SimRandom) {
+        let config = &mut self.cluster.config;
+        config.extend(short_sessions(random));
+        let lag = random.pick(&["600", "1000", "2000"]);
+        config.insert("replica.lag.time.max.ms".to_owned(), lag.to_owned());
+        let mut set = |key: &str, value: &str| {
+            self.topics[0]
+                .config
+                .insert(key.to_owned(), value.to_owned());
+        };
+        match random.index(12) {
+            0..=2 => set("min.insync.replicas", "1"),
+            3 => set("min.insync.replicas", "3"),
+            4 => {
+                set("min.insync.replicas", "1");
+                set("unclean.leader.election.enable", "true");
+            }
+            _ => {}
+        }
+    }
+
+    /// A single broker with faults at random times.
+    fn with_chaos(seed: u64) -> Self {
         use FaultKind as K;
         let mut random = SimRandom::new(seed, "scenario");
         let all = K::SURVIVABLE.into_iter().chain([K::PowerLoss]);
@@ -57,13 +150,14 @@ impl Scenario {
             }],
             workload: match SimRandom::new(seed, "load").chance(1, HEAVY_ONE_IN) {
                 true => random_workload(&mut random),
-                false => limit_batch_count(random_workload(&mut random)),
+                false => limit_batch_count(random_workload(&mut random), BATCHES_MAX),
             },
             faults: Vec::new(),
             chaos: Some(Chaos {
                 kinds,
                 every: Span(Duration::from_millis(random.within(800..=5000))),
             }),
+            buggify: None,
             expect: Expect::default(),
             applications: Vec::new(),
         };
@@ -77,6 +171,7 @@ impl Scenario {
     /// Randomly enables further features:
     ///
     /// - two log directories, or a disk space reserve, as in production;
+    /// - an idle metadata log, or a coordinator that loads one batch at a time;
     /// - record timestamps up to 25 hours old, which is longer than the producer id expiration;
     /// - static group membership.
     fn add_random_features(&mut self, random: &mut SimRandom) {
@@ -89,6 +184,13 @@ impl Scenario {
         }
         if random.chance(1, 6) {
             set("ottla.reserve.bytes", "100000");
+        }
+        if random.chance(1, 4) {
+            // Otherwise a steady stream of records hides a wait for the next record.
+            set("metadata.max.idle.interval.ms", "0");
+        }
+        if random.chance(1, 4) {
+            set("offsets.load.buffer.size", "1");
         }
         if random.chance(1, 12) {
             self.workload.late_max = Span(Duration::from_secs(25 * 3600));
@@ -103,7 +205,7 @@ impl Scenario {
     #[must_use]
     pub fn generate_cluster(seed: u64) -> Self {
         let mut random = SimRandom::new(seed, "cluster");
-        let mut scenario = Self::generate(seed);
+        let mut scenario = Self::with_chaos(seed);
         scenario.cluster = Cluster {
             config: scenario.cluster.config,
             syncs_alone: scenario.cluster.syncs_alone,
@@ -122,7 +224,13 @@ impl Scenario {
             let key = "leader.imbalance.check.interval.seconds".to_owned();
             scenario.cluster.config.insert(key, "2".to_owned());
         }
-        scenario.cluster.config.extend(short_sessions(seed));
+        let mut sessions = SimRandom::new(seed, "sessions");
+        if sessions.chance(1, 4) {
+            scenario
+                .cluster
+                .config
+                .extend(short_sessions(&mut sessions));
+        }
         // These consumers fetch all partitions from one broker.
         scenario.workload.session_readers = 0;
         // A broker that loses its disk replicates the data from the others.
@@ -143,6 +251,7 @@ impl Scenario {
                     unregisters: SimRandom::new(seed, "unregisters").chance(1, 2),
                     ..Parameters::default()
                 },
+                when: None,
             }];
         } else if random.chance(1, 3) {
             scenario.faults = scenario.clock_faults(&mut random);
@@ -159,25 +268,10 @@ impl Scenario {
         let mut single_fault = SimRandom::new(seed, "one fault");
         if single_fault.chance(1, ONE_FAULT_ONE_IN) {
             scenario.use_single_fault(&mut single_fault);
+        } else if single_fault.chance(5, 6) {
+            scenario.make_dense(&mut SimRandom::new(seed, "dense"));
         }
         scenario
-    }
-
-    /// Replaces all faults with one kill, network partition or pause of one node.
-    fn use_single_fault(&mut self, random: &mut SimRandom) {
-        let nodes = self.cluster.names();
-        let lasts = Duration::from_millis(random.within(200..=3_000));
-        self.faults = vec![Fault {
-            at: Span(Duration::from_millis(random.within(2_000..=5_000))),
-            fault: random.pick(&[FaultKind::Kill, FaultKind::Cut, FaultKind::Pause]),
-            node: nodes[random.index(nodes.len())].clone(),
-            lasts: Span(lasts),
-            with: Parameters::default(),
-        }];
-        self.chaos = None;
-        // Reassignments and voter removals would cause outages too.
-        self.workload.admins = 0;
-        self.expect.outage_max = Some(Span(lasts + RECOVERY_TIMEOUT));
     }
 
     /// Gives each node a random clock skew and drift for the whole run.
@@ -193,6 +287,7 @@ impl Scenario {
                 node,
                 lasts: self.workload.duration,
                 with: Parameters::random(fault, random),
+                when: None,
             })
             .collect()
     }
@@ -216,15 +311,11 @@ fn random_topology(random: &mut SimRandom) -> Cluster {
     }
 }
 
-/// Gives one cluster in four broker sessions that expire during most faults.
+/// Broker sessions that expire during most faults.
 ///
 /// A controller that has lost its quorum keeps renewing sessions until it notices. It must notice
 /// before a session can expire on the new controller, so the quorum timeouts are shortened too.
-fn short_sessions(seed: u64) -> BTreeMap<String, String> {
-    let mut random = SimRandom::new(seed, "sessions");
-    if !random.chance(1, 4) {
-        return BTreeMap::new();
-    }
+pub(super) fn short_sessions(random: &mut SimRandom) -> BTreeMap<String, String> {
     let session = random.pick(&["1500", "2000", "3000"]);
     let config = [
         ("broker.session.timeout.ms", session),
@@ -254,6 +345,7 @@ fn random_workload(random: &mut SimRandom) -> Workload {
             AssignorKind::Both,
         ]),
         instances: 0,
+        auditors: 0,
         duration: Span(Duration::from_secs(random.within(6..=20))),
         payload_bytes_max: random.pick(&[40, 300, 3000]),
         pause_max: millis(random.pick(&[10, 40, 40, 40, 100, 100, 100, 100, 100, 100, 400, 400])),
@@ -262,13 +354,13 @@ fn random_workload(random: &mut SimRandom) -> Workload {
     }
 }
 
-/// Lengthens the producers' pauses if they would write more than [`BATCHES_MAX`] batches.
-fn limit_batch_count(workload: Workload) -> Workload {
+/// Lengthens the producers' pauses if they would write more than `batches_max` batches.
+fn limit_batch_count(workload: Workload, batches_max: u64) -> Workload {
     // The milliseconds between two batches on a network and disk without faults.
     const ROUND_TRIP_MS: u64 = 6;
     let millis = |span: Span| u64::try_from(span.0.as_millis()).unwrap_or(u64::MAX);
     let producers = u64::from(workload.producers + workload.plain_producers);
-    let interval = producers * millis(workload.duration) / BATCHES_MAX;
+    let interval = producers * millis(workload.duration) / batches_max;
     let pause_max = Duration::from_millis(2 * interval.saturating_sub(ROUND_TRIP_MS));
     Workload {
         pause_max: workload.pause_max.max(Span(pause_max)),

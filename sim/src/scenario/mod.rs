@@ -4,13 +4,18 @@
 //! expectations. An unknown or invalid key is rejected with its line number. Each fuzz run uses a
 //! generated scenario, so every failure can be saved as a file.
 
+mod aim;
 mod cluster;
 mod fault;
+mod focus;
 mod generate;
+mod motif;
 mod parameters;
 mod serialize;
+mod single_fault;
 mod span;
 pub mod tree;
+mod trigger;
 mod workload;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -19,9 +24,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     cluster::{Cluster, Member},
-    fault::{Chaos, FAULTS_STREAM, Fault, FaultKind},
+    fault::{Chaos, FAULTS_STREAM, Fault, FaultKind, target},
     parameters::Parameters,
     span::Span,
+    trigger::{Buggify, PointName, ProtocolEvent, Trigger, WORLD_EVENTS},
     workload::{AssignorKind, Workload},
 };
 
@@ -45,6 +51,9 @@ pub struct Scenario {
     /// Additional faults, generated from the seed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chaos: Option<Chaos>,
+    /// Unusual choices that the drivers are forced to make.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub buggify: Option<Buggify>,
     /// Expectations to check in addition to the invariants.
     #[serde(default)]
     pub expect: Expect,
@@ -102,6 +111,9 @@ pub struct Expect {
     /// but serving corrupt data as valid still is (see `check::damage`).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub damaged: bool,
+    /// Whether the run ends with the checks that need half a virtual minute of an idle cluster: a
+    /// stable group, retention, and the liveness probes.
+    pub idle_checks: bool,
 }
 
 impl Default for Expect {
@@ -113,6 +125,7 @@ impl Default for Expect {
             metadata_lag_max: None,
             nearby_min: None,
             damaged: false,
+            idle_checks: true,
         }
     }
 }
@@ -155,7 +168,13 @@ pub enum ScenarioError {
 impl Scenario {
     /// Parses and validates the contents of a scenario file.
     pub fn from_toml(text: &str) -> Result<Self, ScenarioError> {
-        toml::from_str::<Self>(text)?.checked()
+        let mut scenario = toml::from_str::<Self>(text)?;
+        for (fault, line) in scenario.faults.iter_mut().zip(trigger::lines(text)) {
+            if let Some(trigger) = &mut fault.when {
+                trigger.line = line;
+            }
+        }
+        scenario.checked()
     }
 
     /// Validates the constraints that deserialization cannot express.
@@ -165,7 +184,7 @@ impl Scenario {
         }
         self.cluster.check().map_err(ScenarioError::Cluster)?;
         let node_names = self.node_names();
-        let nodes = [node_names.clone(), self.cluster.rack_names()].concat();
+        let nodes = self.fault_targets();
         for fault in &self.faults {
             let unknown_node = |got: &String, expected: &[String]| ScenarioError::NoSuchNode {
                 got: got.clone(),
@@ -174,11 +193,10 @@ impl Scenario {
             if !nodes.contains(&fault.node) {
                 return Err(unknown_node(&fault.node, &nodes));
             }
-            if let Some(peer) = fault
-                .with
-                .peers
-                .iter()
-                .find(|peer| !node_names.contains(peer))
+            if let Some(peer) =
+                fault.with.peers.iter().find(|peer| {
+                    !node_names.contains(peer) && fault.with.peers != [target::SERVERS]
+                })
             {
                 return Err(unknown_node(peer, &node_names));
             }
@@ -204,9 +222,18 @@ impl Scenario {
             wrong,
         };
         fault.with.check(fault.fault).map_err(reject)?;
+        if fault.when.is_none() && target::OF_TRIGGER.contains(&fault.node.as_str()) {
+            return Err(reject(format!(
+                "{} depends on a trigger; expected a `when`",
+                fault.node
+            )));
+        }
         let mut brokers = self.cluster.names();
         brokers.extend(self.cluster.rack_names());
-        if fault.fault.is_broker_only() && !brokers.contains(&fault.node) {
+        if fault.fault.is_broker_only()
+            && !fault.node.starts_with('@')
+            && !brokers.contains(&fault.node)
+        {
             let wrong = format!(
                 "it targets {} but applies only to brokers; expected {}",
                 fault.node,
@@ -238,7 +265,28 @@ impl Scenario {
         let mut keys = self.cluster.config.keys().chain(topics);
         let overrides_flush =
             keys.any(|key| key.contains("flush.interval") || key.starts_with("flush."));
-        self.faults.is_empty() && self.chaos.is_none() && !overrides_flush
+        self.faults.is_empty() && self.chaos.is_none() && self.buggify.is_none() && !overrides_flush
+    }
+
+    /// Whether every committed record must be on disk, and survive every fault of the scenario.
+    pub(crate) fn expects_durability(&self) -> bool {
+        let configs = self.faults.iter().map(|fault| &fault.with.config);
+        let configs = configs.chain(self.topics.iter().map(|topic| &topic.config));
+        let mut keys = configs
+            .chain([&self.cluster.config])
+            .flat_map(BTreeMap::keys);
+        let is_weakened = |key: &String| {
+            key.ends_with("flush.messages")
+                || key.ends_with("flush.interval.messages")
+                || key.starts_with("unclean.leader.election.enable")
+        };
+        !self.expect.damaged && !keys.any(is_weakened)
+    }
+
+    /// The valid values of a fault's `node`.
+    fn fault_targets(&self) -> Vec<String> {
+        let dynamic = target::ALL.map(str::to_owned).to_vec();
+        [self.node_names(), self.cluster.rack_names(), dynamic].concat()
     }
 
     /// Whether admin clients may remove voters. This requires more than two voters and no fault
@@ -261,8 +309,9 @@ impl Scenario {
     pub fn node_names(&self) -> Vec<String> {
         let clients = self.workload.clients();
         let clients = clients
-            .iter()
-            .flat_map(|(kind, count)| (1..=*count).map(move |number| format!("{kind}{number}")));
+            .into_iter()
+            .chain([("auditor", self.workload.auditors)])
+            .flat_map(|(kind, count)| (1..=count).map(move |number| format!("{kind}{number}")));
         let brokers = self.cluster.names().into_iter();
         brokers
             .chain(clients)
@@ -277,8 +326,8 @@ mod tests {
 
     #[test]
     fn generated_scenario_round_trips_through_toml() {
-        for seed in 0..50 {
-            let generated = Scenario::generate(seed);
+        let both = |seed| [Scenario::generate(seed), Scenario::generate_cluster(seed)];
+        for generated in (0..150).flat_map(both) {
             let text = toml::to_string(&generated).unwrap();
             assert_eq!(Scenario::from_toml(&text).unwrap(), generated, "{text}");
         }

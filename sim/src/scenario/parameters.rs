@@ -2,9 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use ottla_wire::messages::ApiKey;
 use serde::{Deserialize, Serialize};
 
-use super::{FaultKind, Span};
+use super::{FaultKind, ProtocolEvent, Span};
 use crate::{net::DelayDistribution, random::SimRandom};
 
 /// Parameters specific to a fault kind. Omitted ones have defaults, and those of other kinds are
@@ -12,7 +13,8 @@ use crate::{net::DelayDistribution, random::SimRandom};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Parameters {
-    /// Failed disk operations per 10,000, for `read-errors`, `write-errors` and `sync-errors`.
+    /// Failed disk operations per 10,000, for `read-errors`, `write-errors` and `sync-errors`. For
+    /// `hold-message` and `drop-message`, the affected messages; by default only the first is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub per_10000: Option<u32>,
     /// The latency multiplier for `slow-disk`. The key is `slowdown`.
@@ -54,6 +56,12 @@ pub struct Parameters {
     /// The broker configuration that `reconfigure` applies from then on, with Kafka's keys.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub config: BTreeMap<String, String>,
+    /// The requests or responses that `hold-message` and `drop-message` affect.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub message: Option<ProtocolEvent>,
+    /// The event, on the sender or the receiver, at which `hold-message` delivers a message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until: Option<ProtocolEvent>,
 }
 
 /// Settings that can change across a restart without weakening the broker's guarantees.
@@ -89,6 +97,8 @@ impl Parameters {
             K::MisdirectedWrite => &["files"],
             K::Wipe => &["unregisters"],
             K::Reconfigure => &["config"],
+            K::HoldMessage => &["message", "until", "per_10000"],
+            K::DropMessage => &["message", "per_10000"],
             _ => &[],
         }
     }
@@ -108,6 +118,8 @@ impl Parameters {
             ("peers", !self.peers.is_empty()),
             ("unregisters", self.unregisters),
             ("config", !self.config.is_empty()),
+            ("message", self.message.is_some()),
+            ("until", self.until.is_some()),
         ];
         all.into_iter()
             .filter_map(|(name, given)| given.then_some(name))
@@ -135,6 +147,11 @@ impl Parameters {
             .is_some_and(|rate| rate == 0 || rate > 10_000)
         {
             return Err("per_10000 is out of range; expected 1 to 10000".to_owned());
+        }
+        if accepted.contains(&"message") && !self.message.is_some_and(ProtocolEvent::is_message) {
+            return Err(
+                "expected a message such as \"request:Vote\" or \"response:Fetch\"".to_owned(),
+            );
         }
         let zero =
             self.bytes_per_second == Some(0) || self.times == Some(0) || self.bits == Some(0);
@@ -183,6 +200,10 @@ impl Parameters {
             K::ClockDrift => {
                 let ppm = random.pick(&[50, 1_000, 200_000]);
                 parameters.ppm = Some(if random.chance(1, 2) { ppm } else { -ppm });
+            }
+            K::HoldMessage | K::DropMessage => {
+                let apis = [ApiKey::Produce, ApiKey::Fetch, ApiKey::OffsetCommit];
+                parameters.message = Some(ProtocolEvent::Response(random.pick(&apis)));
             }
             K::Reconfigure => {
                 for _ in 0..random.within(1..=3) {

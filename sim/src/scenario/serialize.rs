@@ -6,8 +6,8 @@ use toml::{Table, Value};
 use super::{Scenario, tree};
 
 /// The order of the sections in a file. Unlisted sections come last.
-const ORDER: [&str; 7] = [
-    "seed", "cluster", "topics", "workload", "chaos", "faults", "expect",
+const ORDER: [&str; 8] = [
+    "seed", "cluster", "topics", "workload", "buggify", "chaos", "faults", "expect",
 ];
 
 impl Scenario {
@@ -56,9 +56,8 @@ impl Scenario {
     }
 
     /// Drops faults whose node does not exist or that start after the workload ends.
-    fn drop_impossible_faults(&mut self) {
-        let (mut nodes, end) = (self.node_names(), self.workload.duration);
-        nodes.extend(self.cluster.rack_names());
+    pub(super) fn drop_impossible_faults(&mut self) {
+        let (nodes, end) = (self.fault_targets(), self.workload.duration);
         self.faults
             .retain(|fault| nodes.contains(&fault.node) && fault.at < end);
     }

@@ -4,18 +4,21 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
-/// A duration, written as `250ms` or `5s`.
+/// A duration, written as `200us`, `250ms` or `5s`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span(pub Duration);
 
 impl Span {
-    /// Parses a whole number of milliseconds or seconds, such as `250ms` or `5s`.
+    /// Parses a whole number of microseconds, milliseconds or seconds.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let parse = |number: &str, unit: u64| {
             let number = number.parse::<u64>().ok()?;
             Some(Self(Duration::from_millis(number.checked_mul(unit)?)))
         };
+        if let Some(micros) = text.strip_suffix("us") {
+            return Some(Self(Duration::from_micros(micros.parse().ok()?)));
+        }
         match text.strip_suffix("ms") {
             Some(number) => parse(number, 1),
             None => text
@@ -38,6 +41,9 @@ impl<'de> Deserialize<'de> for Span {
 
 impl Serialize for Span {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&format!("{}ms", self.0.as_millis()))
+        match self.0.subsec_micros() % 1000 {
+            0 => serializer.serialize_str(&format!("{}ms", self.0.as_millis())),
+            _ => serializer.serialize_str(&format!("{}us", self.0.as_micros())),
+        }
     }
 }

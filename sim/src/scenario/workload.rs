@@ -53,6 +53,10 @@ pub struct Workload {
     #[serde(default, skip_serializing_if = "is_zero")]
     #[serde(rename = "malformed_clients", alias = "hostiles")]
     pub hostiles: u32,
+    /// The number of clients that produce, commit and read offsets on every broker, including
+    /// deposed leaders and coordinators.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub auditors: u32,
     /// The maximum age of a record's timestamp when it is produced. The key is `timestamp_lag_max`.
     #[serde(default, skip_serializing_if = "is_zero_span")]
     #[serde(rename = "timestamp_lag_max", alias = "late_max")]
@@ -118,6 +122,7 @@ impl Workload {
             admins: 0,
             deletes_records: false,
             hostiles: 0,
+            auditors: 0,
             assignor: AssignorKind::default(),
             instances: 0,
             late_max: Span::default(),

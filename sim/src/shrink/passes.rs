@@ -32,13 +32,15 @@ pub(super) const ALL: [(&str, Pass); 4] = [
 ];
 
 /// The minimum of a number, or of a duration in milliseconds, by path. The default is 1.
-const MINIMUMS: [(&str, i64); 6] = [
+const MINIMUMS: [(&str, i64); 8] = [
     ("workload.producers", 0),
     ("workload.consumers", 0),
     ("workload.members", 0),
     ("workload.duration", 500),
     ("faults.at", 0),
     ("faults.duration", 50),
+    ("faults.when.skip", 0),
+    ("faults.when.delay", 0),
 ];
 
 /// Keys that may be dropped but are never lowered.
@@ -46,7 +48,13 @@ const NEVER_LOWERED: [&str; 3] = ["cluster.disk_bytes", "workload.pause_max", "c
 
 /// Keys that are never changed. The shrinker controls the seed, and a fault without its `node`
 /// would target another node.
-const NEVER_CHANGED: [&str; 4] = ["seed", "expect", "faults.node", "faults.fault"];
+const NEVER_CHANGED: [&str; 5] = [
+    "seed",
+    "expect",
+    "faults.node",
+    "faults.fault",
+    "faults.when.optional",
+];
 
 /// Removes faults: all, then halves, quarters and so on, down to single faults.
 fn faults(scenario: &Scenario, level: u32) -> Option<Vec<Scenario>> {

@@ -42,7 +42,7 @@ pub async fn run(
                 by: node.0,
             };
             recorder.work(node, event);
-            if let Ok(found) = look_up_latest(&io, &mut raw, partition).await {
+            if let Ok(found) = look_up_latest(&io, &mut raw, partition, node.0).await {
                 recorder.work(node, found);
             }
         }
@@ -60,17 +60,18 @@ pub async fn run(
     }
 }
 
-async fn look_up_latest(
+pub(super) async fn look_up_latest(
     io: &SimIo,
     raw: &mut RawClient,
     partition: &TopicPartition,
+    by: u16,
 ) -> Result<WorkloadEvent, RawError> {
     let sent_at = io.now().monotonic;
     let (offset, _) = raw.list_offset(partition, LATEST).await?;
     let took = io.now().monotonic.since(sent_at).as_millis();
     Ok(WorkloadEvent::EndFound {
         partition: partition.clone(),
-        by: io.process().node().0,
+        by,
         offset,
         took: u64::try_from(took).unwrap_or(u64::MAX),
     })

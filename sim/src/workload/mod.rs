@@ -1,6 +1,7 @@
 //! The simulated clients, and the self-verifying records that they produce and consume.
 
 pub mod admin;
+pub(crate) mod auditor;
 pub mod consumer;
 mod delayed_commits;
 pub mod faulty_producer;

@@ -434,7 +434,7 @@ impl RawClient {
         checked
     }
 
-    async fn call<R: ApiRequest + Sync>(
+    pub(super) async fn call<R: ApiRequest + Sync>(
         &mut self,
         request: &R,
         version: i16,
@@ -462,7 +462,7 @@ impl RawClient {
     }
 
     /// Like [`check`], but moves to the next broker if this one is not the leader or coordinator.
-    fn checked(&mut self, code: i16) -> Result<(), RawError> {
+    pub(super) fn checked(&mut self, code: i16) -> Result<(), RawError> {
         let is_wrong_broker = matches!(
             ErrorCode::from(code),
             ErrorCode::NotLeaderOrFollower
@@ -584,7 +584,7 @@ pub(super) fn check(code: i16) -> Result<(), RawError> {
     }
 }
 
-fn missing_partition() -> RawError {
+pub(super) fn missing_partition() -> RawError {
     RawError::Unanswered("the response omits the partition".to_owned())
 }
 

@@ -229,7 +229,11 @@ mod tests {
             for invariant in mutant.invariant.names() {
                 let known = ["panic", "run", "expect", "process", "application"]
                     .contains(&invariant.as_str())
-                    || check.join(format!("{invariant}.rs")).exists();
+                    || check.join(format!("{invariant}.rs")).exists()
+                    || contains(
+                        &root().join("sim/src/ground_truth"),
+                        &format!("\"{invariant}\""),
+                    );
                 assert!(known, "{name}: unknown invariant {invariant}");
             }
             if let Some(Test { path, .. }) = &mutant.test {

@@ -235,7 +235,7 @@ pub(super) fn find_failure(
     let seeds = fuzz.seeds.unwrap_or(mutant.seeds);
     if found.is_none() {
         let mut fuzzing = simulator.command(tree);
-        fuzzing.args(["fuzz", "--seeds", &seeds.to_string()]);
+        fuzzing.args(["fuzz", "--no-mutations", "--seeds", &seeds.to_string()]);
         fuzzing.arg(match mutant.cluster {
             true => "--cluster",
             false => "--single",

@@ -13,6 +13,7 @@ mod disk_full;
 mod firewall;
 mod half_open;
 mod io_errors;
+mod messages;
 mod misdirect;
 mod network_partition;
 mod pause;
@@ -22,6 +23,7 @@ mod restart;
 mod slow_disk;
 mod slow_network;
 mod stall;
+mod trigger;
 mod wipe;
 
 use conditions::Condition;
@@ -30,6 +32,7 @@ pub(super) use self::conditions::Conditions;
 use super::harness::Harness;
 use crate::{
     event::{EventKind, NodeId, WorkloadEvent},
+    probes::{self, Treatment},
     scenario::{Fault, FaultKind},
 };
 
@@ -48,6 +51,8 @@ impl Harness {
             K::BitRot => self.rot(&fault),
             K::MisdirectedWrite => self.misdirect(&fault),
             K::ClockJump => self.jump(&fault),
+            K::HoldMessage => self.intercept_messages(&fault, Treatment::Hold).await,
+            K::DropMessage => self.intercept_messages(&fault, Treatment::Drop).await,
             K::Pause => {
                 self.hold_condition(&fault, pause::condition(self, &fault))
                     .await;
@@ -121,6 +126,7 @@ impl Harness {
 
     /// Notifies the checkers that acknowledged data may be lost.
     pub(super) fn record_possible_loss(&self, what: String) {
+        probes::ground_truth(|ground_truth| ground_truth.allow_loss());
         let node = self.servers()[0].node().id();
         self.world()
             .recorder()
@@ -130,6 +136,7 @@ impl Harness {
     /// Heals all remaining faults. Clock jumps are permanent.
     pub(super) fn heal(&self) {
         self.conditions().end_all(self.world());
+        probes::set_buggify(None);
         self.world()
             .recorder()
             .record(NodeId::WORLD, EventKind::Fault("all healed".to_owned()));

@@ -41,11 +41,12 @@ impl Harness {
         // A fault that waited for the previous one would always hit the first moment of startup. A
         // random delay also covers later stages.
         let mut random = self.world().random(&format!("delay of {:?}", fault.at));
-        if random.chance(1, 2) {
+        let is_aimed = fault.when.is_some();
+        if !is_aimed && random.chance(1, 2) {
             let longest = random.pick(&[100, 1_000, 10_000, 100_000]);
             self.world().clock().sleep(random.micros(0..=longest)).await;
         }
-        if mode == StopMode::PowerLoss && random.chance(1, 3) {
+        if !is_aimed && mode == StopMode::PowerLoss && random.chance(1, 3) {
             self.wait_for_split_header(server).await;
         }
         match mode {

@@ -84,10 +84,12 @@ impl Harness {
             ));
         }
         if self.inner.scenario.workload.members > 0 && !self.expects_damage() {
-            self.check_group_stays_stable().await;
-            self.record_idle_retention().await;
-            self.probe_fetch_wakeup().await;
-            self.probe_config_change().await;
+            if self.inner.scenario.expect.idle_checks {
+                self.check_group_stays_stable().await;
+                self.record_idle_retention().await;
+                self.probe_fetch_wakeup().await;
+                self.probe_config_change().await;
+            }
             self.write_to_every_partition().await;
             if !self.wait_for_group_to_catch_up().await {
                 self.report_stuck(format!(

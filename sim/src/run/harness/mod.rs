@@ -17,7 +17,9 @@ use super::{clients::Client, faults::Conditions};
 use crate::{
     app::Main,
     event::{EventKind, NodeId, TopicPartition, WorkloadEvent},
+    ground_truth::GroundTruth,
     net::Link,
+    probes,
     scenario::{FAULTS_STREAM, Fault, Scenario, Span, Workload},
     server::Server,
     workload::{admin::OwnTopics, consumer, member::GroupProgress},
@@ -163,6 +165,19 @@ impl Harness {
 
     /// Executes all phases of the run.
     pub(super) async fn run(&self) {
+        let world = self.world();
+        let nodes = self.servers().iter().map(|server| server.node().clone());
+        let expects_durability = self.inner.scenario.expects_durability();
+        let ground_truth = GroundTruth::new(
+            world.recorder().clone(),
+            nodes.collect(),
+            expects_durability,
+        );
+        probes::start(
+            world.network().clone(),
+            world.random("probes"),
+            ground_truth,
+        );
         self.servers().iter().for_each(Server::start);
         let watcher = madsim::task::spawn(self.clone().restart_failed_servers());
         if self.wait_until_ready().await && self.create_topics().await {
@@ -204,6 +219,11 @@ impl Harness {
 
     pub(super) fn may_lose_voters(&self) -> bool {
         self.inner.scenario.may_lose_voters()
+    }
+
+    pub(super) fn controller_ids(&self) -> impl Iterator<Item = i32> {
+        let members = self.inner.scenario.cluster.members().into_iter().zip(1..);
+        members.filter_map(|(member, id)| member.is_controller.then_some(id))
     }
 
     pub(super) fn has_dynamic_quorum(&self) -> bool {
@@ -351,6 +371,7 @@ impl Harness {
         let at = |after: Duration| start_time + after.as_nanos() as u64;
         let end = at(scenario.workload.duration.0);
         let mut tasks = Vec::new();
+        probes::set_buggify(scenario.buggify.clone());
         if let Some(Span(lag_max)) = scenario.expect.metadata_lag_max {
             tasks.push(madsim::task::spawn(
                 self.clone().watch_metadata(lag_max, end),
@@ -363,7 +384,7 @@ impl Harness {
                 "fault {} of {} at {:?}",
                 fault.fault, fault.node, fault.at.0
             );
-            let inject = async move { harness.inject_fault(fault).await };
+            let inject = async move { harness.inject_when_due(fault, end).await };
             tasks.push(madsim::task::spawn(
                 self.world().recorder().caused(cause, inject),
             ));

@@ -89,6 +89,7 @@ impl ViewBuilder<'_> {
             | WorkloadEvent::Gave { .. }
             | WorkloadEvent::CommitAsked { .. }
             | WorkloadEvent::CommitFound { .. }
+            | WorkloadEvent::CommitObserved { .. }
             | WorkloadEvent::Resumed { .. }
             | WorkloadEvent::CommitSent { .. } => self.group(index, event, work),
             WorkloadEvent::CommitAcknowledged { commit }

@@ -1,0 +1,140 @@
+//! Steers `fuzz` by coverage: keeps the runs that reach a new transition, and mutates them.
+//!
+//! A campaign must not depend on the number of cores or on which run ends first. Results therefore
+//! enter the corpus in the order of their runs, and run N chooses only among the runs up to
+//! N - [`LAG`].
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    probes::Transition,
+    random::SimRandom,
+    scenario::{ProtocolEvent, Scenario},
+};
+
+/// Also the number of runs that can proceed while an earlier one is slow.
+const LAG: u64 = 48;
+
+/// One run in this many is a mutation. It is coprime with the share of clusters.
+const MUTATED_ONE_IN: u64 = 3;
+
+/// A mutation starts from one of this many newest entries. Old ones reach only common transitions.
+const PARENTS_MAX: usize = 16;
+
+/// A scenario without `chaos`, and the seed with which it reached a new transition.
+struct Entry {
+    nth: u64,
+    scenario: Scenario,
+    seed: u64,
+    /// The states and inputs of the new transitions.
+    events: Vec<ProtocolEvent>,
+}
+
+#[derive(Default)]
+pub(super) struct Corpus {
+    entries: Vec<Entry>,
+    reached: BTreeSet<String>,
+    /// The number of runs whose results have entered.
+    merged: u64,
+    /// Results that wait for earlier ones.
+    early: BTreeMap<u64, (Scenario, u64, BTreeSet<String>)>,
+}
+
+impl Corpus {
+    /// Whether [`Corpus::mutation`] has all the results that it needs for this run.
+    pub(super) fn is_ready_for(&self, nth: u64) -> bool {
+        !is_mutated(nth) || self.merged + LAG > nth
+    }
+
+    /// The scenario and the seed of run `nth`, unless that run is a new seed. The parent's seed is
+    /// kept, so that the histories agree up to the mutation.
+    pub(super) fn mutation(&self, nth: u64, random: &mut SimRandom) -> Option<(Scenario, u64)> {
+        let known = self.entries.partition_point(|entry| entry.nth + LAG <= nth);
+        let parents = &self.entries[known.saturating_sub(PARENTS_MAX)..known];
+        if !is_mutated(nth) || parents.is_empty() {
+            return None;
+        }
+        let parent = &parents[random.index(parents.len())];
+        let mut scenario = parent.scenario.mutated(&parent.events, random);
+        if random.chance(1, 2) {
+            scenario = scenario.mutated(&[], random);
+        }
+        Some((scenario, parent.seed))
+    }
+
+    /// Adds the result of run `nth`. A failed run passes no transitions, so it is not mutated.
+    pub(super) fn add(
+        &mut self,
+        nth: u64,
+        scenario: Scenario,
+        seed: u64,
+        transitions: BTreeSet<String>,
+    ) {
+        self.early.insert(nth, (scenario, seed, transitions));
+        while let Some((scenario, seed, mut new)) = self.early.remove(&self.merged) {
+            new.retain(|transition| self.reached.insert(transition.clone()));
+            if !new.is_empty() {
+                self.entries.push(Entry {
+                    nth: self.merged,
+                    scenario: scenario.with_generated_faults(seed),
+                    seed,
+                    events: new.iter().flat_map(|it| events_of(it)).collect(),
+                });
+            }
+            self.merged += 1;
+        }
+    }
+}
+
+fn is_mutated(nth: u64) -> bool {
+    nth >= LAG && nth.is_multiple_of(MUTATED_ONE_IN)
+}
+
+fn events_of(transition: &str) -> Vec<ProtocolEvent> {
+    let Some(Transition {
+        machine,
+        state,
+        input,
+    }) = Transition::parse(transition)
+    else {
+        return Vec::new();
+    };
+    let names = state.split('/').chain([input]);
+    names
+        .filter_map(|name| format!("{machine}:{name}").parse().ok())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn corpus(order: impl Iterator<Item = u64>) -> Corpus {
+        let mut corpus = Corpus::default();
+        for nth in order {
+            // Runs 0 and 2 each reach something new.
+            let input = ["Tick", "Response"][usize::from(nth >= 2)];
+            corpus.add(
+                nth,
+                Scenario::generate(nth),
+                nth,
+                [format!("broker idle {input}")].into(),
+            );
+        }
+        corpus
+    }
+
+    #[test]
+    fn mutations_come_from_runs_with_new_transitions_in_any_order_of_results() {
+        let mutations = |corpus: &Corpus| -> Vec<_> {
+            let mutation = |nth| corpus.mutation(nth, &mut SimRandom::new(nth, "test"));
+            (0..LAG * 2).filter_map(mutation).collect()
+        };
+        let in_order = mutations(&corpus(0..LAG));
+        assert_eq!(in_order, mutations(&corpus((0..LAG).rev())));
+        assert_eq!(in_order.len() as u64, LAG / MUTATED_ONE_IN);
+        let seeds: BTreeSet<u64> = in_order.iter().map(|(_, seed)| *seed).collect();
+        assert_eq!(seeds, [0, 2].into());
+        assert!(!corpus(1..LAG).is_ready_for(LAG) && corpus(0..1).is_ready_for(LAG));
+    }
+}

@@ -1,0 +1,145 @@
+//! What a power loss at this instant is certain to leave, for the ground truth. None of these
+//! queries changes the disk or draws a random number.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ottla_core::log::FileName;
+
+use super::{
+    DiskDevice,
+    state::{Change, DirectoryImages, DiskState, Inode, ROOT, usize_of},
+};
+
+/// A log segment that every power loss preserves.
+pub(crate) struct SafeSegment<'a> {
+    pub(crate) inode: u64,
+    pub(crate) base_offset: i64,
+    /// The durable bytes that no unsynced truncation removes.
+    pub(crate) bytes: &'a [u8],
+}
+
+fn base_offset(name: &str) -> Option<i64> {
+    match FileName::parse(name.ends_with(".log").then_some(name)?)? {
+        (FileName::Log(base), None) => Some(base),
+        _ => None,
+    }
+}
+
+impl DiskDevice {
+    /// Whether `holds` accepts one copy of the partition. For each copy it gets the safe segment
+    /// that should contain the record before `end`, or else the first safe segment.
+    pub(crate) fn any_safe_copy(
+        &self,
+        partition: &str,
+        end: i64,
+        mut holds: impl FnMut(SafeSegment<'_>) -> bool,
+    ) -> bool {
+        let state = self.lock();
+        let durable: Vec<u64> = state.copies(partition, |images| &images.durable).collect();
+        let mut copies = state.copies(partition, |images| &images.cached);
+        copies.any(|dir| {
+            durable.contains(&dir) && state.safe_segment(dir, end).is_some_and(&mut holds)
+        })
+    }
+
+    /// The durable contents of a file in a partition's directory.
+    pub(crate) fn durable_file(&self, partition: &str, name: &str) -> Option<Vec<u8>> {
+        let state = self.lock();
+        let dir = state.copies(partition, |images| &images.durable).next()?;
+        match state.inodes.get(state.images(dir)?.durable.get(name)?)? {
+            Inode::File(file) => Some(file.durable.clone()),
+            Inode::Directory(_) => None,
+        }
+    }
+
+    /// A partition directory in which a power loss could keep two segments and lose one between
+    /// them, with that segment's base offset.
+    pub(crate) fn possible_segment_gap(&self) -> Option<(String, i64)> {
+        let state = self.lock();
+        let changed: BTreeSet<u64> = state
+            .unsynced_entries
+            .iter()
+            .map(|(_, it)| it.directory())
+            .collect();
+        let roots = state.images(ROOT)?.cached.values();
+        let dirs = roots
+            .filter_map(|root| state.images(*root))
+            .flat_map(|root| &root.cached);
+        // A deleted, future or stray directory has a suffix after its partition index.
+        let is_live = |name: &str| name.ends_with(|last: char| last.is_ascii_digit());
+        let mut dirs = dirs.filter(|(name, dir)| changed.contains(dir) && is_live(name));
+        dirs.find_map(|(name, dir)| {
+            let images = state.images(*dir)?;
+            let bases = |entries: &BTreeMap<String, u64>| -> BTreeSet<i64> {
+                entries
+                    .keys()
+                    .filter_map(|name| base_offset(name))
+                    .collect()
+            };
+            let (cached, durable) = (bases(&images.cached), bases(&images.durable));
+            let all = &cached | &durable;
+            let is_inner = |base: &&i64| all.first() < Some(base) && Some(*base) < all.last();
+            let lost = durable.difference(&cached).find(is_inner)?;
+            Some((name.clone(), *lost))
+        })
+    }
+}
+
+impl DiskState {
+    fn images(&self, inode: u64) -> Option<&DirectoryImages> {
+        match self.inodes.get(&inode)? {
+            Inode::Directory(images) => Some(images),
+            Inode::File(_) => None,
+        }
+    }
+
+    /// The directories of a partition in one image of the log directories. A future replica counts,
+    /// because a move renames the old copy before the new one.
+    fn copies<'a>(
+        &'a self,
+        partition: &'a str,
+        image: fn(&DirectoryImages) -> &BTreeMap<String, u64>,
+    ) -> impl Iterator<Item = u64> + 'a {
+        let roots = self
+            .images(ROOT)
+            .into_iter()
+            .flat_map(move |root| image(root).values());
+        let entries = roots.filter_map(|root| self.images(*root)).flat_map(image);
+        let is_copy = move |name: &str| {
+            let suffix = name.strip_prefix(partition);
+            suffix.is_some_and(|it| it.is_empty() || it.starts_with('.') && it.ends_with("-future"))
+        };
+        entries
+            .filter(move |(name, _)| is_copy(name))
+            .map(|(_, dir)| *dir)
+    }
+
+    fn safe_segment(&self, dir: u64, end: i64) -> Option<SafeSegment<'_>> {
+        let images = self.images(dir)?;
+        let mut found = None;
+        for (name, inode) in images.cached.iter().rev() {
+            if let Some(base) = base_offset(name)
+                && images.durable.get(name) == Some(inode)
+            {
+                found = Some((base, *inode));
+                if base < end {
+                    break;
+                }
+            }
+        }
+        let (base_offset, inode) = found?;
+        let Some(Inode::File(file)) = self.inodes.get(&inode) else {
+            return None;
+        };
+        let truncations = file.unsynced.iter().filter_map(|(_, change)| match change {
+            Change::Truncate { len } => Some(usize_of(*len)),
+            Change::Write { .. } => None,
+        });
+        let bytes = &file.durable[..truncations.fold(file.durable.len(), usize::min)];
+        Some(SafeSegment {
+            inode,
+            base_offset,
+            bytes,
+        })
+    }
+}

@@ -1,0 +1,219 @@
+//! Invariant: every replica that the controller may elect durably holds every committed record, and
+//! so does a majority of the voters for the metadata log. A power loss at any instant therefore
+//! loses nothing that was acknowledged or shown.
+//!
+//! A record is committed once any replica's high watermark has passed it. The ISR and the ELR are
+//! those of the newest image on any node. What a replica holds is read from its disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ottla::{broker::Broker, quorum::METADATA_PARTITION_DIR};
+use ottla_wire::Uuid;
+
+use super::{Cluster, Partitions, premature_claim};
+use crate::{disk::SafeSegment, event::batches, io::SimIo};
+
+pub(super) const NAME: &str = "incomplete_replica";
+pub(super) const PROMISE: &str = "Every member of the ISR and the ELR, and a majority of the quorum's voters, durably holds every committed record.";
+
+/// The leader passes a new voter set to its log a moment after the set takes effect, and a
+/// truncation restores the previous set.
+const VOTER_SETS_KEPT: usize = 3;
+
+/// The highest high watermark of a partition.
+#[derive(Clone, Copy, Debug, Default)]
+struct Committed {
+    end: i64,
+    /// The leader epoch of the record before `end`, unless that record is deleted.
+    epoch: Option<i32>,
+}
+
+#[derive(Default)]
+pub(super) struct Commits {
+    partitions: BTreeMap<(Uuid, i32), Committed>,
+    metadata: Committed,
+    /// The last voter sets of the leaders that committed metadata, oldest first.
+    voter_sets: Vec<Vec<i32>>,
+    /// Replicas whose disk was replaced, until they hold the committed records again.
+    excused: BTreeSet<((Uuid, i32), i32)>,
+    /// By node id and inode.
+    scans: BTreeMap<(i32, u64), Scan>,
+}
+
+impl Commits {
+    pub(super) fn on_wiped(&mut self, id: i32) {
+        self.excused
+            .extend(self.partitions.keys().map(|key| (*key, id)));
+        self.scans.retain(|(node, _), _| *node != id);
+    }
+
+    /// Checks the partitions whose high watermark `broker` has advanced.
+    pub(super) fn on_step(
+        &mut self,
+        cluster: &mut Cluster,
+        partitions: &Partitions,
+        broker: &Broker<SimIo>,
+    ) {
+        let log_name = broker.metadata.raft.log().name();
+        for handle in broker.storage.iter() {
+            let is_metadata = handle.name() == log_name;
+            let key = (handle.topic_id(), handle.name().partition);
+            let committed = match is_metadata {
+                true => &mut self.metadata,
+                false if partitions.contains_key(&key) => self.partitions.entry(key).or_default(),
+                false => continue,
+            };
+            let end = handle.offsets_if_open().map_or(0, |it| it.high_watermark);
+            if end <= committed.end {
+                continue;
+            }
+            let epoch = handle.epoch_of(end - 1);
+            *committed = Committed { end, epoch };
+            if !is_metadata {
+                self.check(cluster, partitions, key);
+                continue;
+            }
+            let voters = match broker.metadata.raft.quorum() {
+                Some(quorum) => quorum.voters().iter().map(|it| it.key.id).collect(),
+                None => vec![broker.metadata.cache.node_id()],
+            };
+            if self.voter_sets.last() != Some(&voters) {
+                self.voter_sets.push(voters);
+                self.voter_sets
+                    .drain(..self.voter_sets.len().saturating_sub(VOTER_SETS_KEPT));
+            }
+            self.check_metadata(cluster);
+            premature_claim::on_metadata_commit(cluster, broker, end);
+        }
+    }
+
+    /// Whether every power loss leaves the log of a replica with at least this end offset.
+    pub(super) fn is_durable(&mut self, cluster: &Cluster, id: i32, dir: &str, end: i64) -> bool {
+        self.holds(cluster, id, dir, Committed { end, epoch: None })
+    }
+
+    pub(super) fn check_all(&mut self, cluster: &mut Cluster, partitions: &Partitions) {
+        for key in partitions.keys() {
+            self.check(cluster, partitions, *key);
+        }
+        self.check_metadata(cluster);
+    }
+
+    fn check(&mut self, cluster: &mut Cluster, partitions: &Partitions, key: (Uuid, i32)) {
+        let (Some((dir, partition)), Some(&committed)) =
+            (partitions.get(&key), self.partitions.get(&key))
+        else {
+            return;
+        };
+        let (isr, elr) = (&partition.isr, &partition.eligible_leader_replicas);
+        for &id in isr.iter().chain(elr).filter(|_| committed.end > 0) {
+            if self.holds(cluster, id, dir, committed) {
+                self.excused.remove(&(key, id));
+            } else if !self.excused.contains(&(key, id)) {
+                let end = committed.end;
+                let detail = format!(
+                    "{dir} is committed up to offset {end}, but broker {id} does not durably hold that; the ISR is {isr:?} and the ELR {elr:?}"
+                );
+                cluster.report(NAME, id, detail);
+            }
+        }
+    }
+
+    fn check_metadata(&mut self, cluster: &mut Cluster) {
+        let (committed, sets) = (self.metadata, self.voter_sets.clone());
+        let mut counts = |id: &&i32| {
+            let was_wiped = cluster.server(**id).is_some_and(|it| it.was_wiped);
+            was_wiped || self.holds(cluster, **id, METADATA_PARTITION_DIR, committed)
+        };
+        let mut has_majority =
+            |voters: &Vec<i32>| voters.iter().filter(&mut counts).count() * 2 > voters.len();
+        if let Some(voters) = sets.last()
+            && !sets.iter().rev().any(&mut has_majority)
+        {
+            let detail = format!(
+                "the metadata log is committed up to offset {}, but no majority of the voters {voters:?} durably holds that",
+                committed.end
+            );
+            cluster.report(NAME, -1, detail);
+        }
+    }
+
+    fn holds(&mut self, cluster: &Cluster, id: i32, dir: &str, committed: Committed) -> bool {
+        let holds = |segment: SafeSegment<'_>| {
+            // Otherwise all committed records are deleted or in a snapshot.
+            segment.base_offset >= committed.end || {
+                let scan = self.scans.entry((id, segment.inode)).or_default();
+                scan.update(segment.bytes);
+                let epoch = scan.epoch_of(committed.end - 1);
+                scan.end >= committed.end && epoch.zip(committed.epoch).is_none_or(|(a, b)| a == b)
+            }
+        };
+        let disk = cluster.server(id).map(|server| server.node.disk());
+        disk.is_some_and(|disk| disk.any_safe_copy(dir, committed.end, holds))
+    }
+}
+
+/// The batches of a segment that were parsed so far. A check parses only what was appended since.
+#[derive(Default)]
+struct Scan {
+    /// The bytes of the complete batches.
+    length: usize,
+    /// The position and the first bytes of the last batch: its base offset, length, epoch and CRC.
+    last: Option<(usize, [u8; 21])>,
+    end: i64,
+    /// The first offset of each leader epoch.
+    epochs: Vec<(i64, i32)>,
+}
+
+impl Scan {
+    fn update(&mut self, bytes: &[u8]) {
+        let is_intact = |(at, start): (usize, [u8; 21])| bytes[at..].starts_with(&start);
+        if bytes.len() < self.length || !self.last.is_none_or(is_intact) {
+            *self = Self::default();
+        }
+        for (header, batch) in batches(&bytes[self.length..]) {
+            let epoch = header.partition_leader_epoch;
+            if self.epochs.last().is_none_or(|(_, last)| *last != epoch) {
+                self.epochs.push((header.base_offset, epoch));
+            }
+            self.last = batch.first_chunk().map(|start| (self.length, *start));
+            (self.length, self.end) = (self.length + batch.len(), header.next_offset());
+        }
+    }
+
+    fn epoch_of(&self, offset: i64) -> Option<i32> {
+        let found = self.epochs.iter().rev().find(|(first, _)| *first <= offset);
+        found.map(|(_, epoch)| *epoch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ottla_wire::records::BatchBuilder;
+
+    use super::*;
+
+    fn segment(epochs: &[i32]) -> Vec<u8> {
+        let batch = |(offset, epoch): (i64, &i32)| {
+            let mut batch = BatchBuilder::new().base_offset(offset).leader_epoch(*epoch);
+            batch.push(0, None, Some(b"record")).unwrap();
+            batch.build().to_vec()
+        };
+        (0..).zip(epochs).flat_map(batch).collect()
+    }
+
+    #[test]
+    fn scan_follows_appends_truncations_and_rewrites() {
+        let mut scan = Scan::default();
+        let mut after = |bytes: &[u8]| {
+            scan.update(bytes);
+            (scan.end, scan.epoch_of(scan.end - 1))
+        };
+        assert_eq!(after(&segment(&[1])), (1, Some(1)));
+        assert_eq!(after(&segment(&[1, 1, 2])), (3, Some(2)));
+        assert_eq!(after(&segment(&[1, 1, 3])), (3, Some(3)));
+        let torn = segment(&[1, 1]);
+        assert_eq!(after(&torn[..torn.len() - 1]), (1, Some(1)));
+        assert_eq!(after(&[]), (0, None));
+    }
+}

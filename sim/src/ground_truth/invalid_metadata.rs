@@ -1,0 +1,42 @@
+//! Invariant: the committed metadata obeys the rules that Kafka's controller and brokers rely on.
+
+use ottla_core::metadata::{MetadataImage, PartitionImage};
+
+pub(super) const NAME: &str = "invalid_metadata";
+pub(super) const PROMISE: &str = "A partition's leader is an unfenced ISR member, its ISR and ELR are disjoint sets of its replicas, and each change raises its epochs.";
+
+/// The first rule that a partition breaks.
+pub(super) fn broken_rule(
+    image: &MetadataImage,
+    before: Option<&PartitionImage>,
+    now: &PartitionImage,
+) -> Option<&'static str> {
+    let (isr, elr) = (&now.isr, &now.eligible_leader_replicas);
+    let is_fenced = |id: i32| image.broker(id).is_none_or(|broker| broker.fenced);
+    let before = before.filter(|before| *before != now);
+    let rules = [
+        (
+            now.leader().is_some_and(|id| !isr.contains(&id)),
+            "the leader is not in the ISR",
+        ),
+        (now.leader().is_some_and(is_fenced), "the leader is fenced"),
+        (
+            !isr.iter().chain(elr).all(|id| now.replicas.contains(id)),
+            "an ISR or ELR member is not a replica",
+        ),
+        (
+            isr.iter().any(|id| elr.contains(id)),
+            "the ISR and the ELR overlap",
+        ),
+        (
+            before.is_some_and(|it| it.partition_epoch >= now.partition_epoch),
+            "a change kept the partition epoch",
+        ),
+        (
+            before.is_some_and(|it| it.leader != now.leader && it.leader_epoch >= now.leader_epoch),
+            "a leader change kept the leader epoch",
+        ),
+    ];
+    let mut broken = rules.into_iter().filter(|(is_broken, _)| *is_broken);
+    broken.next().map(|(_, rule)| rule)
+}

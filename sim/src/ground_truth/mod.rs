@@ -1,0 +1,369 @@
+//! Invariants that are checked across all nodes and disks while the run goes on.
+//!
+//! The checkers of [`crate::check`] see what clients saw, so they notice a bug only if later faults
+//! turn it into a loss. These notice the cause: they compare what a node claims with what the disks
+//! and the other nodes hold at that instant. Each has its own file, named after its violation.
+
+mod forgotten_eligible_replica;
+mod incomplete_replica;
+mod invalid_metadata;
+mod minority_leader;
+mod premature_claim;
+mod wrong_assignment;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Weak},
+};
+
+use bytes::Bytes;
+use ottla::broker::Broker;
+use ottla_core::{
+    metadata::{MetadataImage, PartitionImage},
+    quorum::ElectionState,
+};
+use ottla_wire::Uuid;
+
+use crate::{
+    event::{NodeId, Recorder},
+    io::SimIo,
+    net::Exchange,
+    probes,
+    world::Node,
+};
+
+/// The name and the guarantee of each invariant.
+pub(crate) const INVARIANTS: [(&str, &str); 7] = [
+    (incomplete_replica::NAME, incomplete_replica::PROMISE),
+    (
+        forgotten_eligible_replica::NAME,
+        forgotten_eligible_replica::PROMISE,
+    ),
+    (invalid_metadata::NAME, invalid_metadata::PROMISE),
+    (premature_claim::NAME, premature_claim::PROMISE),
+    (minority_leader::NAME, minority_leader::PROMISE),
+    (wrong_assignment::NAME, wrong_assignment::PROMISE),
+    (
+        SEGMENT_GAP,
+        "No power loss can keep two segments of a log and lose one between them.",
+    ),
+];
+
+const SEGMENT_GAP: &str = "segment_gap";
+
+/// Each partition by topic id and index, with the name of its directory.
+type Partitions = BTreeMap<(Uuid, i32), (String, PartitionImage)>;
+
+/// What has happened since the last check.
+#[derive(Default)]
+pub(crate) struct Changes {
+    /// A partition of the polled node handled an input that can advance its high watermark.
+    pub(crate) has_stepped_partition: bool,
+    /// The nodes that truncated, renamed or removed a file, or lost power.
+    pub(crate) disks: Vec<NodeId>,
+    /// The election states that were written, in order.
+    pub(crate) elections: Vec<(NodeId, ElectionState)>,
+    /// The `recovery-point-offset-checkpoint` files that were written.
+    pub(crate) recovery_points: Vec<(NodeId, Vec<u8>)>,
+    /// The DeleteRecords responses: the partition's directory name and its new log start offset.
+    pub(crate) deletions: Vec<(String, i64)>,
+    /// The SyncGroup frames that were sent, each with its connection and whether it is a response.
+    pub(crate) frames: Vec<(u64, bool, Exchange, Bytes)>,
+}
+
+/// A broker or controller. Its node id is its position in the cluster, from 1.
+struct Server {
+    node: Node,
+    /// Weak, so that observation does not keep an ended process alive.
+    broker: Weak<Broker<SimIo>>,
+    /// Whether its disk was ever replaced.
+    was_wiped: bool,
+}
+
+impl Server {
+    fn running(&self) -> Option<Arc<Broker<SimIo>>> {
+        self.broker
+            .upgrade()
+            .filter(|broker| broker.io.process().is_alive())
+    }
+}
+
+/// The servers, and the violations reported so far.
+struct Cluster {
+    recorder: Recorder,
+    servers: Vec<Server>,
+    violated: BTreeSet<&'static str>,
+}
+
+impl Cluster {
+    fn id_of(&self, node: NodeId) -> Option<i32> {
+        let mut servers = self.servers.iter().zip(1..);
+        servers
+            .find(|(server, _)| server.node.id() == node)
+            .map(|(_, id)| id)
+    }
+
+    fn server(&self, id: i32) -> Option<&Server> {
+        self.servers.get(usize::try_from(id).ok()?.checked_sub(1)?)
+    }
+
+    fn running(&self, id: i32) -> Option<Arc<Broker<SimIo>>> {
+        self.server(id)?.running()
+    }
+
+    /// Records the first violation of each invariant. Later ones usually follow from it.
+    fn report(&mut self, invariant: &'static str, id: i32, detail: String) {
+        if self.violated.insert(invariant) {
+            let node = self.server(id).map_or(NodeId::WORLD, |it| it.node.id());
+            self.recorder.violation(node, invariant, detail);
+        }
+    }
+}
+
+/// The state of these checks in one run.
+pub(crate) struct GroundTruth {
+    cluster: Cluster,
+    /// False if the configuration or a fault allows committed records to be lost.
+    expects_durability: bool,
+    /// The highest metadata offset that any node has applied.
+    applied: i64,
+    /// The quorum leader of the highest epoch.
+    controller: (i32, i32),
+    /// Whether a controller may have committed metadata that no observed node has applied. A node
+    /// is observed only once it has started.
+    may_miss_metadata: bool,
+    /// The partitions as of that offset.
+    partitions: Partitions,
+    broker_epochs: BTreeMap<i32, i64>,
+    commits: incomplete_replica::Commits,
+    votes: minority_leader::Votes,
+    assignments: wrong_assignment::Assignments,
+}
+
+impl GroundTruth {
+    pub(crate) fn new(recorder: Recorder, nodes: Vec<Node>, expects_durability: bool) -> Self {
+        let server = |node| Server {
+            node,
+            broker: Weak::new(),
+            was_wiped: false,
+        };
+        Self {
+            cluster: Cluster {
+                recorder,
+                servers: nodes.into_iter().map(server).collect(),
+                violated: BTreeSet::new(),
+            },
+            expects_durability,
+            applied: -1,
+            controller: (-1, -1),
+            may_miss_metadata: false,
+            partitions: BTreeMap::new(),
+            broker_epochs: BTreeMap::new(),
+            commits: incomplete_replica::Commits::default(),
+            votes: minority_leader::Votes::default(),
+            assignments: wrong_assignment::Assignments::default(),
+        }
+    }
+
+    fn server_mut(&mut self, node: NodeId) -> Option<&mut Server> {
+        self.cluster
+            .servers
+            .iter_mut()
+            .find(|it| it.node.id() == node)
+    }
+
+    /// A server's process has started.
+    pub(crate) fn on_started(&mut self, node: NodeId, broker: &Arc<Broker<SimIo>>) {
+        if let Some(server) = self.server_mut(node) {
+            server.broker = Arc::downgrade(broker);
+        }
+    }
+
+    /// A server's disk was replaced.
+    pub(crate) fn on_wiped(&mut self, node: NodeId) {
+        if let Some(server) = self.server_mut(node) {
+            server.was_wiped = true;
+        }
+        if let Some(id) = self.cluster.id_of(node) {
+            self.commits.on_wiped(id);
+        }
+    }
+
+    /// Committed records may be lost from now on.
+    pub(crate) fn allow_loss(&mut self) {
+        self.expects_durability = false;
+    }
+
+    /// Whether a replaced disk explains that the partition in this directory has no leader: it had
+    /// a replica there, and no other replica is in the ISR or the ELR.
+    pub(crate) fn has_only_wiped_candidates(&self, dir: &str) -> bool {
+        let was_wiped = |id: &i32| self.cluster.server(*id).is_some_and(|it| it.was_wiped);
+        let mut partitions = self.partitions.values();
+        partitions.any(|(name, partition)| {
+            let mut candidates = partition
+                .isr
+                .iter()
+                .chain(&partition.eligible_leader_replicas);
+            name == dir && partition.replicas.iter().any(was_wiped) && candidates.all(was_wiped)
+        })
+    }
+
+    /// The node that leads the metadata quorum in the highest epoch, if one is running.
+    pub(crate) fn active_controller(&self) -> Option<NodeId> {
+        let leaders = self.cluster.servers.iter().filter_map(|server| {
+            let raft = Arc::clone(&server.running()?.metadata.raft);
+            let is_leader = raft.quorum().is_none_or(|quorum| quorum.is_leader());
+            is_leader.then(|| (raft.leader_epoch(), server.node.id()))
+        });
+        leaders.max().map(|(_, node)| node)
+    }
+
+    /// Runs the checks that `changes` call for, after a task of `node` was polled.
+    pub(crate) fn check(&mut self, node: NodeId, mut changes: Changes) {
+        let id = self.cluster.id_of(node);
+        let broker = id.and_then(|id| self.cluster.running(id));
+        let mut has_new_metadata = false;
+        if let Some(cache) = broker.as_ref().map(|broker| &broker.metadata.cache)
+            && cache.applied_offset() > self.applied
+        {
+            (self.applied, has_new_metadata) = (cache.applied_offset(), true);
+            self.on_newest_image(node, &cache.image());
+            self.may_miss_metadata &= self.cluster.running(self.controller.1).is_none();
+        }
+        for (connection, is_response, exchange, frame) in std::mem::take(&mut changes.frames) {
+            let wrong = self
+                .assignments
+                .on_frame(connection, is_response, exchange, frame);
+            if let (Some(detail), Some(id)) = (wrong, id) {
+                self.cluster.report(wrong_assignment::NAME, id, detail);
+            }
+        }
+        if !self.expects_durability {
+            return;
+        }
+        for &(voter, state) in &changes.elections {
+            self.votes.on_written(&mut self.cluster, voter, state);
+            if let Some(leader) = state.leader.filter(|_| state.epoch > self.controller.0) {
+                self.controller = (state.epoch, leader);
+                self.may_miss_metadata |= self.cluster.running(leader).is_none();
+            }
+        }
+        if !self.may_miss_metadata {
+            self.check_commits(broker.as_deref(), has_new_metadata, &changes);
+        }
+        for (node, file) in changes.recovery_points {
+            if let Some(id) = self.cluster.id_of(node) {
+                premature_claim::on_recovery_points(
+                    &mut self.cluster,
+                    &mut self.commits,
+                    id,
+                    &file,
+                );
+            }
+        }
+        let disks = changes.disks.iter();
+        let disks: BTreeSet<i32> = disks.filter_map(|it| self.cluster.id_of(*it)).collect();
+        disks.into_iter().for_each(|id| self.check_segments(id));
+    }
+
+    /// The checks that need the current ISR.
+    fn check_commits(
+        &mut self,
+        broker: Option<&Broker<SimIo>>,
+        has_new_metadata: bool,
+        changes: &Changes,
+    ) {
+        let (cluster, partitions) = (&mut self.cluster, &self.partitions);
+        if let Some(broker) = broker.filter(|_| changes.has_stepped_partition) {
+            self.commits.on_step(cluster, partitions, broker);
+        }
+        if has_new_metadata || !changes.disks.is_empty() {
+            self.commits.check_all(cluster, partitions);
+        }
+        for (dir, start) in &changes.deletions {
+            premature_claim::on_deleted(cluster, partitions, dir, *start);
+        }
+    }
+
+    fn check_segments(&mut self, id: i32) {
+        let server = self.cluster.server(id);
+        if let Some((dir, base)) = server.and_then(|it| it.node.disk().possible_segment_gap()) {
+            let detail = format!(
+                "node {id} has removed segment {base} of {dir} without a directory sync, while an earlier segment may still exist"
+            );
+            self.cluster.report(SEGMENT_GAP, id, detail);
+        }
+    }
+
+    /// A controller among `ids` that the voter set of a dynamic quorum lacks with its current disk.
+    pub(crate) fn missing_voter(&self, mut ids: impl Iterator<Item = i32>) -> Option<i32> {
+        ids.find(|id| {
+            let broker = self.cluster.running(*id);
+            let quorum = broker.as_ref().and_then(|it| it.metadata.raft.quorum());
+            quorum.is_some_and(|quorum| {
+                let (voters, me) = (quorum.voters(), quorum.settings().me);
+                voters.record().is_some() && voters.iter().all(|voter| voter.key != me)
+            })
+        })
+    }
+
+    /// `node` is the first to apply this image.
+    fn on_newest_image(&mut self, node: NodeId, image: &MetadataImage) {
+        self.partitions
+            .retain(|(topic, _), _| image.topic_by_id(*topic).is_some());
+        for topic in image.topics() {
+            for index in 0..topic.partition_count() {
+                let Some(now) = topic.partition(index) else {
+                    continue;
+                };
+                let before = self.partitions.get(&(topic.id, index));
+                let rule = invalid_metadata::broken_rule(image, before.map(|it| &it.1), now);
+                if let Some(rule) = rule {
+                    let (name, leader, isr) = (&topic.name, now.leader, &now.isr);
+                    let detail =
+                        format!("{name}-{index} has leader {leader} and ISR {isr:?}: {rule}");
+                    self.cluster.report(invalid_metadata::NAME, -1, detail);
+                }
+                if before.is_some_and(|(_, before)| before == now) {
+                    continue;
+                }
+                let dir = format!("{}-{index}", topic.name);
+                if let Some((_, before)) = before {
+                    let leader = self.cluster.server(now.leader);
+                    emit_events(leader.map_or(node, |it| it.node.id()), before, now);
+                    let forgotten = forgotten_eligible_replica::find(
+                        image,
+                        &topic.name,
+                        &self.broker_epochs,
+                        (before, now),
+                    );
+                    if let Some(id) = forgotten.filter(|_| self.expects_durability) {
+                        let detail = forgotten_eligible_replica::describe(id, &dir, now);
+                        self.cluster
+                            .report(forgotten_eligible_replica::NAME, id, detail);
+                    }
+                }
+                self.partitions
+                    .insert((topic.id, index), (dir, now.clone()));
+            }
+        }
+        self.broker_epochs = image.brokers().map(|it| (it.id, it.epoch)).collect();
+    }
+}
+
+/// Reports the `metadata:` events of a partition's change, on its leader if it has one.
+fn emit_events(node: NodeId, before: &PartitionImage, now: &PartitionImage) {
+    let is_reassigning = !now.adding_replicas.is_empty() || !now.removing_replicas.is_empty();
+    let events = [
+        (
+            "leader-changed",
+            now.leader != before.leader && now.leader >= 0,
+        ),
+        ("leaderless", now.leader != before.leader && now.leader < 0),
+        ("reassigning", is_reassigning),
+        ("eligible-replica", !now.eligible_leader_replicas.is_empty()),
+    ];
+    for (name, _) in events.into_iter().filter(|(_, occurs)| *occurs) {
+        probes::emit(node, "metadata", name);
+    }
+}

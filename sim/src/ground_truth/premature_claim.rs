@@ -1,0 +1,79 @@
+//! Invariant: a node claims only what is already true. Each of these claims is harmless until a
+//! crash or an election happens to rely on it.
+
+use ottla::{broker::Broker, storage::TopicPartition};
+use ottla_core::log::checkpoint::parse_offsets;
+
+use super::{Cluster, Partitions, incomplete_replica::Commits};
+use crate::io::SimIo;
+
+pub(super) const NAME: &str = "premature_claim";
+pub(super) const PROMISE: &str = "A recovery point is durable, acknowledged deletions have reached the whole ISR, and the quorum leader commits only through a record of its own epoch.";
+
+/// Checks a `recovery-point-offset-checkpoint` that a node has written.
+pub(super) fn on_recovery_points(
+    cluster: &mut Cluster,
+    commits: &mut Commits,
+    id: i32,
+    file: &[u8],
+) {
+    let Some(broker) = cluster.running(id) else {
+        return;
+    };
+    for ((topic, index), point) in parse_offsets(file).unwrap_or_default() {
+        let log = broker.storage.get(&TopicPartition::new(&*topic, index));
+        // The log may have been truncated or deleted since the node collected the offsets.
+        let log = log.and_then(|log| log.offsets_if_open());
+        let dir = format!("{topic}-{index}");
+        if log.is_some_and(|log| log.log_start < point && point <= log.log_end)
+            && !commits.is_durable(cluster, id, &dir, point)
+        {
+            let detail = format!(
+                "node {id} has checkpointed {dir} as synced up to offset {point}, which is not durable"
+            );
+            cluster.report(NAME, id, detail);
+        }
+    }
+}
+
+/// Checks a DeleteRecords response (KIP-107).
+pub(super) fn on_deleted(cluster: &mut Cluster, partitions: &Partitions, dir: &str, start: i64) {
+    let Some((key, (_, partition))) = partitions.iter().find(|(_, (name, _))| name == dir) else {
+        return;
+    };
+    for &id in &partition.isr {
+        let Some(broker) = cluster.running(id) else {
+            continue;
+        };
+        let mut logs = broker.storage.iter().into_iter();
+        let log = logs.find(|log| (log.topic_id(), log.name().partition) == *key);
+        let own = log.and_then(|log| log.offsets_if_open());
+        let was_wiped = cluster.server(id).is_some_and(|it| it.was_wiped);
+        if let Some(own) = own.filter(|own| own.log_start < start && !was_wiped) {
+            let detail = format!(
+                "the deletion of {dir} up to offset {start} is acknowledged, but the log of ISR member {id} starts at {}",
+                own.log_start
+            );
+            cluster.report(NAME, id, detail);
+        }
+    }
+}
+
+/// Checks a new high watermark of the metadata log (figure 8 of the Raft paper).
+pub(super) fn on_metadata_commit(cluster: &mut Cluster, broker: &Broker<SimIo>, end: i64) {
+    let (raft, id) = (&broker.metadata.raft, broker.metadata.cache.node_id());
+    let leads_others = raft
+        .quorum()
+        .is_some_and(|quorum| quorum.is_leader() && quorum.voters().iter().count() > 1);
+    let own = raft.log().offsets().leader_epoch;
+    if let Some(epoch) = raft
+        .log()
+        .epoch_of(end - 1)
+        .filter(|it| leads_others && *it < own)
+    {
+        let detail = format!(
+            "the leader of epoch {own} has committed the metadata log up to offset {end}, with a last record of epoch {epoch}"
+        );
+        cluster.report(NAME, id, detail);
+    }
+}

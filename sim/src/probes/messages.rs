@@ -1,0 +1,110 @@
+//! Decides which requests and responses are held back or dropped.
+
+use std::collections::BTreeMap;
+
+use super::{Occurrence, with};
+use crate::{event::NodeId, net::PipeId, scenario::ProtocolEvent};
+
+/// What the network does with a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Treatment {
+    Deliver,
+    /// Delay it and all later bytes of its direction, until [`crate::net::Network::release`].
+    Hold,
+    /// Reset its connection instead.
+    Drop,
+}
+
+/// The effect of a `hold-message` or `drop-message` fault.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MessageRule {
+    pub(crate) sender: NodeId,
+    pub(crate) message: ProtocolEvent,
+    pub(crate) treatment: Treatment,
+    /// How many in 10,000 messages are affected. `None` affects only the first.
+    pub(crate) per_10000: Option<u32>,
+    /// The event, on the sender or the receiver, that releases a held message.
+    pub(crate) until: Option<ProtocolEvent>,
+}
+
+struct Held {
+    rule: u64,
+    pipe: PipeId,
+    ends: Occurrence,
+    until: Option<ProtocolEvent>,
+}
+
+#[derive(Default)]
+pub(super) struct Messages {
+    rules: BTreeMap<u64, MessageRule>,
+    next_rule: u64,
+    held: Vec<Held>,
+    released: Vec<PipeId>,
+}
+
+impl Messages {
+    pub(super) fn is_holding(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Releases the messages that wait for `event` on `node`.
+    pub(super) fn release(&mut self, event: ProtocolEvent, node: NodeId) {
+        let is_due = |held: &mut Held| {
+            held.until == Some(event) && (held.ends.node == node || held.ends.peer == node)
+        };
+        let due = self.held.extract_if(.., is_due);
+        self.released.extend(due.map(|held| held.pipe));
+    }
+
+    pub(super) fn take_released(&mut self) -> Vec<PipeId> {
+        std::mem::take(&mut self.released)
+    }
+}
+
+/// Activates a rule and returns its id.
+pub(crate) fn begin_rule(rule: MessageRule) -> u64 {
+    let begin = |messages: &mut Messages| {
+        messages.next_rule += 1;
+        messages.rules.insert(messages.next_rule, rule);
+        messages.next_rule
+    };
+    with(|notes| begin(&mut notes.messages)).unwrap_or_default()
+}
+
+/// Deactivates a rule. Returns the pipes that it still holds, which the caller must release.
+pub(crate) fn end_rule(id: u64) -> Vec<PipeId> {
+    let end = |messages: &mut Messages| {
+        messages.rules.remove(&id);
+        let held = messages.held.extract_if(.., |held| held.rule == id);
+        held.map(|held| held.pipe).collect()
+    };
+    with(|notes| end(&mut notes.messages)).unwrap_or_default()
+}
+
+/// Reports that a message is being sent on `pipe`.
+pub(crate) fn on_message(message: ProtocolEvent, ends: Occurrence, pipe: PipeId) -> Treatment {
+    let treatment = with(|notes| {
+        notes.emit(message, ends);
+        let (messages, random) = (&mut notes.messages, &mut notes.random);
+        let (&id, &rule) = messages.rules.iter().find(|(_, rule)| {
+            (rule.sender, rule.message) == (ends.node, message)
+                && rule
+                    .per_10000
+                    .is_none_or(|rate| random.chance(rate.into(), 10_000))
+        })?;
+        if rule.per_10000.is_none() {
+            messages.rules.remove(&id);
+        }
+        if rule.treatment == Treatment::Hold {
+            let until = rule.until;
+            messages.held.push(Held {
+                rule: id,
+                pipe,
+                ends,
+                until,
+            });
+        }
+        Some(rule.treatment)
+    });
+    treatment.flatten().unwrap_or(Treatment::Deliver)
+}

@@ -1,0 +1,262 @@
+//! The protocols on which a dense run can focus.
+//!
+//! An aim is wasted unless the run exercises its protocol: a held-back Vote needs an election. Each
+//! seed therefore draws most of its faults, aims and points from one [`Focus`].
+
+use ottla_core::buggify::{self, Point};
+use ottla_wire::messages::ApiKey;
+
+use super::FaultKind::{self, *};
+
+/// Whom a fault of a motif hits; see [`super::motif`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Actor {
+    /// The first, second or third of the servers, which change places in each repetition.
+    Server(usize),
+    Controller,
+    AllServers,
+    /// One of the clients with this name.
+    Client(&'static str),
+    /// All clients with this name.
+    Clients(&'static str),
+}
+
+/// What stresses one protocol. An entry that is listed twice is drawn twice as often.
+#[derive(Debug)]
+pub(super) struct Focus {
+    /// The faults that keep the protocol busy.
+    pub(super) faults: &'static [FaultKind],
+    pub(super) actors: &'static [Actor],
+    /// Conditions that may last for the whole run: delays that widen the protocol's windows, and
+    /// occasional errors.
+    pub(super) conditions: &'static [FaultKind],
+    /// The events at which to aim a fault, separated by spaces.
+    pub(super) events: &'static str,
+    /// The APIs to intercept, each with an event that may make its messages stale.
+    pub(super) messages: &'static [(ApiKey, &'static str)],
+    pub(super) points: &'static [&'static Point],
+}
+
+const ANY_SERVER: &[Actor] = &[
+    Actor::Server(0),
+    Actor::Server(0),
+    Actor::Server(0),
+    Actor::Server(1),
+    Actor::Server(1),
+    Actor::Server(2),
+    Actor::Controller,
+    Actor::AllServers,
+];
+
+pub(super) static STORAGE: Focus = Focus {
+    faults: &[
+        PowerLoss,
+        PowerLoss,
+        PowerLoss,
+        Kill,
+        Stop,
+        SyncErrors,
+        SyncErrors,
+        WriteErrors,
+        ReadErrors,
+        DiskFull,
+        StallDisk,
+    ],
+    actors: &[Actor::Server(0), Actor::Server(0), Actor::AllServers],
+    conditions: &[
+        SlowDisk,
+        SlowDisk,
+        SlowDisk,
+        LateReads,
+        SyncErrors,
+        WriteErrors,
+    ],
+    events: "disk:write disk:sync disk:truncate file:segment file:checkpoint file:checkpoint \
+             file:snapshot file:other process:started process:ready process:stopping fault:ended \
+             partition:offline partition:unsynced partition:DeleteRecords partition:ChangeFailed \
+             partition:SyncFailed response:Produce response:Fetch response:DeleteRecords",
+    messages: &[(ApiKey::Produce, "process:ready")],
+    points: &[&buggify::LATE_DISK_COMPLETION, &buggify::LATE_FETCH_READ],
+};
+
+pub(super) static GROUPS: Focus = Focus {
+    faults: &[Kill, Kill, Stop, PowerLoss, Pause, Cut, StallDisk, Reset],
+    actors: &[
+        Actor::Server(0),
+        Actor::Server(0),
+        Actor::AllServers,
+        Actor::Client("member"),
+        Actor::Client("member"),
+        Actor::Clients("member"),
+        Actor::Clients("consumer"),
+    ],
+    conditions: &[SlowDisk, LateReads, SlowNetwork],
+    events: "group:loading group:preparing-rebalance group:completing-rebalance group:stable \
+             group:assignment-pending group:assignment-pending group:OffsetCommit group:Delete \
+             request:JoinGroup request:SyncGroup request:OffsetCommit response:OffsetCommit",
+    messages: &[
+        (ApiKey::OffsetCommit, "group:stable"),
+        (ApiKey::OffsetFetch, "group:stable"),
+        (ApiKey::JoinGroup, "group:completing-rebalance"),
+        (ApiKey::SyncGroup, "group:preparing-rebalance"),
+        (ApiKey::Heartbeat, "group:preparing-rebalance"),
+    ],
+    points: &[&buggify::LATE_COORDINATOR_COMMIT, &buggify::TINY_GROUP_LOAD],
+};
+
+pub(super) static PRODUCERS: Focus = Focus {
+    faults: &[Kill, Kill, Reset, Pause, Cut, SlowNetwork, PowerLoss],
+    actors: &[
+        Actor::Server(0),
+        Actor::Client("producer"),
+        Actor::Clients("producer"),
+    ],
+    conditions: &[SlowNetwork, SlowNetwork, SlowDisk],
+    events: "request:Produce response:Produce response:InitProducerId partition:unsynced",
+    messages: &[
+        (ApiKey::Produce, "response:Metadata"),
+        (ApiKey::Metadata, "metadata:leader-changed"),
+    ],
+    points: &[&buggify::LATE_DISK_COMPLETION],
+};
+
+pub(super) static REPLICATION: Focus = Focus {
+    faults: &[
+        Cut,
+        Cut,
+        CutTo,
+        CutFrom,
+        Kill,
+        PowerLoss,
+        Stop,
+        Pause,
+        SyncErrors,
+        SyncErrors,
+        WriteErrors,
+        DiskFull,
+        StallDisk,
+        LateReads,
+    ],
+    actors: ANY_SERVER,
+    conditions: &[
+        SlowDisk,
+        SlowNetwork,
+        SlowNetwork,
+        LateReads,
+        SyncErrors,
+        SyncErrors,
+        WriteErrors,
+    ],
+    events: "partition:leader partition:follower partition:isr-at-minimum partition:isr-full \
+             partition:isr-below-minimum partition:isr-change-pending partition:IsrAnswered \
+             partition:uncommitted partition:Follow metadata:leader-changed metadata:leaderless \
+             metadata:reassigning metadata:eligible-replica request:AlterPartition disk:truncate \
+             response:DeleteRecords fault:ended",
+    messages: &[
+        (ApiKey::Fetch, "partition:Follow"),
+        (ApiKey::Fetch, "partition:Lead"),
+        (ApiKey::AlterPartition, "metadata:leader-changed"),
+        (ApiKey::AlterPartition, "controller:TakeIn"),
+    ],
+    points: &[
+        &buggify::LATE_DISK_COMPLETION,
+        &buggify::LATE_FETCH_READ,
+        &buggify::LATE_FETCH_RESPONSE,
+        &buggify::LATE_ALTER_PARTITION,
+        &buggify::LATE_ALTER_PARTITION_RESPONSE,
+        &buggify::LATE_PARTITION_UPDATE,
+        &buggify::TINY_REPLICA_FETCH,
+        &buggify::REPEATED_ALTER_PARTITION,
+        &buggify::REPEATED_FETCH,
+    ],
+};
+
+pub(super) static ELECTIONS: Focus = Focus {
+    faults: &[Cut, Cut, CutTo, CutFrom, Kill, PowerLoss, Stop, Pause],
+    actors: &[
+        Actor::Controller,
+        Actor::Controller,
+        Actor::Controller,
+        Actor::Server(0),
+        Actor::AllServers,
+    ],
+    conditions: &[SlowDisk, SlowNetwork, LateReads],
+    events: "election:prospective election:candidate election:leader election:leader \
+             election:voted election:Voters file:quorum-state request:Vote response:Vote \
+             request:FetchSnapshot controller:active controller:uncommitted",
+    messages: &[
+        (ApiKey::Vote, "election:candidate"),
+        (ApiKey::Vote, "election:candidate"),
+        (ApiKey::Vote, "election:candidate"),
+        (ApiKey::Vote, "election:voted"),
+        (ApiKey::BeginQuorumEpoch, "election:candidate"),
+        (ApiKey::EndQuorumEpoch, "election:leader"),
+        (ApiKey::Fetch, "election:follower"),
+    ],
+    points: &[
+        &buggify::LATE_ELECTION_OUTPUT,
+        &buggify::TINY_METADATA_FETCH,
+        &buggify::TINY_METADATA_FETCH,
+        &buggify::TINY_METADATA_READ,
+        &buggify::TINY_SNAPSHOT_CHUNK,
+        &buggify::EARLY_FETCH_TIMEOUT,
+        &buggify::EARLY_RESIGNATION,
+    ],
+};
+
+/// Registration, fencing and leases.
+pub(super) static SESSIONS: Focus = Focus {
+    faults: &[Cut, Cut, Cut, CutTo, CutFrom, Pause, Kill, Stop, DiskFull],
+    actors: ANY_SERVER,
+    conditions: &[SlowNetwork, SlowDisk],
+    events: "broker:registering broker:lease-expired broker:leased controller:TakeIn \
+             controller:broker-fenced controller:AssignReplicas controller:AlterPartition \
+             controller:active process:stopping fault:started",
+    messages: &[
+        (ApiKey::BrokerHeartbeat, "controller:broker-fenced"),
+        (ApiKey::BrokerRegistration, "election:leader"),
+        (ApiKey::AssignReplicasToDirs, "metadata:leader-changed"),
+    ],
+    points: &[&buggify::LATE_HEARTBEAT, &buggify::LATE_PARTITION_UPDATE],
+};
+
+pub(super) static OF_A_BROKER: &[&Focus] = &[&STORAGE, &STORAGE, &STORAGE, &GROUPS, &PRODUCERS];
+
+pub(super) static OF_A_CLUSTER: &[&Focus] = &[
+    &REPLICATION,
+    &REPLICATION,
+    &REPLICATION,
+    &ELECTIONS,
+    &ELECTIONS,
+    &SESSIONS,
+    &SESSIONS,
+    &STORAGE,
+    &GROUPS,
+];
+
+#[cfg(test)]
+mod tests {
+    use super::{super::ProtocolEvent, *};
+
+    fn all() -> impl Iterator<Item = &'static Focus> {
+        OF_A_BROKER.iter().chain(OF_A_CLUSTER).copied()
+    }
+
+    #[test]
+    fn every_event_of_a_focus_exists() {
+        for focus in all() {
+            let until = focus.messages.iter().map(|(_, until)| *until);
+            for name in focus.events.split(' ').chain(until) {
+                assert_eq!(name.parse::<ProtocolEvent>().unwrap().to_string(), name);
+            }
+        }
+    }
+
+    #[test]
+    fn every_point_belongs_to_a_focus() {
+        for point in buggify::ALL {
+            let mut points = all().flat_map(|focus| focus.points);
+            assert!(points.any(|it| it.name == point.name), "{}", point.name);
+        }
+    }
+}
