@@ -83,15 +83,19 @@ impl Log {
     /// Used when a follower's log ends below the leader's log start offset, or must be truncated
     /// below its first segment.
     pub fn restart_at(&mut self, offset: i64, now: Timestamp, out: &mut Vec<Effect>) {
-        let mut files: Vec<_> = self.segments.iter().flat_map(Segment::files).collect();
-        files.extend(
-            core::mem::take(&mut self.snapshots)
-                .into_iter()
-                .map(FileName::ProducerSnapshot),
-        );
         self.truncate_summaries(0, out);
-        let segment = Segment::new(offset, now);
+        // Delete oldest first and sync after each deletion, so that a power loss leaves no gap.
+        let mut files = Vec::new();
+        for segment in &self.segments {
+            if !files.is_empty() {
+                out.extend([Effect::Delete(files), Effect::SyncDir]);
+            }
+            files = segment.files().to_vec();
+        }
+        let snapshots = core::mem::take(&mut self.snapshots).into_iter();
+        files.extend(snapshots.map(FileName::ProducerSnapshot));
         out.extend([Effect::Delete(files), Effect::SyncDir]);
+        let segment = Segment::new(offset, now);
         out.extend(roll::create_files(&segment));
         out.push(Effect::SyncDir);
         self.segments = VecDeque::from([segment]);

@@ -356,16 +356,9 @@ impl Recovery {
         let later = self.segments.split_off(pass.at + 1);
         let bytes = self.directory.len(file).unwrap_or(position) - position;
         let bytes = bytes + later.iter().map(|found| found.segment.size).sum::<u64>();
-        let to_remove = later
-            .iter()
-            .flat_map(|found| found.segment.files())
-            .map(|file| file.to_string());
-        let to_remove: Vec<_> = to_remove.collect();
-        if !to_remove.is_empty() {
-            // Remove later segments before truncating. After a crash in between, the next recovery
-            // finds the same torn tail.
-            out.extend([Effect::Remove(to_remove), Effect::SyncDir]);
-        }
+        // Remove later segments before truncating. After a crash in between, the next recovery
+        // finds the same torn tail.
+        remove_segments(later.iter().rev().map(|found| &found.segment), out);
         pass.cut = Some(Cut {
             file,
             position,
@@ -407,16 +400,9 @@ impl Recovery {
         let mut discarded = None;
         if segments.is_empty() || log_end < log_start {
             // No readable record is left. Restart the log at its start offset, as Kafka does.
-            let to_remove: Vec<_> = segments
-                .iter()
-                .flat_map(Segment::files)
-                .map(|file| file.to_string())
-                .collect();
-            if !to_remove.is_empty() {
-                // An empty replica that restarts here has discarded nothing.
-                discarded = segments.iter().any(|one| one.size() > 0).then_some(log_end);
-                out.extend([Effect::Remove(to_remove), Effect::SyncDir]);
-            }
+            // An empty replica that restarts here has discarded nothing.
+            discarded = segments.iter().any(|one| one.size() > 0).then_some(log_end);
+            remove_segments(segments.iter(), out);
             let segment = Segment::new(log_start, self.now);
             out.extend(roll::create_files(&segment));
             out.push(Effect::SyncDir);
@@ -476,6 +462,15 @@ impl Recovery {
             indexes_rebuilt: rebuilt,
             discarded,
         })
+    }
+}
+
+/// Removes segments from one end of the log, and syncs after each. A power loss may keep any subset
+/// of unsynced removals, which would leave a gap.
+fn remove_segments<'a>(segments: impl Iterator<Item = &'a Segment>, out: &mut Vec<Effect>) {
+    for segment in segments {
+        let names = segment.files().map(|file| file.to_string());
+        out.extend([Effect::Remove(names.to_vec()), Effect::SyncDir]);
     }
 }
 
