@@ -6,6 +6,7 @@
 //! Other writes get a disk-full error, or they would use it up at once.
 
 use std::{
+    io::ErrorKind,
     path::{Path, PathBuf},
     sync::atomic::{AtomicBool, Ordering},
 };
@@ -187,7 +188,10 @@ impl Reserve {
                 let _ = self.remove(io, &mut size).await;
                 // If another writer took the space meanwhile, the next write checks again.
                 let free = io.disk().free_space(&self.dir).await;
-                let free_space_is_wrong = free.is_ok_and(|free| free >= self.required_free);
+                let free_space_is_wrong = matches!(
+                    error.kind(),
+                    ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+                ) && free.is_ok_and(|free| free >= self.required_free);
                 self.free_space_is_wrong
                     .store(free_space_is_wrong, Ordering::Release);
                 return false;
