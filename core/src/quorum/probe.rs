@@ -26,7 +26,7 @@ pub(crate) static MACHINE: Machine = Machine {
 impl Election {
     pub(super) fn abstract_state(&self) -> State {
         let role = match self.role {
-            Role::Unattached { .. } => "unattached",
+            Role::Unattached => "unattached",
             Role::Follower { .. } => "follower",
             Role::Prospective { .. } => "prospective",
             Role::Candidate { .. } => "candidate",

@@ -1,5 +1,7 @@
 //! Generates the tables of APIs and keys in `docs/compatibility.md`, and fails if they are stale.
 
+#![expect(clippy::disallowed_methods, reason = "a test reads the manual")]
+
 use std::{collections::BTreeMap, fmt::Write, fs};
 
 use ottla_core::config::{BROKER_KEYS, Key, Kind, TOPIC_KEYS, Update, why_no_effect};

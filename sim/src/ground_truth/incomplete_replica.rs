@@ -47,6 +47,10 @@ impl Commits {
         self.scans.retain(|(node, _), _| *node != id);
     }
 
+    pub(super) fn has_committed(&self, key: (Uuid, i32)) -> bool {
+        self.partitions.get(&key).is_some_and(|it| it.end > 0)
+    }
+
     /// Checks the partitions whose high watermark `broker` has advanced.
     pub(super) fn on_step(
         &mut self,
@@ -172,6 +176,10 @@ impl Scan {
             *self = Self::default();
         }
         for (header, batch) in batches(&bytes[self.length..]) {
+            if header.base_offset < self.end || header.next_offset() <= header.base_offset {
+                // A torn write has left part of a header.
+                break;
+            }
             let epoch = header.partition_leader_epoch;
             if self.epochs.last().is_none_or(|(_, last)| *last != epoch) {
                 self.epochs.push((header.base_offset, epoch));
@@ -214,6 +222,10 @@ mod tests {
         assert_eq!(after(&segment(&[1, 1, 3])), (3, Some(3)));
         let torn = segment(&[1, 1]);
         assert_eq!(after(&torn[..torn.len() - 1]), (1, Some(1)));
+        let mut without_offset = segment(&[1, 1, 1]);
+        let last = without_offset.len() / 3 * 2;
+        without_offset[last..last + 8].fill(0);
+        assert_eq!(after(&without_offset), (2, Some(1)));
         assert_eq!(after(&[]), (0, None));
     }
 }

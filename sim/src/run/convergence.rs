@@ -181,20 +181,17 @@ impl Harness {
         }
     }
 
-    /// Requests an unclean election for leaderless partitions after a disk replacement.
+    /// Requests an unclean election for partitions that wait for a lost disk.
     ///
     /// If the last ISR member lost its disk, no replica is eligible to lead. The operator knows
     /// that the disk will not return, and accepts the data loss. A partition that is leaderless
     /// for any other reason stays so, and fails the run.
     async fn elect_unclean_after_wipe(&self, admin: &Admin<SimIo>) {
-        if !self.world().recorder().lock().faults().contains_key("wipe") {
-            return;
-        }
         let mut offline = Vec::new();
         for topic in admin.list_topics().await.unwrap_or_default() {
             let is_explained = |index| {
                 let dir = format!("{}-{index}", topic.name);
-                probes::ground_truth(|it| it.has_only_wiped_candidates(&dir)) == Some(true)
+                probes::ground_truth(|it| it.needs_unclean_election(&dir)) == Some(true)
             };
             let partitions = topic.partitions.iter();
             let leaderless =
@@ -205,7 +202,7 @@ impl Harness {
         if offline.is_empty() {
             return;
         }
-        self.record_possible_loss("the disk of the last ISR member was replaced".to_owned());
+        self.record_possible_loss("the disk of the last ISR member is lost".to_owned());
         for one in &offline {
             let partition = TopicPartition {
                 topic: Arc::from(&*one.topic),
