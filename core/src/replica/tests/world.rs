@@ -346,13 +346,20 @@ impl World {
     /// Applies a change to the log file. Other files are not modelled.
     fn change(&mut self, effect: Effect) {
         match effect {
-            Effect::Write { file, pieces, .. } if file == FileName::Log(0) => {
+            Effect::Write {
+                file: FileName::Log(0),
+                pieces,
+                ..
+            } => {
                 for batch in batches_in(&pieces.concat()).map(Result::unwrap) {
                     assert_eq!(batch.base_offset(), self.file.len() as i64);
                     self.file.push(Bytes::copy_from_slice(batch.bytes()));
                 }
             }
-            Effect::Truncate { file, len } if file == FileName::Log(0) => {
+            Effect::Truncate {
+                file: FileName::Log(0),
+                len,
+            } => {
                 // All batches have the same size.
                 let size = self.file.first().map_or(1, Bytes::len);
                 self.file.truncate(len as usize / size);
