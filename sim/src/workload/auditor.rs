@@ -19,7 +19,7 @@ use ottla_wire::{
     messages::{
         DeleteGroupsRequest, OffsetDeleteRequest, OffsetFetchRequest,
         offset_delete_request::{OffsetDeleteRequestPartition, OffsetDeleteRequestTopic},
-        offset_fetch_request::OffsetFetchRequestTopic,
+        offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics},
     },
     records::BatchBuilder,
 };
@@ -36,12 +36,20 @@ use crate::{
     random::SimRandom,
 };
 
-/// The groups for which auditors commit. Only the second has its offsets deleted, because a
-/// deletion without a response excuses any missing offset.
-const OWN_GROUPS: [&str; 2] = ["auditors", "auditors-who-delete"];
+/// The groups for which auditors commit. The hashes of a set's names are consecutive, so it covers
+/// the three partitions of the offsets topic. There are two sets, because a commit that hangs on a
+/// deposed coordinator also blocks the reads of its group.
+const OWN_GROUPS: [[&str; 3]; 2] = [
+    ["auditors-0", "auditors-1", "auditors-2"],
+    ["auditors-3", "auditors-4", "auditors-5"],
+];
 
-/// The last version for a single group.
-const OFFSET_FETCH_VERSION: i16 = 7;
+/// The only group whose offsets are also deleted, because a deletion without a response excuses any
+/// missing offset.
+const DELETED_GROUP: &str = "auditors-deleted";
+
+/// The first version for several groups.
+const OFFSET_FETCH_VERSION: i16 = 8;
 
 /// Each operation has its own connection to each broker, so that one cannot block another.
 #[derive(Clone, Copy)]
@@ -49,7 +57,8 @@ enum Operation {
     Produce,
     ListOffsets,
     Commit,
-    OffsetFetch,
+    /// Reads this set of [`OWN_GROUPS`], or all other groups.
+    OffsetFetch(Option<usize>),
 }
 
 /// What an auditor does.
@@ -88,8 +97,9 @@ pub(crate) async fn run(
         commits: AtomicU32::new(0),
     };
     let brokers = auditor.plan.bootstrap.split(',');
-    let tasks =
-        brokers.flat_map(|it| [Produce, ListOffsets, Commit, OffsetFetch].map(|op| (it, op)));
+    let [first, second, others] = [Some(0), Some(1), None].map(OffsetFetch);
+    let operations = [Produce, ListOffsets, Commit, first, second, others];
+    let tasks = brokers.flat_map(|broker| operations.map(|operation| (broker, operation)));
     let tasks = tasks.zip(0..).map(|((address, operation), index)| {
         let random = random.branch(&format!("task {index}"));
         auditor.repeat(operation, address, index, random, &stop)
@@ -129,15 +139,14 @@ impl Auditor {
                         self.work(found);
                     }
                 }
-                Operation::Commit => self.commit(raw, partition, number, &mut random).await,
-                Operation::OffsetFetch => {
-                    let own = OWN_GROUPS.map(Arc::from);
-                    let groups = [&own[..], &own[..], &own[..1], &self.plan.groups].concat();
-                    let group = Arc::clone(&groups[random.index(groups.len())]);
-                    self.read_commit(raw, group, partition, number).await;
+                Operation::Commit => {
+                    for group in random.pick(&OWN_GROUPS).into_iter().chain([DELETED_GROUP]) {
+                        self.commit(raw, group, number, &mut random).await;
+                    }
                 }
+                Operation::OffsetFetch(set) => self.read_commits(raw, set, number).await,
             }
-            let pause = Duration::from_millis(random.within(10..=300));
+            let pause = Duration::from_millis(random.within(10..=600));
             self.io.sleep(pause).await;
         }
     }
@@ -146,12 +155,16 @@ impl Auditor {
     async fn commit(
         &self,
         raw: &mut RawClient,
-        partition: &TopicPartition,
+        group: &'static str,
         consumer: u32,
         random: &mut SimRandom,
     ) {
-        let choice = random.index(10);
-        let group = OWN_GROUPS[usize::from(choice < 4)];
+        let partition = &self.plan.partition;
+        let choice = if group == DELETED_GROUP {
+            random.index(4)
+        } else {
+            2
+        };
         let count = self.commits.fetch_add(1, Ordering::Relaxed);
         let unique = u64::from(self.plan.number) << 24 | u64::from(count);
         let offset = if choice < 2 { -1 } else { unique.cast_signed() };
@@ -183,50 +196,44 @@ impl Auditor {
         });
     }
 
-    async fn read_commit(
-        &self,
-        raw: &mut RawClient,
-        group: Arc<str>,
-        partition: &TopicPartition,
-        consumer: u32,
-    ) {
-        self.work(WorkloadEvent::CommitAsked {
-            group: Arc::clone(&group),
-            consumer,
-            partition: partition.clone(),
-        });
-        if let Ok(offset) = committed_offset(raw, &group, partition).await {
-            self.work(WorkloadEvent::CommitObserved {
-                group,
+    /// Reads the committed offsets of several groups with one request.
+    async fn read_commits(&self, raw: &mut RawClient, set: Option<usize>, consumer: u32) {
+        let (plan, mut request) = (&self.plan, OffsetFetchRequest::default());
+        let others = plan.groups.iter().map(|group| &**group);
+        let groups: Vec<&str> = match set {
+            Some(set) => OWN_GROUPS[set].into(),
+            None => others.chain([DELETED_GROUP]).collect(),
+        };
+        for group in groups {
+            self.work(WorkloadEvent::CommitAsked {
+                group: group.into(),
                 consumer,
-                partition: partition.clone(),
-                offset,
+                partition: plan.partition.clone(),
+            });
+            request.groups.push(OffsetFetchRequestGroup {
+                group_id: Str::from(group),
+                topics: Some(vec![OffsetFetchRequestTopics {
+                    name: Str::from(&*plan.partition.topic),
+                    partition_indexes: vec![plan.partition.partition],
+                    ..Default::default()
+                }]),
+                ..Default::default()
             });
         }
+        let response = raw.call(&request, OFFSET_FETCH_VERSION).await;
+        let groups = response.iter().flat_map(|response| &response.groups);
+        for group in groups.filter(|group| group.error_code == 0) {
+            let partitions = group.topics.iter().flat_map(|topic| &topic.partitions);
+            for found in partitions.filter(|found| found.error_code == 0) {
+                self.work(WorkloadEvent::CommitObserved {
+                    group: Arc::from(&*group.group_id),
+                    consumer,
+                    partition: plan.partition.clone(),
+                    offset: found.committed_offset,
+                });
+            }
+        }
     }
-}
-
-/// A group's committed offset for a partition, or -1.
-async fn committed_offset(
-    raw: &mut RawClient,
-    group: &str,
-    partition: &TopicPartition,
-) -> Result<i64, RawError> {
-    let request = OffsetFetchRequest {
-        group_id: Str::from(group),
-        topics: Some(vec![OffsetFetchRequestTopic {
-            name: Str::from(&*partition.topic),
-            partition_indexes: vec![partition.partition],
-            ..Default::default()
-        }]),
-        ..Default::default()
-    };
-    let response = raw.call(&request, OFFSET_FETCH_VERSION).await?;
-    raw.checked(response.error_code)?;
-    let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-    let found = partitions.next().ok_or_else(missing_partition)?;
-    raw.checked(found.error_code)?;
-    Ok(found.committed_offset)
 }
 
 async fn delete_offset(
