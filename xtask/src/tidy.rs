@@ -8,8 +8,10 @@ use std::{collections::BTreeSet, fs, path::Path};
 
 use crate::process::{Failure, root};
 
-/// The compression codecs, whose libraries need std. They are behind a feature.
-const STD_IN_CORE: [&str; 3] = [
+/// The compression codecs, whose libraries need std, are behind a feature. The simulator's listener
+/// needs a `OnceLock`, and is behind `cfg(madsim)`.
+const STD_IN_CORE: [&str; 4] = [
+    "core/src/probe.rs",
     "core/wire/src/records/compression.rs",
     "core/wire/src/records/gzip.rs",
     "core/wire/src/records/streaming/mod.rs",

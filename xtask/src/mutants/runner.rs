@@ -234,16 +234,7 @@ pub(super) fn find_failure(
     }
     let seeds = fuzz.seeds.unwrap_or(mutant.seeds);
     if found.is_none() {
-        let mut fuzzing = simulator.command(tree);
-        fuzzing.args(["fuzz", "--no-mutations", "--seeds", &seeds.to_string()]);
-        fuzzing.arg(match mutant.cluster {
-            true => "--cluster",
-            false => "--single",
-        });
-        if let Some(jobs) = fuzz.jobs {
-            fuzzing.args(["--jobs", &jobs.to_string()]);
-        }
-        let failure = first_failure(&output_of(&mut fuzzing)?);
+        let failure = run_seeds(tree, simulator, mutant, seeds, fuzz)?;
         found = failure.map(|(seed, invariants)| (seed, seed, None, invariants));
     }
     let seconds = start_time.elapsed().as_secs();
@@ -285,6 +276,26 @@ pub(super) fn find_failure(
             }
         },
     }))
+}
+
+/// Fuzzes without mutations, so that a failure has a seed. Returns it and the violated invariants.
+fn run_seeds(
+    tree: &Tree,
+    simulator: &Executable,
+    mutant: &Mutant,
+    seeds: u64,
+    fuzz: &FuzzOptions,
+) -> Result<Option<(u64, Vec<String>)>, Failure> {
+    let mut fuzzing = simulator.command(tree);
+    fuzzing.args(["fuzz", "--no-mutations", "--seeds", &seeds.to_string()]);
+    fuzzing.arg(match mutant.cluster {
+        true => "--cluster",
+        false => "--single",
+    });
+    if let Some(jobs) = fuzz.jobs {
+        fuzzing.args(["--jobs", &jobs.to_string()]);
+    }
+    Ok(first_failure(&output_of(&mut fuzzing)?))
 }
 
 /// Runs an example application with increasing seeds until one fails. Its failures are not shrunk.
