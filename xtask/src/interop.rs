@@ -42,7 +42,9 @@ const SUITES: [&str; 16] = [
 ];
 
 /// The suites that run only with `--full` or by name. CI has no time for them.
-const SLOW: [&str; 5] = [HADOOP, QUICKSTART, TAKEOVER, KILLS, PICTURE];
+const SLOW: [&str; 7] = [
+    HADOOP, QUICKSTART, TAKEOVER, KILLS, PICTURE, CLUSTER, CONFIGS,
+];
 
 /// Runs the tests of `ottla-load`, which `cargo xtask test` does not build.
 const LOADER: &str = "loader";
