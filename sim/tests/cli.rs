@@ -194,7 +194,7 @@ fn shards_cover_all_seeds_and_their_reports_add_up() {
         assert_eq!(status, Some(0), "{text}");
     }
     let junit = fs::read_to_string(dir.0.join("results.xml")).unwrap();
-    assert!(junit.contains("seed 2\"") && junit.contains("tests=\"1\""));
+    assert!(junit.contains("seed 1000000000002\"") && junit.contains("tests=\"1\""));
     let (status, text) = dir.sim(&["marks", "1.json", "2.json"]);
     assert_eq!(status, Some(0), "{text}");
     assert!(text.contains("3 seeds in") && text.contains("3 passed, 0 failed"));

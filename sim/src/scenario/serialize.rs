@@ -1,6 +1,6 @@
 //! Serializes scenarios as TOML, omitting default values.
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use toml::{Table, Value};
 
 use super::{Scenario, tree};
@@ -33,15 +33,14 @@ impl Scenario {
     /// Returns the TOML tree of [`Self::to_toml`]. It omits defaults and never uses key aliases.
     #[must_use]
     pub fn to_table(&self) -> Table {
-        let mut table = Table::try_from(self).unwrap_or_default();
-        // Iterate in reverse, so that children are removed before their parents and array indexes
-        // stay valid.
-        for path in tree::paths(&table).iter().rev() {
-            let mut without = table.clone();
-            tree::remove(&mut without, path);
-            if Self::deserialize(without.clone()).is_ok_and(|read| read == *self) {
-                table = without;
-            }
+        // The cost is quadratic in the size of a table, so each fault is handled alone.
+        let mut table = without_defaults(&Self {
+            faults: Vec::new(),
+            ..self.clone()
+        });
+        if !self.faults.is_empty() {
+            let faults = self.faults.iter().map(without_defaults).map(Value::Table);
+            table.insert("faults".to_owned(), Value::Array(faults.collect()));
         }
         table
     }
@@ -63,6 +62,20 @@ impl Scenario {
     }
 }
 
+fn without_defaults<T: Serialize + DeserializeOwned + PartialEq>(value: &T) -> Table {
+    let mut table = Table::try_from(value).unwrap_or_default();
+    // Iterate in reverse, so that children are removed before their parents and array indexes stay
+    // valid.
+    for path in tree::paths(&table).iter().rev() {
+        let mut without = table.clone();
+        tree::remove(&mut without, path);
+        if T::deserialize(without.clone()).is_ok_and(|read| read == *value) {
+            table = without;
+        }
+    }
+    table
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -77,7 +90,7 @@ mod tests {
             let text = scenario.to_toml();
             assert_eq!(Scenario::from_toml(&text).unwrap(), scenario, "{text}");
             assert!(text.starts_with("seed = "), "{text}");
-            assert!(!text.contains("[expect]") && !text.contains("\"broker\""));
+            assert!(!text.contains("within") && !text.contains("\"broker\""));
         }
     }
 

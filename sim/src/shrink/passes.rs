@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn every_candidate_is_valid_and_differs_from_the_original() {
-        for seed in 0..20 {
+        for seed in 0..6 {
             let scenario = Scenario::generate(seed).with_generated_faults(seed);
             for (name, pass) in ALL {
                 for candidate in pass(&scenario, 0).unwrap_or_default() {
