@@ -67,8 +67,12 @@ impl Commits {
                 false if partitions.contains_key(&key) => self.partitions.entry(key).or_default(),
                 false => continue,
             };
-            let end = handle.offsets_if_open().map_or(0, |it| it.high_watermark);
+            let offsets = handle.offsets_if_open();
+            let (start, end) = offsets.map_or((0, 0), |it| (it.log_start, it.high_watermark));
             if end <= committed.end {
+                // A leader forgets the epochs of deleted records. As in Kafka, a follower may then
+                // keep other records at those offsets, below its log start offset.
+                committed.epoch.take_if(|_| start >= committed.end);
                 continue;
             }
             let epoch = handle.epoch_of(end - 1);
