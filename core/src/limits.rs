@@ -5,6 +5,9 @@
 //! they and their valid ranges are in the tables of [`crate::config`]. Relations between limits are
 //! asserted at compile time.
 
+mod security;
+
+pub use self::security::*;
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::limits::*;
 #[allow(deprecated, reason = "aliases of released names")]

@@ -6,9 +6,10 @@ use alloc::{
 };
 
 /// How a listener's connections are secured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SecurityProtocol {
     /// Neither encrypted nor authenticated.
+    #[default]
     Plaintext,
     /// TLS.
     Ssl,
@@ -39,6 +40,18 @@ impl SecurityProtocol {
             Self::SaslPlaintext => 2,
             Self::SaslSsl => 3,
         }
+    }
+
+    /// Whether connections are encrypted.
+    #[must_use]
+    pub fn has_tls(self) -> bool {
+        matches!(self, Self::Ssl | Self::SaslSsl)
+    }
+
+    /// Whether clients authenticate with SASL.
+    #[must_use]
+    pub fn has_sasl(self) -> bool {
+        matches!(self, Self::SaslPlaintext | Self::SaslSsl)
     }
 
     fn parse(name: &str) -> Option<Self> {

@@ -354,9 +354,17 @@ pub fn dynamic_broker_key(name: &str) -> Option<&'static Key> {
     broker_key(name).or_else(|| find(broker_keys::DYNAMIC_ONLY_KEYS, name))
 }
 
-/// The `KEY` of `listener.name.NAME.KEY`.
+/// The `KEY` of `listener.name.NAME.KEY`, or of `listener.name.NAME.MECHANISM.KEY`.
 pub(crate) fn listener_suffix(name: &str) -> Option<&str> {
-    Some(name.strip_prefix("listener.name.")?.split_once('.')?.1)
+    let key = name.strip_prefix("listener.name.")?.split_once('.')?.1;
+    match key.split_once('.') {
+        Some(("plain" | "scram-sha-256" | "scram-sha-512" | "oauthbearer" | "gssapi", key))
+            if key.starts_with("sasl.") || key == "connections.max.reauth.ms" =>
+        {
+            Some(key)
+        }
+        _ => Some(key),
+    }
 }
 
 /// Looks up a topic key by name.

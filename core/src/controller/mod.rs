@@ -16,6 +16,7 @@
 //! | standby | rejected with NOT_CONTROLLER | counted towards the next snapshot | ignored | ignored |
 //! | active | validated and appended | published, response sent | uncommitted records reverted; active | uncommitted records reverted; standby |
 
+mod acls;
 mod activation;
 mod alter_partition;
 mod balance;
@@ -31,12 +32,16 @@ mod names;
 mod partitions;
 mod placement;
 pub(crate) mod probe;
+mod quotas;
 mod random;
 mod reachability;
 mod reassign;
 mod request;
 mod resource_configs;
+mod scram;
+mod tokens;
 mod topics;
+mod types;
 
 #[cfg(test)]
 mod tests;
@@ -44,7 +49,6 @@ mod tests;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::time::Duration;
 
 use ottla_wire::metadata::MetadataRecord;
 
@@ -56,10 +60,12 @@ pub use random::Seed;
 pub use reachability::Reachability;
 pub use request::{ApiError, ProducerIdBlock, Request, RequestError, Response};
 pub use resource_configs::{CLIENT_METRICS_KEYS, GROUP_KEYS, ResourceConfigKey};
+pub use tokens::token_owner;
+pub use types::{AppendRejection, ControllerSettings, Input, Output, TimerReason};
 
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::controller::*;
-use crate::config::{Entries, Layers};
+use crate::config::Layers;
 use crate::limits;
 use crate::marks;
 use crate::metadata::{
@@ -71,133 +77,6 @@ use crate::time::{Instant, Now};
 
 /// The number of producer ids allocated to a broker at a time.
 pub const PRODUCER_ID_BLOCK_SIZE: i64 = 1000;
-
-/// The controller's static configuration.
-#[derive(Clone, Debug)]
-pub struct ControllerSettings {
-    /// `node.id`.
-    pub node_id: i32,
-    /// Whether this is a single-node cluster, whose broker sends no heartbeats.
-    pub is_alone: bool,
-    /// The properties file with its overrides, which supplies topic defaults.
-    pub file: Entries,
-    /// `metadata.log.max.record.bytes.between.snapshots`.
-    pub max_bytes_between_snapshots: u64,
-    /// `metadata.log.max.snapshot.interval.ms`; `None` (Kafka's 0) for no limit.
-    pub max_snapshot_interval: Option<Duration>,
-}
-
-/// An event for [`Controller::step`].
-#[derive(Clone, Debug)]
-pub enum Input {
-    /// A record from the latest snapshot or from the log after it.
-    Replay {
-        /// The record's offset. For a snapshot record, the last offset in the snapshot.
-        offset: i64,
-        /// The decoded record.
-        record: MetadataRecord,
-    },
-    /// This node has become quorum leader, and its whole log has been replayed.
-    BecameLeader {
-        /// The leader's epoch.
-        epoch: i32,
-        /// The offset that the next record gets.
-        log_end: i64,
-        /// The records of `bootstrap.checkpoint`, for a log that has no metadata yet.
-        bootstrap: Vec<MetadataRecord>,
-    },
-    /// A request from a client, a broker or the local node.
-    Request {
-        /// Identifies the request in the [`Output::Reply`].
-        ticket: Ticket,
-        /// The decoded request.
-        request: Request,
-        /// The source of randomness for topic ids and replica placement.
-        seed: Seed,
-    },
-    /// The log's high watermark has advanced.
-    Committed {
-        /// The offset of the last committed record.
-        last_offset: i64,
-        /// The bytes committed since the previous `Committed`.
-        bytes: u64,
-    },
-    /// The log rejected an append without writing anything, and is still usable. Later appends were
-    /// dropped or rejected too.
-    AppendRefused {
-        /// Determines the error for the pending requests.
-        why: AppendRejection,
-    },
-    /// An append failed, or this node lost quorum leadership.
-    AppendFailed,
-    /// A broker's connection has closed.
-    BrokerLost {
-        /// The broker's node id.
-        broker_id: i32,
-        /// Set in a second input once the broker's address refuses connections, which means that
-        /// its process has exited. A broker that is only unreachable may still be serving clients.
-        is_gone: bool,
-    },
-    /// A snapshot has been written.
-    SnapshotTaken {
-        /// The offset after the last record in it.
-        end_offset: i64,
-    },
-    /// The deadline from [`Controller::next_timer`] has passed.
-    Timer,
-}
-
-/// Why the log rejected an append.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AppendRejection {
-    /// The disk is full. A retry may succeed.
-    Full,
-    /// The records are invalid for the log.
-    Invalid,
-}
-
-/// An action for the driver to perform, in order.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Output {
-    /// Append these records as one batch.
-    Append {
-        /// The offset that the first one must get.
-        base_offset: i64,
-        /// The records, already applied to the controller's image.
-        records: Arc<[MetadataRecord]>,
-    },
-    /// These records are committed. Replay them onto the published image, and act on the changes.
-    Publish {
-        /// The offset of the last one.
-        last_offset: i64,
-        /// The records of one [`Output::Append`].
-        records: Arc<[MetadataRecord]>,
-    },
-    /// Send a response. The state that it reports is committed, and the request's own changes have
-    /// been published.
-    Reply {
-        /// The request's ticket.
-        ticket: Ticket,
-        /// The response, or the error for the whole request.
-        answer: Result<Response, RequestError>,
-    },
-    /// Write a snapshot of the published image.
-    Snapshot {
-        /// The offset after the last record in it.
-        end_offset: i64,
-    },
-}
-
-/// The purpose of the controller's timer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TimerReason {
-    /// The snapshot interval has passed, and there are new records.
-    Snapshot,
-    /// A broker's session expires.
-    Session,
-    /// A periodic leader election is due.
-    Election,
-}
 
 #[derive(Clone, Debug)]
 enum Role {
@@ -241,6 +120,7 @@ pub struct Controller {
     sessions: brokers::Sessions,
     elections: balance::PeriodicElections,
     activation: activation::Activation,
+    token_sweep_at: Instant,
 }
 
 impl Controller {
@@ -261,6 +141,7 @@ impl Controller {
             sessions: brokers::Sessions::default(),
             elections: balance::PeriodicElections::default(),
             activation: activation::Activation::default(),
+            token_sweep_at: Instant::default(),
         }
     }
 
@@ -291,7 +172,10 @@ impl Controller {
         let snapshot = self.snapshot_due.map(|at| (at, TimerReason::Snapshot));
         let session = self.session_due().map(|at| (at, TimerReason::Session));
         let election = self.election_due().map(|at| (at, TimerReason::Election));
-        let active_only = [session, election].into_iter().flatten();
+        let tokens = self
+            .token_sweep_due()
+            .map(|at| (at, TimerReason::TokenSweep));
+        let active_only = [session, election, tokens].into_iter().flatten();
         active_only
             .filter(|_| self.active_epoch().is_some())
             .chain(snapshot)
@@ -339,26 +223,31 @@ impl Controller {
             Input::SnapshotTaken { end_offset } => {
                 self.snapshot_end = self.snapshot_end.max(end_offset);
             }
-            Input::Timer => {
-                if self.snapshot_due.is_some_and(|due| due <= now.monotonic) {
-                    self.snapshot(out);
-                }
-                if self.active_epoch().is_some() {
-                    self.append_activation_records(out)?;
-                    let records = self.fence_expired(now);
-                    self.append_in_parts(records, None, out)?;
-                    let records = self.elect_preferred(now);
-                    self.append_in_parts(records, None, out)?;
-                    let records = self.elect_leaderless(now);
-                    self.append_in_parts(records, None, out)?;
-                }
-            }
+            Input::Timer => self.on_timer(now, out)?,
         }
         if let Some(sampled) = sampled {
             probe::MACHINE.report(sampled, self.abstract_state());
         }
         if cfg!(debug_assertions) {
             self.assert_invariants();
+        }
+        Ok(())
+    }
+
+    fn on_timer(&mut self, now: Now, out: &mut Vec<Output>) -> Result<(), ReplayError> {
+        if self.snapshot_due.is_some_and(|due| due <= now.monotonic) {
+            self.snapshot(out);
+        }
+        if self.active_epoch().is_some() {
+            self.append_activation_records(out)?;
+            let records = self.fence_expired(now);
+            self.append_in_parts(records, None, out)?;
+            let records = self.elect_preferred(now);
+            self.append_in_parts(records, None, out)?;
+            let records = self.elect_leaderless(now);
+            self.append_in_parts(records, None, out)?;
+            let records = self.remove_expired_tokens(now);
+            self.append_in_parts(records, None, out)?;
         }
         Ok(())
     }
@@ -497,6 +386,17 @@ impl Controller {
             Request::AlterReassignments(request) => self.alter_reassignments(&request)?,
             Request::ListReassignments(request) => self.list_reassignments(&request),
             Request::UnregisterBroker { broker_id } => self.unregister_broker(broker_id)?,
+            Request::CreateAcls(request) => self.create_acls(&request, seed),
+            Request::DeleteAcls(request) => self.delete_acls(&request)?,
+            Request::AlterQuotas(request) => self.alter_quotas(&request),
+            Request::AlterScram(request) => self.alter_scram(&request),
+            Request::CreateToken(it) => self.create_token(now.wall, (&it.0, &it.1), seed)?,
+            Request::RenewToken(it) => {
+                self.renew_token(now.wall, (&it.0.hmac, &it.1), it.0.renew_period_ms)?
+            }
+            Request::ExpireToken(it) => {
+                self.expire_token(now.wall, (&it.0.hmac, &it.1), it.0.expiry_time_period_ms)?
+            }
         })
     }
 

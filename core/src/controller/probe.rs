@@ -9,7 +9,7 @@ input_kinds!(Input {
     CreateTopics DeleteTopics CreatePartitions AlterConfigs IncrementalAlterConfigs UpdateFeatures
     AllocateProducerIds RegisterController RegisterBroker UnfenceBroker ElectAfterRestart TakeIn
     Heartbeat AlterPartition AssignReplicas ElectLeaders AlterReassignments ListReassignments
-    UnregisterBroker
+    UnregisterBroker CreateAcls DeleteAcls AlterQuotas AlterScram CreateToken RenewToken ExpireToken
 });
 
 pub(crate) static MACHINE: Machine = Machine {

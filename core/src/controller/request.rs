@@ -5,19 +5,23 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use ottla_wire::messages::{
-    AlterConfigsRequest, AlterConfigsResponse, AlterPartitionReassignmentsRequest,
-    AlterPartitionReassignmentsResponse, AlterPartitionRequest, AlterPartitionResponse,
+    AlterClientQuotasRequest, AlterClientQuotasResponse, AlterConfigsRequest, AlterConfigsResponse,
+    AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, AlterPartitionRequest,
+    AlterPartitionResponse, AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
     AssignReplicasToDirsRequest, AssignReplicasToDirsResponse, BrokerHeartbeatRequest,
     BrokerHeartbeatResponse, BrokerRegistrationRequest, ControllerRegistrationRequest,
-    CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
+    CreateAclsRequest, CreateAclsResponse, CreateDelegationTokenRequest,
+    CreateDelegationTokenResponse, CreatePartitionsRequest, CreatePartitionsResponse,
+    CreateTopicsRequest, CreateTopicsResponse, DeleteAclsRequest, DeleteAclsResponse,
     DeleteTopicsRequest, DeleteTopicsResponse, ElectLeadersRequest, ElectLeadersResponse,
-    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
-    ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, UpdateFeaturesRequest,
-    UpdateFeaturesResponse,
+    ExpireDelegationTokenRequest, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
+    ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
+    RenewDelegationTokenRequest, UpdateFeaturesRequest, UpdateFeaturesResponse,
 };
 use ottla_wire::{ErrorCode, Str};
 
 use super::{AppendRejection, activation::SelfRegistration};
+use crate::{security::Principal, time::Timestamp};
 
 /// A request to the controller. Client requests are passed as decoded.
 #[derive(Clone, Debug)]
@@ -92,6 +96,20 @@ pub enum Request {
         /// The broker to unregister.
         broker_id: i32,
     },
+    /// Add ACLs.
+    CreateAcls(CreateAclsRequest),
+    /// Remove the ACLs that match filters.
+    DeleteAcls(DeleteAclsRequest),
+    /// Set or remove client quotas.
+    AlterQuotas(AlterClientQuotasRequest),
+    /// Set or remove SCRAM credentials.
+    AlterScram(AlterUserScramCredentialsRequest),
+    /// Create a delegation token at the request of a principal.
+    CreateToken(Box<(CreateDelegationTokenRequest, Principal)>),
+    /// Extend the life of a delegation token at the request of a principal.
+    RenewToken(Box<(RenewDelegationTokenRequest, Principal)>),
+    /// Shorten the life of a delegation token at the request of a principal.
+    ExpireToken(Box<(ExpireDelegationTokenRequest, Principal)>),
 }
 
 impl Request {
@@ -150,6 +168,18 @@ pub enum Response {
     },
     /// Success, for requests that return no data.
     Done,
+    /// A result for each ACL.
+    CreateAcls(CreateAclsResponse),
+    /// The removed ACLs of each filter.
+    DeleteAcls(DeleteAclsResponse),
+    /// A result for each entity.
+    AlterQuotas(AlterClientQuotasResponse),
+    /// A result for each user.
+    AlterScram(AlterUserScramCredentialsResponse),
+    /// The new token, without its principals.
+    TokenCreated(Box<CreateDelegationTokenResponse>),
+    /// The new expiry of a renewed or expired token.
+    TokenExpiry(Timestamp),
 }
 
 /// A range of producer ids that one broker may assign.

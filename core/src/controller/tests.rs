@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
+use core::time::Duration;
 
 use ottla_wire::messages::create_partitions_request::CreatePartitionsTopic;
 use ottla_wire::messages::create_topics_request::{
@@ -21,6 +22,7 @@ use ottla_wire::metadata::FeatureLevelRecord;
 use ottla_wire::{ErrorCode, Str, Uuid};
 
 use super::*;
+use crate::config::Entries;
 use crate::metadata::{Endpoint, ResourceType, features};
 
 mod alter_partition;

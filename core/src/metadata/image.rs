@@ -9,7 +9,7 @@ use ottla_wire::{Str, Uuid};
 
 use super::brokers::BrokerRegistration;
 use super::features;
-use super::opaque_records::OpaqueRecords;
+use super::security::SecurityImage;
 use super::topics::{PartitionImage, TopicImage};
 
 /// The dynamic configuration of one resource, by key. It contains no defaults.
@@ -103,7 +103,7 @@ pub struct MetadataImage {
     pub(super) configs: BTreeMap<ConfigResource, ConfigMap>,
     pub(super) features: BTreeMap<Str, i16>,
     pub(super) next_producer_id: Option<(i32, i64, i64)>,
-    pub(super) opaque: OpaqueRecords,
+    pub(super) security: SecurityImage,
 }
 
 impl MetadataImage {

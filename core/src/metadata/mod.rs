@@ -7,18 +7,17 @@
 //! and revert them if they fail.
 //!
 //! [`MetadataImage::to_records`] returns the shortest list of records that reproduces the image,
-//! which is the content of a snapshot (KIP-630). Record types that this broker does not act on
-//! (ACLs, SCRAM credentials, quotas, delegation tokens) are preserved, so a directory from Apache
-//! Kafka loses nothing.
+//! which is the content of a snapshot (KIP-630).
 
+mod acls;
 mod brokers;
 mod delta;
 pub mod features;
 mod image;
-mod opaque_records;
 mod partition_config;
 pub mod reconcile;
 mod replay;
+mod security;
 mod snapshot;
 pub mod throttles;
 mod topics;
@@ -27,12 +26,14 @@ mod transaction;
 #[cfg(test)]
 mod tests;
 
+pub use acls::Acls;
 pub use brokers::{BrokerRegistration, Endpoint, SupportedVersions};
 pub use delta::{MetadataDelta, TopicChange};
 pub use image::{ConfigMap, ConfigResource, MetadataImage, ResourceType};
-pub use opaque_records::QuotaEntity;
 pub use partition_config::partition_config;
 pub use replay::{ReplayError, Undo};
+pub use security::QuotaEntity;
+pub(crate) use security::quota_record;
 pub use snapshot::record_version;
 pub use topics::{PartitionImage, TopicImage};
 pub use transaction::TransactionBuffer;

@@ -15,7 +15,7 @@ use super::brokers::{BrokerRegistration, SupportedVersions};
 use super::delta::MetadataDelta;
 use super::features;
 use super::image::{ConfigMap, ConfigResource, MetadataImage, ResourceType};
-use super::opaque_records::{self, OpaqueKey};
+use super::security::SecurityChange;
 use super::topics::{PartitionImage, TopicImage};
 
 /// Why a record is inconsistent with the records before it. The log is corrupt, or was written by
@@ -90,7 +90,7 @@ enum UndoStep {
     Controller(i32, Option<RegisterControllerRecord>),
     Feature(Str, Option<i16>),
     ProducerIds(Option<(i32, i64, i64)>),
-    Opaque(OpaqueKey, Option<MetadataRecord>),
+    Security(SecurityChange),
 }
 
 impl Undo {
@@ -136,8 +136,8 @@ impl MetadataImage {
             | MetadataRecord::NoOp(_)
             // Written by clusters that migrated from ZooKeeper. Kafka 4 also ignores it.
             | MetadataRecord::ZkMigrationState(_) => Ok(Undo::default()),
-            record => Ok(match opaque_records::change(record) {
-                Some((key, value)) => self.replay_opaque(key, value),
+            record => Ok(match SecurityChange::of(record) {
+                Some(change) => Undo::step(UndoStep::Security(self.security.apply(change))),
                 None => Undo::default(),
             }),
         }
@@ -186,9 +186,7 @@ impl MetadataImage {
                 set(&mut self.features, name, before);
             }
             UndoStep::ProducerIds(before) => self.next_producer_id = before,
-            UndoStep::Opaque(key, before) => {
-                set(&mut self.opaque, key, before);
-            }
+            UndoStep::Security(change) => drop(self.security.apply(change)),
         }
     }
 
@@ -457,15 +455,10 @@ impl MetadataImage {
         );
         Undo::step(UndoStep::ProducerIds(self.next_producer_id.replace(next)))
     }
-
-    fn replay_opaque(&mut self, key: OpaqueKey, value: Option<MetadataRecord>) -> Undo {
-        let before = set(&mut self.opaque, key.clone(), value);
-        Undo::step(UndoStep::Opaque(key, before))
-    }
 }
 
 /// Inserts or removes a key, and returns the previous value.
-fn set<K: Ord, V>(
+pub(super) fn set<K: Ord, V>(
     map: &mut alloc::collections::BTreeMap<K, V>,
     key: K,
     value: Option<V>,

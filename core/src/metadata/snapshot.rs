@@ -66,7 +66,7 @@ impl MetadataImage {
             };
             records.push(record.into());
         }
-        records.extend(self.opaque.values().cloned());
+        self.security.write_records(&mut records);
         records
     }
 

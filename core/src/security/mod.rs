@@ -1,0 +1,29 @@
+//! Authentication and authorization decisions.
+//!
+//! | module | decides |
+//! | --- | --- |
+//! | [`sasl`] | whether a connection is authenticated, and as which principal |
+//! | [`PrincipalRules`], [`KerberosRules`] | the principal of a certificate or a Kerberos name |
+//! | [`Authorizer`] | whether a principal may perform an operation on a resource |
+//!
+//! Users, ACLs and delegation tokens are parts of [`crate::metadata::MetadataImage`]. Quotas are in
+//! [`crate::quota`], and TLS is in `ottla-io`.
+
+pub mod acl;
+mod authorizer;
+pub mod jaas;
+mod java_regex;
+mod kerberos_rules;
+mod principal;
+mod principal_rules;
+pub mod sasl;
+pub mod scram;
+mod secret;
+mod token;
+
+pub use authorizer::{Authorizer, Decision, TopicGrants};
+pub use kerberos_rules::KerberosRules;
+pub use principal::{Caller, Principal};
+pub use principal_rules::{PrincipalRules, RuleError};
+pub use secret::Secret;
+pub use token::{DelegationToken, TokenSigner};
