@@ -15,6 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use ottla_core::limits::CREDENTIAL_FILE_BYTES_MAX;
 
 /// Whether `error` means that the process or the system has reached its open file limit.
 #[must_use]
@@ -153,4 +154,13 @@ pub trait File: Clone + Send + Sync + 'static {
 
     /// The file's length in bytes.
     fn len(&self) -> impl Future<Output = Result<u64>> + Send;
+}
+
+/// Reads a key store, a key set or a token.
+pub(crate) async fn read_credential_file(disk: &impl Disk, path: &Path) -> Result<Bytes> {
+    let file = disk.open(path, OpenMode::Read).await?;
+    match usize::try_from(file.len().await?) {
+        Ok(len @ ..=CREDENTIAL_FILE_BYTES_MAX) => file.read_at(0, len).await,
+        _ => Err(std::io::ErrorKind::FileTooLarge.into()),
+    }
 }

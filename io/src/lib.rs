@@ -12,10 +12,13 @@ pub mod clock;
 mod compat;
 pub mod conformance;
 pub mod disk;
+pub mod http;
+pub mod kerberos;
 pub mod net;
 pub mod real;
 pub mod syncs;
 pub mod task;
+pub mod tls;
 
 pub use clock::Clock;
 #[allow(deprecated, reason = "aliases of released names")]

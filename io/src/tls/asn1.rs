@@ -1,0 +1,76 @@
+//! A tree view of ASN.1 values, on yasna's BER reader. Every accessor returns `None` for a value of
+//! another shape.
+
+use yasna::{Tag, TagClass, parse_ber};
+
+/// One encoded value, with its tag and length.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Node(pub(super) Vec<u8>);
+
+impl Node {
+    fn tag(&self) -> Option<Tag> {
+        Some(
+            parse_ber(&self.0, |reader| reader.read_tagged_der())
+                .ok()?
+                .tag(),
+        )
+    }
+
+    /// The number of a tag such as `[3]`.
+    pub(super) fn context_tag(&self) -> Option<u64> {
+        let tag = self.tag()?;
+        (tag.tag_class == TagClass::ContextSpecific).then_some(tag.tag_number)
+    }
+
+    /// The bytes after the tag and the length.
+    pub(super) fn contents(&self) -> Option<Vec<u8>> {
+        let value = parse_ber(&self.0, |reader| reader.read_tagged_der()).ok()?;
+        Some(value.value().to_vec())
+    }
+
+    /// The values in a sequence, a set or an explicit tag.
+    pub(super) fn children(&self) -> Option<Vec<Self>> {
+        let tag = self.tag()?;
+        let children = parse_ber(&self.0, |reader| {
+            reader.read_tagged_implicit(tag, |it| it.collect_sequence_of(|it| it.read_der()))
+        });
+        Some(children.ok()?.into_iter().map(Self).collect())
+    }
+
+    /// The first `N` children.
+    pub(super) fn fields<const N: usize>(&self) -> Option<[Self; N]> {
+        self.children()?.first_chunk().cloned()
+    }
+
+    /// An octet string under any tag. BER may split it into pieces.
+    pub(super) fn octets(&self) -> Option<Vec<u8>> {
+        let tag = self.tag()?;
+        let octets = parse_ber(&self.0, |it| {
+            it.read_tagged_implicit(tag, |it| it.read_bytes())
+        });
+        octets.ok()
+    }
+
+    /// A bit string of whole bytes.
+    pub(super) fn bits(&self) -> Option<Vec<u8>> {
+        let (bytes, _) = parse_ber(&self.0, |reader| reader.read_bitvec_bytes()).ok()?;
+        Some(bytes)
+    }
+
+    /// An object identifier in dotted form.
+    pub(super) fn oid(&self) -> Option<String> {
+        Some(
+            parse_ber(&self.0, |reader| reader.read_oid())
+                .ok()?
+                .to_string(),
+        )
+    }
+
+    pub(super) fn integer(&self) -> Option<u32> {
+        parse_ber(&self.0, |reader| reader.read_u32()).ok()
+    }
+
+    pub(super) fn boolean(&self) -> Option<bool> {
+        parse_ber(&self.0, |reader| reader.read_bool()).ok()
+    }
+}

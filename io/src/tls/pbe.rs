@@ -1,0 +1,172 @@
+//! Password-based decryption of keys and certificates: PBES2 (RFC 8018), the older schemes of
+//! PKCS#12 (RFC 7292), and that of JKS.
+
+use std::num::NonZero;
+
+use cbc::{
+    Decryptor,
+    cipher::{
+        BlockCipherDecrypt, BlockModeDecrypt as _, InnerIvInit as _, KeyInit, block_padding::Pkcs7,
+    },
+};
+use ottla_core::limits::KEYSTORE_ITERATIONS_MAX;
+use ring::{digest, pbkdf2};
+
+use super::{asn1::Node, jks};
+
+pub(super) const WRONG_PASSWORD: &str = "the password is wrong, or the contents are damaged";
+
+const PBES2: &str = "1.2.840.113549.1.5.13";
+const PBKDF2: &str = "1.2.840.113549.1.5.12";
+const JKS_KEY_PROTECTOR: &str = "1.3.6.1.4.1.42.2.17.1.1";
+
+#[derive(Clone, Copy)]
+enum Cipher {
+    Aes,
+    TripleDes,
+    Rc2,
+}
+
+/// A cipher with its key and initialization vector.
+type Keyed = (Cipher, Vec<u8>, Vec<u8>);
+
+/// Decrypts the octet string `encrypted`, which must hold an ASN.1 structure.
+pub(super) fn decrypt(
+    algorithm: &Node,
+    encrypted: &Node,
+    password: Option<&str>,
+) -> Result<Vec<u8>, String> {
+    let fields = algorithm.children().unwrap_or_default();
+    let oid = fields.first().and_then(Node::oid).unwrap_or_default();
+    let (encrypted, text) = (
+        encrypted.octets().unwrap_or_default(),
+        password.unwrap_or(""),
+    );
+    let plain = if oid == JKS_KEY_PROTECTOR {
+        jks::decrypt_key(&encrypted, text)
+    } else {
+        let keyed = fields.get(1).and_then(|parameters| match &*oid {
+            PBES2 => pbes2(parameters, text),
+            "1.2.840.113549.1.12.1.3" => pkcs12(parameters, text, Cipher::TripleDes, 24),
+            "1.2.840.113549.1.12.1.5" => pkcs12(parameters, text, Cipher::Rc2, 16),
+            "1.2.840.113549.1.12.1.6" => pkcs12(parameters, text, Cipher::Rc2, 5),
+            _ => None,
+        });
+        let unsupported =
+            || format!("the encryption ({oid}) is not supported; use AES with PBKDF2");
+        decrypt_cbc(&keyed.ok_or_else(unsupported)?, &encrypted)
+    };
+    // One wrong password in 256 gives valid padding.
+    let plain = plain.filter(|plain| Node(plain.clone()).children().is_some());
+    plain.ok_or_else(|| match password {
+        Some(_) => WRONG_PASSWORD.to_owned(),
+        None => "the contents are encrypted, and no password is set".to_owned(),
+    })
+}
+
+fn decrypt_cbc((cipher, key, iv): &Keyed, encrypted: &[u8]) -> Option<Vec<u8>> {
+    fn run<C: BlockCipherDecrypt>(cipher: C, iv: &[u8], encrypted: &[u8]) -> Option<Vec<u8>> {
+        let decryptor = Decryptor::inner_iv_slice_init(cipher, iv).ok()?;
+        decryptor.decrypt_padded_vec::<Pkcs7>(encrypted).ok()
+    }
+    match (cipher, key.len()) {
+        (Cipher::Aes, 16) => run(aes::Aes128::new_from_slice(key).ok()?, iv, encrypted),
+        (Cipher::Aes, 24) => run(aes::Aes192::new_from_slice(key).ok()?, iv, encrypted),
+        (Cipher::Aes, _) => run(aes::Aes256::new_from_slice(key).ok()?, iv, encrypted),
+        (Cipher::TripleDes, _) => run(des::TdesEde3::new_from_slice(key).ok()?, iv, encrypted),
+        (Cipher::Rc2, _) => run(rc2::Rc2::new_from_slice(key).ok()?, iv, encrypted),
+    }
+}
+
+pub(super) fn iterations(node: &Node) -> Option<u32> {
+    node.integer().filter(|it| *it <= KEYSTORE_ITERATIONS_MAX)
+}
+
+fn pbes2(parameters: &Node, password: &str) -> Option<Keyed> {
+    let [derivation, scheme] = parameters.fields()?;
+    let ([kind, derivation], [cipher, iv]) = (derivation.fields()?, scheme.fields()?);
+    let (cipher, len) = match &*cipher
+        .oid()
+        .filter(|_| kind.oid().as_deref() == Some(PBKDF2))?
+    {
+        "2.16.840.1.101.3.4.1.2" => (Cipher::Aes, 16),
+        "2.16.840.1.101.3.4.1.22" => (Cipher::Aes, 24),
+        "2.16.840.1.101.3.4.1.42" => (Cipher::Aes, 32),
+        "1.2.840.113549.3.7" => (Cipher::TripleDes, 24),
+        _ => return None,
+    };
+    // The salt, the iterations, and optionally a key length and the hash.
+    let fields = derivation.children()?;
+    let hash = fields.last()?.fields().and_then(|[hash]| hash.oid());
+    let hash = match hash.as_deref() {
+        None | Some("1.2.840.113549.2.7") => pbkdf2::PBKDF2_HMAC_SHA1,
+        Some("1.2.840.113549.2.9") => pbkdf2::PBKDF2_HMAC_SHA256,
+        Some("1.2.840.113549.2.10") => pbkdf2::PBKDF2_HMAC_SHA384,
+        Some("1.2.840.113549.2.11") => pbkdf2::PBKDF2_HMAC_SHA512,
+        Some(_) => return None,
+    };
+    let (salt, rounds) = (fields.first()?.octets()?, iterations(fields.get(1)?)?);
+    let mut key = vec![0; len];
+    pbkdf2::derive(
+        hash,
+        NonZero::new(rounds)?,
+        &salt,
+        password.as_bytes(),
+        &mut key,
+    );
+    Some((cipher, key, iv.octets()?))
+}
+
+fn pkcs12(parameters: &Node, password: &str, cipher: Cipher, key_len: usize) -> Option<Keyed> {
+    let [salt, rounds] = parameters.fields()?;
+    let (salt, hash) = (salt.octets()?, &digest::SHA1_FOR_LEGACY_USE_ONLY);
+    let input = (password, &salt[..], iterations(&rounds)?);
+    let key = derive_pkcs12(hash, input, KeyPurpose::Key, key_len);
+    Some((cipher, key, derive_pkcs12(hash, input, KeyPurpose::Iv, 8)))
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum KeyPurpose {
+    Key = 1,
+    Iv = 2,
+    Mac = 3,
+}
+
+/// The key derivation of RFC 7292, appendix B.2.
+pub(super) fn derive_pkcs12(
+    hash: &'static digest::Algorithm,
+    (password, salt, iterations): (&str, &[u8], u32),
+    purpose: KeyPurpose,
+    len: usize,
+) -> Vec<u8> {
+    let block = hash.block_len();
+    let fill = |bytes: &[u8]| -> Vec<u8> {
+        let repeated = bytes.iter().copied().cycle();
+        repeated.take(bytes.len().next_multiple_of(block)).collect()
+    };
+    let mut input = [fill(salt), fill(&[utf_16(password), vec![0, 0]].concat())].concat();
+    let mut key = Vec::new();
+    while key.len() < len {
+        let first = [&vec![purpose as u8; block][..], &input].concat();
+        let mut output = digest::digest(hash, &first);
+        for _ in 1..iterations {
+            output = digest::digest(hash, output.as_ref());
+        }
+        key.extend(output.as_ref());
+        // Add the repeated output plus one to each block, as big-endian numbers.
+        let addend = fill(output.as_ref());
+        for chunk in input.chunks_mut(block) {
+            let mut carry = true;
+            for (byte, added) in chunk.iter_mut().zip(&addend).rev() {
+                (*byte, carry) = byte.carrying_add(*added, carry);
+            }
+        }
+    }
+    key.truncate(len);
+    key
+}
+
+/// A password as Java's characters, big-endian.
+pub(super) fn utf_16(password: &str) -> Vec<u8> {
+    password.encode_utf16().flat_map(u16::to_be_bytes).collect()
+}

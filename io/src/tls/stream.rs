@@ -1,0 +1,160 @@
+//! A stream with or without TLS.
+
+use std::{
+    io::{self, ErrorKind, IoSlice},
+    net::SocketAddr,
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use rustls::{CertificateError, Error};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_rustls::TlsStream;
+
+use crate::Stream;
+
+/// A connection after its TLS handshake, or a plaintext one. With TLS, written bytes may stay
+/// buffered until a flush.
+pub struct Transport<S>(Layer<S>);
+
+enum Layer<S> {
+    Plaintext(S),
+    Tls(Box<TlsStream<S>>),
+}
+
+impl<S> Transport<S> {
+    /// A connection without TLS.
+    pub fn plaintext(stream: S) -> Self {
+        Self(Layer::Plaintext(stream))
+    }
+
+    pub(super) fn tls(stream: TlsStream<S>) -> Self {
+        Self(Layer::Tls(Box::new(stream)))
+    }
+
+    /// Whether the connection is encrypted.
+    pub fn is_tls(&self) -> bool {
+        matches!(self.0, Layer::Tls(_))
+    }
+
+    fn socket(&self) -> &S {
+        match &self.0 {
+            Layer::Plaintext(stream) => stream,
+            Layer::Tls(stream) => stream.get_ref().0,
+        }
+    }
+}
+
+macro_rules! either {
+    ($self:ident.$method:ident($($argument:expr),*)) => {
+        match &mut $self.get_mut().0 {
+            Layer::Plaintext(stream) => Pin::new(stream).$method($($argument),*),
+            Layer::Tls(stream) => Pin::new(&mut **stream).$method($($argument),*),
+        }
+    };
+}
+
+impl<S: Stream> AsyncRead for Transport<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match either!(self.poll_read(cx, buffer)) {
+            // Many clients close without `close_notify`. Kafka's frames reveal a truncation.
+            Poll::Ready(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => {
+                Poll::Ready(Ok(()))
+            }
+            Poll::Ready(Err(error)) => Poll::Ready(Err(match rejection(&error) {
+                // In TLS 1.3 a client learns with its first read that its certificate is rejected.
+                Some(cause) => io::Error::new(ErrorKind::PermissionDenied, cause),
+                None => error,
+            })),
+            other => other,
+        }
+    }
+}
+
+impl<S: Stream> AsyncWrite for Transport<S> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        either!(self.poll_write(cx, bytes))
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        either!(self.poll_write_vectored(cx, slices))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.is_tls() || self.socket().is_write_vectored()
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        either!(self.poll_flush(cx))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        either!(self.poll_shutdown(cx))
+    }
+}
+
+impl<S: Stream> Stream for Transport<S> {
+    fn peer_addr(&self) -> io::Result<SocketAddr> {
+        self.socket().peer_addr()
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.socket().local_addr()
+    }
+
+    fn reset(self) {
+        match self.0 {
+            Layer::Plaintext(stream) => stream.reset(),
+            Layer::Tls(stream) => match *stream {
+                TlsStream::Client(stream) => stream.into_inner().0.reset(),
+                TlsStream::Server(stream) => stream.into_inner().0.reset(),
+            },
+        }
+    }
+}
+
+/// The cause of a TLS error, for an operator. `None` for an error of the socket.
+pub(super) fn rejection(error: &io::Error) -> Option<String> {
+    use CertificateError as C;
+    let cause = match error.get_ref()?.downcast_ref::<Error>()? {
+        Error::InvalidMessage(_) => "the peer does not speak TLS; check security.protocol",
+        Error::NoCertificatesPresented => {
+            "the peer sent no certificate, and ssl.client.auth is required"
+        }
+        Error::InvalidCertificate(C::Expired | C::ExpiredContext { .. }) => {
+            "the peer's certificate has expired"
+        }
+        Error::InvalidCertificate(C::NotValidYet | C::NotValidYetContext { .. }) => {
+            "the peer's certificate is not valid yet"
+        }
+        Error::InvalidCertificate(C::UnknownIssuer) => {
+            "the peer's certificate is not signed by a CA in the trust store"
+        }
+        Error::InvalidCertificate(C::NotValidForName) => {
+            "the peer's certificate is for another host name (ssl.endpoint.identification.algorithm)"
+        }
+        Error::InvalidCertificate(C::Other(other)) if other.to_string() == "CaUsedAsEndEntity" => {
+            "the peer's certificate is a CA's, and is not itself in the trust store"
+        }
+        Error::AlertReceived(alert) => {
+            let alert = alert.as_str().unwrap_or("unknown");
+            return Some(format!(
+                "the peer rejected this side with the alert {alert}"
+            ));
+        }
+        other => return Some(other.to_string()),
+    };
+    Some(cause.to_owned())
+}
