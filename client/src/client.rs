@@ -28,6 +28,7 @@ use crate::{
     error::{ConnectError, RequestError},
     metadata::Metadata,
     random::SmallRng,
+    security::Connector,
     sync::lock,
 };
 
@@ -179,8 +180,23 @@ impl<I: Io> Client<I> {
         bootstrap: impl IntoIterator<Item = S>,
         config: ClientConfig,
     ) -> Result<Self, ConnectError> {
+        Self::with_connector(io, bootstrap, config, Connector::default())
+    }
+
+    /// Like [`Client::new`], with TLS or SASL.
+    pub fn with_connector<S: AsRef<str>>(
+        io: I,
+        bootstrap: impl IntoIterator<Item = S>,
+        config: ClientConfig,
+        connector: Connector,
+    ) -> Result<Self, ConnectError> {
         let bootstrap = parse_bootstrap(bootstrap)?;
-        Ok(Self::with_cache(io, bootstrap, config, Arc::default()))
+        Ok(Self::with_cache(
+            io,
+            bootstrap,
+            (config, connector),
+            Arc::default(),
+        ))
     }
 
     /// Creates a client with its own connections that shares this client's metadata cache, so that
@@ -188,18 +204,20 @@ impl<I: Io> Client<I> {
     pub(crate) fn with_shared_metadata(&self) -> Self {
         let Shared {
             config,
+            connection,
             bootstrap,
             cache,
             ..
         } = &*self.shared;
         let (io, cache) = (self.io.clone(), Arc::clone(cache));
-        Self::with_cache(io, bootstrap.clone(), config.clone(), cache)
+        let settings = (config.clone(), connection.connector.clone());
+        Self::with_cache(io, bootstrap.clone(), settings, cache)
     }
 
     fn with_cache(
         io: I,
         bootstrap: Vec<(String, u16)>,
-        config: ClientConfig,
+        (config, connector): (ClientConfig, Connector),
         cache: Arc<MetadataCache>,
     ) -> Self {
         let seed = io.random_u64();
@@ -208,6 +226,7 @@ impl<I: Io> Client<I> {
             connect_timeout: config.connect_timeout,
             max_in_flight: config.max_in_flight,
             max_response_bytes: config.max_response_bytes,
+            connector,
         };
         let shared = Shared {
             config,

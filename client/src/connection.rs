@@ -12,11 +12,13 @@
 //! the broker after a retry on another connection, and an old commit could overwrite a newer one. A
 //! normal close still delivers buffered bytes.
 
+mod handshake;
+
 use std::{
     collections::{BTreeMap, VecDeque},
     io,
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering},
     },
     time::Duration,
@@ -24,18 +26,20 @@ use std::{
 
 use bytes::{Buf, Bytes, BytesMut};
 use ottla_core::time::Instant;
-use ottla_io::{Io, Net, Stream};
+use ottla_io::{Io, Stream};
 use ottla_wire::{
-    ApiRequest, DecodeError, Decoder, Encoder, ErrorCode, Message, Pieces, Str,
-    messages::{ApiKey, ApiVersionsRequest, ApiVersionsResponse, RequestHeader, ResponseHeader},
+    ApiRequest, DecodeError, Decoder, Encoder, Message, Pieces, Str,
+    messages::{ApiKey, RequestHeader, ResponseHeader},
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
 };
 
+use self::handshake::Session;
 use crate::{
     error::{ConnectError, RequestError},
+    security::Connector,
     sync::{Flag, lock},
 };
 
@@ -45,6 +49,7 @@ pub(crate) struct ConnectionConfig {
     pub(crate) connect_timeout: Duration,
     pub(crate) max_in_flight: usize,
     pub(crate) max_response_bytes: usize,
+    pub(crate) connector: Connector,
 }
 
 /// A connection over which versions have been negotiated. Cheap to clone; it is closed when the
@@ -62,6 +67,8 @@ struct Link {
     correlation: AtomicI32,
     versions: BTreeMap<i16, (i16, i16)>,
     client_id: Str,
+    /// `None` without SASL.
+    session: Option<Session>,
 }
 
 /// State shared by the handles and the connection task.
@@ -74,6 +81,8 @@ struct Shared {
     ended: Flag,
     waiting: Mutex<VecDeque<InFlightRequest>>,
     last_used: AtomicU64,
+    /// Why the TLS layer ended the connection, if it did.
+    rejection: OnceLock<String>,
 }
 
 /// A request queued for writing.
@@ -98,15 +107,29 @@ struct InFlightRequest {
 }
 
 impl Connection {
-    /// Connects to `host:port` and negotiates API versions.
+    /// Connects to `host:port`, negotiates API versions and authenticates.
     pub(crate) async fn open<I: Io>(
         io: &I,
         host: &str,
         port: u16,
         config: &ConnectionConfig,
     ) -> Result<Self, ConnectError> {
+        let opened = Self::establish(io, host, port, config).await;
+        opened.inspect_err(|error| {
+            if error.handshake_failure().is_some() {
+                config.connector.warn(io.now().monotonic, error);
+            }
+        })
+    }
+
+    async fn establish<I: Io>(
+        io: &I,
+        host: &str,
+        port: u16,
+        config: &ConnectionConfig,
+    ) -> Result<Self, ConnectError> {
         let address = format!("{host}:{port}");
-        let stream = connect(io, host, port, &address, config.connect_timeout).await?;
+        let stream = handshake::connect(io, (host, port), &address, config).await?;
         let (outgoing, requests) = mpsc::unbounded_channel();
         let shared = Arc::new(Shared::default());
         shared
@@ -125,8 +148,19 @@ impl Connection {
             correlation: AtomicI32::new(0),
             versions: BTreeMap::new(),
             client_id: config.client_id.clone(),
+            session: config.connector.login.clone().map(|login| Session {
+                login,
+                host: host.to_owned(),
+                address: address.clone(),
+                timeout: config.connect_timeout,
+                max_in_flight: u32::try_from(config.max_in_flight).unwrap_or(u32::MAX),
+                renew_at: Mutex::default(),
+            }),
         };
         link.versions = link.negotiate(io, &address, config.connect_timeout).await?;
+        if let Some(session) = &link.session {
+            link.log_in(io, session).await?;
+        }
         Ok(Self {
             link: Arc::new(link),
         })
@@ -169,26 +203,7 @@ impl Connection {
 
     /// The highest mutually supported version of `R`, at most `cap`.
     pub(crate) fn version<R: ApiRequest>(&self, cap: i16) -> Result<i16, RequestError> {
-        let unstable = i16::from(R::KEY.latest_unstable());
-        let (ours_min, ours_max) = (R::MIN_VERSION, (R::MAX_VERSION - unstable).min(cap));
-        let (theirs_min, theirs_max) = self
-            .link
-            .versions
-            .get(&R::KEY.code())
-            .copied()
-            .unwrap_or((0, -1));
-        let version = ours_max.min(theirs_max);
-        if version < ours_min.max(theirs_min) {
-            let api = R::KEY;
-            return Err(RequestError::UnsupportedVersion {
-                api,
-                ours_min,
-                ours_max,
-                theirs_min,
-                theirs_max,
-            });
-        }
-        Ok(version)
+        self.link.version::<R>(cap)
     }
 
     /// Sends a request, in order with earlier ones, and waits for its response. `build` receives
@@ -206,9 +221,14 @@ impl Connection {
             .shared
             .last_used
             .store(io.now().monotonic.0, Ordering::Relaxed);
-        let permit = Arc::clone(&self.link.in_flight).acquire_owned().await.ok();
+        let mut permits = match self.link.due_session(io) {
+            Some(session) => self.link.renew_session(io, session).await?,
+            None => Arc::clone(&self.link.in_flight).acquire_owned().await.ok(),
+        };
+        let permit = permits.as_mut().and_then(|permits| permits.split(1));
         let deadline = io.now().monotonic.after(timeout);
         let response = self.link.start(&request, version, permit, deadline)?;
+        drop(permits);
         let body = self
             .link
             .await_response(io, R::KEY, timeout, response)
@@ -234,6 +254,10 @@ impl Connection {
             .shared
             .last_used
             .store(io.now().monotonic.0, Ordering::Relaxed);
+        let permits = match self.link.due_session(io) {
+            Some(session) => self.link.renew_session(io, session).await?,
+            None => None,
+        };
         let (correlation, frame) = self.link.frame(&build(version), version)?;
         let (written, done) = oneshot::channel();
         let outgoing = Outgoing {
@@ -248,6 +272,7 @@ impl Connection {
             .outgoing
             .send(outgoing)
             .map_err(|_| RequestError::NotSent)?;
+        drop(permits);
         match io.timeout(timeout, done).await {
             Some(Ok(())) => Ok(()),
             Some(Err(_)) => Err(RequestError::Lost),
@@ -263,6 +288,34 @@ impl Connection {
 }
 
 impl Link {
+    fn version<R: ApiRequest>(&self, cap: i16) -> Result<i16, RequestError> {
+        let unstable = i16::from(R::KEY.latest_unstable());
+        let (ours_min, ours_max) = (R::MIN_VERSION, (R::MAX_VERSION - unstable).min(cap));
+        let (theirs_min, theirs_max) = self
+            .versions
+            .get(&R::KEY.code())
+            .copied()
+            .unwrap_or((0, -1));
+        let version = ours_max.min(theirs_max);
+        if version < ours_min.max(theirs_min) {
+            let api = R::KEY;
+            return Err(RequestError::UnsupportedVersion {
+                api,
+                ours_min,
+                ours_max,
+                theirs_min,
+                theirs_max,
+            });
+        }
+        Ok(version)
+    }
+
+    /// The session, if it must be renewed before the next request.
+    fn due_session<I: Io>(&self, io: &I) -> Option<&Session> {
+        let session = self.session.as_ref();
+        session.filter(|session| session.is_due(io.now().monotonic))
+    }
+
     fn frame<R: ApiRequest>(
         &self,
         request: &R,
@@ -321,55 +374,6 @@ impl Link {
             }
         }
     }
-
-    /// Sends ApiVersions in its latest version. A broker that does not support that version
-    /// responds in version 0 with the versions that it does support.
-    async fn negotiate<I: Io>(
-        &self,
-        io: &I,
-        address: &str,
-        timeout: Duration,
-    ) -> Result<BTreeMap<i16, (i16, i16)>, ConnectError> {
-        let not_kafka = || ConnectError::NotKafka {
-            address: address.to_owned(),
-        };
-        let mut version = ApiVersionsRequest::MAX_VERSION;
-        for _ in 0..2 {
-            let request = ApiVersionsRequest {
-                client_software_name: Str::from_static("ottla-client"),
-                client_software_version: Str::from_static(env!("CARGO_PKG_VERSION")),
-                ..ApiVersionsRequest::default()
-            };
-            let started = self
-                .start(&request, version, None, io.now().monotonic.after(timeout))
-                .map_err(|_| not_kafka())?;
-            let body = self
-                .await_response(io, ApiKey::ApiVersions, timeout, started)
-                .await;
-            let body = body.map_err(|error| match error {
-                RequestError::TimedOut { timeout, .. } => ConnectError::TimedOut {
-                    address: address.to_owned(),
-                    timeout,
-                },
-                _ => not_kafka(),
-            })?;
-            let response = decode::<ApiVersionsRequest>(body.clone(), version)
-                .or_else(|_| decode::<ApiVersionsRequest>(body, 0))
-                .map_err(|_| not_kafka())?;
-            if response.error_code == 0 {
-                return Ok(versions(&response));
-            }
-            let theirs = versions(&response)
-                .get(&ApiKey::ApiVersions.code())
-                .copied();
-            version = match (ErrorCode::from(response.error_code), theirs) {
-                (ErrorCode::UnsupportedVersion, Some((_, max))) if max < version && max >= 0 => max,
-                (ErrorCode::UnsupportedVersion, _) if version > 0 => 0,
-                _ => return Err(not_kafka()),
-            };
-        }
-        Err(not_kafka())
-    }
 }
 
 impl Shared {
@@ -384,14 +388,6 @@ impl Shared {
     }
 }
 
-fn versions(response: &ApiVersionsResponse) -> BTreeMap<i16, (i16, i16)> {
-    response
-        .api_keys
-        .iter()
-        .map(|api| (api.api_key, (api.min_version, api.max_version)))
-        .collect()
-}
-
 fn decode<R: ApiRequest>(body: Bytes, version: i16) -> Result<R::Response, RequestError> {
     let read = || -> Result<R::Response, DecodeError> {
         let mut decoder = Decoder::new(body);
@@ -399,45 +395,6 @@ fn decode<R: ApiRequest>(body: Bytes, version: i16) -> Result<R::Response, Reque
         R::Response::decode(&mut decoder, version)
     };
     read().map_err(|error| RequestError::BadResponse { api: R::KEY, error })
-}
-
-async fn connect<I: Io>(
-    io: &I,
-    host: &str,
-    port: u16,
-    address: &str,
-    timeout: Duration,
-) -> Result<<I::Net as Net>::Stream, ConnectError> {
-    let address = || address.to_owned();
-    let timed_out = || ConnectError::TimedOut {
-        address: address(),
-        timeout,
-    };
-    let resolved = io
-        .timeout(timeout, io.net().resolve(host, port))
-        .await
-        .ok_or_else(timed_out)?;
-    let resolved = resolved.map_err(|e| ConnectError::Resolve {
-        address: address(),
-        kind: e.kind(),
-    })?;
-    let mut failure = ConnectError::Resolve {
-        address: address(),
-        kind: io::ErrorKind::NotFound,
-    };
-    for to in resolved {
-        match io.timeout(timeout, io.net().connect(to)).await {
-            Some(Ok(stream)) => return Ok(stream),
-            Some(Err(e)) => {
-                failure = ConnectError::Refused {
-                    address: address(),
-                    kind: e.kind(),
-                };
-            }
-            None => failure = timed_out(),
-        }
-    }
-    Err(failure)
 }
 
 /// The connection task. Runs until either side closes or the broker violates the protocol.
@@ -457,6 +414,11 @@ async fn run<S: Stream>(
     let failed = ended.is_err();
     if let Err(error) = ended {
         tracing::debug!(%error, "connection ended");
+        if error.kind() == io::ErrorKind::PermissionDenied {
+            let _ = shared
+                .rejection
+                .set(format!("the TLS handshake failed: {error}"));
+        }
     }
     shared.closed.store(true, Ordering::Release);
     shared.ended.set();

@@ -24,12 +24,13 @@ pub enum ConnectError {
         /// The resolver's error. There is no specific kind for an unknown host.
         kind: io::ErrorKind,
     },
-    /// The operating system reported an error, such as a refused connection.
-    #[error("cannot connect to {address}: {kind}")]
+    /// The operating system reported an error, such as a refused connection, or a TLS or SASL
+    /// handshake failed: see [`ConnectError::handshake_failure`].
+    #[error("cannot connect to {}", refusal(address, *kind))]
     Refused {
-        /// The target, as `host:port`.
+        /// The target, as `host:port`. The cause of a failed handshake follows after `: `.
         address: String,
-        /// The operating system's error.
+        /// The operating system's error. `PermissionDenied` if one side rejected the other.
         kind: io::ErrorKind,
     },
     /// Name resolution, connecting or version negotiation timed out.
@@ -52,6 +53,47 @@ pub enum ConnectError {
         /// The broker ID that was looked up.
         node: i32,
     },
+}
+
+fn refusal(address: &str, kind: io::ErrorKind) -> String {
+    match address.contains(": ") {
+        true => address.to_owned(),
+        false => format!("{address}: {kind}"),
+    }
+}
+
+impl ConnectError {
+    /// A failed TLS or SASL handshake. It has no variant of its own, because this enum is exhaustive.
+    pub(crate) fn handshake(address: &str, cause: &dyn std::fmt::Display, is_final: bool) -> Self {
+        Self::Refused {
+            address: format!("{address}: {cause}"),
+            kind: match is_final {
+                true => io::ErrorKind::PermissionDenied,
+                false => io::ErrorKind::ConnectionAborted,
+            },
+        }
+    }
+
+    /// The cause, if a TLS or SASL handshake failed.
+    #[must_use]
+    pub fn handshake_failure(&self) -> Option<&str> {
+        match self {
+            Self::Refused { address, .. } => Some(address.split_once(": ")?.1),
+            _ => None,
+        }
+    }
+
+    /// Whether a certificate or credential was rejected. As in Kafka's clients, that is not retried.
+    #[must_use]
+    pub fn is_authentication_failure(&self) -> bool {
+        matches!(
+            self,
+            Self::Refused {
+                kind: io::ErrorKind::PermissionDenied,
+                ..
+            }
+        ) && self.handshake_failure().is_some()
+    }
 }
 
 /// Why a request got no usable response.
@@ -120,10 +162,8 @@ impl RequestError {
     #[must_use]
     pub fn is_retriable(&self) -> bool {
         match self {
-            Self::Connect(error) => !matches!(
-                error,
-                ConnectError::BadAddress { .. } | ConnectError::NoBootstrap
-            ),
+            Self::Connect(ConnectError::BadAddress { .. } | ConnectError::NoBootstrap) => false,
+            Self::Connect(error) => !error.is_authentication_failure(),
             Self::NotReady | Self::NotSent | Self::Lost | Self::TimedOut { .. } => true,
             Self::UnsupportedVersion { .. } | Self::Encode(_) | Self::BadResponse { .. } => false,
         }

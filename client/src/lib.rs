@@ -21,6 +21,7 @@ mod offsets;
 mod peer;
 pub mod producer;
 mod random;
+pub mod security;
 mod sync;
 pub mod text;
 mod types;

@@ -10,6 +10,7 @@ use tokio::sync::Mutex;
 use crate::{
     connection::{Connection, ConnectionConfig},
     error::{ConnectError, RequestError},
+    security::Connector,
 };
 
 /// A connection that opens on first use and reopens after it ends. Clones share it.
@@ -32,11 +33,30 @@ impl<I: Io> Peer<I> {
     /// server's log.
     #[must_use]
     pub fn new(io: I, host: &str, port: u16, client_id: &str, connect_timeout: Duration) -> Self {
+        Self::with_connector(
+            io,
+            (host, port),
+            client_id,
+            connect_timeout,
+            Connector::default(),
+        )
+    }
+
+    /// Like [`Peer::new`], with TLS or SASL.
+    #[must_use]
+    pub fn with_connector(
+        io: I,
+        (host, port): (&str, u16),
+        client_id: &str,
+        connect_timeout: Duration,
+        connector: Connector,
+    ) -> Self {
         let config = ConnectionConfig {
             client_id: Str::from(client_id),
             connect_timeout,
             max_in_flight: 64,
             max_response_bytes: 256 << 20,
+            connector,
         };
         Self {
             io,
@@ -67,6 +87,14 @@ impl<I: Io> Peer<I> {
     ) -> Result<(i16, R::Response), RequestError> {
         let connection = self.connection().await?;
         connection.call(&self.io, i16::MAX, timeout, build).await
+    }
+
+    /// The highest version of `R`, at most `cap`, that the server supports. Connects if necessary.
+    ///
+    /// # Errors
+    /// If connecting fails, or there is no such version.
+    pub async fn version<R: ApiRequest>(&self, cap: i16) -> Result<i16, RequestError> {
+        self.connection().await?.version::<R>(cap)
     }
 
     /// Completes when the current connection ends. Never completes if none is open.

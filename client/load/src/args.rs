@@ -46,10 +46,15 @@ pub(crate) enum Command {
 /// The topics to load and their destination.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct TargetArgs {
-    /// The brokers for the initial connection.
+    /// The brokers for the initial connection [default: localhost:9092].
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
-    #[arg(default_value = "localhost:9092")]
     pub(crate) bootstrap_server: Vec<String>,
+    /// A Kafka client properties file, with the settings for TLS and SASL.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) command_config: Option<PathBuf>,
+    /// Set a client property; may be repeated.
+    #[arg(short = 'X', value_name = "KEY=VALUE")]
+    pub(crate) property: Vec<String>,
     /// The topics, separated by commas.
     #[arg(long, value_name = "NAME", value_delimiter = ',', required = true)]
     pub(crate) topic: Vec<String>,

@@ -7,6 +7,7 @@
 mod args;
 mod avro;
 mod batches;
+mod brokers;
 mod decode;
 mod encoding;
 mod field_partitioning;
@@ -40,7 +41,10 @@ use futures_util::future::{join, join_all};
 use ottla_client::{
     IsolationLevel,
     consumer::ConsumerConfig,
-    load::{LoadConfig, LoadError, LoadOptions, Progress, Stop, Table, load_topic, plan_topic},
+    load::{
+        LoadConfig, LoadError, LoadOptions, Loader, Progress, Stop, Table, load_topic_with,
+        plan_topic_with,
+    },
 };
 use ottla_io::{
     Clock as _, Disk as _, Io as _,
@@ -51,6 +55,7 @@ use crate::{
     args::{Cli, Command, Folders, FormatName, LoadArgs, OnGap, TargetArgs},
     avro::Avro,
     batches::Batches,
+    brokers::Brokers,
     decode::{Catalog, Decoder, Kind},
     field_partitioning::FieldPartitioned,
     formats::AnyFormat,
@@ -133,16 +138,17 @@ fn help_files(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn options(target: &TargetArgs, args: &LoadArgs) -> LoadOptions {
+fn options(brokers: &Brokers, target: &TargetArgs, args: &LoadArgs) -> LoadOptions {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     LoadOptions {
-        bootstrap: target.bootstrap_server.clone(),
+        bootstrap: brokers.bootstrap.clone(),
         consumer: ConsumerConfig {
             group_id: args.group.as_deref().map(Into::into),
             // A poll's records are encoded together.
             max_poll_records: 10_000,
             // Aborted records must not be loaded.
             isolation_level: IsolationLevel::ReadCommitted,
+            client: brokers.config.clone(),
             ..ConsumerConfig::default()
         },
         target: target.to.clone(),
@@ -253,7 +259,8 @@ async fn format(
 }
 
 async fn load(io: &RealIo, store: AnyStore, target: &TargetArgs, args: &LoadArgs) -> Outcome {
-    let options = Arc::new(options(target, args));
+    let brokers = Brokers::of(io, target).await?;
+    let options = Loader::new(Arc::new(options(&brokers, target, args)), brokers.connector);
     if args.dry_run {
         return plan(io, &store, args, &options, target).await;
     }
@@ -272,7 +279,7 @@ async fn load(io: &RealIo, store: AnyStore, target: &TargetArgs, args: &LoadArgs
     let loads = formats.iter().map(|(topic, format)| {
         let (store, options, progress, stop) = (&store, &options, &progress, &stop);
         async move {
-            let loaded = load_topic(io, topic, store, format, options, progress, stop);
+            let loaded = load_topic_with(io, topic, store, format, options, progress, stop);
             let cleanup = io.timeout(
                 CLEANUP_TIMEOUT,
                 store.remove_abandoned_files(topic, io.now().wall),
@@ -366,7 +373,7 @@ async fn plan(
     io: &RealIo,
     store: &AnyStore,
     args: &LoadArgs,
-    options: &LoadOptions,
+    options: &Loader,
     target: &TargetArgs,
 ) -> Outcome {
     let mut lines = vec![format!(
@@ -375,7 +382,7 @@ async fn plan(
     )];
     for topic in &target.topic {
         let format = format(io, store, topic, args).await?;
-        for plan in plan_topic(io, topic, store, &format, options).await? {
+        for plan in plan_topic_with(io, topic, store, &format, options).await? {
             let loaded = match plan.loaded {
                 Some(loaded) => loaded.to_string(),
                 None => "nothing".into(),

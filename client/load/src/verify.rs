@@ -7,7 +7,7 @@ use std::{
 };
 
 use ottla_client::{
-    IsolationLevel, OffsetSpec, TopicPartition,
+    Client, IsolationLevel, OffsetSpec, TopicPartition,
     consumer::{AutoOffsetReset, Consumer, ConsumerConfig, ConsumerError},
     load::{Decision, Store as _, decided, lost},
 };
@@ -15,8 +15,8 @@ use ottla_core::load::{DEAD_LETTER_DIR, migrated_dead_letter_name};
 use ottla_io::real::RealIo;
 
 use crate::{
-    Outcome, args::TargetArgs, formats::offsets, parquet, sparse_file::SparseFile,
-    stores::AnyStore, terminal::print,
+    Outcome, args::TargetArgs, brokers::Brokers, formats::offsets, parquet,
+    sparse_file::SparseFile, stores::AnyStore, terminal::print,
 };
 
 /// How long to wait for records below the loaded offset.
@@ -218,9 +218,10 @@ fn gap_end(decisions: &[Decision], offset: i64) -> Option<i64> {
 
 /// Reports missing and duplicate offsets, and fails if there are any.
 pub(crate) async fn verify(io: &RealIo, store: &AnyStore, target: &TargetArgs) -> Outcome {
+    let brokers = Brokers::of(io, target).await?;
     let mut wrong = 0;
     for topic in &target.topic {
-        wrong += verify_topic(io, store, topic, target).await?;
+        wrong += verify_topic(io, store, topic, target, &brokers).await?;
     }
     match wrong {
         0 => Ok(()),
@@ -233,6 +234,7 @@ async fn verify_topic(
     store: &AnyStore,
     topic: &str,
     target: &TargetArgs,
+    brokers: &Brokers,
 ) -> Result<usize, Failure> {
     // Read the decisions before listing, so that a concurrent load's files are not reported as
     // missing.
@@ -277,7 +279,7 @@ async fn verify_topic(
             tally.has_gaps = true;
             print(&format!("{partition}: {line}"));
         }
-        verify_partition(io, target, &partition, stored, decisions, &mut tally).await?;
+        verify_partition(io, brokers, &partition, stored, decisions, &mut tally).await?;
     }
     let (records, verdict) = (tally.records, tally.verdict());
     print(&format!(
@@ -289,7 +291,7 @@ async fn verify_topic(
 /// Compares a partition's stored offsets with its log, and prints the differences.
 async fn verify_partition(
     io: &RealIo,
-    target: &TargetArgs,
+    brokers: &Brokers,
     partition: &TopicPartition,
     mut stored: Stored,
     decisions: &[Decision],
@@ -326,7 +328,7 @@ async fn verify_partition(
             missing.add(offset);
         }
     };
-    read_log(io, target, partition, first..end, decisions, compare).await?;
+    read_log(io, brokers, partition, first..end, decisions, compare).await?;
     report(missing.0, "missing");
     if let Some(first) = stored.dead.0.first() {
         tally.has_dead_letters = true;
@@ -342,7 +344,7 @@ async fn verify_partition(
 /// Transaction markers, aborted records and compacted offsets are not records.
 async fn read_log(
     io: &RealIo,
-    target: &TargetArgs,
+    brokers: &Brokers,
     partition: &TopicPartition,
     Range { start: first, end }: Range<i64>,
     decisions: &[Decision],
@@ -355,7 +357,9 @@ async fn read_log(
         isolation_level: IsolationLevel::ReadCommitted,
         ..ConsumerConfig::default()
     };
-    let mut consumer = Consumer::new(io.clone(), &target.bootstrap_server, config)?;
+    let (settings, connector) = (brokers.config.clone(), brokers.connector.clone());
+    let client = Client::with_connector(io.clone(), &brokers.bootstrap, settings, connector)?;
+    let mut consumer = Consumer::with_client(client, config);
     let wanted = BTreeMap::from([(partition.clone(), OffsetSpec::Earliest)]);
     let start = consumer.list_offsets(&wanted).await.remove(partition);
     let start = start.transpose()?.map_or(0, |start| start.offset);

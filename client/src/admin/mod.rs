@@ -22,6 +22,7 @@ mod configs;
 mod groups;
 mod partitions;
 mod records;
+mod security;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -32,6 +33,7 @@ pub use configs::{
 };
 pub use groups::{GroupDescription, GroupListing, MemberDescription};
 pub use partitions::{ElectionType, PerPartition, Reassignment};
+pub use security::QuotaEntity;
 pub use topics::{CreatedTopic, NewTopic};
 
 use std::collections::BTreeMap;

@@ -178,7 +178,8 @@ impl<I: Io> Consumer<I> {
     }
 
     /// Creates a consumer on an existing client, whose settings replace `config.client`.
-    pub(crate) fn with_client(client: Client<I>, config: ConsumerConfig) -> Self {
+    #[must_use]
+    pub fn with_client(client: Client<I>, config: ConsumerConfig) -> Self {
         let now = client.io.now().monotonic;
         let member = Member::new(
             MemberConfig {

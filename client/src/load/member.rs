@@ -9,7 +9,7 @@ use ottla_core::time::Instant;
 use ottla_io::Io;
 use ottla_wire::Str;
 
-use super::{LoadError, LoadOptions, Progress, topic::METADATA_INTERVAL};
+use super::{LoadError, Loader, Progress, topic::METADATA_INTERVAL};
 use crate::{
     ClientConfig, OffsetAndMetadata, TopicPartition,
     consumer::{Assignor, AutoOffsetReset, Consumer, ConsumerConfig, ConsumerError},
@@ -39,11 +39,7 @@ pub(super) struct GroupMember<I: Io> {
 
 impl<I: Io> GroupMember<I> {
     /// Joins the group. Returns `None` if no group is configured.
-    pub(super) fn new(
-        io: &I,
-        topic: &Str,
-        options: &LoadOptions,
-    ) -> Result<Option<Self>, LoadError> {
+    pub(super) fn new(io: &I, topic: &Str, options: &Loader) -> Result<Option<Self>, LoadError> {
         if options.consumer.group_id.is_none() {
             return Ok(None);
         }
@@ -62,7 +58,7 @@ impl<I: Io> GroupMember<I> {
             max_partition_fetch_bytes: 1,
             ..options.consumer.clone()
         };
-        let mut consumer = Consumer::new(io.clone(), &options.bootstrap, config)?;
+        let mut consumer = options.consumer(io, config)?;
         consumer.subscribe([topic.clone()])?;
         Ok(Some(Self {
             io: io.clone(),

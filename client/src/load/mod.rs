@@ -12,6 +12,7 @@ mod columns;
 mod error;
 mod files;
 mod format;
+mod loader;
 mod local_store;
 mod member;
 mod migration;
@@ -35,16 +36,17 @@ mod topic;
 pub use columns::ColumnHistory;
 pub use error::LoadError;
 pub use format::{EncodeError, Format, Lines, LinesRows, Rows};
+pub use loader::Loader;
 pub use local_store::{LocalFile, LocalStore};
 pub use ottla_core::load::{
     Decision, Layout, LoadConfig, Loaded, Stopped, decision_name, field_folder,
 };
-pub use plan::{PartitionPlan, decided, lost, plan_topic};
+pub use plan::{PartitionPlan, decided, lost, plan_topic, plan_topic_with};
 pub use progress::{PartitionProgress, Progress};
 pub use settings::SettingsMismatch;
 pub use store::{Store, StoreError, StoreFile};
 pub use table::{Manifest, Manifests, PlainManifests, Table, TableError, TableFile};
-pub use topic::load_topic;
+pub use topic::{load_topic, load_topic_with};
 
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::load::*;

@@ -18,7 +18,7 @@ use ottla_io::Io;
 use ottla_wire::records::BatchError;
 
 use super::{
-    Format, LoadError, LoadOptions, PartitionProgress, Stop, Store, StoreError,
+    Format, LoadError, Loader, PartitionProgress, Stop, Store, StoreError,
     files::{Files, RangeSpec},
     plan,
     scheduler::{Contention, RunResult, RunSpec},
@@ -61,7 +61,7 @@ pub(super) struct PartitionLoad<I: Io, S: Store, F: Format> {
     consumer: Consumer<I>,
     store: S,
     format: F,
-    options: Arc<LoadOptions>,
+    options: Loader,
     progress: Arc<PartitionProgress>,
     stop: Stop,
     /// Whether other partitions are waiting for this load's slot.
@@ -94,7 +94,7 @@ impl<I: Io, S: Store, F: Format> PartitionLoad<I, S, F> {
         stop: Stop,
         contention: Contention,
     ) -> Self {
-        let (io, options) = (source.io.clone(), Arc::clone(&source.options));
+        let (io, options) = (source.io.clone(), source.options.clone());
         let partition = TopicPartition::new(source.topic.clone(), partition);
         let config = ConsumerConfig {
             group_id: None,

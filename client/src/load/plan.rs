@@ -7,7 +7,9 @@ use ottla_core::load::{Decision, decision_name, lost_name};
 use ottla_io::Io;
 use ottla_wire::Str;
 
-use super::{Format, LoadError, LoadOptions, Store, settings, store::run_concurrently, topic};
+use super::{
+    Format, LoadError, LoadOptions, Loader, Store, settings, store::run_concurrently, topic,
+};
 use crate::OffsetSpec;
 
 /// The loaded and remaining offsets of a partition.
@@ -50,6 +52,21 @@ pub async fn plan_topic<I: Io, S: Store, F: Format>(
     format: &F,
     options: &LoadOptions,
 ) -> Result<Vec<PartitionPlan>, LoadError> {
+    let loader = Loader::new(options.clone().into(), Default::default());
+    plan_topic_with(io, topic, store, format, &loader).await
+}
+
+/// Like [`plan_topic`], over TLS or SASL.
+///
+/// # Errors
+/// As for [`plan_topic`].
+pub async fn plan_topic_with<I: Io, S: Store, F: Format>(
+    io: &I,
+    topic: &str,
+    store: &S,
+    format: &F,
+    options: &Loader,
+) -> Result<Vec<PartitionPlan>, LoadError> {
     let topic = Str::from(topic);
     let described = topic::describe(io, &topic, options).await?;
     let wanted = topic::wanted(&described, options)?;
@@ -66,7 +83,7 @@ pub(super) async fn partitions<I: Io, S: Store>(
     wanted: &BTreeSet<i32>,
     first: i32,
     store: &S,
-    options: &LoadOptions,
+    options: &Loader,
 ) -> Result<Vec<PartitionPlan>, LoadError> {
     let ends = |end| topic::ends(io, topic, wanted, end, options);
     let starts = ends(OffsetSpec::Earliest).await?;

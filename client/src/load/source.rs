@@ -6,7 +6,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
     time::Duration,
 };
 
@@ -15,7 +14,7 @@ use ottla_io::Io;
 use ottla_wire::{Str, Uuid};
 use tokio::sync::Mutex;
 
-use super::{LoadError, LoadOptions, topic};
+use super::{LoadError, Loader, topic};
 use crate::{
     Client, ConnectError, OffsetAndTimestamp, OffsetSpec, PerPartition, TopicPartition,
     metadata::Topic,
@@ -28,7 +27,7 @@ const OFFSETS_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Source<I: Io> {
     pub(super) io: I,
     pub(super) topic: Str,
-    pub(super) options: Arc<LoadOptions>,
+    pub(super) options: Loader,
     /// Holds the metadata cache. Each consumer shares it but has its own connections.
     pub(super) client: Client<I>,
     /// Detects a topic that was recreated under the same name.
@@ -59,12 +58,12 @@ impl<I: Io> Source<I> {
         io: &I,
         topic: &Str,
         id: Uuid,
-        options: &Arc<LoadOptions>,
+        options: &Loader,
     ) -> Result<Self, ConnectError> {
         Ok(Self {
             io: io.clone(),
             topic: topic.clone(),
-            options: Arc::clone(options),
+            options: options.clone(),
             client: topic::client(io, options)?,
             id,
             last_check: Mutex::default(),

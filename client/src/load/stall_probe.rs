@@ -19,7 +19,7 @@ use ottla_wire::{
     records::{BatchError, batches},
 };
 
-use super::{LoadError, LoadOptions};
+use super::{LoadError, Loader};
 use crate::{
     BrokerError, Client, ConnectError, IsolationLevel, PartitionError, PerPartition,
     TopicPartition, client::ConnectionKind,
@@ -83,11 +83,11 @@ impl<'a, I: Io> StallProbe<'a, I> {
     pub(super) fn new(
         io: &I,
         partition: &'a TopicPartition,
-        options: &LoadOptions,
+        options: &Loader,
     ) -> Result<Self, ConnectError> {
         let config = options.consumer.client.clone();
         Ok(Self {
-            client: Client::new(io.clone(), &options.bootstrap, config)?,
+            client: options.client(io, config)?,
             partition,
             isolation: options.consumer.isolation_level,
         })

@@ -14,7 +14,7 @@ use ottla_io::Io;
 use ottla_wire::{Str, Uuid};
 
 use super::{
-    Format, LoadError, LoadOptions, Stop, Store,
+    Format, LoadError, Loader, Stop, Store,
     member::GroupMember,
     migration, settings,
     store::{TimeoutStore, with_timeout},
@@ -45,7 +45,7 @@ pub(super) struct StartupState {
 pub(super) struct Startup<'a, I: Io> {
     io: &'a I,
     topic: &'a Str,
-    options: &'a LoadOptions,
+    options: &'a Loader,
     stop: &'a Stop,
     since: Instant,
     wait: Duration,
@@ -56,7 +56,7 @@ pub(super) struct Startup<'a, I: Io> {
 }
 
 impl<'a, I: Io> Startup<'a, I> {
-    pub(super) fn new(io: &'a I, topic: &'a Str, options: &'a LoadOptions, stop: &'a Stop) -> Self {
+    pub(super) fn new(io: &'a I, topic: &'a Str, options: &'a Loader, stop: &'a Stop) -> Self {
         Self {
             io,
             topic,

@@ -24,6 +24,8 @@ use ottla_wire::{
     transaction::EndTxnMarker,
 };
 
+use crate::security::Connector;
+
 use super::{
     broker::{Broker, Piece, TOPIC, batch, stretched},
     source::Source,
@@ -385,8 +387,9 @@ fn topic_counts_as_recreated_only_after_repeated_confirmation() {
 fn concurrent_topic_checks_share_one_response_or_error() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 3, Vec::new()).await;
-        let (id, options) = (Uuid::from_parts(1, 1), Arc::new(options(&broker)));
-        let source = Source::new(&io, &TOPIC.into(), id, &options).unwrap();
+        let id = Uuid::from_parts(1, 1);
+        let loader = Loader::new(Arc::new(options(&broker)), Connector::default());
+        let source = Source::new(&io, &TOPIC.into(), id, &loader).unwrap();
         for (refused, requests) in [(None, 1), (Some(ErrorCode::TopicAuthorizationFailed), 2)] {
             broker.topic().refused = refused;
             let now = io.now().monotonic;

@@ -13,7 +13,7 @@ use ottla_io::{Io, Task, TaskLost};
 use ottla_wire::{ErrorCode, Str};
 
 use super::{
-    Format, LoadError, LoadOptions, PartitionPlan, Progress, Stop, Store,
+    Format, LoadError, LoadOptions, Loader, PartitionPlan, Progress, Stop, Store,
     error::is_permanent_error,
     member::GroupMember,
     partition::{Origin, PartitionLoad},
@@ -26,8 +26,9 @@ use super::{
 use crate::{
     Client, ClientConfig, ConnectError, OffsetSpec, PartitionError, TopicPartition,
     admin::{Admin, AdminError},
-    consumer::{Consumer, ConsumerConfig},
+    consumer::ConsumerConfig,
     metadata::Topic,
+    security::Connector,
 };
 
 /// How often follow mode checks for new partitions.
@@ -63,6 +64,23 @@ pub async fn load_topic<I: Io, S: Store, F: Format>(
     progress: &Progress,
     stop: &Stop,
 ) -> Result<(), LoadError> {
+    let loader = Loader::new(Arc::clone(options), Connector::default());
+    load_topic_with(io, topic, store, format, &loader, progress, stop).await
+}
+
+/// Like [`load_topic`], over TLS or SASL.
+///
+/// # Errors
+/// As for [`load_topic`].
+pub async fn load_topic_with<I: Io, S: Store, F: Format>(
+    io: &I,
+    topic: &str,
+    store: &S,
+    format: &F,
+    options: &Loader,
+    progress: &Progress,
+    stop: &Stop,
+) -> Result<(), LoadError> {
     let topic = Str::from(topic);
     let mut start = Startup::new(io, &topic, options, stop);
     let StartupState {
@@ -82,7 +100,7 @@ pub async fn load_topic<I: Io, S: Store, F: Format>(
         topic,
         store: store.clone(),
         format: format.clone(),
-        options: Arc::clone(options),
+        options: options.clone(),
         progress: progress.clone(),
         source: Arc::new(source),
         // Without a group, this loader owns all partitions.
@@ -117,20 +135,20 @@ pub async fn load_topic<I: Io, S: Store, F: Format>(
 }
 
 /// Creates a client for the bootstrap servers.
-pub(super) fn client<I: Io>(io: &I, options: &LoadOptions) -> Result<Client<I>, ConnectError> {
+pub(super) fn client<I: Io>(io: &I, options: &Loader) -> Result<Client<I>, ConnectError> {
     let config = ClientConfig {
         // A Metadata request must not create the topic.
         allow_auto_create_topics: false,
         ..options.consumer.client.clone()
     };
-    Client::new(io.clone(), &options.bootstrap, config)
+    options.client(io, config)
 }
 
 /// Fetches a topic's metadata, retrying if the topic is unknown.
 pub(super) async fn describe<I: Io>(
     io: &I,
     topic: &Str,
-    options: &LoadOptions,
+    options: &Loader,
 ) -> Result<Topic, LoadError> {
     let admin = Admin::with_client(client(io, options)?);
     let is_missing = |error: &AdminError| match error {
@@ -157,7 +175,7 @@ pub(super) async fn describe<I: Io>(
 }
 
 /// The partitions to load. Fails if a requested partition does not exist.
-pub(super) fn wanted(topic: &Topic, options: &LoadOptions) -> Result<BTreeSet<i32>, LoadError> {
+pub(super) fn wanted(topic: &Topic, options: &Loader) -> Result<BTreeSet<i32>, LoadError> {
     let existing: BTreeSet<i32> = topic.partitions.iter().map(|one| one.index).collect();
     if let Some(missing) = options.partitions.difference(&existing).next() {
         return Err(LoadError::NoPartition(TopicPartition::new(
@@ -177,13 +195,13 @@ pub(super) async fn ends<I: Io>(
     topic: &Str,
     partitions: &BTreeSet<i32>,
     end: OffsetSpec,
-    options: &LoadOptions,
+    options: &Loader,
 ) -> Result<BTreeMap<i32, i64>, LoadError> {
     let config = ConsumerConfig {
         group_id: None,
         ..options.consumer.clone()
     };
-    let consumer = Consumer::new(io.clone(), &options.bootstrap, config)?;
+    let consumer = options.consumer(io, config)?;
     let named = |partition: &i32| TopicPartition::new(topic.clone(), *partition);
     let wanted = partitions.iter().map(|one| (named(one), end)).collect();
     let mut responses = consumer.list_offsets(&wanted).await;
@@ -206,7 +224,7 @@ struct TopicLoad<I: Io, S: Store, F: Format> {
     topic: Str,
     store: S,
     format: F,
-    options: Arc<LoadOptions>,
+    options: Loader,
     progress: Progress,
     source: Arc<Source<I>>,
     wanted: BTreeSet<i32>,
@@ -318,11 +336,7 @@ impl<I: Io, S: Store, F: Format> TopicLoad<I, S, F> {
 
     /// Computes each partition's backlog concurrently with the load, for progress reporting only.
     fn survey(&self) -> impl Future<Output = Vec<PartitionPlan>> + use<I, S, F> {
-        let (io, store, options) = (
-            self.io.clone(),
-            self.store.clone(),
-            Arc::clone(&self.options),
-        );
+        let (io, store, options) = (self.io.clone(), self.store.clone(), self.options.clone());
         let (topic, wanted, first) = (self.topic.clone(), self.wanted.clone(), self.first);
         async move {
             let plans = plan::partitions(&io, &topic, &wanted, first, &store, &options).await;

@@ -68,6 +68,7 @@ use crate::{
     client::{Client, ClientConfig, TopicError},
     error::ConnectError,
     metadata::Metadata,
+    security::Connector,
     sync::{Flag, lock},
     types::TopicPartition,
 };
@@ -131,6 +132,7 @@ pub struct ProducerBuilder<I: Io> {
     io: I,
     bootstrap: Vec<String>,
     config: ProducerConfig,
+    connector: Connector,
 }
 
 macro_rules! setters {
@@ -179,14 +181,22 @@ impl<I: Io> ProducerBuilder<I> {
         self
     }
 
+    /// Connects with TLS or SASL.
+    #[must_use]
+    pub fn connector(mut self, connector: Connector) -> Self {
+        self.connector = connector;
+        self
+    }
+
     /// Creates the producer. It connects when the first record is sent.
     pub fn build(self) -> Result<Producer<I>, ConnectError> {
         let Self {
             io,
             bootstrap,
             config,
+            connector,
         } = self;
-        let client = Client::new(io, &bootstrap, config.client.clone())?;
+        let client = Client::with_connector(io, &bootstrap, config.client.clone(), connector)?;
         let partitioner = Partitioner::new(client.io.random_u64(), config.batch_size);
         let inner = Arc::new(Inner {
             accumulator: Mutex::new(Accumulator::new(config.accumulator())),
@@ -224,6 +234,7 @@ impl<I: Io> Producer<I> {
             io,
             bootstrap,
             config: ProducerConfig::default(),
+            connector: Connector::default(),
         }
     }
 

@@ -110,8 +110,9 @@ fn skip_gaps_records_truncation_and_continues() {
 fn records_from_another_topic_id_cause_retriable_error() {
     real::run(|io| async move {
         let broker = Broker::start(&io, 1, Vec::new()).await;
-        let (id, options) = (Uuid::from_parts(1, 1), Arc::new(options(&broker)));
-        let source = Source::new(&io, &TOPIC.into(), id, &options).unwrap();
+        let id = Uuid::from_parts(1, 1);
+        let loader = Loader::new(Arc::new(options(&broker)), Connector::default());
+        let source = Source::new(&io, &TOPIC.into(), id, &loader).unwrap();
         // Old brokers do not return topic IDs.
         for same in [id, Uuid::ZERO] {
             source.compare(same).await.unwrap();

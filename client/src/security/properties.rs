@@ -1,0 +1,166 @@
+//! A Kafka client properties file, as `--command-config` names it.
+
+use std::{fmt, time::Duration};
+
+use ottla_core::{
+    config::{Entries, properties},
+    security::{jaas, sasl::Mechanism},
+};
+use ottla_io::{
+    Io,
+    tls::{Tls, TlsSettings},
+};
+
+use super::{Connector, Login, SecurityError};
+use crate::ClientConfig;
+
+/// The keys that take effect, besides [`TlsSettings::KEYS`].
+const KEYS: [&str; 22] = [
+    "bootstrap.servers",
+    "client.id",
+    "default.api.timeout.ms",
+    "request.timeout.ms",
+    "sasl.jaas.config",
+    "sasl.kerberos.service.name",
+    "sasl.login.callback.handler.class",
+    "sasl.mechanism",
+    "sasl.mechanisms",
+    "sasl.oauthbearer.client.credentials.client.id",
+    "sasl.oauthbearer.client.credentials.client.secret",
+    "sasl.oauthbearer.client.id",
+    "sasl.oauthbearer.client.secret",
+    "sasl.oauthbearer.header.urlencode",
+    "sasl.oauthbearer.jwt.retriever.class",
+    "sasl.oauthbearer.method",
+    "sasl.oauthbearer.scope",
+    "sasl.oauthbearer.token.endpoint.url",
+    "sasl.password",
+    "sasl.username",
+    "security.protocol",
+    "socket.connection.setup.timeout.ms",
+];
+
+/// Client settings by Kafka's keys. The common librdkafka keys for credentials also work.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct ClientProperties(Entries);
+
+impl fmt::Debug for ClientProperties {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.keys()).finish()
+    }
+}
+
+impl ClientProperties {
+    /// Parses a properties file.
+    ///
+    /// # Errors
+    /// If the file is malformed.
+    pub fn parse(file: &[u8]) -> Result<Self, SecurityError> {
+        let entries = properties::parse(file).map_err(|error| SecurityError(error.to_string()))?;
+        Ok(Self(entries))
+    }
+
+    /// Reads the file of `--command-config`, if any, and applies `KEY=VALUE` overrides.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or an override has no `=`.
+    pub fn load(
+        file: Option<(&std::path::Path, std::io::Result<Vec<u8>>)>,
+        overrides: &[String],
+    ) -> Result<Self, SecurityError> {
+        let mut properties = Self::default();
+        if let Some((path, contents)) = file {
+            let in_file = |cause: String| SecurityError(format!("{}: {cause}", path.display()));
+            let contents = contents.map_err(|error| in_file(error.to_string()))?;
+            properties = Self::parse(&contents).map_err(|error| in_file(error.0))?;
+        }
+        for given in overrides {
+            let pair = given.split_once('=');
+            let (key, value) = pair.ok_or_else(|| SecurityError("-X needs KEY=VALUE".into()))?;
+            properties.set(key.trim(), value);
+        }
+        Ok(properties)
+    }
+
+    /// Sets or replaces a value.
+    pub fn set(&mut self, key: &str, value: &str) {
+        self.0.insert(key.to_owned(), value.to_owned());
+    }
+
+    /// A value, without surrounding white space.
+    #[must_use]
+    pub fn get(&self, key: &str) -> Option<&str> {
+        self.0.get(key).map(|value| value.trim())
+    }
+
+    /// A warning that names the keys without effect, if there are any. The broken-off line of a JAAS
+    /// entry also looks like a key, but only its value is secret.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        let keys = self.0.keys().map(String::as_str);
+        let unused = keys.filter(|key| !KEYS.contains(key) && !TlsSettings::KEYS.contains(key));
+        let unused: Vec<_> = unused.collect();
+        (!unused.is_empty()).then(|| format!("properties without effect: {}", unused.join(", ")))
+    }
+
+    /// Copies the client id and the timeouts to `config`.
+    ///
+    /// # Errors
+    /// If a timeout is not a number.
+    pub fn apply(&self, config: &mut ClientConfig) -> Result<(), SecurityError> {
+        if let Some(id) = self.get("client.id") {
+            id.clone_into(&mut config.client_id);
+        }
+        for (key, timeout) in [
+            ("request.timeout.ms", &mut config.request_timeout),
+            ("default.api.timeout.ms", &mut config.api_timeout),
+            (
+                "socket.connection.setup.timeout.ms",
+                &mut config.connect_timeout,
+            ),
+        ] {
+            let invalid = |_| SecurityError(format!("{key} must be a number of milliseconds"));
+            if let Some(ms) = self.get(key) {
+                *timeout = Duration::from_millis(ms.parse::<u32>().map_err(invalid)?.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the stores, and builds the connector for `security.protocol`.
+    ///
+    /// # Errors
+    /// If a setting is missing or invalid, or a store cannot be read.
+    pub async fn connector<I: Io>(&self, io: &I) -> Result<Connector, SecurityError> {
+        let get = |key: &str| self.get(key).map(str::to_owned);
+        let invalid = |key, values| SecurityError(format!("{key} must be {values}"));
+        let protocol = self.get("security.protocol").map(str::to_ascii_uppercase);
+        let (has_tls, has_sasl) = match protocol.as_deref() {
+            None | Some("PLAINTEXT") => (false, false),
+            Some("SSL") => (true, false),
+            Some("SASL_PLAINTEXT") => (false, true),
+            Some("SASL_SSL") => (true, true),
+            Some(_) => {
+                let values = "PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL";
+                return Err(invalid("security.protocol", values));
+            }
+        };
+        let (mut tls, mut login) = (None, None);
+        if has_tls {
+            tls = Some(Tls::new(&TlsSettings::new(&get)?.read(io.disk()).await?)?);
+        }
+        if has_sasl {
+            let name = self.get("sasl.mechanism").or(self.get("sasl.mechanisms"));
+            let values = "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER or GSSAPI";
+            let mechanism = name.map_or(Some(Mechanism::Gssapi), Mechanism::parse);
+            let mechanism = mechanism.ok_or_else(|| invalid("sasl.mechanism", values))?;
+            let module = self
+                .get("sasl.jaas.config")
+                .map(jaas::parse_entry)
+                .transpose();
+            let module = module.map_err(|it| SecurityError(format!("sasl.jaas.config: {it}")))?;
+            login = Some(Login::new(io, mechanism, module.as_ref(), &get).await?);
+        }
+        Ok(Connector::new(tls, login))
+    }
+}
