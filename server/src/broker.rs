@@ -14,7 +14,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use ottla_core::replication::Throttle;
+use ottla_core::{metadata::ConfigResource, replication::Throttle};
 use ottla_io::Io;
 
 pub use self::fetch_sessions::{FetchSessionKey, FetchSessions};
@@ -26,9 +26,11 @@ pub(crate) use self::{
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::broker::*;
 use crate::{
+    context::RequestContext,
     coordinator::Groups,
     metadata::{self, Metadata},
     metrics::Metrics,
+    security::{Access, Listeners, Quotas},
     settings::BrokerSettings,
     storage::{OpenError, Storage},
     validation::Validation,
@@ -61,8 +63,28 @@ pub struct Broker<I: Io> {
     pub(crate) large_requests: LargeRequests,
     /// Enforces `leader.replication.throttled.rate`.
     pub(crate) throttle: Mutex<Throttle>,
+    /// The TLS and SASL state of the listeners.
+    pub(crate) listeners: Listeners,
+    /// What clients have used of their quotas.
+    pub(crate) quotas: Quotas,
     /// The node's metrics registry.
     pub metrics: Metrics,
+}
+
+impl<I: Io> Broker<I> {
+    /// The rights of a request's caller.
+    pub(crate) fn access<'a>(&'a self, context: &'a RequestContext) -> Access<'a> {
+        let authorizer = self.settings.security.authorizer.as_ref();
+        let denials = &self.metrics.security.denied_operations;
+        Access::new(authorizer, &self.metadata.cache, context, denials)
+    }
+
+    /// Applies changed TLS stores, and this node's dynamic TLS configuration.
+    pub(crate) async fn reload_tls_stores(&self) {
+        let own = ConfigResource::broker(self.settings.node_id);
+        let dynamic = self.metadata.cache.image().configs(&own).clone();
+        Box::pin(self.listeners.reload(&self.io, &self.settings, &dynamic)).await;
+    }
 }
 
 /// Why a broker cannot start.
@@ -94,6 +116,9 @@ pub enum StartError {
         /// The operating system's error.
         source: io::Error,
     },
+    /// A listener's TLS or SASL settings are unusable. The text names the setting.
+    #[error("{0}")]
+    Security(String),
 }
 
 fn bind_reason(address: &SocketAddr, source: &io::Error) -> String {

@@ -20,11 +20,13 @@ mod load;
 mod own_keys;
 mod providers;
 mod secrets;
+mod security;
 mod spelling;
 
 pub(crate) use acted_on::{RACK_AWARE_SELECTOR, acts_on};
 pub use environment::Environment;
 pub use error::ConfigError;
+pub use security::SecuritySettings;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -93,6 +95,7 @@ pub struct BrokerConfig {
     pub reserve_bytes: u64,
     /// Keys whose values come from a config provider and may be secrets.
     pub(crate) secret_keys: BTreeSet<String>,
+    pub(crate) security: SecuritySettings,
     file_warnings: Vec<String>,
     begins_alone: bool,
 }
@@ -101,6 +104,7 @@ pub struct BrokerConfig {
 fn is_known_key(name: &str, entries: &Entries) -> bool {
     broker_key(name).is_some()
         || own_keys::KEYS.contains(&name)
+        || security::AUTHORIZER_KEYS.contains(&name)
         || providers::is_provider_key(name, entries)
 }
 
@@ -151,7 +155,8 @@ impl BrokerConfig {
             file: &entries,
         })?;
         let metadata_log_dir = text.text("metadata.log.dir").map(PathBuf::from);
-        Ok(Self {
+        let security = SecuritySettings::new(&text, listeners.iter().chain(&controller_listeners))?;
+        let config = Self {
             node_id,
             roles,
             cluster_id: own_keys::text(&entries, "ottla.cluster.id"),
@@ -166,13 +171,15 @@ impl BrokerConfig {
             advertised_listeners,
             wildcard_listeners,
             advertised_controller,
-            without_effect: acted_on::without_effect(&entries),
+            without_effect: acted_on::without_effect(&entries, &security),
+            security,
             unknown_keys,
             entries,
             secret_keys: BTreeSet::new(),
             file_warnings: Vec::new(),
             begins_alone,
-        })
+        };
+        config.check_inter_broker_protocol().map(|()| config)
     }
 
     /// Whether this is a standalone node: it bootstraps its own cluster and has no controller
@@ -188,18 +195,21 @@ impl BrokerConfig {
         self.begins_alone
     }
 
-    /// The inter-broker listener: `inter.broker.listener.name`, or else the listener named
-    /// PLAINTEXT as in Kafka, or else the first.
+    /// The inter-broker listener: `inter.broker.listener.name`, or else the listener named after
+    /// `security.inter.broker.protocol` as in Kafka, or else the first.
     #[must_use]
     pub fn inter_broker_listener(&self) -> String {
         let named = self.get_text("inter.broker.listener.name");
         let named = named.map(|name| name.to_uppercase());
-        let plain = || {
+        let by_protocol = || {
             let mut listeners = self.listeners.iter();
-            let plain = listeners.find(|listener| listener.name == "PLAINTEXT");
-            plain.or(self.listeners.first()).map(|l| l.name.clone())
+            let protocol = self
+                .get_text("security.inter.broker.protocol")
+                .unwrap_or_default();
+            let found = listeners.find(|listener| listener.name.eq_ignore_ascii_case(&protocol));
+            found.or(self.listeners.first()).map(|l| l.name.clone())
         };
-        named.or_else(plain).unwrap_or_default()
+        named.or_else(by_protocol).unwrap_or_default()
     }
 
     /// Whether a listener binds a wildcard address without an advertised host, so that the
@@ -456,14 +466,6 @@ fn split_listeners(
     let (controller, broker): (Vec<_>, Vec<_>) = all.into_iter().partition(is_controller);
     if roles.broker && broker.is_empty() {
         return Err(ConfigError::NoListener);
-    }
-    for listener in broker.iter().chain(&controller) {
-        if listener.protocol != listeners::SecurityProtocol::Plaintext {
-            return Err(ConfigError::NotSupported {
-                key: format!("security protocol of listener {}", listener.name),
-                value: listener.protocol.name().to_owned(),
-            });
-        }
     }
     Ok((broker, controller))
 }

@@ -3,12 +3,17 @@
 use std::{
     net::SocketAddr,
     sync::{
-        Arc, OnceLock,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
-use ottla_core::time::Instant;
+use ottla_core::{
+    config::listeners::SecurityProtocol,
+    security::{Caller, Principal, TopicGrants},
+    time::Instant,
+};
 use ottla_wire::{Str, messages::ApiKey};
 
 /// The header fields and the connection of one request.
@@ -24,9 +29,21 @@ pub struct RequestContext {
     pub client_id: Option<Str>,
     /// The connection that received the request.
     pub connection: Arc<ConnectionInfo>,
+    /// The principal and address that the request is authorized for.
+    pub caller: Arc<Caller>,
+    /// Whether a broker has forwarded the request. The connection is then that broker's.
+    pub is_forwarded: bool,
 }
 
 impl RequestContext {
+    /// Whether the caller has authenticated in a way that allows managing delegation tokens. A
+    /// forwarding broker has checked the client's connection.
+    pub(crate) fn may_use_token_apis(&self) -> bool {
+        let (principal, protocol) = (self.caller.principal(), self.connection.client.protocol);
+        let is_authenticated = protocol.has_sasl() || *principal != Principal::anonymous();
+        !principal.is_from_token() && (self.is_forwarded || is_authenticated)
+    }
+
     /// The client's address in Kafka's format (`/127.0.0.1`). An IPv4-mapped IPv6 address is shown
     /// as IPv4.
     #[must_use]
@@ -63,9 +80,67 @@ pub struct ConnectionInfo {
     /// The monotonic time, in nanoseconds, of the last Fetch or ApiVersions response. A follower
     /// waits for that response before it sends its next fetch.
     pub fetch_answered: AtomicU64,
+    /// The client's identity and throttling.
+    pub client: ClientState,
+}
+
+/// The security state of a connection. The default is that of a plaintext listener.
+#[derive(Debug, Default)]
+pub struct ClientState {
+    pub(crate) protocol: SecurityProtocol,
+    /// Set by the TLS or SASL handshake. Re-authentication cannot change it.
+    caller: OnceLock<Arc<Caller>>,
+    pub(crate) grants: Mutex<TopicGrants>,
+    /// The monotonic time, in nanoseconds, until which no request may start; 0 if not muted.
+    muted_until: AtomicU64,
+    /// Nanoseconds of processing that no quota has been charged for yet.
+    processing_time: AtomicU64,
+}
+
+impl ClientState {
+    pub(crate) fn new(protocol: SecurityProtocol) -> Self {
+        Self {
+            protocol,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn mute_until(&self, until: Instant) {
+        self.muted_until.fetch_max(until.0, Ordering::Relaxed);
+    }
+
+    /// The end of a mute that has been set since the last call.
+    pub(crate) fn take_mute(&self) -> Option<Instant> {
+        let is_muted = self.muted_until.load(Ordering::Relaxed) != 0;
+        is_muted.then(|| Instant(self.muted_until.swap(0, Ordering::Relaxed)))
+    }
+
+    pub(crate) fn add_processing_time(&self, time: Duration) {
+        self.processing_time
+            .fetch_add(time.as_nanos() as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn take_processing_time(&self) -> Duration {
+        Duration::from_nanos(self.processing_time.swap(0, Ordering::Relaxed))
+    }
 }
 
 impl ConnectionInfo {
+    pub(crate) fn authenticate(&self, principal: Principal) {
+        let caller = || Arc::new(Caller::new(principal, self.peer.ip()));
+        self.client.caller.get_or_init(caller);
+    }
+
+    /// The caller of a request. `None` if the request needs a login that has not happened.
+    pub(crate) fn caller(&self, api: ApiKey) -> Option<Arc<Caller>> {
+        self.client.caller.get().cloned().or_else(|| {
+            use ApiKey::{ApiVersions, SaslAuthenticate, SaslHandshake};
+            let is_allowed = self.client.protocol == SecurityProtocol::Plaintext
+                || matches!(api, ApiVersions | SaslHandshake | SaslAuthenticate);
+            is_allowed.then(|| Arc::new(Caller::new(Principal::anonymous(), self.peer.ip())))
+        })
+    }
+
     /// Records that a response is sent at `now`.
     pub(crate) fn on_response(&self, api: ApiKey, now: Instant) {
         if matches!(api, ApiKey::Fetch | ApiKey::ApiVersions) {
@@ -105,6 +180,7 @@ mod tests {
             local: peer.parse().unwrap(),
             client_software: OnceLock::new(),
             fetch_answered: AtomicU64::default(),
+            client: ClientState::default(),
         }
     }
 
@@ -132,6 +208,8 @@ mod tests {
                 correlation_id: 0,
                 client_id: None,
                 connection: Arc::new(connection(peer)),
+                caller: connection(peer).caller(ApiKey::JoinGroup).unwrap(),
+                is_forwarded: false,
             };
             context.client_host()
         };

@@ -6,7 +6,8 @@
 //! 2. [`net`] splits connections into frames.
 //! 3. [`dispatch`] decodes requests and encodes responses.
 //! 4. [`handlers`] serve each API.
-//! 5. [`broker`] holds the state that all requests share, including [`settings`] and [`metrics`].
+//! 5. [`broker`] holds the state that all requests share, including `security`, [`settings`] and
+//!    [`metrics`].
 //! 6. The drivers run the state machines: `replication` and `broker_lifecycle`, [`metadata`],
 //!    [`quorum`] and [`coordinator`], and [`storage`].
 //!
@@ -34,6 +35,7 @@ pub mod node;
 mod parallel_io;
 pub mod quorum;
 mod replication;
+mod security;
 pub mod settings;
 pub mod storage;
 mod validation;

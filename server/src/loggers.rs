@@ -20,6 +20,7 @@ const ROOT: &str = "root";
 /// The modules that log, sorted.
 const MODULES: &[&str] = &[
     "ottla",
+    "ottla.authorizer",
     "ottla.broker",
     "ottla.coordinator",
     "ottla.dispatch",
@@ -28,6 +29,7 @@ const MODULES: &[&str] = &[
     "ottla.net",
     "ottla.quorum",
     "ottla.replication",
+    "ottla.security",
     "ottla.storage",
     "ottla_core",
     "ottla_core.broker_lifecycle",

@@ -35,6 +35,15 @@ pub struct Metrics {
     pub connections: ConnectionMetrics,
     /// Produce and fetch throughput.
     pub records: RecordMetrics,
+    pub(crate) security: SecurityMetrics,
+}
+
+/// Failed logins, denials and throttling.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SecurityMetrics {
+    pub(crate) failed_authentications: Counter,
+    pub(crate) denied_operations: Counter,
+    pub(crate) throttled_requests: Counter,
 }
 
 /// Request counts and latencies, by API.
@@ -57,7 +66,7 @@ pub struct ConnectionMetrics {
     pub open: Gauge,
     /// Connections accepted since startup.
     pub accepted: Counter,
-    /// Connections rejected because of `max.connections.per.ip`.
+    /// Connections rejected because of `max.connections.per.ip` or `connection_creation_rate`.
     pub refused: Counter,
     /// Connections closed because of a malformed or unsupported request.
     pub misbehaved: Counter,
@@ -106,6 +115,7 @@ impl Metrics {
             requests: RequestMetrics::register(&mut registry, served),
             connections: ConnectionMetrics::register(&mut registry),
             records: RecordMetrics::register(&mut registry),
+            security: SecurityMetrics::register(&mut registry),
             registry: Arc::default(),
         };
         Self {
@@ -188,6 +198,28 @@ impl RequestMetrics {
     }
 }
 
+impl SecurityMetrics {
+    fn register(registry: &mut Registry) -> Self {
+        let metrics = Self::default();
+        registry.register(
+            "failed_authentications",
+            "Connections closed in a TLS or SASL handshake",
+            metrics.failed_authentications.clone(),
+        );
+        registry.register(
+            "denied_operations",
+            "Operations that the authorizer denied",
+            metrics.denied_operations.clone(),
+        );
+        registry.register(
+            "throttled_requests",
+            "Responses with a throttle time",
+            metrics.throttled_requests.clone(),
+        );
+        metrics
+    }
+}
+
 impl ConnectionMetrics {
     fn register(registry: &mut Registry) -> Self {
         let metrics = Self::default();
@@ -199,7 +231,7 @@ impl ConnectionMetrics {
         );
         registry.register(
             "connections_refused",
-            "Connections rejected by max.connections.per.ip",
+            "Connections rejected by max.connections.per.ip or connection_creation_rate",
             metrics.refused.clone(),
         );
         registry.register(

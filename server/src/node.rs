@@ -6,7 +6,7 @@
 use std::{
     future::Future,
     net::SocketAddr,
-    sync::{Arc, Mutex, Once},
+    sync::{Arc, Mutex},
 };
 
 use ottla_core::{limits::SHUTDOWN_LINGER, metadata::Endpoint};
@@ -18,11 +18,11 @@ use crate::{
     broker_lifecycle::BrokerLifecycle,
     coordinator::Groups,
     dispatch,
-    handlers::describe_client_quotas,
-    metadata::{self, Metadata},
+    metadata::{self, Metadata, MetadataSettings},
     metrics::{Metrics, partitions::Partitions},
     net::Network,
     replication,
+    security::{Listeners, Quotas},
     settings::BrokerSettings,
     storage::Storage,
     validation::Validation,
@@ -42,8 +42,13 @@ impl<I: Io> Broker<I> {
     /// # Errors
     /// When a log directory cannot be used or a listener cannot be bound. Nothing is left running.
     pub async fn start(io: I, settings: BrokerSettings) -> Result<RunningBroker<I>, StartError> {
+        let opened = Box::pin(Listeners::open(&io, &settings)).await;
+        let (listeners, connectors) = opened.map_err(StartError::Security)?;
         let storage = Storage::open(io.clone(), settings.storage.clone()).await?;
-        let metadata = settings.metadata.clone();
+        let metadata = MetadataSettings {
+            connectors,
+            ..settings.metadata.clone()
+        };
         let metadata = match Metadata::start(io.clone(), metadata, storage.clone()).await {
             Ok(metadata) => metadata,
             Err(error) => {
@@ -56,11 +61,6 @@ impl<I: Io> Broker<I> {
         metadata
             .cache
             .add_listener(move |image, delta| listener_groups.publish(image, delta));
-        // A cluster node knows the cluster's quotas only once the first image is published.
-        let warned = Once::new();
-        metadata.cache.add_listener(move |image, _| {
-            warned.call_once(|| describe_client_quotas::warn_of_quotas(image))
-        });
         let node_id = settings.node_id;
         metadata.cache.add_listener(move |image, delta| {
             metadata::config_warnings::warn_of_configs(node_id, image, delta);
@@ -75,6 +75,8 @@ impl<I: Io> Broker<I> {
             storage: storage.clone(),
         }));
         let broker = Arc::new(Self {
+            quotas: Quotas::new(&settings.metadata.file),
+            listeners,
             io,
             settings,
             storage,

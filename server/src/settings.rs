@@ -10,7 +10,7 @@ use ottla_core::{
 };
 
 use crate::{
-    config::{BrokerConfig, RACK_AWARE_SELECTOR},
+    config::{BrokerConfig, RACK_AWARE_SELECTOR, SecuritySettings},
     coordinator::GroupSettings,
     loggers::Loggers,
     metadata::MetadataSettings,
@@ -50,6 +50,8 @@ pub struct BrokerSettings {
     pub loggers: Loggers,
     /// Keys whose values come from a config provider. DescribeConfigs reports them as sensitive.
     pub secret_keys: BTreeSet<String>,
+    /// The listeners' protocols, and the authorizer.
+    pub security: SecuritySettings,
 }
 
 impl BrokerSettings {
@@ -77,6 +79,7 @@ impl BrokerSettings {
                 .is_some_and(|class| class.trim() == RACK_AWARE_SELECTOR),
             loggers: Loggers::default(),
             secret_keys: config.secret_keys.clone(),
+            security: config.security.clone(),
         }
     }
 }

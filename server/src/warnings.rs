@@ -13,9 +13,16 @@ use ottla_core::{limits::WARNED_SOURCES_MAX, time::Instant};
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// The addresses that recently caused a warning.
-#[derive(Debug, Default)]
-pub(crate) struct Warnings {
-    sources: Mutex<BTreeMap<IpAddr, Warned>>,
+#[derive(Debug)]
+pub(crate) struct Warnings<S = IpAddr> {
+    sources: Mutex<BTreeMap<S, Warned>>,
+}
+
+impl<S> Default for Warnings<S> {
+    fn default() -> Self {
+        let sources = Mutex::default();
+        Self { sources }
+    }
 }
 
 #[derive(Debug)]
@@ -25,10 +32,10 @@ struct Warned {
     suppressed: u64,
 }
 
-impl Warnings {
+impl<S: Ord> Warnings<S> {
     /// Returns `None` to suppress a warning about `source`, or else the number suppressed since the
     /// last warning.
-    pub(crate) fn admit(&self, source: IpAddr, now: Instant) -> Option<u64> {
+    pub(crate) fn admit(&self, source: S, now: Instant) -> Option<u64> {
         let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(warned) = sources.get_mut(&source) {
             if now.since(warned.at) < INTERVAL {

@@ -10,7 +10,10 @@ use ottla_client::{
 use ottla_io::real::RealIo;
 use serde_json::{Value, json};
 
-use super::tool::{self, Cluster, Failure};
+use super::{
+    connection::Cluster,
+    tool::{self, Failure},
+};
 
 /// Describes a cluster and unregisters brokers.
 #[derive(Debug, Args)]
@@ -39,7 +42,7 @@ enum ClusterCommand {
 
 pub(crate) fn run(args: ClusterArgs) -> ExitCode {
     tool::run(|io| async move {
-        let admin = Admin::new(io, [&args.cluster.bootstrap_server])?;
+        let admin = args.cluster.admin(&io).await?;
         match args.command {
             ClusterCommand::Describe { json } => describe(&admin, json).await,
             ClusterCommand::Unregister { broker } => {

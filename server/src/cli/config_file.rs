@@ -10,7 +10,7 @@ use std::{
 use ottla::config::{BrokerConfig, Environment};
 use ottla_core::limits::CONFIG_FILE_BYTES_MAX;
 
-struct Host;
+pub(super) struct Host;
 
 impl Environment for Host {
     #[expect(
@@ -46,4 +46,21 @@ pub(super) fn load(file: Option<&Path>, overrides: &[String]) -> Result<BrokerCo
     let in_file = |error: &dyn std::error::Error| format!("{}: {error}", path.display());
     let bytes = Host.read(path).map_err(|error| in_file(&error))?;
     BrokerConfig::load(Some(&bytes), overrides, &Host).map_err(|error| in_file(&error))
+}
+
+/// Reads a small configuration file.
+pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
+    Host.read(path)
+}
+
+/// Passes the `krb5.conf` that `KAFKA_OPTS` names for Java on to MIT Kerberos.
+pub(super) fn export_krb5_config() {
+    let options = std::env::var("KAFKA_OPTS").unwrap_or_default();
+    let mut paths = options
+        .split_whitespace()
+        .filter_map(|it| it.strip_prefix("-Djava.security.krb5.conf="));
+    if let Some(path) = paths.next_back() {
+        // SAFETY: `main` calls this before it starts any thread.
+        unsafe { std::env::set_var("KRB5_CONFIG", path) };
+    }
 }

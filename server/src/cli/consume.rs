@@ -18,7 +18,10 @@ use ottla_client::{
 use ottla_io::real::RealIo;
 use serde_json::json;
 
-use super::tool::{self, Cluster, Failure};
+use super::{
+    connection::Cluster,
+    tool::{self, Failure},
+};
 
 /// Writes a topic's records to standard output, one per line, until stopped.
 ///
@@ -64,7 +67,8 @@ pub(crate) struct ConsumeArgs {
 
 pub(crate) fn run(args: ConsumeArgs) -> ExitCode {
     tool::run(|io| async move {
-        let admin = ottla_client::admin::Admin::new(io.clone(), [&args.cluster.bootstrap_server])?;
+        let session = args.cluster.session(&io).await?;
+        let admin = session.admin()?;
         let topic = admin.describe_topic(args.topic.as_str()).await;
         admin.close().await;
         let topic = topic.map_err(|e| tool::named(&format!("topic {}", args.topic), e))?;
@@ -85,7 +89,7 @@ pub(crate) fn run(args: ConsumeArgs) -> ExitCode {
         config.client.allow_auto_create_topics = false;
         // From here on, a signal must let the consumer commit its offsets and leave the group.
         let mut termination = io.termination()?;
-        let mut consumer = Consumer::new(io.clone(), [&args.cluster.bootstrap_server], config)?;
+        let mut consumer = Consumer::with_client(session.client(config.client.clone())?, config);
         if args.group.is_some() {
             consumer.subscribe([args.topic.as_str()]).map_err(failure)?;
         } else {

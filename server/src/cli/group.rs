@@ -10,7 +10,10 @@ use ottla_client::{
 use ottla_io::real::RealIo;
 use serde_json::json;
 
-use super::tool::{self, Cluster, Failure};
+use super::{
+    connection::Cluster,
+    tool::{self, Failure},
+};
 
 /// Manages consumer groups.
 #[derive(Debug, Args)]
@@ -85,7 +88,7 @@ struct ResetTarget {
 
 pub(crate) fn run(args: GroupArgs) -> ExitCode {
     tool::run(|io| async move {
-        let admin = Admin::new(io, [&args.cluster.bootstrap_server])?;
+        let admin = args.cluster.admin(&io).await?;
         match args.command {
             GroupCommand::List { json } => list(&admin, json).await,
             GroupCommand::Describe { group, json } => describe(&admin, &group, json).await,

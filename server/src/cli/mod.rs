@@ -2,9 +2,11 @@
 
 pub(crate) mod server;
 
+mod acl;
 mod cluster;
 mod config_file;
 mod config_warnings;
+mod connection;
 mod consume;
 mod group;
 mod lines;
@@ -12,11 +14,13 @@ mod log_format;
 mod metrics_http;
 mod partition;
 mod produce;
+mod quota;
 mod scram;
 mod size_limit;
 mod storage;
 mod tool;
 mod topic;
+mod user;
 
 use std::{
     io,
@@ -54,6 +58,12 @@ enum Command {
     Partition(partition::PartitionArgs),
     /// Describes a cluster and unregisters brokers.
     Cluster(cluster::ClusterArgs),
+    /// Manages ACLs.
+    Acl(acl::AclArgs),
+    /// Manages SCRAM users.
+    User(user::UserArgs),
+    /// Manages client quotas.
+    Quota(quota::QuotaArgs),
     /// Formats and inspects log directories.
     Storage(storage::StorageArgs),
     /// Writes a completion script for a shell.
@@ -83,6 +93,7 @@ pub(crate) fn run() -> ExitCode {
         let escaped = Ottla::try_parse_from(text::escaped_args());
         escaped.err().unwrap_or(error).exit()
     });
+    config_file::export_krb5_config();
     match parsed.command {
         None => server::run(&ServerArgs::default()),
         Some(Command::Server(args)) => server::run(&args),
@@ -92,6 +103,9 @@ pub(crate) fn run() -> ExitCode {
         Some(Command::Group(args)) => group::run(args),
         Some(Command::Partition(args)) => partition::run(args),
         Some(Command::Cluster(args)) => cluster::run(args),
+        Some(Command::Acl(args)) => acl::run(args),
+        Some(Command::User(args)) => user::run(args),
+        Some(Command::Quota(args)) => quota::run(args),
         Some(Command::Storage(args)) => storage::run(args),
         Some(Command::Completions { shell }) => {
             let mut command = Ottla::command();

@@ -10,7 +10,10 @@ use ottla_client::{
 use ottla_io::real::RealIo;
 use serde_json::json;
 
-use super::tool::{self, Cluster, Failure};
+use super::{
+    connection::Cluster,
+    tool::{self, Failure},
+};
 
 /// Reassigns partitions and elects leaders.
 #[derive(Debug, Args)]
@@ -51,7 +54,7 @@ enum PartitionCommand {
 
 pub(crate) fn run(args: PartitionArgs) -> ExitCode {
     tool::run(|io| async move {
-        let admin = Admin::new(io, [&args.cluster.bootstrap_server])?;
+        let admin = args.cluster.admin(&io).await?;
         match args.command {
             PartitionCommand::Elect {
                 partitions,

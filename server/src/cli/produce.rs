@@ -9,9 +9,10 @@ use ottla_client::producer::{
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
+    connection::Cluster,
     lines::{LineError, Lines, Mode, Warnings, is_blank},
     size_limit::SizeLimit,
-    tool::{self, Cluster, Failure},
+    tool::{self, Failure},
 };
 
 /// Writes the lines of standard input to a topic, one record per line.
@@ -86,7 +87,8 @@ pub(crate) fn run(args: ProduceArgs) -> ExitCode {
             template = template.header(key, value.to_owned());
         }
         // Connect now, to report a wrong address before the first record is read.
-        let admin = ottla_client::admin::Admin::new(io.clone(), [&args.cluster.bootstrap_server])?;
+        let session = args.cluster.session(&io).await?;
+        let admin = session.admin()?;
         let cluster = admin.describe_cluster().await?;
         let broker = cluster.brokers.first().map_or(-1, |broker| broker.id);
         let mut limit = SizeLimit::of(&io, &admin, &args.topic, broker).await;
@@ -97,7 +99,9 @@ pub(crate) fn run(args: ProduceArgs) -> ExitCode {
         // The producer estimates each header at up to 10 bytes more than it takes.
         let record_bytes = limit.bytes + 10 * template.headers.len();
         let defaults = ProducerConfig::default();
-        let producer = Producer::builder(io.clone(), [&args.cluster.bootstrap_server])
+        let producer = Producer::builder(io.clone(), [&session.bootstrap])
+            .connector(session.connector.clone())
+            .client(session.config(defaults.client.clone())?)
             .acks(acks)
             .compression(compression)
             .batch_size(128 << 10)

@@ -1,25 +1,9 @@
 //! Parses `--add-scram` into the metadata record of a user's SCRAM credential (RFC 5802).
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use ottla_core::security::scram::{Credential, ITERATIONS_MAX, ITERATIONS_MIN, ScramMechanism};
 use ottla_io::Random;
-use ottla_wire::{Str, metadata::UserScramCredentialRecord};
-use pbkdf2::{
-    hmac::{EagerHash, Hmac, KeyInit as _, Mac as _, digest::InvalidLength},
-    pbkdf2_hmac,
-    sha2::{Digest, Sha256, Sha512},
-};
-
-/// The default and minimum number of hash iterations.
-const ITERATIONS_MIN: i32 = 4096;
-/// The maximum that Kafka's brokers accept.
-const ITERATIONS_MAX: i32 = 16384;
-
-/// The discriminants are Kafka's `ScramMechanism` type codes.
-#[derive(Clone, Copy, Debug)]
-enum Mechanism {
-    Sha256 = 1,
-    Sha512 = 2,
-}
+use ottla_wire::metadata::UserScramCredentialRecord;
 
 /// A plain password, or one that has already been salted and hashed.
 enum Secret {
@@ -41,11 +25,8 @@ pub(super) fn credential(
         .trim()
         .split_once('=')
         .ok_or("no `=` after the mechanism")?;
-    let mechanism = match mechanism {
-        "SCRAM-SHA-256" => Mechanism::Sha256,
-        "SCRAM-SHA-512" => Mechanism::Sha512,
-        _ => return Err("the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512".into()),
-    };
+    let mechanism = ScramMechanism::parse(mechanism)
+        .ok_or("the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512")?;
     let fields = fields.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
     let fields = fields.ok_or("the fields must be enclosed in brackets")?;
     let (mut name, mut salt, mut iterations) = (None, None, ITERATIONS_MIN);
@@ -86,47 +67,12 @@ pub(super) fn credential(
         io.fill_random(&mut salt);
         salt
     });
-    let keys = match mechanism {
-        Mechanism::Sha256 => keys::<Sha256>(&secret, &salt, iterations),
-        Mechanism::Sha512 => keys::<Sha512>(&secret, &salt, iterations),
-    };
-    let (stored_key, server_key) = keys.map_err(|error| error.to_string())?;
-    Ok(UserScramCredentialRecord {
-        name: Str::from(name.to_owned()),
-        mechanism: mechanism as i8,
-        salt: salt.into(),
-        stored_key: stored_key.into(),
-        server_key: server_key.into(),
-        iterations,
-        ..Default::default()
-    })
-}
-
-/// Derives the stored key and the server key. Neither reveals the password.
-fn keys<D: EagerHash + Digest>(
-    secret: &Secret,
-    salt: &[u8],
-    iterations: i32,
-) -> Result<(Vec<u8>, Vec<u8>), InvalidLength> {
     let salted = match secret {
-        Secret::Salted(salted) => salted.clone(),
-        Secret::Password(password) => {
-            let mut salted = vec![0; <D as Digest>::output_size()];
-            pbkdf2_hmac::<D>(
-                password.as_bytes(),
-                salt,
-                iterations.unsigned_abs(),
-                &mut salted,
-            );
-            salted
-        }
+        Secret::Salted(salted) => salted,
+        Secret::Password(password) => mechanism.salt(&password, &salt, iterations),
     };
-    let sign = |text: &[u8]| {
-        let signed = Hmac::<D>::new_from_slice(&salted)?.chain_update(text);
-        Ok(signed.finalize().into_bytes())
-    };
-    let stored = D::digest(sign(b"Client Key")?);
-    Ok((stored.to_vec(), sign(b"Server Key")?.to_vec()))
+    let credential = Credential::from_salted(mechanism, &salted, &salt, iterations);
+    Ok(credential.into_record(name.into(), mechanism))
 }
 
 #[cfg(test)]

@@ -36,6 +36,9 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     advertise(&mut config);
     let mut settings = BrokerSettings::new(&config);
     settings.loggers = loggers;
+    settings
+        .security
+        .set_environment(std::sync::Arc::new(config_file::Host));
     match real::run(|io| serve(io, config, settings)) {
         Ok(code) => code,
         Err(error) => fail(&format!("cannot start the runtime: {error}")),

@@ -1,4 +1,4 @@
-//! Shared parts of the client commands: the bootstrap option, error reporting and table output.
+//! Shared parts of the client commands: error reporting and table output.
 //!
 //! Every function here that prints text escapes its control characters, because the text may come
 //! from a client or a broker.
@@ -11,27 +11,14 @@ use std::{
     process::ExitCode,
 };
 
-use clap::Args;
 use ottla_client::{
     BrokerError, ConnectError, ErrorCode, RequestError,
     admin::AdminError,
+    security::SecurityError,
     text::{escape, needs_escape},
 };
 use ottla_io::real::{self, RealIo};
 use unicode_width::UnicodeWidthStr as _;
-
-/// Connection options.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct Cluster {
-    /// Bootstrap brokers, as a comma-separated list of host:port.
-    #[arg(
-        long,
-        alias = "bootstrap",
-        default_value = "127.0.0.1:9092",
-        global = true
-    )]
-    pub(crate) bootstrap_server: String,
-}
 
 /// A command's error: a one-line message and an optional hint on how to fix it.
 #[derive(Debug)]
@@ -71,11 +58,14 @@ impl From<ConnectError> for Failure {
     fn from(error: ConnectError) -> Self {
         let failure = Self::new(error.to_string());
         match error {
+            _ if error.handshake_failure().is_some() => {
+                failure.hint("check security.protocol and the ssl.* and sasl.* client properties")
+            }
             ConnectError::Refused { .. } | ConnectError::TimedOut { .. } => {
                 failure.hint("is the broker running? start one with `ottla server`")
             }
             ConnectError::NotKafka { .. } => {
-                failure.hint("is --bootstrap-server the address of a plaintext Kafka listener?")
+                failure.hint("is --bootstrap-server the address of a plaintext Kafka listener? TLS needs --command-config")
             }
             _ => failure.hint("specify a broker with --bootstrap-server HOST:PORT"),
         }
@@ -86,6 +76,8 @@ impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Self {
         match error {
             RequestError::Connect(error) => error.into(),
+            RequestError::Lost => Self::new(error.to_string())
+                .hint("a SASL listener closes the connection of a client without --command-config"),
             other => Self::new(other.to_string()),
         }
     }
@@ -111,6 +103,12 @@ impl From<AdminError> for Failure {
             AdminError::Broker(error) => error.into(),
             missing @ AdminError::Missing { .. } => Self::new(missing.to_string()),
         }
+    }
+}
+
+impl From<SecurityError> for Failure {
+    fn from(error: SecurityError) -> Self {
+        Self::new(error.to_string())
     }
 }
 

@@ -11,7 +11,10 @@ use ottla_io::real::RealIo;
 use serde_json::json;
 
 use super::config_warnings::warn_of_no_effect;
-use super::tool::{self, Cluster, Failure};
+use super::{
+    connection::Cluster,
+    tool::{self, Failure},
+};
 
 /// Manages topics.
 #[derive(Debug, Args)]
@@ -83,7 +86,7 @@ enum TopicCommand {
 
 pub(crate) fn run(args: TopicArgs) -> ExitCode {
     tool::run(|io| async move {
-        let admin = Admin::new(io, [&args.cluster.bootstrap_server])?;
+        let admin = args.cluster.admin(&io).await?;
         match args.command {
             TopicCommand::Create {
                 topic,

@@ -3,11 +3,12 @@
 
 use ottla_core::config::{Entries, broker_key, listeners::Listener, why_no_effect};
 
-use super::{ConfigError, Roles, StaticValues};
+use super::{ConfigError, Roles, SecuritySettings, StaticValues, security};
 
 /// The implemented keys, sorted. All other Kafka keys have no effect yet.
 const ACTED_ON: &[&str] = &[
     "advertised.listeners",
+    "authorizer.class.name",
     "auto.create.topics.enable",
     "auto.leader.rebalance.enable",
     "broker.heartbeat.interval.ms",
@@ -28,8 +29,14 @@ const ACTED_ON: &[&str] = &[
     "controller.quorum.fetch.timeout.ms",
     "controller.quorum.request.timeout.ms",
     "controller.quorum.voters",
+    "controller.quota.window.num",
+    "controller.quota.window.size.seconds",
     "cordoned.log.dirs",
     "default.replication.factor",
+    "delegation.token.expiry.check.interval.ms",
+    "delegation.token.expiry.time.ms",
+    "delegation.token.max.lifetime.ms",
+    "delegation.token.secret.key",
     "delete.topic.enable",
     "fetch.max.bytes",
     "group.initial.rebalance.delay.ms",
@@ -90,6 +97,8 @@ const ACTED_ON: &[&str] = &[
     "offsets.topic.segment.bytes",
     "process.roles",
     "producer.id.expiration.ms",
+    "quota.window.num",
+    "quota.window.size.seconds",
     "replica.fetch.backoff.ms",
     "replica.fetch.max.bytes",
     "replica.fetch.min.bytes",
@@ -97,6 +106,7 @@ const ACTED_ON: &[&str] = &[
     "replica.fetch.wait.max.ms",
     "replica.lag.time.max.ms",
     "replica.selector.class",
+    "security.inter.broker.protocol",
     "share.coordinator.state.topic.min.isr",
     "share.coordinator.state.topic.num.partitions",
     "share.coordinator.state.topic.replication.factor",
@@ -117,9 +127,8 @@ pub(super) fn is_read(key: &str) -> bool {
 
 /// Keys that name access control classes. A broker that ignored them would allow requests that the
 /// operator meant to deny.
-const ACCESS_CONTROL_KEYS: [&str; 3] = [
+const ACCESS_CONTROL_KEYS: [&str; 2] = [
     "alter.config.policy.class.name",
-    "authorizer.class.name",
     "create.topic.policy.class.name",
 ];
 
@@ -145,22 +154,29 @@ const RATES: [&str; 3] = [
 pub(crate) fn acts_on(key: &str, value: &str) -> bool {
     match key {
         "log.cleanup.policy" => why_no_effect("cleanup.policy", value).is_none(),
-        _ => ACTED_ON.binary_search(&key).is_ok() || RATES.contains(&key),
+        _ => {
+            ACTED_ON.binary_search(&key).is_ok()
+                || RATES.contains(&key)
+                || security::is_reloaded(key)
+        }
     }
 }
 
 /// The Kafka keys that are set to a non-default value and have no effect.
-pub(super) fn without_effect(entries: &Entries) -> Vec<String> {
+pub(super) fn without_effect(entries: &Entries, security: &SecuritySettings) -> Vec<String> {
     let changes = |(name, value): &(&String, &String)| {
-        let Some(key) = broker_key(name) else {
+        if security.reads(name) {
             return false;
+        }
+        let Some(key) = broker_key(name) else {
+            return security::AUTHORIZER_KEYS.contains(&name.as_str());
         };
         if key.name == "replica.selector.class" {
             return !SELECTORS.contains(&value.trim());
         }
         let default = key.default.and_then(|text| key.parse(text).ok());
-        // A per-listener override (`listener.name.NAME.KEY`) has no effect, even if `KEY` does.
-        !acts_on(name, value) && key.parse(value).ok() != default
+        // Any other per-listener override (`listener.name.NAME.KEY`) has no effect, even if `KEY` does.
+        (*name != key.name || !acts_on(name, value)) && key.parse(value).ok() != default
     };
     entries
         .iter()
@@ -253,7 +269,7 @@ mod tests {
         let controller = "listeners=PLAINTEXT://:9092,CONTROLLER://:9093\n\
                           controller.listener.names=CONTROLLER\nnode.id=1\n";
         for rejected in [
-            "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+            "authorizer.class.name=kafka.security.authorizer.AclAuthorizer",
             "create.topic.policy.class.name=a.B",
             "alter.config.policy.class.name=a.B",
             "remote.log.storage.system.enable=true",

@@ -5,9 +5,13 @@
 use std::{collections::BTreeMap, fmt::Write, fs};
 
 use ottla_core::config::{BROKER_KEYS, Key, Kind, TOPIC_KEYS, Update, why_no_effect};
+use ottla_io::tls::TlsSettings;
 use ottla_wire::messages::ApiKey;
 
-use super::acted_on::acts_on;
+use super::{
+    acted_on::acts_on,
+    security::{AUTHORIZER_KEYS, SASL_KEYS, STATIC_TLS_KEYS},
+};
 use crate::dispatch::advertised;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/compatibility.md");
@@ -101,7 +105,17 @@ fn broker_keys() -> String {
             writeln!(text, "| {scope} | {keys} |").unwrap();
         }
     }
-    text
+    let is_kafkas = |name: &&str| BROKER_KEYS.iter().any(|key| key.name == *name);
+    let reloaded = list(TlsSettings::KEYS.into_iter().filter(is_kafkas));
+    let fixed = list(
+        SASL_KEYS
+            .into_iter()
+            .chain(STATIC_TLS_KEYS)
+            .chain(AUTHORIZER_KEYS),
+    );
+    text + &format!(
+        "| per broker, with a listener prefix | {reloaded} |\n| none ([security](security.md)) | {fixed} |\n"
+    )
 }
 
 #[test]

@@ -166,4 +166,10 @@ pub enum ConfigError {
         /// What is wrong, and how to fix it.
         cause: String,
     },
+    /// A security setting is unusable.
+    #[error("{cause}")]
+    Security {
+        /// The setting and its problem, without any secret.
+        cause: String,
+    },
 }

@@ -53,7 +53,8 @@ impl BrokerConfig {
 
         let mut warnings = spelling::check_keys(&entries)?;
         let providers = Providers::new(&entries, environment)?;
-        let templates = resolve(&mut entries, &providers, &mut warnings)?;
+        let mut unresolved = Vec::new();
+        let templates = resolve(&mut entries, &providers, &mut unresolved)?;
         reject_zookeeper_mode(&entries)?;
         if entries.is_empty() {
             warnings.push("the file is empty, so every key has its default".to_owned());
@@ -70,6 +71,16 @@ impl BrokerConfig {
 
         let mut config = Self::from_entries(entries.clone())
             .map_err(|error| explain(secrets::redact(error, &templates), &entries, &templates))?;
+        for key in unresolved {
+            // The text may be a literal password, so the message quotes none of it.
+            let cause =
+                format!("{key}: config.providers cannot resolve a placeholder in the value");
+            if config.security.reads(&key) {
+                return Err(ConfigError::Security { cause });
+            }
+            warnings.push(format!("{cause}; the key has no effect"));
+        }
+        config.security.load_jaas_file(environment)?;
         for (key, value) in entries.iter().filter(|(key, _)| has_effect(key)) {
             let stray = spelling::stray_text(value).filter(|_| !is_password(key));
             let stray = stray.filter(|_| !directories::KEYS.contains(&key.as_str()));
@@ -111,11 +122,11 @@ fn is_password(key: &str) -> bool {
 /// key that had placeholders.
 ///
 /// A placeholder without a value is an error, except in a key that has no effect and that Kafka
-/// would accept with the literal text.
+/// would accept with the literal text. Such keys are added to `missing`.
 fn resolve(
     entries: &mut Entries,
     providers: &Providers<'_>,
-    warnings: &mut Vec<String>,
+    missing: &mut Vec<String>,
 ) -> Result<Entries, ConfigError> {
     let mut templates = Entries::new();
     for (key, value) in entries.iter_mut() {
@@ -142,10 +153,12 @@ fn resolve(
                 let is_invalid = broker_key(key).is_some_and(|key| key.parse(value).is_err());
                 match failure.cause {
                     Cause::Missing(_) if !has_effect(key) && !is_invalid => {
-                        // The text may be a literal password, so the warning quotes none of it.
-                        warnings.push(format!(
-                            "{key}: config.providers cannot resolve a placeholder in the value; \
-                             the key has no effect"
+                        missing.push(key.clone())
+                    }
+                    Cause::Missing(_) | Cause::Failed(_) if is_password(key) && has_effect(key) => {
+                        return Err(unresolved(
+                            "a placeholder",
+                            "config.providers cannot resolve it",
                         ));
                     }
                     Cause::Missing(cause) | Cause::Failed(cause) => {

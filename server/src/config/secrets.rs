@@ -33,15 +33,7 @@ pub(super) fn redact(mut error: ConfigError, templates: &Entries) -> ConfigError
     let (key, quoted) = match &mut error {
         ConfigError::Invalid(invalid) => return redact_invalid(invalid, templates),
         ConfigError::NotABoolean { key, got } | ConfigError::NotBytes { key, got } => (*key, got),
-        ConfigError::NotSupported { key, value } => {
-            // The key's text can contain a listener name.
-            if !templates.contains_key("listeners") || broker_key(key).is_some() {
-                (key.as_str(), value)
-            } else {
-                *key = "security protocol of a listener".to_owned();
-                return error;
-            }
-        }
+        ConfigError::NotSupported { key, value } => (key.as_str(), value),
         ConfigError::InvalidAddress { key, got, .. } => (*key, got),
         ConfigError::NoControllerListener { name } => ("controller.listener.names", name),
         ConfigError::NoInterBrokerListener { name } => ("inter.broker.listener.name", name),
@@ -61,6 +53,7 @@ pub(super) fn redact(mut error: ConfigError, templates: &Entries) -> ConfigError
         | ConfigError::MisspelledKey { .. }
         | ConfigError::WithCause { .. }
         | ConfigError::NoKnownKey
+        | ConfigError::Security { .. }
         | ConfigError::ZooKeeperMode { .. }
         | ConfigError::LogDirectory { .. } => return error,
     };

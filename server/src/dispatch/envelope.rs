@@ -1,58 +1,86 @@
-//! Envelope (58): a client request that an Apache Kafka broker forwards to the controller
-//! (KIP-590).
+//! Envelope (58): a client request that a broker forwards to the controller (KIP-590).
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
+use ottla_core::security::{Caller, Principal};
 use ottla_io::Io;
 use ottla_wire::{
     ErrorCode,
     messages::{EnvelopeRequest, EnvelopeResponse},
 };
 
-use super::RequestOutcome;
+use super::{RequestOutcome, table};
 use crate::{broker::Broker, context::RequestContext};
 
 /// Bytes of a frame's length prefix.
 const LEN_SIZE: usize = 4;
 
-/// Handles the embedded request as if it had arrived on this connection.
+/// Handles the embedded request, with the principal and address of the client that sent it.
 pub async fn handle<I: Io>(
     broker: &Arc<Broker<I>>,
     context: &RequestContext,
     request: EnvelopeRequest,
 ) -> EnvelopeResponse {
-    let failed = |code: ErrorCode| EnvelopeResponse {
-        error_code: code as i16,
-        ..Default::default()
-    };
-    if broker
-        .metadata
-        .raft
-        .quorum()
-        .is_some_and(|quorum| !quorum.is_leader())
-    {
-        // The broker looks for another controller only if the envelope itself has this error.
-        return failed(ErrorCode::NotController);
-    }
-    let inner = match super::read_header(request.request_data, &context.connection) {
-        // Only client APIs may be embedded. Envelopes could nest without bound, and nodes send
-        // their own requests directly.
-        Ok(inner) if inner.context.api_key.on_broker() => inner,
-        Ok(_) => return failed(ErrorCode::InvalidRequest),
-        Err(error) => {
-            tracing::warn!(%error, "cannot decode a forwarded request");
-            return failed(ErrorCode::UnsupportedVersion);
-        }
-    };
-    match super::handle(broker, inner).await {
-        Ok(RequestOutcome::Respond(frame)) => EnvelopeResponse {
-            response_data: Some(frame.into_bytes().slice(LEN_SIZE..)),
+    match unwrap(broker, context, request).await {
+        Ok(response) => EnvelopeResponse {
+            response_data: Some(response),
             ..Default::default()
         },
-        Ok(RequestOutcome::Silence | RequestOutcome::Close) => failed(ErrorCode::InvalidRequest),
+        Err(code) => EnvelopeResponse {
+            error_code: code as i16,
+            ..Default::default()
+        },
+    }
+}
+
+async fn unwrap<I: Io>(
+    broker: &Arc<Broker<I>>,
+    context: &RequestContext,
+    request: EnvelopeRequest,
+) -> Result<bytes::Bytes, ErrorCode> {
+    let quorum = broker.metadata.raft.quorum();
+    if quorum.is_some_and(|quorum| !quorum.is_leader()) {
+        // The broker looks for another controller only if the envelope itself has this error.
+        return Err(ErrorCode::NotController);
+    }
+    let caller = caller(broker, context, &request);
+    let mut inner =
+        super::read_header(request.request_data, &context.connection).map_err(|error| {
+            tracing::warn!(%error, "cannot decode a forwarded request");
+            ErrorCode::UnsupportedVersion
+        })?;
+    if !table::is_forwardable(inner.context.api_key) {
+        return Err(ErrorCode::InvalidRequest);
+    }
+    (inner.context.caller, inner.context.is_forwarded) = (caller?, true);
+    match super::handle(broker, inner).await {
+        Ok(RequestOutcome::Respond(frame)) => Ok(frame.into_bytes().slice(LEN_SIZE..)),
+        Ok(RequestOutcome::Silence | RequestOutcome::Close) => Err(ErrorCode::InvalidRequest),
         Err(error) => {
             tracing::warn!(%error, "cannot process a forwarded request");
-            failed(ErrorCode::InvalidRequest)
+            Err(ErrorCode::InvalidRequest)
         }
     }
+}
+
+/// Without an authorizer, an envelope may omit the principal.
+fn caller<I: Io>(
+    broker: &Broker<I>,
+    context: &RequestContext,
+    request: &EnvelopeRequest,
+) -> Result<Arc<Caller>, ErrorCode> {
+    let encoded = request
+        .request_principal
+        .as_ref()
+        .filter(|it| !it.is_empty());
+    if encoded.is_none() && broker.settings.security.authorizer.is_none() {
+        return Ok(Arc::clone(&context.caller));
+    }
+    let principal = encoded.and_then(Principal::decode);
+    let principal = principal.ok_or(ErrorCode::PrincipalDeserializationFailure)?;
+    let octets = &request.client_host_address[..];
+    let v4 = <[u8; 4]>::try_from(octets).map(IpAddr::from);
+    let address = v4.or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from));
+    let address = address.map_err(|_| ErrorCode::InvalidRequest)?;
+    Ok(Arc::new(Caller::new(principal, address)))
 }

@@ -12,7 +12,10 @@ use ottla_io::Io;
 use tokio::sync::Notify;
 
 use super::{RequestError, RequestOutcome, ResponseFuture};
-use crate::{broker::Broker, context::RequestContext};
+use crate::{
+    broker::Broker,
+    context::{ConnectionInfo, RequestContext},
+};
 
 /// Logs a rejection, at most once a minute for each API and client address.
 pub(super) fn warn_of_rejection<I: Io>(
@@ -40,6 +43,7 @@ impl Wake for Woken {
 /// Runs `future` to completion, with every poll on a separate thread.
 pub(super) async fn run<I: Io>(
     broker: Arc<Broker<I>>,
+    connection: Arc<ConnectionInfo>,
     mut future: ResponseFuture,
 ) -> Result<RequestOutcome, RequestError> {
     let woken = Arc::new(Woken::default());
@@ -49,8 +53,16 @@ pub(super) async fn run<I: Io>(
             .acquire_owned()
             .await;
         let waker = Waker::from(Arc::clone(&woken));
+        let is_metered = broker.metadata.cache.has_quotas();
+        let (io, connection) = (broker.io.clone(), Arc::clone(&connection));
         let step = broker.io.spawn_disk_task("large-request", async move {
+            let started = io.now().monotonic;
             let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
+            if is_metered {
+                connection
+                    .client
+                    .add_processing_time(io.now().monotonic.since(started));
+            }
             drop(permit);
             (future, polled)
         });

@@ -15,7 +15,7 @@ use ottla_core::limits::{
     REQUEST_ENTRIES_MAX,
 };
 use ottla_io::Io;
-use ottla_wire::{ApiRequest, Decoder, Str, messages::ApiKey};
+use ottla_wire::{ApiRequest, Decoder, ErrorCode, Str, messages::ApiKey};
 
 use super::{Request, RequestError, RequestOutcome, ResponseFuture, Started, encode, large};
 use crate::{broker::Broker, context::RequestContext};
@@ -32,8 +32,8 @@ pub(super) trait Limited: ApiRequest + Send + 'static {
         None
     }
 
-    /// The response to a request that exceeds a limit. `None` closes the connection.
-    fn reject(rejection: &mut Rejection<'_>) -> Option<Self::Response>;
+    /// The response that reports an error for the whole request. `None` closes the connection.
+    fn reject(rejection: &mut Rejection<'_, Self>) -> Option<Self::Response>;
 }
 
 /// A limit that a request exceeds.
@@ -44,20 +44,37 @@ pub(super) struct Limit {
 }
 
 /// What [`Limited::reject`] builds its response from.
-pub(super) struct Rejection<'a> {
+pub(super) struct Rejection<'a, Q> {
     context: &'a RequestContext,
-    body: Decoder,
+    /// The body of a request that exceeds a limit, or else the decoded request.
+    request: Option<Result<Q, Decoder>>,
+    pub(super) code: i16,
     message: Str,
     messages_left: usize,
 }
 
-impl<'a> Rejection<'a> {
+impl<'a, Q: ApiRequest> Rejection<'a, Q> {
     pub(super) fn new(context: &'a RequestContext, body: Decoder, limit: Limit) -> Self {
         let Limit { max, counted } = limit;
         Self {
             context,
-            body,
+            request: Some(Err(body)),
+            code: ErrorCode::InvalidRequest as i16,
             message: format!("The request exceeds the limit of {max} {counted}.").into(),
+            messages_left: REJECTION_MESSAGES_MAX,
+        }
+    }
+
+    pub(super) fn of_decoded(
+        context: &'a RequestContext,
+        request: Q,
+        (code, message): (ErrorCode, Str),
+    ) -> Self {
+        Self {
+            context,
+            request: Some(Ok(request)),
+            code: code as i16,
+            message,
             messages_left: REJECTION_MESSAGES_MAX,
         }
     }
@@ -68,8 +85,9 @@ impl<'a> Rejection<'a> {
 
     /// The request, for a response that reports an error for each entry. `None` if it is malformed
     /// or too large even for that.
-    pub(super) fn request<Q: ApiRequest>(&self) -> Option<Q> {
-        decode(self.context, self.body.clone(), REJECTED_ENTRIES_MAX).ok()?
+    pub(super) fn request(&mut self) -> Option<Q> {
+        let decode = |body| decode(self.context, body, REJECTED_ENTRIES_MAX).ok()?;
+        self.request.take()?.map_or_else(decode, Some)
     }
 
     /// The error message for the next entry, if the version has one from `first_version` on.
@@ -102,9 +120,10 @@ pub(super) fn start<I: Io, Q: Limited>(
             Err(error) => return Started::completed(Err(error)),
         }
     }
+    let connection = Arc::clone(&context.connection);
     let future = Box::pin(process_large(Arc::clone(&broker), context, body, handler));
     Started {
-        future: Box::pin(large::run(broker, future)),
+        future: Box::pin(large::run(broker, connection, future)),
         is_large: true,
     }
 }

@@ -1,7 +1,8 @@
-//! The limits of each API, and its response to a request that exceeds them.
+//! The limits of each API, and its response to a request that is rejected as a whole.
 //!
-//! The error is INVALID_REQUEST, which clients do not retry. A response without a top-level error
-//! reports it for every entry, because a client may treat a missing entry as a success.
+//! A request that exceeds a limit gets INVALID_REQUEST, which clients do not retry. A response
+//! without a top-level error reports it for every entry, because a client may treat a missing entry
+//! as a success.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +17,6 @@ use ottla_core::{
 use ottla_wire::{ErrorCode, messages::*};
 
 use super::limited::{Limit, Limited, Rejection};
-
-const INVALID: i16 = ErrorCode::InvalidRequest as i16;
 
 /// A struct with the given fields, and defaults for the others.
 macro_rules! with {
@@ -39,10 +38,10 @@ macro_rules! top_level {
         impl Limited for $request {
             const ENTRIES_MAX: usize = $max;
 
-            fn reject(_rejection: &mut Rejection<'_>) -> Option<Self::Response> {
+            fn reject(rejection: &mut Rejection<'_, Self>) -> Option<Self::Response> {
                 Some(with!(super::ResponseTo<$request> {
-                    error_code: INVALID,
-                    $(error_message: _rejection.message($version),)?
+                    error_code: rejection.code,
+                    $(error_message: rejection.message($version),)?
                 }))
             }
         }
@@ -78,6 +77,12 @@ top_level! { SHORT_REQUEST_ENTRIES_MAX:
     FetchSnapshotRequest,
     HeartbeatRequest,
     InitProducerIdRequest,
+    CreateDelegationTokenRequest,
+    DescribeDelegationTokenRequest,
+    ExpireDelegationTokenRequest,
+    RenewDelegationTokenRequest,
+    SaslAuthenticateRequest (message from 0),
+    SaslHandshakeRequest,
     ListConfigResourcesRequest,
     ListGroupsRequest,
     RemoveRaftVoterRequest (message from 0),
@@ -96,8 +101,8 @@ macro_rules! per_entry {
         impl Limited for $request {
             $(const ENTRIES_MAX: usize = $max;)?
 
-            fn reject(rejection: &mut Rejection<'_>) -> Option<Self::Response> {
-                let entries = rejection.request::<Self>()?.$list;
+            fn reject(rejection: &mut Rejection<'_, Self>) -> Option<Self::Response> {
+                let entries = rejection.request()?.$list;
                 let $rejection = rejection;
                 let results = each(entries, |$entry| with!($result { $($fields)* }));
                 Some(with!(super::ResponseTo<$request> { $results: results }))
@@ -109,7 +114,7 @@ macro_rules! per_entry {
 per_entry! {
     AlterClientQuotasRequest.entries => entries:
     |entry, rejection| alter_client_quotas_response::EntryData {
-        error_code: INVALID,
+        error_code: rejection.code,
         error_message: rejection.message(0),
         entity: each(entry.entity, |part| with!(alter_client_quotas_response::EntityData {
             entity_type: part.entity_type,
@@ -118,53 +123,53 @@ per_entry! {
     }
     AlterConfigsRequest.resources => responses, at most CONTROLLER_REQUEST_ENTRIES_MAX:
     |resource, rejection| alter_configs_response::AlterConfigsResourceResponse {
-        error_code: INVALID,
+        error_code: rejection.code,
         error_message: rejection.message(0),
         resource_type: resource.resource_type,
         resource_name: resource.resource_name,
     }
     CreateAclsRequest.creations => results:
     |_, rejection| create_acls_response::AclCreationResult {
-        error_code: INVALID,
+        error_code: rejection.code,
         error_message: rejection.message(0),
     }
     CreatePartitionsRequest.topics => results, at most CONTROLLER_REQUEST_ENTRIES_MAX:
     |topic, rejection| create_partitions_response::CreatePartitionsTopicResult {
         name: topic.name,
-        error_code: INVALID,
+        error_code: rejection.code,
         error_message: rejection.message(0),
     }
     CreateTopicsRequest.topics => topics, at most CONTROLLER_REQUEST_ENTRIES_MAX:
     |topic, rejection| create_topics_response::CreatableTopicResult {
         name: topic.name,
-        error_code: INVALID,
+        error_code: rejection.code,
         error_message: rejection.message(0),
     }
     DeleteAclsRequest.filters => filter_results:
     |_, rejection| delete_acls_response::DeleteAclsFilterResult {
-        error_code: INVALID,
+        error_code: rejection.code,
         error_message: rejection.message(0),
     }
     DeleteGroupsRequest.groups_names => results:
-    |group, _| delete_groups_response::DeletableGroupResult {
+    |group, rejection| delete_groups_response::DeletableGroupResult {
         group_id: group,
-        error_code: INVALID,
+        error_code: rejection.code,
     }
     DeleteRecordsRequest.topics => topics:
-    |topic, _| delete_records_response::DeleteRecordsTopicResult {
+    |topic, rejection| delete_records_response::DeleteRecordsTopicResult {
         name: topic.name,
         partitions: each(topic.partitions, |partition| {
             with!(delete_records_response::DeleteRecordsPartitionResult {
                 partition_index: partition.partition_index,
                 low_watermark: -1,
-                error_code: INVALID,
+                error_code: rejection.code,
             })
         }),
     }
     DescribeGroupsRequest.groups => groups:
     |group, rejection| describe_groups_response::DescribedGroup {
         group_id: group,
-        error_code: INVALID,
+        error_code: rejection.code,
         error_message: rejection.message(6),
     }
     DescribeProducersRequest.topics => topics:
@@ -173,50 +178,50 @@ per_entry! {
         partitions: each(topic.partition_indexes, |index| {
             with!(describe_producers_response::PartitionResponse {
                 partition_index: index,
-                error_code: INVALID,
+                error_code: rejection.code,
                 error_message: rejection.message(0),
             })
         }),
     }
     DescribeTopicPartitionsRequest.topics => topics:
-    |topic, _| describe_topic_partitions_response::DescribeTopicPartitionsResponseTopic {
+    |topic, rejection| describe_topic_partitions_response::DescribeTopicPartitionsResponseTopic {
         name: Some(topic.name),
-        error_code: INVALID,
+        error_code: rejection.code,
     }
     DescribeTransactionsRequest.transactional_ids => transaction_states:
-    |id, _| describe_transactions_response::TransactionState {
+    |id, rejection| describe_transactions_response::TransactionState {
         transactional_id: id,
-        error_code: INVALID,
+        error_code: rejection.code,
     }
     IncrementalAlterConfigsRequest.resources => responses, at most CONTROLLER_REQUEST_ENTRIES_MAX:
     |resource, rejection| incremental_alter_configs_response::AlterConfigsResourceResponse {
-        error_code: INVALID,
+        error_code: rejection.code,
         error_message: rejection.message(0),
         resource_type: resource.resource_type,
         resource_name: resource.resource_name,
     }
     ListOffsetsRequest.topics => topics:
-    |topic, _| list_offsets_response::ListOffsetsTopicResponse {
+    |topic, rejection| list_offsets_response::ListOffsetsTopicResponse {
         name: topic.name,
         partitions: each(topic.partitions, |partition| {
             with!(list_offsets_response::ListOffsetsPartitionResponse {
                 partition_index: partition.partition_index,
-                error_code: INVALID,
+                error_code: rejection.code,
             })
         }),
     }
     OffsetForLeaderEpochRequest.topics => topics:
-    |topic, _| offset_for_leader_epoch_response::OffsetForLeaderTopicResult {
+    |topic, rejection| offset_for_leader_epoch_response::OffsetForLeaderTopicResult {
         topic: topic.topic,
         partitions: each(topic.partitions, |partition| {
             with!(offset_for_leader_epoch_response::EpochEndOffset {
                 partition: partition.partition,
-                error_code: INVALID,
+                error_code: rejection.code,
             })
         }),
     }
     WriteTxnMarkersRequest.markers => markers:
-    |marker, _| write_txn_markers_response::WritableTxnMarkerResult {
+    |marker, rejection| write_txn_markers_response::WritableTxnMarkerResult {
         producer_id: marker.producer_id,
         topics: each(marker.topics, |topic| {
             with!(write_txn_markers_response::WritableTxnMarkerTopicResult {
@@ -224,7 +229,7 @@ per_entry! {
                 partitions: each(topic.partition_indexes, |index| {
                     with!(write_txn_markers_response::WritableTxnMarkerPartitionResult {
                         partition_index: index,
-                        error_code: INVALID,
+                        error_code: rejection.code,
                     })
                 }),
             })
@@ -235,10 +240,10 @@ per_entry! {
 impl Limited for ProduceRequest {
     const INLINE_MAX: usize = INLINE_DATA_ENTRIES_MAX;
 
-    fn reject(rejection: &mut Rejection<'_>) -> Option<ProduceResponse> {
+    fn reject(rejection: &mut Rejection<'_, Self>) -> Option<ProduceResponse> {
         use produce_response::{PartitionProduceResponse, TopicProduceResponse};
         // With acks=0 the producer reads no response.
-        let request = rejection.request::<Self>().filter(|it| it.acks != 0)?;
+        let request = rejection.request().filter(|it| it.acks != 0)?;
         let responses = each(request.topic_data, |topic| {
             with!(TopicProduceResponse {
                 name: topic.name,
@@ -246,7 +251,7 @@ impl Limited for ProduceRequest {
                 partition_responses: each(topic.partition_data, |partition| {
                     with!(PartitionProduceResponse {
                         index: partition.index,
-                        error_code: INVALID,
+                        error_code: rejection.code,
                         base_offset: -1,
                         error_message: rejection.message(8),
                     })
@@ -262,20 +267,20 @@ impl Limited for ProduceRequest {
 impl Limited for FetchRequest {
     const INLINE_MAX: usize = INLINE_DATA_ENTRIES_MAX;
 
-    fn reject(rejection: &mut Rejection<'_>) -> Option<FetchResponse> {
+    fn reject(rejection: &mut Rejection<'_, Self>) -> Option<FetchResponse> {
         use fetch_response::{FetchableTopicResponse, PartitionData};
         if rejection.version() >= 7 {
             return Some(with!(FetchResponse {
-                error_code: INVALID
+                error_code: rejection.code
             }));
         }
-        let responses = each(rejection.request::<Self>()?.topics, |topic| {
+        let responses = each(rejection.request()?.topics, |topic| {
             with!(FetchableTopicResponse {
                 topic: topic.topic,
                 partitions: each(topic.partitions, |partition| {
                     with!(PartitionData {
                         partition_index: partition.partition,
-                        error_code: INVALID,
+                        error_code: rejection.code,
                         high_watermark: -1,
                     })
                 }),
@@ -288,17 +293,17 @@ impl Limited for FetchRequest {
 }
 
 impl Limited for MetadataRequest {
-    fn reject(rejection: &mut Rejection<'_>) -> Option<MetadataResponse> {
-        let topics = each(rejection.request::<Self>()?.topics?, |topic| {
+    fn reject(rejection: &mut Rejection<'_, Self>) -> Option<MetadataResponse> {
+        let topics = each(rejection.request()?.topics?, |topic| {
             with!(metadata_response::MetadataResponseTopic {
                 name: Some(topic.name.unwrap_or_default()),
                 topic_id: topic.topic_id,
-                error_code: INVALID,
+                error_code: rejection.code,
             })
         });
         Some(with!(MetadataResponse {
             topics: topics,
-            error_code: INVALID
+            error_code: rejection.code
         }))
     }
 }
@@ -321,16 +326,16 @@ impl Limited for OffsetCommitRequest {
         }))
     }
 
-    fn reject(rejection: &mut Rejection<'_>) -> Option<OffsetCommitResponse> {
+    fn reject(rejection: &mut Rejection<'_, Self>) -> Option<OffsetCommitResponse> {
         use offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
-        let topics = each(rejection.request::<Self>()?.topics, |topic| {
+        let topics = each(rejection.request()?.topics, |topic| {
             with!(OffsetCommitResponseTopic {
                 name: topic.name,
                 topic_id: topic.topic_id,
                 partitions: each(topic.partitions, |partition| {
                     with!(OffsetCommitResponsePartition {
                         partition_index: partition.partition_index,
-                        error_code: INVALID,
+                        error_code: rejection.code,
                     })
                 }),
             })
@@ -347,25 +352,25 @@ impl Limited for OffsetDeleteRequest {
         }))
     }
 
-    fn reject(_: &mut Rejection<'_>) -> Option<OffsetDeleteResponse> {
+    fn reject(rejection: &mut Rejection<'_, Self>) -> Option<OffsetDeleteResponse> {
         Some(with!(OffsetDeleteResponse {
-            error_code: INVALID
+            error_code: rejection.code
         }))
     }
 }
 
 impl Limited for OffsetFetchRequest {
-    fn reject(rejection: &mut Rejection<'_>) -> Option<OffsetFetchResponse> {
+    fn reject(rejection: &mut Rejection<'_, Self>) -> Option<OffsetFetchResponse> {
         use offset_fetch_response::{
             OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponseTopic,
         };
         if (2..8).contains(&rejection.version()) {
             return Some(with!(OffsetFetchResponse {
-                error_code: INVALID
+                error_code: rejection.code
             }));
         }
         // Version 1 lists topics, and versions from 8 on list groups.
-        let request = rejection.request::<Self>()?;
+        let request = rejection.request()?;
         let topics = each(request.topics.unwrap_or_default(), |topic| {
             with!(OffsetFetchResponseTopic {
                 name: topic.name,
@@ -373,7 +378,7 @@ impl Limited for OffsetFetchRequest {
                     with!(OffsetFetchResponsePartition {
                         partition_index: index,
                         committed_offset: -1,
-                        error_code: INVALID,
+                        error_code: rejection.code,
                     })
                 }),
             })
@@ -381,7 +386,7 @@ impl Limited for OffsetFetchRequest {
         let groups = each(request.groups, |group| {
             with!(OffsetFetchResponseGroup {
                 group_id: group.group_id,
-                error_code: INVALID
+                error_code: rejection.code
             })
         });
         Some(with!(OffsetFetchResponse {
@@ -392,19 +397,19 @@ impl Limited for OffsetFetchRequest {
 }
 
 impl Limited for FindCoordinatorRequest {
-    fn reject(rejection: &mut Rejection<'_>) -> Option<FindCoordinatorResponse> {
+    fn reject(rejection: &mut Rejection<'_, Self>) -> Option<FindCoordinatorResponse> {
         if rejection.version() < 4 {
             return Some(with!(FindCoordinatorResponse {
-                error_code: INVALID,
+                error_code: rejection.code,
                 error_message: rejection.message(1),
             }));
         }
-        let coordinators = each(rejection.request::<Self>()?.coordinator_keys, |key| {
+        let coordinators = each(rejection.request()?.coordinator_keys, |key| {
             with!(find_coordinator_response::Coordinator {
                 key: key,
                 node_id: -1,
                 port: -1,
-                error_code: INVALID,
+                error_code: rejection.code,
                 error_message: rejection.message(4),
             })
         });
@@ -417,8 +422,8 @@ impl Limited for FindCoordinatorRequest {
 impl Limited for DeleteTopicsRequest {
     const ENTRIES_MAX: usize = CONTROLLER_REQUEST_ENTRIES_MAX;
 
-    fn reject(rejection: &mut Rejection<'_>) -> Option<DeleteTopicsResponse> {
-        let request = rejection.request::<Self>()?;
+    fn reject(rejection: &mut Rejection<'_, Self>) -> Option<DeleteTopicsResponse> {
+        let request = rejection.request()?;
         let mut topics = each(request.topics, |topic| (topic.name, topic.topic_id));
         topics.extend(each(request.topic_names, |name| {
             (Some(name), Default::default())
@@ -427,7 +432,7 @@ impl Limited for DeleteTopicsRequest {
             with!(delete_topics_response::DeletableTopicResult {
                 name: name,
                 topic_id: topic_id,
-                error_code: INVALID,
+                error_code: rejection.code,
                 error_message: rejection.message(5),
             })
         });
@@ -449,10 +454,10 @@ impl Limited for DescribeConfigsRequest {
         })
     }
 
-    fn reject(rejection: &mut Rejection<'_>) -> Option<DescribeConfigsResponse> {
-        let results = each(rejection.request::<Self>()?.resources, |resource| {
+    fn reject(rejection: &mut Rejection<'_, Self>) -> Option<DescribeConfigsResponse> {
+        let results = each(rejection.request()?.resources, |resource| {
             with!(describe_configs_response::DescribeConfigsResult {
-                error_code: INVALID,
+                error_code: rejection.code,
                 error_message: rejection.message(0),
                 resource_type: resource.resource_type,
                 resource_name: resource.resource_name,
@@ -463,18 +468,18 @@ impl Limited for DescribeConfigsRequest {
 }
 
 impl Limited for AlterReplicaLogDirsRequest {
-    fn reject(rejection: &mut Rejection<'_>) -> Option<AlterReplicaLogDirsResponse> {
+    fn reject(rejection: &mut Rejection<'_, Self>) -> Option<AlterReplicaLogDirsResponse> {
         use alter_replica_log_dirs_response::{
             AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
         };
-        let dirs = rejection.request::<Self>()?.dirs.into_iter();
+        let dirs = rejection.request()?.dirs.into_iter();
         let results = each(dirs.flat_map(|dir| dir.topics).collect(), |topic| {
             with!(AlterReplicaLogDirTopicResult {
                 topic_name: topic.name,
                 partitions: each(topic.partitions, |index| {
                     with!(AlterReplicaLogDirPartitionResult {
                         partition_index: index,
-                        error_code: INVALID,
+                        error_code: rejection.code,
                     })
                 }),
             })
@@ -484,48 +489,61 @@ impl Limited for AlterReplicaLogDirsRequest {
 }
 
 impl Limited for DescribeLogDirsRequest {
-    fn reject(rejection: &mut Rejection<'_>) -> Option<DescribeLogDirsResponse> {
+    fn reject(rejection: &mut Rejection<'_, Self>) -> Option<DescribeLogDirsResponse> {
         // Earlier versions report errors only for directories, which a request does not list.
-        (rejection.version() >= 3).then(|| {
-            with!(DescribeLogDirsResponse {
-                error_code: INVALID
+        // As in Kafka, a caller without the right gets an empty list there.
+        let is_denied = rejection.code == ErrorCode::ClusterAuthorizationFailed as i16;
+        match rejection.version() >= 3 {
+            true => Some(with!(DescribeLogDirsResponse {
+                error_code: rejection.code
+            })),
+            false => is_denied.then(DescribeLogDirsResponse::default),
+        }
+    }
+}
+
+impl Limited for ElectLeadersRequest {
+    fn reject(rejection: &mut Rejection<'_, Self>) -> Option<ElectLeadersResponse> {
+        use elect_leaders_response::{PartitionResult, ReplicaElectionResult};
+        let results = each(
+            rejection.request()?.topic_partitions.unwrap_or_default(),
+            |topic| {
+                with!(ReplicaElectionResult {
+                    topic: topic.topic,
+                    partition_result: each(topic.partitions, |index| {
+                        with!(PartitionResult {
+                            partition_id: index,
+                            error_code: rejection.code,
+                            error_message: rejection.message(0),
+                        })
+                    }),
+                })
+            },
+        );
+        // Version 0 cannot report an error for a request that names no partition.
+        (rejection.version() >= 1 || !results.is_empty()).then(|| {
+            with!(ElectLeadersResponse {
+                error_code: if rejection.version() >= 1 {
+                    rejection.code
+                } else {
+                    0
+                },
+                replica_election_results: results,
             })
         })
     }
 }
 
-impl Limited for ElectLeadersRequest {
-    fn reject(rejection: &mut Rejection<'_>) -> Option<ElectLeadersResponse> {
-        use elect_leaders_response::{PartitionResult, ReplicaElectionResult};
-        let results = each(rejection.request::<Self>()?.topic_partitions?, |topic| {
-            with!(ReplicaElectionResult {
-                topic: topic.topic,
-                partition_result: each(topic.partitions, |index| {
-                    with!(PartitionResult {
-                        partition_id: index,
-                        error_code: INVALID,
-                        error_message: rejection.message(0),
-                    })
-                }),
-            })
-        });
-        Some(with!(ElectLeadersResponse {
-            error_code: if rejection.version() >= 1 { INVALID } else { 0 },
-            replica_election_results: results,
-        }))
-    }
-}
-
 impl Limited for AlterUserScramCredentialsRequest {
-    fn reject(rejection: &mut Rejection<'_>) -> Option<AlterUserScramCredentialsResponse> {
+    fn reject(rejection: &mut Rejection<'_, Self>) -> Option<AlterUserScramCredentialsResponse> {
         use alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
-        let request = rejection.request::<Self>()?;
+        let request = rejection.request()?;
         let mut users = each(request.deletions, |deletion| deletion.name);
         users.extend(each(request.upsertions, |upsertion| upsertion.name));
         let results = each(users, |user| {
             with!(AlterUserScramCredentialsResult {
                 user: user,
-                error_code: INVALID,
+                error_code: rejection.code,
                 error_message: rejection.message(0),
             })
         });

@@ -3,9 +3,11 @@
 use std::fmt::Debug;
 
 use ottla_core::time::Instant;
+use ottla_wire::messages;
 
 use super::{
     limited::{Limit, Limited, Rejection},
+    table::for_every_version,
     *,
 };
 
@@ -46,6 +48,7 @@ fn connection() -> Arc<ConnectionInfo> {
         local: address,
         client_software: Default::default(),
         fetch_answered: Default::default(),
+        client: Default::default(),
     };
     Arc::new(info)
 }
@@ -178,6 +181,8 @@ impl Check for Closing {
             correlation_id: 0,
             client_id: None,
             connection: connection(),
+            caller: connection().caller(Q::KEY).unwrap(),
+            is_forwarded: false,
         };
         let label = format!("{} {version}", Q::KEY);
         let mut sample = Encoder::new();

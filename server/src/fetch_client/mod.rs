@@ -5,7 +5,7 @@ mod fetch_size;
 mod message;
 mod settings;
 
-use ottla_client::Peer;
+use ottla_client::{Peer, security::Connector};
 use ottla_core::limits::REPLICA_RESPONSE_TIMEOUT;
 use ottla_io::Io;
 
@@ -20,7 +20,7 @@ pub(crate) use self::{
 
 /// Returns the connection in `cached`, after replacing it if the leader has another address now.
 pub(crate) fn connect<I: Io>(
-    io: &I,
+    (io, connector): (&I, &Connector),
     node_id: i32,
     cached: &mut Option<Peer<I>>,
     (host, port): (&str, u16),
@@ -28,7 +28,14 @@ pub(crate) fn connect<I: Io>(
     cached.take_if(|peer| peer.address() != (host, port));
     let new = || {
         let client_id = format!("replica-{node_id}");
-        Peer::new(io.clone(), host, port, &client_id, REPLICA_RESPONSE_TIMEOUT)
+        let timeout = REPLICA_RESPONSE_TIMEOUT;
+        Peer::with_connector(
+            io.clone(),
+            (host, port),
+            &client_id,
+            timeout,
+            connector.clone(),
+        )
     };
     cached.get_or_insert_with(new).clone()
 }

@@ -18,6 +18,8 @@
 //! first pending `.await`, such as assigning offsets, therefore happens in request order. Later
 //! waits overlap with subsequent requests.
 //!
+//! The dispatcher has authorized the request, unless its row says `InHandler`.
+//!
 //! The dispatcher limits the entries of every request and polls the handler of a large request on a
 //! separate thread, so a handler may loop over its lists without yielding.
 
@@ -26,7 +28,6 @@ mod configs;
 mod errors;
 mod groups;
 mod log_dirs;
-mod operations;
 mod partition_lookup;
 mod producers;
 mod raft;
@@ -56,8 +57,8 @@ pub use self::{
     },
     records::{delete_records, fetch, list_offsets, offset_for_leader_epoch, produce},
     security::{
-        alter_client_quotas, alter_user_scram_credentials, create_acls, delete_acls, describe_acls,
-        describe_client_quotas, describe_user_scram_credentials,
+        alter_client_quotas, alter_user_scram_credentials, create_acls, delegation_tokens,
+        delete_acls, describe_acls, describe_client_quotas, describe_user_scram_credentials, sasl,
     },
     topics::{
         alter_partition_reassignments, create_partitions, create_topics, delete_topics,

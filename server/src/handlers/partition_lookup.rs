@@ -2,11 +2,13 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use ottla_core::security::acl::Operation;
 use ottla_io::Io;
 use ottla_wire::{ErrorCode, Str, Uuid};
 
 use crate::{
     broker::Broker,
+    security::Access,
     storage::{PartitionHandle, TopicPartition},
 };
 
@@ -31,6 +33,19 @@ pub(super) fn resolve<I: Io>(
         return Err(ErrorCode::UnknownTopicOrPartition);
     }
     Ok(Arc::from(name.as_str()))
+}
+
+/// Like [`resolve`], if the caller may perform an operation on the topic.
+pub(super) fn resolve_for<I: Io>(
+    broker: &Arc<Broker<I>>,
+    (access, operation): (&Access<'_>, Operation),
+    (name, id, by_id): (&Str, Uuid, bool),
+) -> Result<Arc<str>, ErrorCode> {
+    let name = resolve(broker, name, id, by_id)?;
+    match access.allows_topic(operation, &name) {
+        true => Ok(name),
+        false => Err(ErrorCode::TopicAuthorizationFailed),
+    }
 }
 
 /// Looks up a hosted partition by topic name.

@@ -27,6 +27,10 @@ pub struct Published {
     pub delta: MetadataDelta,
 }
 
+fn has_quotas(image: &MetadataImage) -> bool {
+    image.client_quotas().next().is_some()
+}
+
 type MetadataListener = Box<dyn Fn(&MetadataImage, &MetadataDelta) + Send + Sync>;
 
 /// The metadata image, the configuration that follows from it, and notifications of its changes.
@@ -36,6 +40,7 @@ pub struct MetadataCache {
     pub(super) image: RwLock<MetadataImage>,
     applied: AtomicI64,
     is_live: AtomicBool,
+    has_quotas: AtomicBool,
     listeners: Mutex<Vec<MetadataListener>>,
     published: broadcast::Sender<Arc<Published>>,
 }
@@ -51,6 +56,7 @@ impl MetadataCache {
         Self {
             settings,
             cluster_id,
+            has_quotas: AtomicBool::new(has_quotas(&image)),
             image: RwLock::new(image),
             applied: AtomicI64::new(applied),
             is_live: AtomicBool::new(false),
@@ -173,7 +179,14 @@ impl MetadataCache {
     }
 
     pub(super) fn set_applied_offset(&self, offset: i64) {
+        self.has_quotas
+            .store(has_quotas(&self.image()), Ordering::Relaxed);
         self.applied.store(offset, Ordering::Release);
+    }
+
+    /// Whether the cluster has any client quota. Without one, requests skip all measuring.
+    pub(crate) fn has_quotas(&self) -> bool {
+        self.has_quotas.load(Ordering::Relaxed)
     }
 
     pub(super) fn notify_listeners(&self, delta: &MetadataDelta) {

@@ -186,5 +186,6 @@ fn quorum_settings(
         path,
         timing: cluster.timing,
         request_timeout: cluster.request_timeout,
+        connector: settings.connectors.controller.clone(),
     }
 }

@@ -48,7 +48,6 @@ use ottla_core::{
 use ottla_io::Io;
 use tokio::sync::mpsc;
 
-pub(crate) use self::start::format_directory;
 pub use self::{
     broker_status::BrokerStatus,
     cache::{MetadataCache, Published},
@@ -58,10 +57,11 @@ pub use self::{
         format_if_needed,
     },
     load::LoadError,
-    settings::{ClusterSettings, MetadataSettings},
+    settings::{ClusterSettings, Connectors, MetadataSettings},
     start::StartError,
 };
 use self::{controller_client::ControllerEvent, suspected_brokers::SuspectedBrokers};
+pub(crate) use self::{controller_client::FORWARD_TIMEOUT, start::format_directory};
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::metadata::*;
 use crate::quorum::RaftManager;
@@ -109,6 +109,17 @@ impl<I: Io> Metadata<I> {
             suspected: Arc::default(),
         };
         (metadata, events)
+    }
+
+    /// Whether the image has everything that was committed when this node started. Until then its
+    /// ACLs and users may be incomplete.
+    pub(crate) fn is_loaded(&self) -> bool {
+        let applied = self.cache.applied_offset();
+        self.cache.is_live()
+            || self
+                .raft
+                .quorum()
+                .is_none_or(|it| applied + 1 >= it.first_high_watermark())
     }
 
     /// Registers this broker again with new advertised endpoints, and unfences it.

@@ -2,6 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use ottla_client::security::Connector;
 use ottla_core::{
     config::{Entries, listeners},
     controller::{Controller, ControllerSettings},
@@ -46,6 +47,17 @@ pub struct MetadataSettings {
     pub max_bytes_between_snapshots: u64,
     /// `metadata.log.max.snapshot.interval.ms`; `None` for no limit.
     pub max_snapshot_interval: Option<Duration>,
+    /// Plaintext, until [`Broker::start`](crate::Broker::start) has read the listeners' stores.
+    pub connectors: Connectors,
+}
+
+/// How a node secures its connections to other nodes.
+#[derive(Clone, Debug, Default)]
+pub struct Connectors {
+    pub(crate) inter_broker: Connector,
+    pub(crate) controller: Connector,
+    /// The id of the controller listener's security protocol.
+    pub(crate) controller_protocol: i16,
 }
 
 /// Settings that only a node in a multi-node cluster needs.
@@ -126,6 +138,7 @@ impl MetadataSettings {
                 .max(1)
                 .cast_unsigned(),
             max_snapshot_interval: (!interval.is_zero()).then_some(interval),
+            connectors: Connectors::default(),
         }
     }
 }

@@ -9,8 +9,12 @@
 //! bytes, or while the broker's request memory is exhausted. TCP then applies back-pressure to the
 //! client.
 //!
+//! It also starts no request during a SASL step, or while a quota has muted it.
+//!
 //! The connection is a single poll function over plain state. It is therefore cancellation-safe,
 //! and one wake-up does all available work.
+
+mod deadlines;
 
 use std::{
     collections::VecDeque,
@@ -25,10 +29,8 @@ use std::{
 use bytes::{Buf, Bytes};
 use ottla_core::{
     limits::{
-        CONNECTION_STEPS_PER_POLL, FRAME_BYTES_PER_SECOND_MIN, FRAME_INITIAL_BYTES,
-        FRAME_STALL_TIMEOUT, REQUEST_BYTES_PER_CONNECTION_MAX,
-        REQUESTS_IN_FLIGHT_PER_CONNECTION_MAX, RESPONSE_BYTES_WAITING_MAX, RESPONSE_UNREAD_TIMEOUT,
-        WRITE_PIECES_PER_CALL,
+        CONNECTION_STEPS_PER_POLL, FRAME_INITIAL_BYTES, REQUEST_BYTES_PER_CONNECTION_MAX,
+        REQUESTS_IN_FLIGHT_PER_CONNECTION_MAX, RESPONSE_BYTES_WAITING_MAX, WRITE_PIECES_PER_CALL,
     },
     time::Instant,
 };
@@ -37,76 +39,17 @@ use ottla_wire::{Pieces, messages::ApiKey};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{
-    frame::{Buffered, FrameError, FrameReader},
+    authentication::SaslPhase,
+    close_reason::CloseReason,
+    frame::{Buffered, FrameReader},
     memory::{MemoryDemand, PendingPermit, RequestMemory, RequestPermit},
 };
 use crate::{
     broker::Broker,
     context::ConnectionInfo,
-    dispatch::{self, RequestError, RequestOutcome, ResponseFuture},
+    dispatch::{self, RequestOutcome, ResponseFuture},
+    security::SaslListener,
 };
-
-/// Why a connection ended.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum CloseReason {
-    /// The client closed the connection between two requests.
-    #[error("the client closed it")]
-    ByClient,
-    /// The client closed the connection in the middle of a frame.
-    #[error("it was cut off in the middle of a request ({received} bytes of it arrived)")]
-    Truncated {
-        /// Bytes of the frame that were received.
-        received: usize,
-    },
-    /// The received bytes are not a valid frame.
-    #[error(transparent)]
-    Frame(#[from] FrameError),
-    /// A request is malformed or unsupported.
-    #[error(transparent)]
-    Request(#[from] RequestError),
-    /// A request failed that expects no response, or whose client has abandoned this connection.
-    #[error("a request failed, and the client expects no response")]
-    FailedWithoutResponse,
-    /// The connection was idle for `connections.max.idle.ms`.
-    #[error("it was idle for connections.max.idle.ms")]
-    Idle,
-    /// The client stalled in the middle of a large frame.
-    #[error("it stopped in the middle of a request ({received} bytes of it arrived)")]
-    Stalled {
-        /// Bytes of the frame that were received.
-        received: usize,
-    },
-    /// The client does not read its responses, and other connections need the memory.
-    #[error(
-        "the client did not read its responses ({bytes} bytes) and held memory that other connections need"
-    )]
-    Unread {
-        /// Bytes of unsent responses.
-        bytes: usize,
-    },
-    #[error("the broker is shutting down")]
-    ShutDown,
-    #[error(transparent)]
-    Io(#[from] io::Error),
-}
-
-impl CloseReason {
-    /// Whether the reason deserves a warning in the log.
-    pub(crate) fn is_misbehaviour(&self) -> bool {
-        match self {
-            Self::Truncated { .. }
-            | Self::Frame(_)
-            | Self::Request(_)
-            | Self::Stalled { .. }
-            | Self::Unread { .. } => true,
-            Self::ByClient
-            | Self::FailedWithoutResponse
-            | Self::Idle
-            | Self::ShutDown
-            | Self::Io(_) => false,
-        }
-    }
-}
 
 /// A request in flight, or its response waiting for earlier responses.
 struct Slot {
@@ -184,6 +127,12 @@ pub(crate) struct Connection<I: Io, S> {
     last_activity: Instant,
     timer: Pin<Box<dyn Future<Output = ()> + Send>>,
     timer_at: Instant,
+    /// `None` on a listener without SASL.
+    sasl: Option<Box<SaslPhase>>,
+    /// The memory that replaces `memory` after the first login.
+    memory_after_login: Option<RequestMemory>,
+    /// Completes when a throttle time has passed.
+    mute: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
 impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
@@ -217,7 +166,27 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
             read_ended: false,
             close_reason: None,
             draining: false,
+            sasl: None,
+            memory_after_login: None,
+            mute: None,
         }
+    }
+
+    /// Makes the client log in first. Until then its frames use `login_memory`, so that strangers
+    /// cannot take the memory of authenticated clients.
+    pub(crate) fn require_sasl(
+        &mut self,
+        listener: Arc<SaslListener>,
+        login_memory: RequestMemory,
+    ) {
+        let sasl = SaslPhase::new(listener, self.info.since);
+        self.frames.limit_for_login(Some(sasl.frame_max()));
+        self.sasl = Some(Box::new(sasl));
+        self.memory_after_login = Some(std::mem::replace(&mut self.memory, login_memory));
+    }
+
+    pub(crate) fn into_stream(self) -> S {
+        self.stream
     }
 
     /// Stops starting requests. The connection closes once those in flight have their responses.
@@ -227,7 +196,14 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
 
     /// Does all available work. Completes when the connection must be closed.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<CloseReason> {
-        match self.poll_steps(cx) {
+        let is_metered = self.broker.metadata.cache.has_quotas();
+        let started = is_metered.then(|| self.broker.io.now().monotonic);
+        let polled = self.poll_steps(cx);
+        if let Some(started) = started {
+            let time = self.broker.io.now().monotonic.since(started);
+            self.info.client.add_processing_time(time);
+        }
+        match polled {
             Poll::Ready(Ok(())) => unreachable!("a connection ends with a reason"),
             Poll::Ready(Err(closed)) => Poll::Ready(closed),
             Poll::Pending => Poll::Pending,
@@ -240,7 +216,11 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
             self.queue_responses();
             self.poll_write(cx)?;
             let progressed = match self.poll_next_frame(cx) {
-                Err(close_reason @ (CloseReason::Frame(_) | CloseReason::Request(_))) => {
+                Err(
+                    close_reason @ (CloseReason::Frame(_)
+                    | CloseReason::Request(_)
+                    | CloseReason::Sasl(_)),
+                ) => {
                     self.close_reason = Some(close_reason);
                     true
                 }
@@ -265,7 +245,7 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
 
     fn is_done(&self) -> bool {
         let ends = self.read_ended || self.draining || self.close_reason.is_some();
-        ends && self.slots.is_empty() && self.output_bytes == 0
+        ends && self.slots.is_empty() && self.output_bytes == 0 && !self.needs_flush
     }
 
     /// Polls every request in flight. If one fails, those before it still get their responses.
@@ -371,6 +351,9 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
         if self.draining || self.close_reason.is_some() || self.is_input_exhausted() {
             return Ok(false);
         }
+        if let Some(progressed) = self.poll_sasl(cx)? {
+            return Ok(progressed);
+        }
         let buffered = self.frames.buffered()?;
         if self.is_full() {
             return Ok(false);
@@ -383,7 +366,7 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
                 {
                     return Ok(false);
                 }
-                if self.slots.back().is_some_and(|slot| slot.is_large) {
+                if self.slots.back().is_some_and(|slot| slot.is_large) || self.is_muted(cx) {
                     return Ok(false);
                 }
                 let demand = self.demand(len);
@@ -405,6 +388,56 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
                 self.poll_read(cx)
             }
             Buffered::Nothing => self.poll_read(cx),
+        }
+    }
+
+    /// Drives the SASL step in flight, if there is one, and returns whether it has completed.
+    fn poll_sasl(&mut self, cx: &mut Context<'_>) -> Result<Option<bool>, CloseReason> {
+        let Some(sasl) = &mut self.sasl else {
+            return Ok(None);
+        };
+        let step = match sasl.poll_step(cx)? {
+            Poll::Pending => return Ok(Some(false)),
+            Poll::Ready(None) => return Ok(None),
+            Poll::Ready(Some(step)) => step,
+        };
+        let outcome = step
+            .response
+            .map_or(RequestOutcome::Silence, RequestOutcome::Respond);
+        self.slots.push_back(Slot {
+            api: step.api,
+            started: step.started,
+            frame_bytes: 0,
+            is_large: false,
+            state: SlotState::Completed(outcome),
+        });
+        let principal = sasl.principal();
+        self.frames
+            .limit_for_login(principal.is_none().then(|| sasl.frame_max()));
+        if let Some(principal) = principal
+            && let Some(memory) = self.memory_after_login.take()
+        {
+            self.info.authenticate(principal.clone());
+            self.memory = memory;
+        }
+        step.failure
+            .map_or(Ok(Some(true)), |failure| Err(failure.into()))
+    }
+
+    fn is_muted(&mut self, cx: &mut Context<'_>) -> bool {
+        loop {
+            if self
+                .mute
+                .as_mut()
+                .is_some_and(|mute| mute.as_mut().poll(cx).is_pending())
+            {
+                return true;
+            }
+            let until = self.info.client.take_mute();
+            self.mute = until.map(|until| Box::pin(self.broker.io.sleep_until(until)) as _);
+            if self.mute.is_none() {
+                return false;
+            }
         }
     }
 
@@ -517,6 +550,11 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
     /// Decodes a request's header and polls its handler once.
     fn start(&mut self, frame: Bytes, cx: &mut Context<'_>) -> Result<(), CloseReason> {
         let mut permit = self.granted.take();
+        if let Some(sasl) = &mut self.sasl
+            && !sasl.admit((&self.broker, &self.info), &frame, &mut permit)?
+        {
+            return Ok(());
+        }
         let frame_bytes = frame.len();
         let frame = match permit.take_if(|_| is_produce(&frame)) {
             Some(permit) => Bytes::from_owner(ChargedFrame {
@@ -543,96 +581,6 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
         }
         self.slots.push_back(slot);
         Ok(())
-    }
-
-    /// Completes when the client has missed its deadline.
-    fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<CloseReason> {
-        loop {
-            let now = self.broker.io.now().monotonic;
-            let (deadline, closed) = self.next_deadline(now);
-            if deadline <= now {
-                return Poll::Ready(closed);
-            }
-            if self.timer_at > deadline {
-                self.set_timer(deadline);
-            }
-            match self.timer.as_mut().poll(cx) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(()) => self.set_timer(deadline),
-            }
-        }
-    }
-
-    /// The client's next deadline, and the close reason if it expires.
-    fn next_deadline(&mut self, now: Instant) -> (Instant, CloseReason) {
-        if self.is_input_exhausted() || self.close_reason.is_some() {
-            // The client is unlikely to read the outstanding responses.
-            let until = self
-                .last_activity
-                .after(FRAME_STALL_TIMEOUT.min(self.idle_max));
-            let close_reason = self.close_reason.take_if(|_| until <= now);
-            return (until, close_reason.unwrap_or(CloseReason::ByClient));
-        }
-        let is_whole = matches!(self.frames.buffered(), Ok(Buffered::Whole { .. }));
-        let reads = !is_whole && !self.is_full() && self.waiting_for_memory.is_none();
-        if reads {
-            self.resume();
-        } else {
-            self.paused_at.get_or_insert(now);
-        }
-        if reads && self.granted.is_some() {
-            let stall_deadline = self
-                .last_activity
-                .after(FRAME_STALL_TIMEOUT.min(self.idle_max));
-            let received = self.frames.len();
-            return (
-                stall_deadline.min(self.frame_deadline()),
-                CloseReason::Stalled { received },
-            );
-        }
-        // The connection is not idle while a request is in flight.
-        let is_busy = self
-            .slots
-            .iter()
-            .any(|slot| matches!(slot.state, SlotState::InFlight(..)));
-        let since = if is_busy { now } else { self.last_activity };
-        let idle = since.after(self.idle_max);
-        if self.output_bytes == 0 || idle <= now {
-            return (idle, CloseReason::Idle);
-        }
-        let unread = self.last_activity.after(RESPONSE_UNREAD_TIMEOUT);
-        let memories = [&self.broker.response_memory, &self.broker.replica_memory];
-        // Reading is paused, so a partly received request also holds its memory.
-        let blocks_others = self.granted.is_some()
-            || self.waiting_for_memory.is_some()
-            || memories.iter().any(|memory| memory.is_low());
-        if unread <= now && blocks_others {
-            let bytes = self.output_bytes;
-            return (now, CloseReason::Unread { bytes });
-        }
-        // Check for memory pressure when the timeout expires, and periodically afterwards.
-        let next_check = if unread > now {
-            unread
-        } else {
-            now.after(RESPONSE_UNREAD_TIMEOUT)
-        };
-        (idle.min(next_check), CloseReason::Idle)
-    }
-
-    /// The deadline for the whole of a partly received frame, however slowly its bytes arrive.
-    fn frame_deadline(&self) -> Instant {
-        let len = match self.frames.buffered() {
-            Ok(Buffered::Part { len } | Buffered::Whole { len }) => len,
-            _ => 0,
-        };
-        let seconds = (len / FRAME_BYTES_PER_SECOND_MIN) as u64;
-        self.granted_at
-            .after(FRAME_STALL_TIMEOUT + Duration::from_secs(seconds))
-    }
-
-    fn set_timer(&mut self, at: Instant) {
-        self.timer = Box::pin(self.broker.io.sleep_until(at));
-        self.timer_at = at;
     }
 }
 

@@ -41,9 +41,13 @@ pub(crate) enum FrameError {
         /// `socket.request.max.bytes`.
         max: usize,
     },
+    #[error(
+        "a frame announces {len} bytes during a login, more than sasl.server.max.receive.size ({max})"
+    )]
+    TooLongForLogin { len: usize, max: usize },
     #[error("it speaks HTTP, but this listener speaks Kafka's protocol")]
     Http,
-    #[error("it speaks TLS, but this listener is plaintext (security.protocol is PLAINTEXT)")]
+    #[error("it speaks TLS, but this listener is plaintext (PLAINTEXT or SASL_PLAINTEXT)")]
     Tls,
 }
 
@@ -67,6 +71,7 @@ pub(crate) struct FrameReader {
     /// The largest frame that this connection has completed.
     completed_max: usize,
     frame_max: usize,
+    login_frame_max: Option<usize>,
     is_first: bool,
 }
 
@@ -77,8 +82,14 @@ impl FrameReader {
             buffer: BytesMut::new(),
             completed_max: 0,
             frame_max,
+            login_frame_max: None,
             is_first: true,
         }
+    }
+
+    /// Sets or lifts the lower limit that applies during a SASL login.
+    pub(crate) fn limit_for_login(&mut self, max: Option<usize>) {
+        self.login_frame_max = max;
     }
 
     /// Validates the next length prefix, and returns how much of its frame is buffered.
@@ -96,6 +107,9 @@ impl FrameReader {
         let announced = i32::from_be_bytes(*len);
         let len =
             usize::try_from(announced).map_err(|_| FrameError::Negative { len: announced })?;
+        if let Some(max) = self.login_frame_max.filter(|max| len > *max) {
+            return Err(FrameError::TooLongForLogin { len, max });
+        }
         if len > self.frame_max {
             return Err(FrameError::TooLong {
                 len: announced,

@@ -12,20 +12,27 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use ottla_core::{config::connections::PerIpLimits, marks, replication::Throttle, time::Instant};
 use ottla_io::{Io, Listener, Net, Stream};
-use tokio::sync::{mpsc, watch};
+use tokio::{
+    io::AsyncWriteExt as _,
+    sync::{mpsc, watch},
+};
 use tracing::{debug, info, warn};
 
 use super::{
-    connection::{CloseReason, Connection},
+    close_reason::CloseReason,
+    connection::Connection,
     connection_quotas::{ConnectionQuotas, ConnectionSlot, connections_per_second},
+    handshake,
     hosts::Hosts,
     memory::RequestMemory,
 };
 use crate::{
     broker::{Broker, StartError},
-    context::ConnectionInfo,
+    context::{ClientState, ConnectionInfo},
+    security::ListenerSecurity,
     settings::ListenerSettings,
     warnings::Warnings,
 };
@@ -66,7 +73,11 @@ pub(crate) struct Network {
 struct Shared<I: Io> {
     broker: Arc<Broker<I>>,
     memory: RequestMemory,
+    /// For the frames of connections that have not logged in.
+    login_memory: RequestMemory,
     warnings: Warnings,
+    /// Handshakes are limited by cause, so that one failing client does not hide another.
+    handshake_warnings: Warnings<(IpAddr, u64)>,
     next_id: AtomicU64,
     quotas: Arc<ConnectionQuotas>,
     /// Enforces `max.connection.creation.rate`.
@@ -96,13 +107,26 @@ impl Network {
         let shared = Arc::new(Shared {
             broker: Arc::clone(broker),
             memory: RequestMemory::new(),
+            login_memory: RequestMemory::new(),
             warnings: Warnings::default(),
+            handshake_warnings: Warnings::default(),
             next_id: AtomicU64::new(0),
             quotas: ConnectionQuotas::from_broker_config(broker),
             creation_throttle: Mutex::default(),
             per_ip: Mutex::new(BTreeMap::new()),
             hosts: Hosts::new(&broker.settings.secret_keys),
         });
+        if broker.listeners.has_tls() {
+            let (watching, mut phase) = (Arc::clone(broker), watched.clone());
+            let task = async move {
+                tokio::select! {
+                    biased;
+                    _ = phase.wait_for(|phase| *phase != Phase::Serving) => {}
+                    () = handshake::watch_stores(&watching) => {}
+                }
+            };
+            broker.io.spawn_detached("tls-stores", Box::pin(task));
+        }
         let mut addresses = Vec::new();
         for (settings, (listener, address)) in bound {
             info!(listener = &*settings.name, %address, "listening");
@@ -203,7 +227,7 @@ async fn accept<I: Io>(
     mut phase: watch::Receiver<Phase>,
     alive: mpsc::Sender<()>,
 ) {
-    let name = settings.name;
+    let name = Arc::clone(&settings.name);
     if !settings.is_for_controllers && shared.broker.metadata.raft.quorum().is_some() {
         // Until the broker is unfenced, it could serve stale metadata to clients.
         tokio::select! {
@@ -211,6 +235,14 @@ async fn accept<I: Io>(
             _ = phase.wait_for(|phase| *phase != Phase::Serving) => return,
             () = shared.broker.metadata.status.wait_until_unfenced() => {}
         }
+    }
+    let security = shared.broker.listeners.get(&name);
+    if security
+        .as_ref()
+        .is_some_and(|security| security.tls.is_some())
+    {
+        // The dynamic configuration may have replaced the stores of the file.
+        shared.broker.reload_tls_stores().await;
     }
     let mut failed_at = None;
     loop {
@@ -230,18 +262,14 @@ async fn accept<I: Io>(
                 let Some(guard) = guard else {
                     continue;
                 };
-                let info = Arc::new(ConnectionInfo {
-                    id: shared.next_id.fetch_add(1, Ordering::Relaxed),
-                    since: shared.broker.io.now().monotonic,
-                    listener: Arc::clone(&name),
-                    is_for_controllers: settings.is_for_controllers,
-                    broker_id: OnceLock::new(),
-                    peer,
-                    local: stream.local_addr().unwrap_or(peer),
-                    client_software: OnceLock::new(),
-                    fetch_answered: AtomicU64::default(),
-                });
-                let serving = serve(guard, info, stream, phase.clone(), alive.clone());
+                let local = stream.local_addr().unwrap_or(peer);
+                let info = shared.connection_info(&settings, security.as_deref(), (peer, local));
+                let accepted = Accepted {
+                    info,
+                    security: security.clone(),
+                    is_for_nodes: settings.is_for_nodes,
+                };
+                let serving = serve(guard, accepted, stream, phase.clone(), alive.clone());
                 shared
                     .broker
                     .io
@@ -261,6 +289,26 @@ async fn accept<I: Io>(
 }
 
 impl<I: Io> Shared<I> {
+    fn connection_info(
+        &self,
+        listener: &ListenerSettings,
+        security: Option<&ListenerSecurity>,
+        (peer, local): (SocketAddr, SocketAddr),
+    ) -> Arc<ConnectionInfo> {
+        Arc::new(ConnectionInfo {
+            id: self.next_id.fetch_add(1, Ordering::Relaxed),
+            since: self.broker.io.now().monotonic,
+            listener: Arc::clone(&listener.name),
+            is_for_controllers: listener.is_for_controllers,
+            broker_id: OnceLock::new(),
+            peer,
+            local,
+            client_software: OnceLock::new(),
+            fetch_answered: AtomicU64::default(),
+            client: ClientState::new(security.map(|it| it.protocol).unwrap_or_default()),
+        })
+    }
+
     /// Accepts a connection and waits for a slot. The listener accepts no other connection
     /// meanwhile.
     async fn accept_one(
@@ -342,12 +390,47 @@ impl<I: Io> Shared<I> {
 
     /// Logs why a connection was closed. Warnings are rate-limited for each address.
     fn warn(&self, source: IpAddr, reason: &dyn std::fmt::Display) {
-        match self.warnings.admit(source, self.broker.io.now().monotonic) {
-            Some(0) => warn!(%source, "connection closed: {reason}"),
-            Some(suppressed) => {
-                warn!(%source, suppressed, "connection closed: {reason}");
-            }
-            None => debug!(%source, "connection closed: {reason}"),
+        log_close(
+            self.warnings.admit(source, self.broker.io.now().monotonic),
+            source,
+            reason,
+        );
+    }
+
+    /// Counts and logs the end of a connection.
+    fn on_closed(&self, info: &ConnectionInfo, closed: &CloseReason) {
+        let (broker, source) = (&self.broker, info.peer.ip().to_canonical());
+        if let Some(broker_id) = info.broker_id.get() {
+            broker
+                .metadata
+                .controller
+                .probe_for_exits(&broker.io, Some(*broker_id));
+        }
+        match closed {
+            CloseReason::Idle => marks::CONNECTION_IDLE.reach(),
+            CloseReason::Stalled { .. } => marks::CONNECTION_STALLED.reach(),
+            CloseReason::Frame(_) => marks::FRAME_REFUSED.reach(),
+            CloseReason::Request(_) => marks::REQUEST_REFUSED.reach(),
+            _ => {}
+        }
+        if let Some(cause) = closed.handshake_cause() {
+            match closed {
+                CloseReason::CreationRate => broker.metrics.connections.refused.inc(),
+                _ => broker.metrics.security.failed_authentications.inc(),
+            };
+            let admitted = self
+                .handshake_warnings
+                .admit((source, cause), broker.io.now().monotonic);
+            log_close(
+                admitted,
+                source,
+                &format_args!("{closed} (listener {})", info.listener),
+            );
+        } else if closed.is_misbehaviour() {
+            broker.metrics.connections.misbehaved.inc();
+            self.warn(source, closed);
+        } else {
+            debug!(connection = info.id, peer = %info.peer, "connection closed: {closed}");
         }
     }
 }
@@ -371,18 +454,56 @@ impl<I: Io> Drop for ConnectionGuard<I> {
     }
 }
 
+/// `admitted` is the result of [`Warnings::admit`].
+fn log_close(admitted: Option<u64>, source: IpAddr, reason: &dyn std::fmt::Display) {
+    match admitted {
+        Some(0) => warn!(%source, "connection closed: {reason}"),
+        Some(suppressed) => warn!(%source, suppressed, "connection closed: {reason}"),
+        None => debug!(%source, "connection closed: {reason}"),
+    }
+}
+
+/// A new connection, and the settings of its listener.
+struct Accepted {
+    info: Arc<ConnectionInfo>,
+    security: Option<Arc<ListenerSecurity>>,
+    is_for_nodes: bool,
+}
+
 /// Serves a connection until it closes. A handler's panic unwinds through here: it closes only this
 /// connection and releases its slot.
 async fn serve<I: Io>(
     guard: ConnectionGuard<I>,
-    info: Arc<ConnectionInfo>,
+    Accepted {
+        info,
+        security,
+        is_for_nodes,
+    }: Accepted,
     stream: StreamOf<I>,
     mut phase: watch::Receiver<Phase>,
     _alive: mpsc::Sender<()>,
 ) {
-    let shared = &guard.shared;
-    let broker = Arc::clone(&shared.broker);
+    let (shared, broker) = (&guard.shared, Arc::clone(&guard.shared.broker));
+    // Boxed, so that an established connection does not keep the handshake's state.
+    let secured = Box::pin(async {
+        if !is_for_nodes {
+            handshake::check_creation_rate(&broker, info.peer.ip()).await?;
+        }
+        handshake::secure(&broker.io, security.as_deref(), &info, stream).await
+    });
+    let stream = tokio::select! {
+        biased;
+        secured = secured => secured,
+        _ = phase.wait_for(|phase| *phase != Phase::Serving) => Err(CloseReason::ShutDown),
+    };
+    let stream = match stream {
+        Ok(stream) => stream,
+        Err(closed) => return shared.on_closed(&info, &closed),
+    };
     let mut connection = Connection::new(broker, Arc::clone(&info), shared.memory.clone(), stream);
+    if let Some(sasl) = security.and_then(|security| security.sasl.clone()) {
+        connection.require_sasl(sasl, shared.login_memory.clone());
+    }
     let closed = loop {
         tokio::select! {
             biased;
@@ -397,24 +518,10 @@ async fn serve<I: Io>(
             closed = poll_fn(|cx| connection.poll(cx)) => break closed,
         }
     };
-    if let Some(broker_id) = info.broker_id.get() {
-        shared
-            .broker
-            .metadata
-            .controller
-            .probe_for_exits(&shared.broker.io, Some(*broker_id));
-    }
-    match &closed {
-        CloseReason::Idle => marks::CONNECTION_IDLE.reach(),
-        CloseReason::Stalled { .. } => marks::CONNECTION_STALLED.reach(),
-        CloseReason::Frame(_) => marks::FRAME_REFUSED.reach(),
-        CloseReason::Request(_) => marks::REQUEST_REFUSED.reach(),
-        _ => {}
-    }
-    if closed.is_misbehaviour() {
-        shared.broker.metrics.connections.misbehaved.inc();
-        shared.warn(info.peer.ip().to_canonical(), &closed);
-    } else {
-        debug!(connection = info.id, peer = %info.peer, "connection closed: {closed}");
+    shared.on_closed(&info, &closed);
+    let mut stream = connection.into_stream();
+    if stream.is_tls() {
+        // Sends `close_notify`, if that is possible without waiting.
+        stream.shutdown().now_or_never();
     }
 }

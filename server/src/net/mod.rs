@@ -1,8 +1,11 @@
-//! The network layer: listeners, connections, framing, and their memory and connection limits.
+//! The network layer: listeners, connections, framing, authentication, and their memory and connection limits.
 
+mod authentication;
+mod close_reason;
 mod connection;
 mod connection_quotas;
 mod frame;
+mod handshake;
 mod hosts;
 mod listener;
 mod memory;

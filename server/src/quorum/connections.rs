@@ -58,7 +58,8 @@ impl<I: Io> Quorum<I> {
     fn open(&self, (host, port): &(String, u16)) -> Peer<I> {
         let Shared { io, settings, .. } = &*self.shared;
         let name = format!("node-{}", settings.me.id);
-        Peer::new(io.clone(), host, *port, &name, settings.request_timeout)
+        let (timeout, connector) = (settings.request_timeout, settings.connector.clone());
+        Peer::with_connector(io.clone(), (host, *port), &name, timeout, connector)
     }
 
     pub(super) fn peer_at(&self, address: (String, u16)) -> Connections<I> {
@@ -81,13 +82,24 @@ impl<I: Io> Quorum<I> {
         timeout: Duration,
         build: impl FnOnce(i16) -> R + Send,
     ) -> Result<R::Response, LeaderRequestError> {
+        let connection = self.leader_connection(R::KEY, timeout).await?;
+        let (_, response) = connection.call(timeout, build).await?;
+        Ok(response)
+    }
+
+    /// The connection to the quorum leader for an API. Waits up to `timeout` for a leader.
+    pub(super) async fn leader_connection(
+        &self,
+        api: ApiKey,
+        timeout: Duration,
+    ) -> Result<Peer<I>, LeaderRequestError> {
         let mut leader = self.leader();
         let known = async { leader.wait_for(|leader| leader.id.is_some()).await.ok()?.id };
         let id = self.shared.io.timeout(timeout, known).await.flatten();
         let address = id.and_then(|id| self.address_of(id));
         let address = address.ok_or(LeaderRequestError::NoLeader)?;
         let [fast, slow, admin] = self.peer_at(address.clone());
-        let connection = match R::KEY {
+        Ok(match api {
             ApiKey::DescribeQuorum => fast,
             // A new voter must catch up first, and the caller chooses the timeout for that.
             ApiKey::AddRaftVoter | ApiKey::RemoveRaftVoter | ApiKey::UpdateRaftVoter => {
@@ -95,9 +107,7 @@ impl<I: Io> Quorum<I> {
             }
             key if key.on_broker() => admin,
             _ => slow,
-        };
-        let (_, response) = connection.call(timeout, build).await?;
-        Ok(response)
+        })
     }
 
     /// Sends ApiVersions to a prospective voter, on the listener that this node would use to reach

@@ -55,7 +55,13 @@ impl<I: Io> LeaderConnection<I> {
         let address = self.quorum.address_of(leader);
         let (host, port) = address.ok_or(RequestError::NotSent)?;
         let (io, me) = (&self.quorum.shared.io, self.quorum.settings().me.id);
-        Ok(fetch_client::connect(io, me, &mut self.peer, (&host, port)))
+        let connector = &self.quorum.settings().connector;
+        Ok(fetch_client::connect(
+            (io, connector),
+            me,
+            &mut self.peer,
+            (&host, port),
+        ))
     }
 
     /// Drops the connection. The next request would otherwise wait for an abandoned one.
@@ -90,6 +96,21 @@ impl<I: Io> Quorum<I> {
     /// Wakes the fetcher, because the metadata log's pending fetch has changed.
     pub(crate) fn on_pending_fetch_changed(&self) {
         self.shared.fetch_changed.send_modify(|_| {});
+    }
+
+    /// Records a leader's high watermark. A new leader reports none until it is current.
+    pub(crate) fn on_high_watermark(&self, high_watermark: i64) {
+        if high_watermark > 0 {
+            self.shared
+                .first_high_watermark
+                .get_or_init(|| high_watermark);
+        }
+    }
+
+    /// The offset up to which this node must replay to know what was committed when it started.
+    pub(crate) fn first_high_watermark(&self) -> i64 {
+        let known = self.shared.first_high_watermark.get();
+        known.copied().unwrap_or(i64::MAX)
     }
 
     /// Stops the fetcher, because the storage is closed.
@@ -249,6 +270,9 @@ impl<I: Io> Fetcher<I> {
             _ => None,
         };
         quorum.on_leader_response(fetch.epoch, records.map(|_| leader_log.high_watermark));
+        if records.is_some() {
+            quorum.on_high_watermark(leader_log.high_watermark);
+        }
         // A voter set takes effect as soon as its record is in the log. A stale response does not
         // describe what the log has received since.
         if let Some(records) = records.filter(|records| !records.is_empty())

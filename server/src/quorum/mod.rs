@@ -19,6 +19,7 @@
 mod auto_join;
 mod connections;
 mod driver;
+mod envelope;
 mod fetch_snapshot;
 mod fetcher;
 mod leader_discovery;
@@ -36,7 +37,7 @@ mod wire;
 use std::{
     collections::{BTreeMap, VecDeque},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -111,6 +112,8 @@ pub struct QuorumSettings {
     pub timing: Timing,
     /// `controller.quorum.request.timeout.ms`.
     pub request_timeout: Duration,
+    /// Secures the connections to controllers.
+    pub connector: ottla_client::security::Connector,
 }
 
 /// The quorum's leader and epoch, as known to this node.
@@ -152,6 +155,8 @@ struct Shared<I: Io> {
     failed: watch::Sender<Option<Arc<str>>>,
     /// Connections by controller address, created on first use.
     peers: Mutex<BTreeMap<(String, u16), Connections<I>>>,
+    /// The first high watermark that this node has learned from a leader, or reached as leader.
+    first_high_watermark: OnceLock<i64>,
 }
 
 struct State {
@@ -230,6 +235,7 @@ impl<I: Io> Quorum<I> {
             fetch_changed: watch::channel(true).0,
             voter_requests,
             failed,
+            first_high_watermark: OnceLock::new(),
             peers: Mutex::default(),
             settings,
         });

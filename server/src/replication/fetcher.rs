@@ -299,7 +299,13 @@ impl<I: Io> Fetcher<I> {
             metadata.cache.node_id(),
             (endpoint.host.as_str(), endpoint.port),
         );
-        Some(fetch_client::connect(io, me, &mut connection.peer, address))
+        let connector = &metadata.cache.settings().connectors.inter_broker;
+        Some(fetch_client::connect(
+            (io, connector),
+            me,
+            &mut connection.peer,
+            address,
+        ))
     }
 
     /// Delivers the response to its partitions. Returns the fetches to retry.

@@ -108,6 +108,7 @@ fn appended_produce_releases_its_frame_while_it_waits_for_a_follower() {
             peer: env.address,
             local: env.address,
             client_software: OnceLock::new(),
+            client: Default::default(),
             fetch_answered: Default::default(),
         };
         let (held, mut released) = oneshot::channel();

@@ -11,7 +11,7 @@ use ottla_wire::{
     },
 };
 
-use crate::{broker::Broker, context::RequestContext, handlers::operations};
+use crate::{broker::Broker, context::RequestContext};
 
 /// `EndpointType` values. Controllers have their own listener.
 const BROKERS: i8 = 1;
@@ -135,7 +135,7 @@ fn describe<I: Io>(
         ..Default::default()
     };
     if request.include_cluster_authorized_operations {
-        response.cluster_authorized_operations = operations::CLUSTER;
+        response.cluster_authorized_operations = broker.access(context).cluster_operations(&image);
     }
     response
 }

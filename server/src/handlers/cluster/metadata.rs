@@ -9,12 +9,14 @@ use std::{collections::BTreeSet, sync::Arc};
 use ottla_core::{
     controller::{is_internal, validate_topic_name},
     metadata::{BrokerRegistration, MetadataImage, PartitionImage, TopicImage},
+    security::acl::{Operation, ResourceType},
 };
 use ottla_io::Io;
 use ottla_wire::{
     ErrorCode, Str, Uuid,
     messages::{
         MetadataRequest, MetadataResponse,
+        metadata_request::MetadataRequestTopic,
         metadata_response::{
             MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
         },
@@ -25,11 +27,13 @@ use crate::{
     broker::Broker,
     context::RequestContext,
     handlers::{
-        operations,
         partition_lookup::OfflineReplicas,
         topics::{auto_topic_creation, internal_topics::new_topic},
     },
+    security::Access,
 };
+
+const TOPIC: ResourceType = ResourceType::TOPIC;
 
 /// The first version that can request a topic by id.
 const TOPIC_ID_VERSION: i16 = 12;
@@ -54,11 +58,12 @@ pub async fn handle<I: Io>(
     {
         return invalid_request(&request);
     }
+    let (access, mut uncreatable) = (broker.access(context), BTreeSet::new());
     if let Some(topics) = requested
         && request.allow_auto_topic_creation
     {
         let names = topics.iter().filter(|t| t.topic_id.is_zero());
-        create_missing(broker, names.filter_map(|t| t.name.as_ref())).await;
+        uncreatable = create_missing(broker, &access, names.filter_map(|t| t.name.as_ref())).await;
     }
     let now = broker.io.now().monotonic;
     let image = broker.metadata.cache.image();
@@ -75,61 +80,59 @@ pub async fn handle<I: Io>(
         image: &image,
         listener: &context.connection.listener,
         version,
-    };
-    let topics: Vec<MetadataResponseTopic> = match requested {
-        None => image.topics().map(|topic| view.topic(topic)).collect(),
-        // Duplicate topics get one result. An entry with an id is identified by that id alone.
-        Some(topics) => {
-            let mut seen = BTreeSet::new();
-            topics
-                .iter()
-                .filter(|t| {
-                    let name = t.name.as_deref().filter(|_| t.topic_id.is_zero());
-                    seen.insert((name, t.topic_id))
-                })
-                .map(|t| view.requested(t.name.as_ref(), t.topic_id))
-                .collect()
-        }
+        access: &access,
+        uncreatable,
     };
     let mut response = MetadataResponse {
         brokers: view.brokers(),
         cluster_id: Some(broker.metadata.cache.cluster_id().clone()),
         controller_id: broker.metadata.cache.node_id(),
-        topics,
+        topics: view.topics(requested),
         ..Default::default()
     };
     if request.include_topic_authorized_operations {
         for topic in response.topics.iter_mut().filter(|t| t.error_code == 0) {
-            topic.topic_authorized_operations = operations::TOPIC;
+            let name = topic.name.as_deref().unwrap_or_default();
+            topic.topic_authorized_operations = access.operations(&image, (TOPIC, name));
         }
     }
     if request.include_cluster_authorized_operations && (8..=10).contains(&version) {
-        response.cluster_authorized_operations = operations::CLUSTER;
+        response.cluster_authorized_operations = access.cluster_operations(&image);
     }
     response
 }
 
 /// Creates the missing topics, if the configuration allows it. A topic whose creation fails or is
-/// slow is reported as unknown.
-async fn create_missing<'a, I: Io>(broker: &Arc<Broker<I>>, names: impl Iterator<Item = &'a Str>) {
+/// slow is reported as unknown. Returns the topics that the caller may describe but not create.
+async fn create_missing<'a, I: Io>(
+    broker: &Arc<Broker<I>>,
+    access: &Access<'_>,
+    names: impl Iterator<Item = &'a Str>,
+) -> BTreeSet<Str> {
     if !broker
         .metadata
         .cache
         .broker_flag("auto.create.topics.enable")
     {
-        return;
+        return BTreeSet::new();
     }
-    let missing: BTreeSet<Str> = {
+    let (missing, denied): (BTreeSet<Str>, _) = {
         let image = broker.metadata.cache.image();
-        let is_missing =
-            |name: &&Str| image.topic(name).is_none() && validate_topic_name(name).is_ok();
-        names.filter(is_missing).map(Str::detach).collect()
+        let is_missing = |name: &&Str| {
+            image.topic(name).is_none()
+                && validate_topic_name(name).is_ok()
+                && access.has_in(&image, Operation::DESCRIBE, (TOPIC, name))
+        };
+        names.filter(is_missing).map(Str::detach).partition(|name| {
+            access.has_in(&image, Operation::CREATE, Access::CLUSTER)
+                || access.allows_in(&image, Operation::CREATE, (TOPIC, name))
+        })
     };
-    if missing.is_empty() {
-        return;
+    if !missing.is_empty() {
+        let topics = missing.iter().map(|name| new_topic(&broker.metadata, name));
+        auto_topic_creation::create(broker, Some(access.context), topics.collect()).await;
     }
-    let topics = missing.iter().map(|name| new_topic(&broker.metadata, name));
-    auto_topic_creation::create(broker, topics.collect()).await;
+    denied
 }
 
 /// The metadata as a client of one listener sees it.
@@ -140,9 +143,36 @@ struct View<'a> {
     offline: OfflineReplicas,
     listener: &'a str,
     version: i16,
+    access: &'a Access<'a>,
+    uncreatable: BTreeSet<Str>,
 }
 
 impl View<'_> {
+    /// The requested topics, or all that the caller may describe.
+    fn topics(&self, requested: Option<&Vec<MetadataRequestTopic>>) -> Vec<MetadataResponseTopic> {
+        let Some(topics) = requested else {
+            let is_visible = |it: &&TopicImage| {
+                self.access
+                    .has_in(self.image, Operation::DESCRIBE, (TOPIC, &it.name))
+            };
+            return self
+                .image
+                .topics()
+                .filter(is_visible)
+                .map(|it| self.topic(it))
+                .collect();
+        };
+        // Duplicate topics get one result. An entry with an id is identified by that id alone.
+        let mut seen = BTreeSet::new();
+        let distinct = topics.iter().filter(|t| {
+            let name = t.name.as_deref().filter(|_| t.topic_id.is_zero());
+            seen.insert((name, t.topic_id))
+        });
+        distinct
+            .map(|t| self.requested(t.name.as_ref(), t.topic_id))
+            .collect()
+    }
+
     fn brokers(&self) -> Vec<MetadataResponseBroker> {
         let shown = self.image.alive_brokers().filter_map(|broker| {
             let endpoint = broker.endpoint(self.listener)?;
@@ -165,15 +195,23 @@ impl View<'_> {
             topic_id: id,
             ..Default::default()
         };
+        let may_describe = |name| {
+            self.access
+                .allows_in(self.image, Operation::DESCRIBE, (TOPIC, name))
+        };
         if !id.is_zero() {
             return match self.image.topic_by_id(id) {
-                Some(topic) => self.topic(topic),
+                Some(topic) if may_describe(&topic.name) => self.topic(topic),
+                Some(_) => missing(TOPIC.denial(), None),
                 None => missing(ErrorCode::UnknownTopicId, None),
             };
         }
         let Some(name) = name else {
             return missing(ErrorCode::UnknownTopicId, None);
         };
+        if !may_describe(name) || self.uncreatable.contains(name) {
+            return missing(TOPIC.denial(), Some(name.clone()));
+        }
         match self.image.topic(name) {
             Some(topic) => self.topic(topic),
             None => {

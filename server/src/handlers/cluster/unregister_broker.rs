@@ -14,7 +14,7 @@ use crate::{broker::Broker, context::RequestContext, handlers::errors::controlle
 /// Sends the request to the controller. A standalone broker rejects its own id.
 pub async fn handle<I: Io>(
     broker: &Arc<Broker<I>>,
-    context: &RequestContext,
+    _context: &RequestContext,
     request: UnregisterBrokerRequest,
 ) -> UnregisterBrokerResponse {
     let broker_id = request.broker_id;
@@ -26,11 +26,7 @@ pub async fn handle<I: Io>(
         true => Err(STANDALONE_BROKER),
         false => {
             let request = Request::UnregisterBroker { broker_id };
-            broker
-                .metadata
-                .controller
-                .submit_for(context, request)
-                .await
+            broker.metadata.controller.submit_local(request).await
         }
     };
     let (error_code, error_message) = match outcome {

@@ -28,8 +28,7 @@ pub async fn handle<I: Io>(
     context: &RequestContext,
     request: UpdateFeaturesRequest,
 ) -> UpdateFeaturesResponse {
-    // Only versions 0 and 1 have per-feature results. A remote controller is called in the newest
-    // version, so they are built here.
+    // Only versions 0 and 1 have per-feature results.
     let named = request.feature_updates.iter();
     let done = named.map(|update| UpdatableFeatureResult {
         feature: update.feature.clone(),
@@ -103,12 +102,7 @@ async fn update<I: Io>(
             .collect(),
         quorum_level: broker.metadata.raft.quorum_level(),
     };
-    match broker
-        .metadata
-        .controller
-        .submit_for(context, request)
-        .await?
-    {
+    match broker.metadata.controller.submit_local(request).await? {
         Response::UpdateFeatures(response) => Ok(response),
         other => {
             let (error_code, error_message) = controller_error(&Ok(other));

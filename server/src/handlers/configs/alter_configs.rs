@@ -28,7 +28,7 @@ pub async fn handle<I: Io>(
             .iter()
             .map(|r| (r.resource_type, &r.resource_name)),
     );
-    let rejected = config_rules::screen(broker, context, &mut request);
+    let rejected = config_rules::screen(broker, context, &mut request).await;
     let mut response = match request.resources.is_empty() {
         true => AlterConfigsResponse::default(),
         false => replace_stored(broker, context, request).await,

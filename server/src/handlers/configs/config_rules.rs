@@ -13,6 +13,7 @@ use ottla_wire::{
     messages::{AlterConfigsRequest, IncrementalAlterConfigsRequest},
 };
 
+use super::tls_stores;
 use crate::{broker::Broker, context::RequestContext};
 
 const BROKER: i8 = ResourceType::Broker as i8;
@@ -23,7 +24,7 @@ const DELETE: i8 = 1;
 pub(super) type Rejected = BTreeMap<Str, Str>;
 
 /// Removes the broker resources that would break a rule.
-pub(super) fn screen<I: Io>(
+pub(super) async fn screen<I: Io>(
     broker: &Broker<I>,
     context: &RequestContext,
     request: &mut AlterConfigsRequest,
@@ -34,11 +35,17 @@ pub(super) fn screen<I: Io>(
         .iter()
         .filter(|r| r.resource_type == BROKER)
     {
-        rejected.extend(check(broker, context, &resource.resource_name, |entries| {
+        let keys = resource
+            .configs
+            .iter()
+            .map(|c| c.name.to_string())
+            .collect();
+        let change = |entries: &mut Entries| {
             let set = resource.configs.iter();
             let set = set.filter_map(|c| Some((c.name.to_string(), c.value.as_ref()?.to_string())));
             *entries = set.collect();
-        }));
+        };
+        rejected.extend(check_all(broker, context, (&resource.resource_name, keys), change).await);
     }
     let resources = &mut request.resources;
     resources.retain(|r| r.resource_type != BROKER || !rejected.contains_key(&r.resource_name));
@@ -46,7 +53,7 @@ pub(super) fn screen<I: Io>(
 }
 
 /// As [`screen`]. No rule reads a list, so APPEND and SUBTRACT do not matter.
-pub(super) fn screen_incremental<I: Io>(
+pub(super) async fn screen_incremental<I: Io>(
     broker: &Broker<I>,
     context: &RequestContext,
     request: &mut IncrementalAlterConfigsRequest,
@@ -57,7 +64,12 @@ pub(super) fn screen_incremental<I: Io>(
         .iter()
         .filter(|r| r.resource_type == BROKER)
     {
-        rejected.extend(check(broker, context, &resource.resource_name, |entries| {
+        let keys = resource
+            .configs
+            .iter()
+            .map(|c| c.name.to_string())
+            .collect();
+        let change = |entries: &mut Entries| {
             for change in &resource.configs {
                 match (change.config_operation, &change.value) {
                     (SET, Some(value)) => {
@@ -67,11 +79,28 @@ pub(super) fn screen_incremental<I: Io>(
                     _ => None,
                 };
             }
-        }));
+        };
+        rejected.extend(check_all(broker, context, (&resource.resource_name, keys), change).await);
     }
     let resources = &mut request.resources;
     resources.retain(|r| r.resource_type != BROKER || !rejected.contains_key(&r.resource_name));
     rejected
+}
+
+/// Checks a change of `keys` against the rules, and against the TLS stores that it names.
+async fn check_all<I: Io>(
+    broker: &Broker<I>,
+    context: &RequestContext,
+    (name, keys): (&Str, Vec<String>),
+    change: impl Fn(&mut Entries),
+) -> Option<(Str, Str)> {
+    match check(broker, context, name, &change) {
+        None if tls_stores::applies_to(broker, name) => {
+            let error = Box::pin(tls_stores::check(broker, keys, change)).await?;
+            Some((name.clone(), error))
+        }
+        broken_rule => broken_rule,
+    }
 }
 
 /// Applies `change` to a copy of the resource's entries. Returns its name and the error, if any.

@@ -22,6 +22,7 @@ use ottla_wire::{
 use super::{
     config_rules,
     resources::{BROKER, request_order},
+    tls_stores,
 };
 use crate::{broker::Broker, context::RequestContext, handlers::errors::controller_error};
 
@@ -39,7 +40,7 @@ pub async fn handle<I: Io>(
             .map(|r| (r.resource_type, &r.resource_name)),
     );
     let mut responses = alter_loggers(broker, &mut request);
-    let rejected = config_rules::screen_incremental(broker, context, &mut request);
+    let rejected = config_rules::screen_incremental(broker, context, &mut request).await;
     responses.extend(
         rejected
             .into_iter()
@@ -52,7 +53,17 @@ pub async fn handle<I: Io>(
             }),
     );
     if !request.resources.is_empty() {
+        let mut resources = request
+            .resources
+            .iter()
+            .filter(|it| it.resource_type == BROKER);
+        let reloads = resources.any(|it| tls_stores::applies_to(broker, &it.resource_name))
+            && !request.validate_only;
         responses.extend(alter_stored(broker, context, request).await);
+        if reloads {
+            // Setting a store's location to its current value is Kafka's way to reload the file.
+            broker.reload_tls_stores().await;
+        }
     }
     responses
         .sort_by_cached_key(|r| request_order.get(&(r.resource_type, r.resource_name.clone())));

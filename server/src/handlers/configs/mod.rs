@@ -6,3 +6,4 @@ pub mod describe_configs;
 pub mod incremental_alter_configs;
 pub mod list_config_resources;
 mod resources;
+mod tls_stores;

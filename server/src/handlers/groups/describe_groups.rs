@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use ottla_core::group::{GroupError, GroupState, Request, Response};
+use ottla_core::{
+    group::{GroupError, GroupState, Request, Response},
+    security::acl::ResourceType,
+};
 use ottla_io::Io;
 use ottla_wire::{
     Str,
@@ -14,10 +17,6 @@ use ottla_wire::{
 
 use super::shared::call_coordinator;
 use crate::{broker::Broker, context::RequestContext};
-
-/// The bit set of all group operations, which are all allowed without an authorizer: READ, DELETE,
-/// DESCRIBE, DESCRIBE_CONFIGS and ALTER_CONFIGS.
-const AUTHORIZED_OPERATIONS: i32 = (1 << 3) | (1 << 6) | (1 << 8) | (1 << 10) | (1 << 11);
 
 /// Describes each group. Before version 6 an unknown group is reported as Dead, without an error
 /// (KIP-1043).
@@ -34,7 +33,11 @@ pub async fn handle<I: Io>(
         let result = call_coordinator(broker, context, &group_id, requested).await;
         let mut group = describe(group_id, result, context.api_version >= 6);
         if request.include_authorized_operations && group.error_code == 0 {
-            group.authorized_operations = AUTHORIZED_OPERATIONS;
+            let (image, resource) = (
+                broker.metadata.cache.image(),
+                (ResourceType::GROUP, &*group.group_id),
+            );
+            group.authorized_operations = broker.access(context).operations(&image, resource);
         }
         response.groups.push(group);
     }

@@ -154,7 +154,7 @@ async fn ensure_offsets_topic<I: Io>(broker: &Arc<Broker<I>>) {
         let replicas = i16::try_from(brokers).unwrap_or(i16::MAX).max(1);
         topic.replication_factor = topic.replication_factor.min(replicas);
     }
-    auto_topic_creation::create(broker, vec![topic]).await;
+    auto_topic_creation::create(broker, None, vec![topic]).await;
 }
 
 fn reject(key: Str, error: ErrorCode, message: &'static str) -> Coordinator {

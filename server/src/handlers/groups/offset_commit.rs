@@ -8,6 +8,7 @@ use ottla_core::{
         request::{CommitPartition, CommitTopic, OffsetCommit, TopicResults},
     },
     metadata::MetadataImage,
+    security::acl::Operation,
 };
 use ottla_io::Io;
 use ottla_wire::{
@@ -20,10 +21,10 @@ use ottla_wire::{
 };
 
 use super::shared::{call_coordinator, code_of, resolve};
-use crate::{broker::Broker, context::RequestContext};
+use crate::{broker::Broker, context::RequestContext, security::Access};
 
-/// Commits offsets. The handler rejects partitions that are not in the metadata, and passes the
-/// rest to the coordinator.
+/// Commits offsets. The handler rejects partitions that are not in the metadata or that the
+/// caller may not read, and passes the rest to the coordinator.
 pub async fn handle<I: Io>(
     broker: &Arc<Broker<I>>,
     context: &RequestContext,
@@ -34,12 +35,20 @@ pub async fn handle<I: Io>(
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut response = OffsetCommitResponse::default();
     {
-        let image = broker.metadata.cache.image();
+        let (access, image) = (broker.access(context), broker.metadata.cache.image());
         for topic in request.topics {
-            let (known, topic_response) = split(&image, topic, by_id);
+            let (known, topic_response) = split(&image, &access, topic, by_id);
             topics.push(known);
             response.topics.push(topic_response);
         }
+    }
+    let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+    let is_denied = partitions
+        .map(|it| it.error_code)
+        .any(|code| code == ErrorCode::TopicAuthorizationFailed as i16);
+    if is_denied && topics.iter().all(|topic| topic.partitions.is_empty()) {
+        // Even a commit without partitions would count as a heartbeat.
+        return response;
     }
     let requested = Request::OffsetCommit(OffsetCommit {
         group_id: request.group_id,
@@ -89,6 +98,7 @@ pub fn is_late(response: &OffsetCommitResponse) -> bool {
 /// Splits a topic into its known partitions and a response with errors for the others.
 fn split(
     image: &MetadataImage,
+    access: &Access<'_>,
     topic: OffsetCommitRequestTopic,
     by_id: bool,
 ) -> (CommitTopic, OffsetCommitResponseTopic) {
@@ -97,7 +107,13 @@ fn split(
         topic_id: if by_id { topic.topic_id } else { Uuid::ZERO },
         ..Default::default()
     };
-    let resolved = resolve(image, &topic.name, topic.topic_id, by_id);
+    let resolved = resolve(
+        image,
+        (access, Operation::READ),
+        &topic.name,
+        topic.topic_id,
+        by_id,
+    );
     let mut known = CommitTopic::default();
     for partition in topic.partitions {
         let error = match &resolved {

@@ -2,20 +2,24 @@
 
 use std::sync::Arc;
 
-use ottla_core::group::{Request, Response, request::OffsetDelete};
+use ottla_core::{
+    group::{Request, Response, request::OffsetDelete},
+    security::acl::Operation,
+};
 use ottla_io::Io;
 use ottla_wire::{
-    ErrorCode,
+    ErrorCode, Uuid,
     messages::{
         OffsetDeleteRequest, OffsetDeleteResponse,
         offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic},
     },
 };
 
-use super::shared::{call_coordinator, code_of};
+use super::shared::{call_coordinator, code_of, resolve};
 use crate::{broker::Broker, context::RequestContext};
 
-/// Deletes committed offsets. The handler rejects partitions that are not in the metadata.
+/// Deletes committed offsets. The handler rejects partitions that are not in the metadata, or
+/// that the caller may not read.
 pub async fn handle<I: Io>(
     broker: &Arc<Broker<I>>,
     context: &RequestContext,
@@ -25,26 +29,31 @@ pub async fn handle<I: Io>(
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut response = OffsetDeleteResponse::default();
     {
-        let image = broker.metadata.cache.image();
+        let (access, image) = (broker.access(context), broker.metadata.cache.image());
         for topic in request.topics {
             let mut topic_response = OffsetDeleteResponseTopic {
                 name: topic.name.clone(),
                 ..Default::default()
             };
+            let resolved = resolve(
+                &image,
+                (&access, Operation::READ),
+                &topic.name,
+                Uuid::ZERO,
+                false,
+            );
             let mut known = Vec::with_capacity(topic.partitions.len());
-            for partition in topic.partitions {
-                if image
-                    .partition(&topic.name, partition.partition_index)
-                    .is_some()
-                {
-                    known.push(partition.partition_index);
-                } else {
-                    topic_response
+            for partition_index in topic.partitions.iter().map(|it| it.partition_index) {
+                let found = image.partition(&topic.name, partition_index);
+                let found = found.ok_or(&ErrorCode::UnknownTopicOrPartition);
+                match resolved.as_ref().and(found) {
+                    Ok(_) => known.push(partition_index),
+                    Err(error) => topic_response
                         .partitions
                         .push(OffsetDeleteResponsePartition {
-                            partition_index: partition.partition_index,
-                            error_code: ErrorCode::UnknownTopicOrPartition as i16,
-                        });
+                            partition_index,
+                            error_code: *error as i16,
+                        }),
                 }
             }
             topics.push((topic.name, known));

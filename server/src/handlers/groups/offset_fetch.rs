@@ -5,9 +5,12 @@ use std::{
     sync::Arc,
 };
 
-use ottla_core::group::{
-    Request, Response,
-    request::{FetchedOffset, FetchedTopic, OffsetFetch, TopicName},
+use ottla_core::{
+    group::{
+        Request, Response,
+        request::{FetchedOffset, FetchedTopic, OffsetFetch, TopicName},
+    },
+    security::acl::{Operation, ResourceType},
 };
 use ottla_io::Io;
 use ottla_wire::{
@@ -23,7 +26,7 @@ use ottla_wire::{
 };
 
 use super::shared::{call_coordinator, code_of, resolve};
-use crate::{broker::Broker, context::RequestContext};
+use crate::{broker::Broker, context::RequestContext, security::Access};
 
 /// Returns the committed offsets of the requested partitions, or of all for a null topic list.
 pub async fn handle<I: Io>(
@@ -60,28 +63,14 @@ async fn fetch<I: Io>(
         group_id: group.group_id.clone(),
         ..Default::default()
     };
-    let topics = group.topics.map(|topics| {
-        let image = broker.metadata.cache.image();
-        let mut known = Vec::with_capacity(topics.len());
-        for topic in deduplicate(topics) {
-            match resolve(&image, &topic.name, topic.topic_id, by_id) {
-                Ok(name) => known.push((name, topic.partition_indexes)),
-                // An offset may outlive its topic's metadata, so an unknown name is still looked
-                // up. An unknown id cannot be.
-                Err(_) if !by_id => {
-                    known.push((
-                        TopicName {
-                            name: topic.name,
-                            id: Uuid::ZERO,
-                        },
-                        topic.partition_indexes,
-                    ));
-                }
-                Err(error) => group_response.topics.push(unknown(topic, error)),
-            }
-        }
-        known
-    });
+    let access = broker.access(context);
+    if !access.allows(Operation::DESCRIBE, (ResourceType::GROUP, &group.group_id)) {
+        group_response.error_code = ErrorCode::GroupAuthorizationFailed as i16;
+        return group_response;
+    }
+    let topics = group
+        .topics
+        .map(|topics| resolve_all(&access, topics, by_id, &mut group_response));
     let all = topics.is_none();
     let requested = OffsetFetch {
         group_id: group.group_id.clone(),
@@ -106,7 +95,11 @@ async fn fetch<I: Io>(
                 } else {
                     topic.topic.id
                 };
-                if all && topic.partitions.is_empty() {
+                let name = (ResourceType::TOPIC, &*topic.topic.name);
+                if all
+                    && (topic.partitions.is_empty()
+                        || !access.has_in(&image, Operation::DESCRIBE, name))
+                {
                     continue;
                 }
                 // A response with topic ids cannot represent a deleted topic.
@@ -124,6 +117,35 @@ async fn fetch<I: Io>(
         _ => unreachable!("the response type matches the request"),
     }
     group_response
+}
+
+/// The topics to look up. The others get their errors in `response`.
+fn resolve_all(
+    access: &Access<'_>,
+    topics: Vec<OffsetFetchRequestTopics>,
+    by_id: bool,
+    response: &mut OffsetFetchResponseGroup,
+) -> Vec<(TopicName, Vec<i32>)> {
+    let (image, mut known) = (access.cache().image(), Vec::with_capacity(topics.len()));
+    for topic in deduplicate(topics) {
+        match resolve(
+            &image,
+            (access, Operation::DESCRIBE),
+            &topic.name,
+            topic.topic_id,
+            by_id,
+        ) {
+            Ok(name) => known.push((name, topic.partition_indexes)),
+            // An offset may outlive its topic's metadata, so an unknown name is still looked up. An
+            // unknown id cannot be.
+            Err(ErrorCode::UnknownTopicOrPartition) => {
+                let (name, id) = (topic.name, Uuid::ZERO);
+                known.push((TopicName { name, id }, topic.partition_indexes));
+            }
+            Err(error) => response.topics.push(unknown(topic, error)),
+        }
+    }
+    known
 }
 
 /// Removes duplicate partitions, preserving order. An offset's metadata can be a thousand times

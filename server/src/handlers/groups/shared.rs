@@ -5,11 +5,12 @@ use std::sync::Arc;
 use ottla_core::{
     group::{Client, GroupError, Request, Response, request::TopicName},
     metadata::MetadataImage,
+    security::acl::{Operation, ResourceType},
 };
 use ottla_io::Io;
 use ottla_wire::{ErrorCode, Str, Uuid};
 
-use crate::{broker::Broker, context::RequestContext};
+use crate::{broker::Broker, context::RequestContext, security::Access};
 
 /// Success, in a response's `error_code`.
 pub(super) const NONE: i16 = 0;
@@ -50,15 +51,22 @@ pub(super) fn code_of(error: Option<GroupError>) -> i16 {
 }
 
 /// Resolves a topic by id if `by_id`, otherwise by name. The metadata supplies the other
-/// identifier.
+/// identifier. The caller must be allowed `operation` on the topic, whether or not it exists.
 pub(super) fn resolve(
     image: &MetadataImage,
+    (access, operation): (&Access<'_>, Operation),
     name: &Str,
     id: Uuid,
     by_id: bool,
 ) -> Result<TopicName, ErrorCode> {
+    let name = match by_id {
+        true => image.topic_name(id).ok_or(ErrorCode::UnknownTopicId)?,
+        false => name,
+    };
+    if !access.allows_in(image, operation, (ResourceType::TOPIC, name)) {
+        return Err(ErrorCode::TopicAuthorizationFailed);
+    }
     if by_id {
-        let name = image.topic_name(id).ok_or(ErrorCode::UnknownTopicId)?;
         return Ok(TopicName {
             name: name.clone(),
             id,

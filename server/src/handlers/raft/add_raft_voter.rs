@@ -12,9 +12,7 @@ use ottla_wire::{
     messages::{AddRaftVoterRequest, AddRaftVoterResponse},
 };
 
-use super::voter_changes::{
-    FORWARD_TIMEOUT, NO_LISTENER, check_cluster, endpoint, error_fields, forward,
-};
+use super::voter_changes::{NO_LISTENER, check_cluster, endpoint, error_fields};
 use crate::{
     broker::Broker,
     context::RequestContext,
@@ -26,14 +24,10 @@ use crate::{
 /// the append.
 pub async fn handle<I: Io>(
     broker: &Arc<Broker<I>>,
-    context: &RequestContext,
+    _context: &RequestContext,
     request: AddRaftVoterRequest,
 ) -> AddRaftVoterResponse {
     let timeout = Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into());
-    let request = match forward(broker, context, timeout + FORWARD_TIMEOUT, request).await {
-        Ok(response) => return response,
-        Err(request) => request,
-    };
     let new = ReplicaKey {
         id: request.voter_id,
         directory_id: request.voter_directory_id,

@@ -20,7 +20,7 @@ use crate::{
 /// The only topic with a quorum.
 const TOPIC: &str = "__cluster_metadata";
 
-/// Describes the quorum. A broker listener forwards the request to the quorum leader.
+/// Describes the quorum. Only the leader knows the replicas' progress.
 pub async fn handle<I: Io>(
     broker: &Arc<Broker<I>>,
     context: &RequestContext,
@@ -36,13 +36,16 @@ pub async fn handle<I: Io>(
     if !is_metadata_partition {
         return unknown_partitions(&request);
     }
-    if let Some(local_quorum) = broker
+    if broker
         .metadata
         .raft
         .quorum()
-        .filter(|local_quorum| !local_quorum.is_leader())
+        .is_some_and(|quorum| !quorum.is_leader())
     {
-        return call_leader(local_quorum, context, request).await;
+        return DescribeQuorumResponse {
+            error_code: ErrorCode::NotLeaderOrFollower as i16,
+            ..Default::default()
+        };
     }
     let partition = quorum(broker, context.api_version);
     DescribeQuorumResponse {
@@ -58,41 +61,6 @@ pub async fn handle<I: Io>(
         },
         ..Default::default()
     }
-}
-
-/// Forwards the request, because only the leader knows the replicas' progress. On a controller
-/// listener the client retries with another controller itself.
-async fn call_leader<I: Io>(
-    quorum: &Quorum<I>,
-    context: &RequestContext,
-    request: DescribeQuorumRequest,
-) -> DescribeQuorumResponse {
-    let timeout = quorum.settings().request_timeout;
-    let forwarded = match context.connection.is_for_controllers {
-        true => None,
-        false => quorum.call_leader(timeout, |_| request).await.ok(),
-    };
-    let forwarded = forwarded.map(|response| match context.api_version {
-        2.. => response,
-        _ => downgrade_to_v1(response),
-    });
-    forwarded.unwrap_or_else(|| DescribeQuorumResponse {
-        error_code: ErrorCode::NotLeaderOrFollower as i16,
-        ..Default::default()
-    })
-}
-
-/// Removes the fields that versions 0 and 1 lack.
-fn downgrade_to_v1(mut response: DescribeQuorumResponse) -> DescribeQuorumResponse {
-    response.nodes.clear();
-    let topics = response.topics.iter_mut();
-    for partition in topics.flat_map(|topic| &mut topic.partitions) {
-        let voters = partition.current_voters.iter_mut();
-        for replica in voters.chain(&mut partition.observers) {
-            replica.replica_directory_id = Uuid::ZERO;
-        }
-    }
-    response
 }
 
 fn quorum<I: Io>(broker: &Arc<Broker<I>>, version: i16) -> PartitionData {

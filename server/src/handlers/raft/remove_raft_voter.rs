@@ -6,19 +6,15 @@ use ottla_core::quorum::{ReplicaKey, VoterChange, voter_changes::Ack};
 use ottla_io::Io;
 use ottla_wire::messages::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 
-use super::voter_changes::{FORWARD_TIMEOUT, check_cluster, error_fields, forward};
+use super::voter_changes::{check_cluster, error_fields};
 use crate::{broker::Broker, context::RequestContext};
 
 /// Handles RemoveRaftVoter. Responds once the change is committed.
 pub async fn handle<I: Io>(
     broker: &Arc<Broker<I>>,
-    context: &RequestContext,
+    _context: &RequestContext,
     request: RemoveRaftVoterRequest,
 ) -> RemoveRaftVoterResponse {
-    let request = match forward(broker, context, FORWARD_TIMEOUT, request).await {
-        Ok(response) => return response,
-        Err(request) => request,
-    };
     let old = ReplicaKey {
         id: request.voter_id,
         directory_id: request.voter_directory_id,

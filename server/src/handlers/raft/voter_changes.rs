@@ -1,38 +1,10 @@
 //! Code that AddRaftVoter, RemoveRaftVoter and UpdateRaftVoter share.
 
-use std::{sync::Arc, time::Duration};
-
 use ottla_core::controller::RequestError;
 use ottla_io::Io;
-use ottla_wire::{ApiRequest, ErrorCode, Str};
+use ottla_wire::{ErrorCode, Str};
 
-use crate::{broker::Broker, context::RequestContext, quorum::ControllerEndpoint};
-
-/// The timeout for a request that is forwarded to the leader, in addition to the request's own.
-pub(super) const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Forwards a request from a broker listener to a remote leader. Returns the request if this node
-/// must handle it: it is the leader, the client chose this controller, or forwarding failed.
-pub(super) async fn forward<I: Io, R: ApiRequest + Clone + Send>(
-    broker: &Arc<Broker<I>>,
-    context: &RequestContext,
-    timeout: Duration,
-    request: R,
-) -> Result<R::Response, R> {
-    let leads_elsewhere = broker
-        .metadata
-        .raft
-        .quorum()
-        .filter(|quorum| !quorum.is_leader());
-    match leads_elsewhere {
-        Some(quorum) if !context.connection.is_for_controllers => {
-            let sent = request.clone();
-            let response = quorum.call_leader(timeout, |_| sent).await;
-            response.map_err(|_| request)
-        }
-        _ => Err(request),
-    }
-}
+use crate::{broker::Broker, quorum::ControllerEndpoint};
 
 pub(super) fn check_cluster<I: Io>(
     broker: &Broker<I>,

@@ -10,6 +10,7 @@ use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 use futures_util::future::{BoxFuture, Either, FutureExt, select};
 use ottla_core::{
     batch::{RecordViolation, Rules, ValidationError},
+    security::acl::Operation,
     time::{Instant, Timestamp},
 };
 use ottla_io::Io;
@@ -195,9 +196,11 @@ fn resolve<I: Io>(
         Some(acks) => Ok(acks),
     };
     let (mut resolved, mut jobs) = (Vec::with_capacity(request.topic_data.len()), Vec::new());
+    let access = broker.access(context);
     for topic in request.topic_data {
         let by_id = context.api_version >= TOPIC_IDS;
-        let name = partition_lookup::resolve(broker, &topic.name, topic.topic_id, by_id)
+        let requested = (&topic.name, topic.topic_id, by_id);
+        let name = partition_lookup::resolve_for(broker, (&access, Operation::WRITE), requested)
             .and_then(|name| check_topic(context, name));
         let mut target = |data: PartitionProduceData| {
             let acks = acks.clone()?;

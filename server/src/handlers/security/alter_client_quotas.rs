@@ -1,22 +1,26 @@
-//! AlterClientQuotas (49), KIP-546. Ottla does not enforce quotas, so it rejects changes.
+//! AlterClientQuotas (49), KIP-546.
 
 use std::sync::Arc;
 
+use ottla_core::controller::{Request, Response};
 use ottla_io::Io;
-use ottla_wire::{
-    ErrorCode, Str,
-    messages::{AlterClientQuotasRequest, AlterClientQuotasResponse, alter_client_quotas_response},
+use ottla_wire::messages::{
+    AlterClientQuotasRequest, AlterClientQuotasResponse, alter_client_quotas_response,
 };
 
-use crate::{broker::Broker, context::RequestContext};
+use crate::{broker::Broker, context::RequestContext, handlers::errors::controller_error};
 
-/// Handles AlterClientQuotas: returns `UNSUPPORTED_VERSION` for each entity.
+/// Passes the request to the local controller. If it fails as a whole, each entity gets the error.
 pub async fn handle<I: Io>(
-    _broker: &Arc<Broker<I>>,
+    broker: &Arc<Broker<I>>,
     _context: &RequestContext,
     request: AlterClientQuotasRequest,
 ) -> AlterClientQuotasResponse {
-    let message = "This version does not enforce client quotas, so they cannot be altered.";
+    let submitted = Request::AlterQuotas(request.clone());
+    let (error_code, message) = match broker.metadata.controller.submit_local(submitted).await {
+        Ok(Response::AlterQuotas(response)) => return response,
+        outcome => controller_error(&outcome),
+    };
     let entries = request.entries.into_iter().map(|entry| {
         let parts = entry.entity.into_iter();
         let entity = parts.map(|part| alter_client_quotas_response::EntityData {
@@ -25,8 +29,8 @@ pub async fn handle<I: Io>(
             ..Default::default()
         });
         alter_client_quotas_response::EntryData {
-            error_code: ErrorCode::UnsupportedVersion as i16,
-            error_message: Some(Str::from_static(message)),
+            error_code,
+            error_message: message.clone(),
             entity: entity.collect(),
             ..Default::default()
         }

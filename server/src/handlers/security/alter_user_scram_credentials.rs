@@ -1,39 +1,40 @@
-//! AlterUserScramCredentials (51), KIP-554. Ottla has no SASL, so a new user could not log in.
+//! AlterUserScramCredentials (51), KIP-554.
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use ottla_core::controller::{Request, Response};
 use ottla_io::Io;
-use ottla_wire::{
-    ErrorCode, Str,
-    messages::{
-        AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
-        alter_user_scram_credentials_response::AlterUserScramCredentialsResult,
-    },
+use ottla_wire::messages::{
+    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
+    alter_user_scram_credentials_response::AlterUserScramCredentialsResult,
 };
 
-use crate::{broker::Broker, context::RequestContext};
+use crate::{broker::Broker, context::RequestContext, handlers::errors::controller_error};
 
-/// Handles AlterUserScramCredentials: returns `UNSUPPORTED_VERSION` for each user.
+/// Passes the request to the local controller. If it fails as a whole, each user gets the error.
 pub async fn handle<I: Io>(
-    _broker: &Arc<Broker<I>>,
+    broker: &Arc<Broker<I>>,
     _context: &RequestContext,
     request: AlterUserScramCredentialsRequest,
 ) -> AlterUserScramCredentialsResponse {
-    let message = "This version has no SASL, so SCRAM credentials cannot be altered.";
-    let deleted = request.deletions.into_iter().map(|deletion| deletion.name);
-    let set = request
-        .upsertions
-        .into_iter()
-        .map(|upsertion| upsertion.name);
-    let users: BTreeSet<Str> = deleted.chain(set).collect();
-    let rejected = |user| AlterUserScramCredentialsResult {
-        user,
-        error_code: ErrorCode::UnsupportedVersion as i16,
-        error_message: Some(Str::from_static(message)),
-        ..Default::default()
+    let deleted = request.deletions.iter().map(|it| it.name.clone());
+    let upserted = request.upsertions.iter().map(|it| it.name.clone());
+    let users: BTreeSet<_> = deleted.chain(upserted).collect();
+    let submitted = Request::AlterScram(request);
+    let (error_code, message) = match broker.metadata.controller.submit_local(submitted).await {
+        Ok(Response::AlterScram(response)) => return response,
+        outcome => controller_error(&outcome),
     };
+    let results = users
+        .into_iter()
+        .map(|user| AlterUserScramCredentialsResult {
+            user,
+            error_code,
+            error_message: message.clone(),
+            ..Default::default()
+        });
     AlterUserScramCredentialsResponse {
-        results: users.into_iter().map(rejected).collect(),
+        results: results.collect(),
         ..Default::default()
     }
 }

@@ -1,7 +1,4 @@
 //! DescribeClientQuotas (48), KIP-546.
-//!
-//! Quotas can come from a log directory or a controller of Apache Kafka. Ottla retains and
-//! describes them, but does not enforce them.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,7 +12,6 @@ use ottla_wire::{
         describe_client_quotas_response::{EntityData, EntryData, ValueData},
     },
 };
-use tracing::warn;
 
 use crate::{broker::Broker, context::RequestContext};
 
@@ -53,17 +49,6 @@ pub async fn handle<I: Io>(
             entries: None,
             ..Default::default()
         },
-    }
-}
-
-/// Warns if the metadata has quotas, because they are not enforced.
-pub(crate) fn warn_of_quotas(image: &MetadataImage) {
-    let quotas = image.client_quotas().count();
-    if quotas > 0 {
-        warn!(
-            quotas,
-            "the cluster metadata has client quotas; this version retains them but does not enforce them"
-        );
     }
 }
 

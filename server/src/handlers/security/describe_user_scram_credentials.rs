@@ -1,4 +1,4 @@
-//! DescribeUserScramCredentials (50), KIP-554. Ottla retains credentials for Apache Kafka.
+//! DescribeUserScramCredentials (50), KIP-554.
 
 use std::{collections::BTreeMap, sync::Arc};
 

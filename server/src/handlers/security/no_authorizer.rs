@@ -1,9 +1,17 @@
 //! The error that the ACL APIs return when no authorizer is configured.
 
-use ottla_wire::{ErrorCode, Str};
+use ottla_core::controller::RequestError;
+use ottla_io::Io;
+use ottla_wire::ErrorCode;
 
-pub(super) const DISABLED: i16 = ErrorCode::SecurityDisabled as i16;
+use crate::broker::Broker;
 
-pub(super) fn no_authorizer_message() -> Str {
-    Str::from_static("No Authorizer is configured.")
+pub(super) fn require_authorizer<I: Io>(broker: &Broker<I>) -> Result<(), RequestError> {
+    match broker.settings.security.authorizer {
+        Some(_) => Ok(()),
+        None => Err(RequestError {
+            code: ErrorCode::SecurityDisabled,
+            message: "No Authorizer is configured.",
+        }),
+    }
 }

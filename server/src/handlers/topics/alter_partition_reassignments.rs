@@ -13,16 +13,11 @@ use crate::{broker::Broker, context::RequestContext, handlers::errors::controlle
 /// Handles AlterPartitionReassignments by sending it to the controller.
 pub async fn handle<I: Io>(
     broker: &Arc<Broker<I>>,
-    context: &RequestContext,
+    _context: &RequestContext,
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
     let request = Request::AlterReassignments(request);
-    let (error_code, error_message) = match broker
-        .metadata
-        .controller
-        .submit_for(context, request)
-        .await
-    {
+    let (error_code, error_message) = match broker.metadata.controller.submit_local(request).await {
         Ok(Response::AlterReassignments(response)) => return response,
         outcome => controller_error(&outcome),
     };

@@ -17,14 +17,14 @@ use crate::{broker::Broker, context::RequestContext, handlers::errors::controlle
 /// Sends CreatePartitions to the controller. If the whole request fails, each topic gets the error.
 pub async fn handle<I: Io>(
     broker: &Arc<Broker<I>>,
-    context: &RequestContext,
+    _context: &RequestContext,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
     let names: Vec<Str> = request.topics.iter().map(|t| t.name.clone()).collect();
     let outcome = broker
         .metadata
         .controller
-        .submit_for(context, Request::CreatePartitions(request))
+        .submit_local(Request::CreatePartitions(request))
         .await;
     let (error_code, message) = match outcome {
         Ok(Response::CreatePartitions(response)) => return response,

@@ -31,12 +31,7 @@ pub async fn handle<I: Io>(
     let requested: Vec<_> = named.chain(stated).collect();
     let (error_code, message) = if broker.metadata.cache.broker_flag("delete.topic.enable") {
         let request = Request::DeleteTopics(request);
-        match broker
-            .metadata
-            .controller
-            .submit_for(context, request)
-            .await
-        {
+        match broker.metadata.controller.submit_local(request).await {
             Ok(Response::DeleteTopics(response)) => return response,
             outcome => controller_error(&outcome),
         }

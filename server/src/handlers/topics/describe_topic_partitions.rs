@@ -9,6 +9,7 @@ use ottla_core::{
     config::Value,
     controller::{is_internal, validate_topic_name},
     metadata::{MetadataImage, PartitionImage, TopicImage},
+    security::acl::{Operation, ResourceType},
 };
 use ottla_io::Io;
 use ottla_wire::{
@@ -22,10 +23,11 @@ use ottla_wire::{
 };
 
 use crate::{
-    broker::Broker,
-    context::RequestContext,
-    handlers::{operations, partition_lookup::OfflineReplicas},
+    broker::Broker, context::RequestContext, handlers::partition_lookup::OfflineReplicas,
+    security::Access,
 };
+
+const TOPIC: ResourceType = ResourceType::TOPIC;
 
 /// Returns the page that starts at the request's cursor.
 pub async fn handle<I: Io>(
@@ -48,7 +50,30 @@ pub async fn handle<I: Io>(
         listener: &context.connection.listener,
         offline: OfflineReplicas::of(broker),
     };
-    view.page(&request, limit)
+    let access = broker.access(context);
+    let may_describe = |name: &str| match request.topics.is_empty() {
+        true => access.has_in(&image, Operation::DESCRIBE, (TOPIC, name)),
+        false => access.allows_in(&image, Operation::DESCRIBE, (TOPIC, name)),
+    };
+    let mut response = view.page(&request, limit, &may_describe);
+    add_operations(&access, &image, &mut response);
+    response
+}
+
+fn add_operations(
+    access: &Access<'_>,
+    image: &MetadataImage,
+    response: &mut DescribeTopicPartitionsResponse,
+) {
+    let hidden = [TOPIC.denial() as i16, ErrorCode::InvalidRequest as i16];
+    for topic in response
+        .topics
+        .iter_mut()
+        .filter(|it| !hidden.contains(&it.error_code))
+    {
+        let name = topic.name.as_deref().unwrap_or_default();
+        topic.topic_authorized_operations = access.operations(image, (TOPIC, name));
+    }
 }
 
 struct View<'a> {
@@ -62,6 +87,7 @@ impl View<'_> {
         &self,
         request: &DescribeTopicPartitionsRequest,
         limit: usize,
+        may_describe: &dyn Fn(&str) -> bool,
     ) -> DescribeTopicPartitionsResponse {
         let cursor = request.cursor.as_ref();
         let (from, start) = cursor.map_or(("", 0), |cursor| {
@@ -83,6 +109,13 @@ impl View<'_> {
         let mut response = DescribeTopicPartitionsResponse::default();
         let mut left = limit;
         for name in names {
+            // A hidden topic must not appear in a cursor either.
+            if !may_describe(name) {
+                response
+                    .topics
+                    .extend((!all).then(|| failed(name, TOPIC.denial())));
+                continue;
+            }
             if left == 0 {
                 response.next_cursor = Some(cursor_at(name, 0));
                 break;
@@ -155,7 +188,6 @@ fn described(
         topic_id: topic.id,
         is_internal: is_internal(&topic.name),
         partitions,
-        topic_authorized_operations: operations::TOPIC,
         ..Default::default()
     }
 }
@@ -165,11 +197,14 @@ fn missing(name: &Str) -> DescribeTopicPartitionsResponseTopic {
         Ok(()) => ErrorCode::UnknownTopicOrPartition,
         Err(_) => ErrorCode::InvalidTopicException,
     };
+    failed(name, error)
+}
+
+fn failed(name: &Str, error: ErrorCode) -> DescribeTopicPartitionsResponseTopic {
     DescribeTopicPartitionsResponseTopic {
         error_code: error as i16,
         name: Some(name.clone()),
         is_internal: is_internal(name),
-        topic_authorized_operations: operations::TOPIC,
         ..Default::default()
     }
 }

@@ -23,12 +23,7 @@ pub async fn handle<I: Io>(
 ) -> ElectLeadersResponse {
     let requested = request.topic_partitions.clone().unwrap_or_default();
     let request = Request::ElectLeaders(request);
-    let response = match broker
-        .metadata
-        .controller
-        .submit_for(context, request)
-        .await
-    {
+    let response = match broker.metadata.controller.submit_local(request).await {
         Ok(Response::ElectLeaders(response)) => response,
         outcome => no_election(requested, controller_error(&outcome)),
     };

@@ -14,46 +14,54 @@ use ottla_wire::{
     },
 };
 
-use crate::quorum::Quorum;
+use crate::{context::RequestContext, quorum::Quorum};
 
 /// The timeout for forwarded admin requests: the default `request.timeout.ms` of Kafka's admin
 /// client.
-const TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Forwards one request, without retries. The future has the code of every API. It is boxed, so
-/// that it is compiled once and not into every caller.
-#[inline(never)]
-pub(super) fn to_controller<I: Io>(
-    quorum: &Quorum<I>,
-    broker_epoch: i64,
-    request: Request,
-) -> BoxFuture<'_, Result<Response, RequestError>> {
-    Box::pin(forward(quorum, broker_epoch, request))
+/// Sends requests as this node, or for a client.
+pub(super) struct Sender<'a, I: Io> {
+    pub(super) quorum: &'a Quorum<I>,
+    pub(super) on_behalf_of: Option<&'a RequestContext>,
+}
+
+impl<'a, I: Io> Sender<'a, I> {
+    /// Forwards one request, without retries. The future has the code of every API. It is boxed, so
+    /// that it is compiled once and not into every caller.
+    #[inline(never)]
+    pub(super) fn forward(
+        self,
+        broker_epoch: i64,
+        request: Request,
+    ) -> BoxFuture<'a, Result<Response, RequestError>> {
+        Box::pin(async move { forward(&self, broker_epoch, request).await })
+    }
 }
 
 async fn forward<I: Io>(
-    quorum: &Quorum<I>,
+    sender: &Sender<'_, I>,
     broker_epoch: i64,
     request: Request,
 ) -> Result<Response, RequestError> {
     Ok(match request {
-        Request::CreateTopics(request) => Response::CreateTopics(send(quorum, request).await?),
+        Request::CreateTopics(request) => Response::CreateTopics(send(sender, request).await?),
         Request::DeleteTopics(request) => {
             let request = upgrade_delete_topics(request);
-            Response::DeleteTopics(send(quorum, request).await?)
+            Response::DeleteTopics(send(sender, request).await?)
         }
         Request::CreatePartitions(request) => {
-            Response::CreatePartitions(send(quorum, request).await?)
+            Response::CreatePartitions(send(sender, request).await?)
         }
-        Request::AlterConfigs(request) => Response::AlterConfigs(send(quorum, request).await?),
+        Request::AlterConfigs(request) => Response::AlterConfigs(send(sender, request).await?),
         Request::IncrementalAlterConfigs(request) => {
-            Response::IncrementalAlterConfigs(send(quorum, request).await?)
+            Response::IncrementalAlterConfigs(send(sender, request).await?)
         }
         Request::UpdateFeatures {
             request, version, ..
         } => {
             let request = upgrade_update_features(request, version);
-            Response::UpdateFeatures(send(quorum, request).await?)
+            Response::UpdateFeatures(send(sender, request).await?)
         }
         Request::AllocateProducerIds { broker_id, .. } => {
             let request = AllocateProducerIdsRequest {
@@ -61,7 +69,7 @@ async fn forward<I: Io>(
                 broker_epoch,
                 ..Default::default()
             };
-            let response = send(quorum, request).await?;
+            let response = send(sender, request).await?;
             check(response.error_code)?;
             Response::ProducerIds(ProducerIdBlock {
                 first: response.producer_id_start,
@@ -69,62 +77,78 @@ async fn forward<I: Io>(
             })
         }
         Request::TakeIn(request) => {
-            let response = send(quorum, *request).await?;
+            let response = send(sender, *request).await?;
             check(response.error_code)?;
             Response::Registered {
                 broker_epoch: response.broker_epoch,
             }
         }
         Request::Heartbeat(request) => {
-            let response = send(quorum, request).await?;
+            let response = send(sender, request).await?;
             check(response.error_code)?;
             Response::Heartbeat(response)
         }
         Request::AlterPartition { request, .. } => {
-            let response = send(quorum, request).await?;
+            let response = send(sender, request).await?;
             check(response.error_code)?;
             Response::AlterPartition(response)
         }
         Request::AssignReplicas(request) => {
-            let response = send(quorum, request).await?;
+            let response = send(sender, request).await?;
             check(response.error_code)?;
             Response::AssignReplicas(response)
         }
-        Request::ElectLeaders(request) => Response::ElectLeaders(send(quorum, request).await?),
+        Request::ElectLeaders(request) => Response::ElectLeaders(send(sender, request).await?),
         Request::AlterReassignments(request) => {
-            Response::AlterReassignments(send(quorum, request).await?)
+            Response::AlterReassignments(send(sender, request).await?)
         }
         Request::ListReassignments(request) => {
-            Response::ListReassignments(send(quorum, request).await?)
+            Response::ListReassignments(send(sender, request).await?)
         }
         Request::UnregisterBroker { broker_id } => {
             let request = UnregisterBrokerRequest {
                 broker_id,
                 ..Default::default()
             };
-            let response = send(quorum, request).await?;
+            let response = send(sender, request).await?;
             check(response.error_code)?;
             Response::Done
         }
         Request::RegisterController(request) => {
-            let response = send(quorum, request).await?;
+            let response = send(sender, request).await?;
             check(response.error_code)?;
             Response::Done
         }
-        // These requests are internal to the active controller's own node.
+        // These requests are internal to the active controller's own node, or reach it in Envelopes.
         Request::RegisterBroker(_)
         | Request::UnfenceBroker { .. }
-        | Request::ElectAfterRestart { .. } => return Err(RequestError::not_controller()),
+        | Request::ElectAfterRestart { .. }
+        | Request::CreateAcls(_)
+        | Request::DeleteAcls(_)
+        | Request::AlterQuotas(_)
+        | Request::AlterScram(_)
+        | Request::CreateToken(_)
+        | Request::RenewToken(_)
+        | Request::ExpireToken(_) => return Err(RequestError::not_controller()),
     })
 }
 
-async fn send<I: Io, R: ApiRequest + Send>(
-    quorum: &Quorum<I>,
+async fn send<I: Io, R: ApiRequest + Send + Sync>(
+    &Sender {
+        quorum,
+        on_behalf_of,
+    }: &Sender<'_, I>,
     request: R,
 ) -> Result<R::Response, RequestError> {
+    if let Some(context) = on_behalf_of.filter(|_| R::KEY.on_broker()) {
+        let response = quorum
+            .forward(context, i16::MAX, FORWARD_TIMEOUT, &request)
+            .await;
+        return response.ok_or_else(RequestError::not_controller);
+    }
     // Brokers retry their own requests, possibly on another controller, so those time out sooner.
     let timeout = match R::KEY.on_broker() {
-        true => TIMEOUT,
+        true => FORWARD_TIMEOUT,
         false => quorum.settings().request_timeout,
     };
     let sent = quorum.call_leader(timeout, |_| request).await;
@@ -148,6 +172,9 @@ fn check(code: i16) -> Result<(), RequestError> {
                 }
                 ErrorCode::InvalidTimestamp => {
                     "The clock of this node is wrong: it differs by more than an hour from those of the controller and of the other brokers."
+                }
+                ErrorCode::ClusterAuthorizationFailed => {
+                    "The principal of this node needs ClusterAction on the cluster: see super.users."
                 }
                 ErrorCode::NotController => "The controller has just changed.",
                 ErrorCode::BrokerIdNotRegistered => "The given broker ID was not registered.",

@@ -15,7 +15,8 @@ use ottla_io::Io;
 use ottla_wire::ErrorCode;
 use tokio::sync::{Mutex, mpsc, oneshot};
 
-use self::probe::Probes;
+pub(crate) use self::forward::FORWARD_TIMEOUT;
+use self::{forward::Sender, probe::Probes};
 use super::MetadataCache;
 use crate::{context::RequestContext, quorum::Quorum};
 
@@ -74,23 +75,38 @@ impl<I: Io> ControllerClient<I> {
     pub async fn submit(&self, request: Request) -> Result<Response, RequestError> {
         match &self.quorum {
             Some(quorum) if !quorum.is_leader() => {
-                forward::to_controller(quorum, self.cache.broker_epoch(), request).await
+                let sender = Sender {
+                    quorum,
+                    on_behalf_of: None,
+                };
+                sender.forward(self.cache.broker_epoch(), request).await
             }
             _ => self.submit_local(request).await,
         }
     }
 
-    /// Like [`ControllerClient::submit`], for a request from the network. A request on a controller
-    /// listener is never forwarded.
+    /// Like [`ControllerClient::submit`], for a client's request. Another node's controller gets it
+    /// in an Envelope, and authorizes the client.
     pub async fn submit_for(
         &self,
         context: &RequestContext,
         request: Request,
     ) -> Result<Response, RequestError> {
-        match context.connection.is_for_controllers {
-            true => self.submit_local(request).await,
-            false => self.submit(request).await,
-        }
+        let Some(quorum) = self.remote_quorum(context) else {
+            return self.submit_local(request).await;
+        };
+        let sender = Sender {
+            quorum,
+            on_behalf_of: Some(context),
+        };
+        sender.forward(self.cache.broker_epoch(), request).await
+    }
+
+    /// The quorum, if a client's request must go to its leader. A request on a controller listener
+    /// is never forwarded.
+    pub(crate) fn remote_quorum(&self, context: &RequestContext) -> Option<&Quorum<I>> {
+        let quorum = self.quorum.as_ref();
+        quorum.filter(|quorum| !context.connection.is_for_controllers && !quorum.is_leader())
     }
 
     /// Sends a request to the local controller, without forwarding.

@@ -38,6 +38,7 @@ pub(crate) fn request(
             name: Str::from(&settings.controller.name),
             host: Str::from(&settings.controller.host),
             port: settings.controller.port,
+            security_protocol: settings.connectors.controller_protocol,
             ..Default::default()
         }],
         features: broker_features().into_iter().map(feature).collect(),

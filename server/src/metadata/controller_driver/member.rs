@@ -314,6 +314,7 @@ impl<I: Io> Driver<I> {
         while member.next <= last {
             self.catch_up(member).await?;
         }
+        member.quorum.on_high_watermark(last + 1);
         self.epoch = epoch;
         self.step(Input::BecameLeader {
             epoch,

@@ -15,7 +15,10 @@ mod session;
 
 use std::{sync::Arc, time::Duration};
 
-use ottla_core::fetch::{Context, FetchLimits, PartitionRequest};
+use ottla_core::{
+    fetch::{Context, FetchLimits, PartitionRequest},
+    security::acl::Operation,
+};
 use ottla_io::Io;
 use ottla_wire::{
     ErrorCode, Str,
@@ -32,6 +35,7 @@ use crate::{
     broker::{Broker, FetchSessionKey},
     context::RequestContext,
     handlers::partition_lookup,
+    security::Access,
     storage::TopicPartition,
 };
 
@@ -44,12 +48,20 @@ pub async fn handle<I: Io>(
     context: &RequestContext,
     request: FetchRequest,
 ) -> FetchResponse {
+    let replica = Replica::of(&request);
+    let is_from_node = replica.is_some() || context.connection.is_for_controllers;
+    if is_from_node
+        && !broker
+            .access(context)
+            .allows(Operation::CLUSTER_ACTION, Access::CLUSTER)
+    {
+        return response::denied(context, &request);
+    }
     let is_ours = |id: &Str| *id == *broker.metadata.cache.cluster_id();
     if !request.cluster_id.as_ref().is_none_or(is_ours) {
         return response::failed(ErrorCode::InconsistentClusterId);
     }
     let by_id = context.api_version >= TOPIC_IDS;
-    let replica = Replica::of(&request);
     let session = match session::begin(broker, &request, by_id, replica.is_some()) {
         Ok(session) => session,
         Err(code) => return response::failed(code),
@@ -86,11 +98,22 @@ impl<I: Io> Fetch<'_, I> {
         }
     }
 
-    /// Looks up the session's partitions among the topics that this broker hosts.
+    /// Looks up the session's partitions among the topics that this broker hosts. A consumer
+    /// needs Read on each, in every request of its session.
     fn topic_partitions(&self, visibility: Visibility) -> Vec<PartitionFetch<I>> {
         let by_id = self.context.api_version >= TOPIC_IDS;
+        let access = self.broker.access(self.context);
+        let is_follower = Replica::of(self.request).is_some();
         let find = |key: &FetchSessionKey| {
-            let topic = partition_lookup::resolve(self.broker, &key.topic, key.topic_id, by_id)?;
+            let requested = (&key.topic, key.topic_id, by_id);
+            let topic = match is_follower {
+                true => partition_lookup::resolve(self.broker, &key.topic, key.topic_id, by_id),
+                false => partition_lookup::resolve_for(
+                    self.broker,
+                    (&access, Operation::READ),
+                    requested,
+                ),
+            }?;
             let name = TopicPartition::new(topic, key.partition);
             partition_lookup::find_hosted(self.broker, &name, key.topic_id)
         };

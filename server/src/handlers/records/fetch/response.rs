@@ -6,7 +6,7 @@ use ottla_io::Io;
 use ottla_wire::{
     ErrorCode,
     messages::{
-        FetchResponse,
+        FetchRequest, FetchResponse,
         fetch_response::{
             AbortedTransaction, EpochEndOffset, FetchableTopicResponse, PartitionData,
         },
@@ -18,7 +18,7 @@ use super::{
     read::{Delivery, PartitionRead},
     session,
 };
-use crate::handlers::errors;
+use crate::{context::RequestContext, handlers::errors};
 
 /// One partition of a response, and its summary for the fetch session.
 pub(super) struct PartitionResponse {
@@ -140,4 +140,27 @@ pub(super) fn failed(code: ErrorCode) -> FetchResponse {
         error_code: code as i16,
         ..Default::default()
     }
+}
+
+/// The response to a replica without ClusterAction. It has no session.
+pub(super) fn denied(context: &RequestContext, request: &FetchRequest) -> FetchResponse {
+    let mut response = FetchResponse::default();
+    let code = match context.connection.is_for_controllers {
+        true if context.api_version >= 7 => return failed(ErrorCode::ClusterAuthorizationFailed),
+        true => ErrorCode::ClusterAuthorizationFailed,
+        false => ErrorCode::TopicAuthorizationFailed,
+    };
+    for topic in &request.topics {
+        let partitions = topic.partitions.iter().map(|requested| PartitionData {
+            partition_index: requested.partition,
+            ..PartitionResponse::error(code).data
+        });
+        response.responses.push(FetchableTopicResponse {
+            topic: topic.topic.clone(),
+            topic_id: topic.topic_id,
+            partitions: partitions.collect(),
+            ..Default::default()
+        });
+    }
+    response
 }

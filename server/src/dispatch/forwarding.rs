@@ -1,0 +1,69 @@
+//! The rules in the API table's `route` column (KIP-590).
+//!
+//! A broker sends an admin request to the active controller in an Envelope, with the caller's
+//! principal and address. That controller authorizes it, with the newest ACLs. If forwarding fails,
+//! the request is authorized and handled here, which yields its API's error for a missing controller.
+
+use std::time::Duration;
+
+use ottla_io::Io;
+use ottla_wire::{
+    ApiRequest,
+    messages::{AddRaftVoterRequest, DeleteTopicsRequest, DescribeQuorumRequest},
+};
+
+use crate::{broker::Broker, context::RequestContext, metadata::FORWARD_TIMEOUT};
+
+/// Forwards the request if another node is the active controller, and `timeout` is set.
+pub(super) async fn forward<I: Io, Q: ApiRequest + Sync>(
+    broker: &Broker<I>,
+    context: &RequestContext,
+    request: &Q,
+    timeout: Option<Duration>,
+) -> Option<Q::Response> {
+    let quorum = broker.metadata.controller.remote_quorum(context)?;
+    quorum
+        .forward(context, context.api_version, timeout?, request)
+        .await
+}
+
+pub(super) fn always<I: Io, Q>(_: &Broker<I>, _: &RequestContext, _: &Q) -> Option<Duration> {
+    Some(FORWARD_TIMEOUT)
+}
+
+/// `delete.topic.enable=false` on this broker also prevents the deletion.
+pub(super) fn if_deletion_is_enabled<I: Io>(
+    broker: &Broker<I>,
+    _: &RequestContext,
+    _: &DeleteTopicsRequest,
+) -> Option<Duration> {
+    let is_enabled = broker.metadata.cache.broker_flag("delete.topic.enable");
+    is_enabled.then_some(FORWARD_TIMEOUT)
+}
+
+/// Only this broker knows how the client is connected.
+pub(super) fn if_tokens_are_allowed<I: Io, Q>(
+    _: &Broker<I>,
+    context: &RequestContext,
+    _: &Q,
+) -> Option<Duration> {
+    context.may_use_token_apis().then_some(FORWARD_TIMEOUT)
+}
+
+/// Tools describe the quorum to find out whether it works, so they get the error soon.
+pub(super) fn briefly<I: Io>(
+    broker: &Broker<I>,
+    _: &RequestContext,
+    _: &DescribeQuorumRequest,
+) -> Option<Duration> {
+    Some(broker.metadata.raft.quorum()?.settings().request_timeout)
+}
+
+/// The new voter may take the request's own timeout to catch up.
+pub(super) fn with_catch_up<I: Io>(
+    _: &Broker<I>,
+    _: &RequestContext,
+    request: &AddRaftVoterRequest,
+) -> Option<Duration> {
+    Some(FORWARD_TIMEOUT + Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into()))
+}

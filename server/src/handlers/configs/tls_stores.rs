@@ -1,0 +1,27 @@
+//! Checks a change of this node's TLS configuration against the stores that it names (KIP-226).
+
+use ottla_core::{config::Entries, metadata::ConfigResource};
+use ottla_io::Io;
+use ottla_wire::Str;
+
+use crate::broker::Broker;
+
+/// Whether a broker resource is this node's, and this node has TLS listeners.
+pub(super) fn applies_to<I: Io>(broker: &Broker<I>, name: &str) -> bool {
+    broker.listeners.has_tls() && name.parse() == Ok(broker.settings.node_id)
+}
+
+/// Returns the error message if the stores would be unusable after `change`.
+pub(super) async fn check<I: Io>(
+    broker: &Broker<I>,
+    keys: Vec<String>,
+    change: impl FnOnce(&mut Entries),
+) -> Option<Str> {
+    let own = ConfigResource::broker(broker.settings.node_id);
+    let mut entries = broker.metadata.cache.image().configs(&own).clone();
+    change(&mut entries);
+    let checked = broker
+        .listeners
+        .validate(&broker.io, &broker.settings, (&entries, &keys));
+    checked.await.err().map(Str::from)
+}
