@@ -28,7 +28,7 @@ use crate::{
     error::{ConnectError, RequestError},
     metadata::Metadata,
     random::SmallRng,
-    security::Connector,
+    security::{ClientProperties, Connector, SecurityError},
     sync::lock,
 };
 
@@ -59,6 +59,32 @@ pub struct ClientConfig {
     /// `allow.auto.create.topics`: whether a metadata request may create a missing topic, if the
     /// broker allows auto-creation.
     pub allow_auto_create_topics: bool,
+}
+
+impl ClientConfig {
+    /// Takes the client id and the timeouts that `properties` has.
+    ///
+    /// # Errors
+    /// If a timeout is not a number.
+    pub fn apply(&mut self, properties: &ClientProperties) -> Result<(), SecurityError> {
+        if let Some(id) = properties.get("client.id") {
+            id.clone_into(&mut self.client_id);
+        }
+        for (key, timeout) in [
+            ("request.timeout.ms", &mut self.request_timeout),
+            ("default.api.timeout.ms", &mut self.api_timeout),
+            (
+                "socket.connection.setup.timeout.ms",
+                &mut self.connect_timeout,
+            ),
+        ] {
+            let invalid = |_| SecurityError(format!("{key} must be a number of milliseconds"));
+            if let Some(ms) = properties.get(key) {
+                *timeout = Duration::from_millis(ms.parse::<u32>().map_err(invalid)?.into());
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Default for ClientConfig {

@@ -63,7 +63,8 @@ fn refusal(address: &str, kind: io::ErrorKind) -> String {
 }
 
 impl ConnectError {
-    /// A failed TLS or SASL handshake. It has no variant of its own, because this enum is exhaustive.
+    /// A failed TLS or SASL handshake. It has no variant of its own, because this enum is
+    /// exhaustive.
     pub(crate) fn handshake(address: &str, cause: &dyn std::fmt::Display, is_final: bool) -> Self {
         Self::Refused {
             address: format!("{address}: {cause}"),
@@ -83,7 +84,8 @@ impl ConnectError {
         }
     }
 
-    /// Whether a certificate or credential was rejected. As in Kafka's clients, that is not retried.
+    /// Whether a certificate or credential was rejected. As in Kafka's clients, that is not
+    /// retried.
     #[must_use]
     pub fn is_authentication_failure(&self) -> bool {
         matches!(

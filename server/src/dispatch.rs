@@ -1,4 +1,5 @@
-//! Decodes a frame, authorizes and throttles its request, calls its handler and encodes the response.
+//! Decodes a frame, authorizes and throttles its request, calls its handler and encodes the
+//! response.
 //!
 //! `table` is the only list of the supported APIs. An API is advertised exactly when it has a row
 //! there, and a row must say how the API is authorized, throttled and routed.

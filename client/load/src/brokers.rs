@@ -27,7 +27,7 @@ impl Brokers {
             tracing::warn!("{warning}");
         }
         let mut config = ClientConfig::default();
-        properties.apply(&mut config)?;
+        config.apply(&properties)?;
         let mut bootstrap = target.bootstrap_server.clone();
         if bootstrap.is_empty() {
             bootstrap.push(

@@ -24,7 +24,8 @@ use ottla_wire::{
 use super::{Admin, AdminError};
 use crate::error::{BrokerError, RequestError};
 
-/// The owner of quotas: a name for each of `user`, `client-id` or `ip`. `None` is the default entity.
+/// The owner of quotas: a name for each of `user`, `client-id` or `ip`. `None` is the default
+/// entity.
 pub type QuotaEntity = BTreeMap<Str, Option<Str>>;
 
 /// The first error among results that each have a code and a message.
@@ -52,7 +53,8 @@ macro_rules! acl {
 }
 
 impl<I: Io> Admin<I> {
-    /// Adds ACLs. One that exists already is no error. After an error, the others may have been added.
+    /// Adds ACLs. One that exists already is no error. After an error, the others may have been
+    /// added.
     pub async fn create_acls(&self, acls: &[Acl]) -> Result<(), AdminError> {
         let creation = |acl: &Acl| AclCreation {
             resource_type: acl.resource_type.0,

@@ -38,7 +38,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// A security setting, or a file that it names, is unusable. The message contains no secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct SecurityError(String);
+pub struct SecurityError(pub(crate) String);
 
 impl From<TlsError> for SecurityError {
     fn from(error: TlsError) -> Self {

@@ -1,6 +1,6 @@
 //! A Kafka client properties file, as `--command-config` names it.
 
-use std::{fmt, time::Duration};
+use std::fmt;
 
 use ottla_core::{
     config::{Entries, properties},
@@ -12,7 +12,6 @@ use ottla_io::{
 };
 
 use super::{Connector, Login, SecurityError};
-use crate::ClientConfig;
 
 /// The keys that take effect, besides [`TlsSettings::KEYS`].
 const KEYS: [&str; 22] = [
@@ -93,38 +92,14 @@ impl ClientProperties {
         self.0.get(key).map(|value| value.trim())
     }
 
-    /// A warning that names the keys without effect, if there are any. The broken-off line of a JAAS
-    /// entry also looks like a key, but only its value is secret.
+    /// A warning that names the keys without effect, if there are any. The broken-off line of a
+    /// JAAS entry also looks like a key, but only its value is secret.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         let keys = self.0.keys().map(String::as_str);
         let unused = keys.filter(|key| !KEYS.contains(key) && !TlsSettings::KEYS.contains(key));
         let unused: Vec<_> = unused.collect();
         (!unused.is_empty()).then(|| format!("properties without effect: {}", unused.join(", ")))
-    }
-
-    /// Copies the client id and the timeouts to `config`.
-    ///
-    /// # Errors
-    /// If a timeout is not a number.
-    pub fn apply(&self, config: &mut ClientConfig) -> Result<(), SecurityError> {
-        if let Some(id) = self.get("client.id") {
-            id.clone_into(&mut config.client_id);
-        }
-        for (key, timeout) in [
-            ("request.timeout.ms", &mut config.request_timeout),
-            ("default.api.timeout.ms", &mut config.api_timeout),
-            (
-                "socket.connection.setup.timeout.ms",
-                &mut config.connect_timeout,
-            ),
-        ] {
-            let invalid = |_| SecurityError(format!("{key} must be a number of milliseconds"));
-            if let Some(ms) = self.get(key) {
-                *timeout = Duration::from_millis(ms.parse::<u32>().map_err(invalid)?.into());
-            }
-        }
-        Ok(())
     }
 
     /// Reads the stores, and builds the connector for `security.protocol`.

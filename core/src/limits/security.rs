@@ -58,3 +58,7 @@ pub(crate) const QUOTA_METERS_MAX: usize = 16_384;
 
 /// The part of a client id that selects its meter. The protocol allows 32 KiB.
 pub(crate) const QUOTA_CLIENT_ID_BYTES_MAX: usize = 256;
+
+/// The throttle time that a client's earlier requests can add to its next one. It grows only if the
+/// client evades its throttle times with new connections, or if its quota is lowered.
+pub(crate) const QUOTA_DEBT_MAX: Duration = Duration::from_mins(5);

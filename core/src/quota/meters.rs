@@ -1,11 +1,20 @@
-//! The two ways in which Kafka measures a client: a rate over recent samples, and a token bucket.
+//! Measures clients with token buckets.
+//!
+//! Kafka averages a rate over recent samples, which lets a client with large requests exceed its
+//! quota by a third. A bucket allows the same burst, and exactly the quota afterwards.
 
-use alloc::collections::VecDeque;
+use alloc::collections::BTreeMap;
 use core::time::Duration;
 
-use crate::time::Instant;
+use ottla_wire::Str;
 
-/// The period over which a rate is measured. It determines the burst that a quota allows.
+use super::{Limit, MeterKey};
+use crate::{limits::QUOTA_METERS_MAX, time::Instant};
+
+/// How often buckets that are full again are dropped.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Kafka's measurement window. It determines the burst that a quota allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
     /// `quota.window.num`.
@@ -18,59 +27,16 @@ impl Window {
     pub(super) fn length(self) -> Duration {
         self.sample.saturating_mul(self.samples)
     }
-}
 
-#[derive(Debug)]
-struct Sample {
-    first: Instant,
-    last: Instant,
-    amount: f64,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct SampledRate(VecDeque<Sample>);
-
-impl SampledRate {
-    pub(super) fn is_idle(&self, now: Instant, window: Window) -> bool {
-        let newest = self.0.back();
-        newest.is_none_or(|sample| now.since(sample.last) >= window.length())
-    }
-
-    pub(super) fn expire(&mut self, now: Instant, window: Window) {
-        let is_old = |sample: &mut Sample| now.since(sample.last) >= window.length();
-        while self.0.pop_front_if(is_old).is_some() {}
-    }
-
-    pub(super) fn record(&mut self, now: Instant, window: Window, amount: f64) {
-        match self.0.back_mut() {
-            Some(sample) if now.since(sample.first) < window.sample => {
-                sample.last = now;
-                sample.amount += amount;
-            }
-            _ => self.0.push_back(Sample {
-                first: now,
-                last: now,
-                amount,
-            }),
-        }
-    }
-
-    /// What the quota allows in the measured period, less what is recorded. The period has at least
-    /// all samples but one, so that a new client's first request does not look like a high rate.
-    pub(super) fn available(&self, now: Instant, window: Window, per_second: f64) -> f64 {
-        let elapsed = self.0.front().map(|oldest| now.since(oldest.first));
-        let elapsed = elapsed.unwrap_or_default();
-        let whole = u32::try_from(elapsed.as_nanos() / window.sample.as_nanos());
-        let missing = (window.samples.max(2) - 1).saturating_sub(whole.unwrap_or(u32::MAX));
-        let period = elapsed.saturating_add(window.sample.saturating_mul(missing));
-        let used: f64 = self.0.iter().map(|sample| sample.amount).sum();
-        period.as_secs_f64() * per_second - used
+    /// Kafka measures a new client's rate over all samples but one.
+    pub(super) fn burst(self) -> Duration {
+        self.sample.saturating_mul(self.samples.max(2) - 1)
     }
 }
 
 /// Counts the tokens that are missing from a bucket.
 #[derive(Debug, Default)]
-pub(super) struct TokenBucket {
+struct TokenBucket {
     missing: f64,
     at: Instant,
     per_second: f64,
@@ -80,18 +46,50 @@ impl TokenBucket {
     fn missing_at(&self, now: Instant) -> f64 {
         (self.missing - now.since(self.at).as_secs_f64() * self.per_second).max(0.0)
     }
+}
 
-    pub(super) fn is_full(&self, now: Instant) -> bool {
-        self.missing_at(now) <= 0.0
+#[derive(Debug, Default)]
+pub(super) struct Meters {
+    buckets: BTreeMap<MeterKey, TokenBucket>,
+    swept: Instant,
+}
+
+impl Meters {
+    /// Takes `tokens`, and returns those that are missing afterwards. It first forgives what the
+    /// quota cannot repay within `debt_max`.
+    pub(super) fn take(
+        &mut self,
+        now: Instant,
+        limit: &Limit,
+        tokens: f64,
+        debt_max: Duration,
+    ) -> f64 {
+        let bucket = self.bucket(now, &limit.key);
+        let carried = bucket.missing_at(now).min(limit.allowance(debt_max));
+        *bucket = TokenBucket {
+            missing: (carried + tokens).max(0.0),
+            at: now,
+            per_second: limit.per_second,
+        };
+        bucket.missing
     }
 
-    /// Returns the tokens that are missing afterwards.
-    pub(super) fn take(&mut self, now: Instant, per_second: f64, tokens: f64) -> f64 {
-        *self = Self {
-            missing: (self.missing_at(now) + tokens).max(0.0),
-            at: now,
-            per_second,
-        };
-        self.missing
+    /// At the limit, a user's new client ids share one bucket, so that they affect no other user.
+    fn bucket(&mut self, now: Instant, key: &MeterKey) -> &mut TokenBucket {
+        if now.since(self.swept) >= SWEEP_INTERVAL {
+            self.swept = now;
+            self.buckets
+                .retain(|_, bucket| bucket.missing_at(now) > 0.0);
+        }
+        let mut key = key.clone();
+        if self.buckets.len() >= QUOTA_METERS_MAX && !self.buckets.contains_key(&key) {
+            key.2 = key.2.map(|_| Str::new());
+        }
+        self.buckets.entry(key).or_default()
+    }
+
+    #[cfg(test)]
+    pub(super) fn len(&self) -> usize {
+        self.buckets.len()
     }
 }

@@ -8,15 +8,15 @@ mod meters;
 #[cfg(test)]
 mod tests;
 
-use alloc::{collections::BTreeMap, string::ToString as _, vec::Vec};
+use alloc::{string::ToString as _, vec::Vec};
 use core::{net::IpAddr, time::Duration};
 
 use ottla_wire::Str;
 
+use self::meters::Meters;
 pub use self::meters::Window;
-use self::meters::{SampledRate, TokenBucket};
 use crate::{
-    limits::{QUOTA_CLIENT_ID_BYTES_MAX, QUOTA_METERS_MAX},
+    limits::{QUOTA_CLIENT_ID_BYTES_MAX, QUOTA_DEBT_MAX},
     metadata::MetadataImage,
     time::Instant,
 };
@@ -95,6 +95,17 @@ impl Limit {
         let key = (kind, name, None);
         Some(Self { key, per_second })
     }
+
+    /// The amount that the quota allows in `time`.
+    fn allowance(&self, time: Duration) -> f64 {
+        time.as_secs_f64() * self.per_second
+    }
+
+    /// How long the quota takes to allow `excess`. The maximum is what a response can report.
+    fn time_for(&self, excess: f64) -> Duration {
+        let ms = excess / self.per_second * 1000.0 + 0.5;
+        Duration::from_millis((ms as i32).max(0).unsigned_abs().into())
+    }
 }
 
 /// The quotas of one user and client id.
@@ -147,44 +158,12 @@ fn truncated(client_id: &Str) -> Str {
     }
 }
 
-/// Meters of one type, and when they were last swept.
-#[derive(Debug)]
-struct Meters<M> {
-    by_key: BTreeMap<MeterKey, M>,
-    swept: Instant,
-}
-
-impl<M> Default for Meters<M> {
-    fn default() -> Self {
-        Self {
-            by_key: BTreeMap::new(),
-            swept: Instant::default(),
-        }
-    }
-}
-
-impl<M: Default> Meters<M> {
-    /// At the limit, a user's new client ids share one meter, so that they affect no other user.
-    fn get(&mut self, now: Instant, key: &MeterKey, is_idle: impl Fn(&M) -> bool) -> &mut M {
-        if now.since(self.swept) >= Duration::from_secs(10) {
-            self.swept = now;
-            self.by_key.retain(|_, meter| !is_idle(meter));
-        }
-        let mut key = key.clone();
-        if self.by_key.len() >= QUOTA_METERS_MAX && !self.by_key.contains_key(&key) {
-            key.2 = key.2.map(|_| Str::new());
-        }
-        self.by_key.entry(key).or_default()
-    }
-}
-
 /// What the clients of one node have used of their quotas.
 #[derive(Debug)]
 pub struct Usage {
     window: Window,
     mutation_window: Window,
-    rates: Meters<SampledRate>,
-    mutations: Meters<TokenBucket>,
+    meters: Meters,
 }
 
 impl Usage {
@@ -194,45 +173,36 @@ impl Usage {
         Self {
             window,
             mutation_window,
-            rates: Meters::default(),
-            mutations: Meters::default(),
+            meters: Meters::default(),
         }
     }
 
-    fn rate(&mut self, now: Instant, limit: &Limit) -> &mut SampledRate {
-        let window = self.window;
-        let rate = self
-            .rates
-            .get(now, &limit.key, |it| it.is_idle(now, window));
-        rate.expire(now, window);
-        rate
+    /// Returns the excess over the burst, which is negative while the client is within its quota.
+    fn record(&mut self, now: Instant, limit: &Limit, amount: f64, debt_max: Duration) -> f64 {
+        let burst = self.window.burst();
+        let missing = self
+            .meters
+            .take(now, limit, amount, burst.saturating_add(debt_max));
+        missing - limit.allowance(burst)
     }
 
     /// Records bytes, and returns the time until the client's rate is back at its quota.
     pub fn record_bytes(&mut self, now: Instant, limit: &Limit, bytes: usize) -> Duration {
-        self.record(now, limit, bytes as f64)
+        limit.time_for(self.record(now, limit, bytes as f64, QUOTA_DEBT_MAX))
     }
 
     /// Records processing time. As in Kafka, the throttle time is at most one sample long.
     pub fn record_time(&mut self, now: Instant, limit: &Limit, time: Duration) -> Duration {
-        let percent_seconds = time.as_secs_f64() * 100.0;
-        self.record(now, limit, percent_seconds)
-            .min(self.window.sample)
-    }
-
-    fn record(&mut self, now: Instant, limit: &Limit, amount: f64) -> Duration {
-        let window = self.window;
-        let rate = self.rate(now, limit);
-        rate.record(now, window, amount);
-        time_for(-rate.available(now, window, limit.per_second), limit)
+        let (percent_seconds, sample) = (time.as_secs_f64() * 100.0, self.window.sample);
+        limit
+            .time_for(self.record(now, limit, percent_seconds, sample))
+            .min(sample)
     }
 
     /// The bytes that the client may still use without being throttled. Limiting a fetch to them
     /// keeps its throttle time short.
     pub fn available_bytes(&mut self, now: Instant, limit: &Limit) -> usize {
-        let window = self.window;
-        self.rate(now, limit)
-            .available(now, window, limit.per_second) as usize
+        -self.record(now, limit, 0.0, QUOTA_DEBT_MAX) as usize
     }
 
     /// Records a new connection.
@@ -240,30 +210,18 @@ impl Usage {
     /// # Errors
     /// The delay before the connection must be closed. Such a connection does not count.
     pub fn admit_connection(&mut self, now: Instant, limit: &Limit) -> Result<(), Duration> {
-        let window = self.window;
-        let rate = self.rate(now, limit);
-        let excess = 1.0 - rate.available(now, window, limit.per_second);
+        let excess = self.record(now, limit, 0.0, Duration::ZERO) + 1.0;
         if excess > 0.0 {
-            return Err(time_for(excess, limit).min(window.sample));
+            return Err(limit.time_for(excess).min(self.window.sample));
         }
-        rate.record(now, window, 1.0);
+        self.record(now, limit, 1.0, Duration::ZERO);
         Ok(())
     }
 
     /// Charges `partitions` mutations, or refunds them if the number is negative. Returns the time
     /// until the client may mutate again. A client without debt may incur any debt.
     pub fn record_mutations(&mut self, now: Instant, limit: &Limit, partitions: f64) -> Duration {
-        let burst = self.mutation_window.length().as_secs_f64() * limit.per_second;
-        let bucket = self.mutations.get(now, &limit.key, |it| it.is_full(now));
-        time_for(
-            bucket.take(now, limit.per_second, partitions) - burst,
-            limit,
-        )
+        let missing = self.meters.take(now, limit, partitions, Duration::MAX);
+        limit.time_for(missing - limit.allowance(self.mutation_window.length()))
     }
-}
-
-/// How long the quota takes to allow `excess`. The maximum is what a response can report.
-fn time_for(excess: f64, limit: &Limit) -> Duration {
-    let ms = excess / limit.per_second * 1000.0 + 0.5;
-    Duration::from_millis((ms as i32).max(0).unsigned_abs().into())
 }

@@ -5,7 +5,10 @@ use alloc::format;
 use proptest::prelude::*;
 
 use super::*;
-use crate::metadata::{MetadataDelta, QuotaEntity, quota_record};
+use crate::{
+    limits::QUOTA_METERS_MAX,
+    metadata::{MetadataDelta, QuotaEntity, quota_record},
+};
 
 const WINDOW: Window = Window {
     samples: 11,
@@ -134,16 +137,16 @@ fn meters_are_bounded_and_idle_ones_are_dropped() {
             1,
         );
     }
-    assert_eq!(usage.rates.by_key.len(), QUOTA_METERS_MAX + 1);
+    assert_eq!(usage.meters.len(), QUOTA_METERS_MAX + 1);
     let later = Instant(0).after(Duration::from_secs(11));
     usage.record_bytes(later, &limit(QuotaKind::Fetch, "app", 1.0), 1);
-    assert_eq!(usage.rates.by_key.len(), 1);
+    assert_eq!(usage.meters.len(), 1);
 }
 
 proptest! {
     /// Requests may be larger than a whole window's quota.
     #[test]
-    fn client_that_waits_out_its_throttle_time_reaches_about_its_quota(size in 200..30_000_usize) {
+    fn client_that_waits_out_its_throttle_time_reaches_its_quota(size in 200..30_000_usize) {
         let mut usage = Usage::new(WINDOW, WINDOW);
         let limit = limit(QuotaKind::Produce, "app", 1000.0);
         let (mut now, mut sent) = (Instant(0), 0);
@@ -153,6 +156,6 @@ proptest! {
             sent += size;
         }
         let rate = sent as f64 / now.since(Instant(0)).as_secs_f64();
-        prop_assert!((800.0..1250.0).contains(&rate), "{rate}");
+        prop_assert!((1000.0..1020.0).contains(&rate), "{rate}");
     }
 }

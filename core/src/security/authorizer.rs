@@ -128,8 +128,9 @@ impl Authorizer {
         kind: ResourceType,
     ) -> bool {
         let allows = |name: &str| self.authorize(acls, caller, operation, (kind, name));
-        // No pattern but the wildcard covers the empty name, so it stands for all unnamed resources.
-        // A prefix stands for its names in the same way, with a suffix that no pattern has.
+        // No pattern but the wildcard covers the empty name, so it stands for all unnamed
+        // resources. A prefix stands for its names in the same way, with a suffix that no pattern
+        // has.
         let is_usable = |acl: &Acl| match acl.pattern_type {
             PatternType::PREFIXED => allows(&[&acl.resource_name, "\0"].concat()).is_allowed(),
             _ => allows(&acl.resource_name).is_allowed(),

@@ -91,7 +91,8 @@ impl ScramMechanism {
     }
 }
 
-/// What a server stores for a user. It does not reveal the password, but allows guessing it offline.
+/// What a server stores for a user. It does not reveal the password, but allows guessing it
+/// offline.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credential {
     /// The salt of the password hash.

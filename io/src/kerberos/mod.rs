@@ -31,8 +31,8 @@ pub struct KerberosLogin {
 }
 
 impl KerberosLogin {
-    /// Reads `principal`, `keyTab` and `ticketCache`. Without a module, a client uses the tickets of
-    /// `kinit`.
+    /// Reads `principal`, `keyTab` and `ticketCache`. Without a module, a client uses the tickets
+    /// of `kinit`.
     ///
     /// # Errors
     /// If the library cannot be loaded.

@@ -1,8 +1,8 @@
 //! TLS over any [`Stream`], configured with Kafka's `ssl.*` keys.
 //!
-//! [`TlsSettings`] holds the keys, [`TlsFiles`] adds the contents of the stores, and [`Tls`] performs
-//! handshakes with them. rustls implements the protocol. The other modules read the formats that
-//! Java reads, and accept the certificates that Java accepts (docs/adr/0020).
+//! [`TlsSettings`] holds the keys, [`TlsFiles`] adds the contents of the stores, and [`Tls`]
+//! performs handshakes with them. rustls implements the protocol. The other modules read the
+//! formats that Java reads, and accept the certificates that Java accepts (docs/adr/0020).
 
 mod asn1;
 mod certificate;

@@ -68,7 +68,7 @@ impl Cluster {
 impl Session {
     /// Applies the client properties to a command's defaults.
     pub(crate) fn config(&self, mut config: ClientConfig) -> Result<ClientConfig, Failure> {
-        self.properties.apply(&mut config)?;
+        config.apply(&self.properties)?;
         Ok(config)
     }
 

@@ -147,7 +147,7 @@ fn print_banner(config: &BrokerConfig, running: &RunningBroker<RealIo>) -> std::
         .map(|dir| dir.display().to_string())
         .collect();
     // The client commands default to 127.0.0.1:9092.
-    let bootstrap_flag = match running.addresses().first() {
+    let mut flags = match running.addresses().first() {
         Some(at) if at.port() == 9092 && (at.ip().is_unspecified() || is_default(at.ip())) => {
             String::new()
         }
@@ -157,6 +157,13 @@ fn print_banner(config: &BrokerConfig, running: &RunningBroker<RealIo>) -> std::
         Some(at) => format!(" --bootstrap-server {at}"),
         None => String::new(),
     };
+    if config
+        .listeners
+        .first()
+        .is_some_and(|it| it.protocol.has_tls() || it.protocol.has_sasl())
+    {
+        flags.push_str(" --command-config FILE");
+    }
     let ottla = tool::program_name();
     let cluster = running.broker().metadata.cache.cluster_id().clone();
     let mut out = std::io::stdout().lock();
@@ -176,11 +183,11 @@ fn print_banner(config: &BrokerConfig, running: &RunningBroker<RealIo>) -> std::
     if config.roles.broker {
         writeln!(
             out,
-            "  produce    echo hello | {ottla} produce greetings{bootstrap_flag}"
+            "  produce    echo hello | {ottla} produce greetings{flags}"
         )?;
         writeln!(
             out,
-            "  consume    {ottla} consume greetings --from-beginning{bootstrap_flag}"
+            "  consume    {ottla} consume greetings --from-beginning{flags}"
         )?;
     }
     writeln!(out, "  stop       Ctrl-C")?;

@@ -4,8 +4,10 @@ use std::{collections::BTreeSet, process::ExitCode};
 
 use clap::{Args, Subcommand};
 use ottla_client::{
-    Str, Topic, TopicPartition,
-    admin::{Admin, ConfigAlteration, ConfigEntry, ConfigResource, ConfigSource, NewTopic},
+    ErrorCode, Str, Topic, TopicPartition,
+    admin::{
+        Admin, AdminError, ConfigAlteration, ConfigEntry, ConfigResource, ConfigSource, NewTopic,
+    },
 };
 use ottla_io::real::RealIo;
 use serde_json::json;
@@ -184,9 +186,18 @@ async fn describe(admin: &Admin<RealIo>, name: &str, json: bool) -> Result<(), F
         .describe_topic(name)
         .await
         .map_err(|e| named(name, e))?;
-    let configs = admin
+    let configs = match admin
         .describe_configs(&ConfigResource::topic(name), None)
-        .await?;
+        .await
+    {
+        Err(AdminError::Broker(error)) if error.code == ErrorCode::TopicAuthorizationFailed => {
+            eprintln!(
+                "ottla: warning: the configuration is omitted; it needs DescribeConfigs on the topic"
+            );
+            Vec::new()
+        }
+        configs => configs?,
+    };
     let set: Vec<&ConfigEntry> = configs
         .iter()
         .filter(|c| !matches!(c.source, ConfigSource::Default))

@@ -175,7 +175,8 @@ pub(super) fn without_effect(entries: &Entries, security: &SecuritySettings) -> 
             return !SELECTORS.contains(&value.trim());
         }
         let default = key.default.and_then(|text| key.parse(text).ok());
-        // Any other per-listener override (`listener.name.NAME.KEY`) has no effect, even if `KEY` does.
+        // Any other per-listener override (`listener.name.NAME.KEY`) has no effect, even if `KEY`
+        // does.
         (*name != key.name || !acts_on(name, value)) && key.parse(value).ok() != default
     };
     entries

@@ -72,11 +72,16 @@ fn unknown_keys_are_reported_but_accepted() {
 }
 
 #[test]
-fn ssl_listener_is_rejected_as_unsupported() {
-    assert!(matches!(
-        read("listeners=SSL://:9092"),
-        Err(ConfigError::NotSupported { .. })
-    ));
+fn secured_node_rejects_classes_that_it_cannot_run() {
+    assert!(read("listeners=SSL://:9092").is_ok());
+    for key in [
+        "principal.builder.class",
+        "authorizer.class.name",
+        "listener.name.ssl.plain.sasl.server.callback.handler.class",
+    ] {
+        let error = read(&format!("listeners=SSL://:9092\n{key}=com.example.Custom")).unwrap_err();
+        assert!(matches!(error, ConfigError::NotSupported { .. }), "{key}");
+    }
 }
 
 #[test]

@@ -37,7 +37,8 @@ impl<Q: Limited> Rule<Q> for Open {
     }
 }
 
-/// The handler authorizes, because it finds the resources itself: by id, in a session, or in a list.
+/// The handler authorizes, because it finds the resources itself: by id, in a session, or in a
+/// list.
 pub(super) struct InHandler;
 
 impl<Q: Limited> Rule<Q> for InHandler {

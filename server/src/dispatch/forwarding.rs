@@ -2,7 +2,8 @@
 //!
 //! A broker sends an admin request to the active controller in an Envelope, with the caller's
 //! principal and address. That controller authorizes it, with the newest ACLs. If forwarding fails,
-//! the request is authorized and handled here, which yields its API's error for a missing controller.
+//! the request is authorized and handled here, which yields its API's error for a missing
+//! controller.
 
 use std::time::Duration;
 

@@ -49,10 +49,8 @@ macro_rules! top_level {
 }
 
 top_level! { REQUEST_ENTRIES_MAX:
-    AlterPartitionReassignmentsRequest (message from 0),
     AlterPartitionRequest,
     AssignReplicasToDirsRequest,
-    DescribeUserScramCredentialsRequest (message from 0),
     JoinGroupRequest,
     LeaveGroupRequest,
     ListPartitionReassignmentsRequest (message from 0),
@@ -288,6 +286,52 @@ impl Limited for FetchRequest {
         });
         Some(with!(FetchResponse {
             responses: responses
+        }))
+    }
+}
+
+impl Limited for AlterPartitionReassignmentsRequest {
+    fn reject(rejection: &mut Rejection<'_, Self>) -> Option<Self::Response> {
+        use alter_partition_reassignments_response::{
+            ReassignablePartitionResponse, ReassignableTopicResponse,
+        };
+        let error_message = rejection.message(0);
+        let responses = each(rejection.request().unwrap_or_default().topics, |topic| {
+            with!(ReassignableTopicResponse {
+                name: topic.name,
+                partitions: each(topic.partitions, |partition| {
+                    with!(ReassignablePartitionResponse {
+                        partition_index: partition.partition_index,
+                        error_code: rejection.code,
+                        error_message: rejection.message(0),
+                    })
+                }),
+            })
+        });
+        Some(with!(AlterPartitionReassignmentsResponse {
+            error_code: rejection.code,
+            error_message: error_message,
+            responses: responses,
+        }))
+    }
+}
+
+impl Limited for DescribeUserScramCredentialsRequest {
+    fn reject(rejection: &mut Rejection<'_, Self>) -> Option<Self::Response> {
+        use describe_user_scram_credentials_response::DescribeUserScramCredentialsResult;
+        let error_message = rejection.message(0);
+        let users = rejection.request().and_then(|request| request.users);
+        let results = each(users.unwrap_or_default(), |user| {
+            with!(DescribeUserScramCredentialsResult {
+                user: user.name,
+                error_code: rejection.code,
+                error_message: rejection.message(0),
+            })
+        });
+        Some(with!(DescribeUserScramCredentialsResponse {
+            error_code: rejection.code,
+            error_message: error_message,
+            results: results,
         }))
     }
 }

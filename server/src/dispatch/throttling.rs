@@ -166,7 +166,8 @@ impl Quota<FetchRequest> for Bytes {
     }
 }
 
-/// `controller_mutation_rate` (KIP-599). Each topic is charged in advance, and refunded if it fails.
+/// `controller_mutation_rate` (KIP-599). Each topic is charged in advance, and refunded if it
+/// fails.
 pub(super) struct Mutations;
 
 /// A request that creates or deletes partitions.

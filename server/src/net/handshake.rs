@@ -16,7 +16,8 @@ use ottla_io::{
 use super::close_reason::CloseReason;
 use crate::{broker::Broker, context::ConnectionInfo, security::ListenerSecurity};
 
-/// Holds a connection that exceeds `connection_creation_rate` for a while, and then fails (KIP-612).
+/// Holds a connection that exceeds `connection_creation_rate` for a while, and then fails
+/// (KIP-612).
 pub(super) async fn check_creation_rate<I: Io>(
     broker: &Broker<I>,
     ip: IpAddr,
@@ -39,8 +40,8 @@ pub(super) async fn check_creation_rate<I: Io>(
     Ok(())
 }
 
-/// Performs the TLS handshake, if the listener has one. Sets the connection's principal, unless SASL
-/// does that later.
+/// Performs the TLS handshake, if the listener has one. Sets the connection's principal, unless
+/// SASL does that later.
 pub(super) async fn secure<I: Io, S: Stream>(
     io: &I,
     security: Option<&ListenerSecurity>,

@@ -1,4 +1,5 @@
-//! The network layer: listeners, connections, framing, authentication, and their memory and connection limits.
+//! The network layer: listeners, connections, framing, authentication, and their memory and
+//! connection limits.
 
 mod authentication;
 mod close_reason;

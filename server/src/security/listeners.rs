@@ -89,8 +89,8 @@ impl Listeners {
         self.with_tls().next().is_some()
     }
 
-    /// Applies changed stores, and this node's dynamic configuration `dynamic`. A listener whose new
-    /// stores are unusable keeps its old ones.
+    /// Applies changed stores, and this node's dynamic configuration `dynamic`. A listener whose
+    /// new stores are unusable keeps its old ones.
     pub(crate) async fn reload<I: Io>(&self, io: &I, settings: &BrokerSettings, dynamic: &Entries) {
         for listener in self.with_tls() {
             listener.reload(io, settings, dynamic).await;

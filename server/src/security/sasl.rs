@@ -29,8 +29,8 @@ pub(crate) struct SaslListener {
     pub(crate) failure_delay: Duration,
     jwks: Option<Jwks>,
     kerberos: Option<KerberosLogin>,
-    /// On a controller listener, this node's own SCRAM logins. The users are in the metadata log, so
-    /// controllers accept these from each other until they have elected a leader and read it.
+    /// On a controller listener, this node's own SCRAM logins. The users are in the metadata log,
+    /// so controllers accept these from each other until they have elected a leader and read it.
     own_logins: BTreeMap<ScramMechanism, (String, Credential)>,
     /// Each listener has its own threads, so that clients cannot delay the logins of nodes.
     threads: Arc<Semaphore>,

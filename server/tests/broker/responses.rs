@@ -275,7 +275,7 @@ fn acl_requests_return_security_disabled() {
 }
 
 #[test]
-fn quotas_and_credentials_can_be_described_but_not_altered() {
+fn invalid_quota_and_credential_changes_get_an_error_for_each_entity() {
     with_broker(&[], |env| async move {
         let mut stream = env.connect().await;
         let described = call(
@@ -289,14 +289,13 @@ fn quotas_and_credentials_can_be_described_but_not_altered() {
         let request = DescribeUserScramCredentialsRequest::default();
         let described = call(&env, &mut stream, 0, &request).await;
         assert_eq!(described.results, Vec::new());
-        let unsupported = ErrorCode::UnsupportedVersion as i16;
         let alter = AlterClientQuotasRequest {
             entries: vec![Default::default(); 2],
             ..Default::default()
         };
         let altered = call(&env, &mut stream, 1, &alter).await.entries;
         let codes: Vec<i16> = altered.iter().map(|it| it.error_code).collect();
-        assert_eq!(codes, [unsupported; 2]);
+        assert_eq!(codes, [ErrorCode::InvalidRequest as i16; 2]);
         let deletion = |name: &str| ScramCredentialDeletion {
             name: name.into(),
             ..Default::default()
@@ -310,7 +309,11 @@ fn quotas_and_credentials_can_be_described_but_not_altered() {
             .iter()
             .map(|it| (&*it.user, it.error_code))
             .collect();
-        assert_eq!(users, [("ann", unsupported), ("bob", unsupported)]);
+        let (unknown, twice) = (
+            ErrorCode::UnsupportedSaslMechanism,
+            ErrorCode::DuplicateResource,
+        );
+        assert_eq!(users, [("ann", unknown as i16), ("bob", twice as i16)]);
         env
     });
 }

@@ -1,5 +1,5 @@
-//! SaslHandshake (17) and SaslAuthenticate (36) outside a login: on a listener without SASL, or on a
-//! connection that may not authenticate again. `net` handles them during a login.
+//! SaslHandshake (17) and SaslAuthenticate (36) outside a login: on a listener without SASL, or on
+//! a connection that may not authenticate again. `net` handles them during a login.
 
 use std::sync::Arc;
 

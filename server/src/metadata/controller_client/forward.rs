@@ -119,7 +119,8 @@ async fn forward<I: Io>(
             check(response.error_code)?;
             Response::Done
         }
-        // These requests are internal to the active controller's own node, or reach it in Envelopes.
+        // These requests are internal to the active controller's own node, or reach it in
+        // Envelopes.
         Request::RegisterBroker(_)
         | Request::UnfenceBroker { .. }
         | Request::ElectAfterRestart { .. }

@@ -77,7 +77,11 @@ impl Replica {
             if is_stale {
                 fetch.partition = Err(ErrorCode::NotLeaderOrFollower);
             } else if known.is_some_and(|known| !known.has_replica(self.id)) {
-                fetch.partition = Err(ErrorCode::UnknownLeaderEpoch);
+                // A follower that sends an epoch may have newer metadata, and retries.
+                fetch.partition = Err(match fetch.requested.current_leader_epoch {
+                    0.. => ErrorCode::UnknownLeaderEpoch,
+                    _ => ErrorCode::NotLeaderOrFollower,
+                });
             }
         }
     }

@@ -28,6 +28,9 @@ use crate::{
     storage::PartitionHandle,
 };
 
+/// The first version of Fetch that can name the quorum's leader and a snapshot.
+pub(super) const VERSION_MIN: i16 = 12;
+
 pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>, replica: Option<Replica>) -> FetchResponse {
     let (broker, limits) = (fetch.broker, fetch.limits());
     // Kafka's controllers send 0 but expect a long poll.

@@ -61,6 +61,9 @@ pub async fn handle<I: Io>(
     if !request.cluster_id.as_ref().is_none_or(is_ours) {
         return response::failed(ErrorCode::InconsistentClusterId);
     }
+    if context.connection.is_for_controllers && context.api_version < metadata_log::VERSION_MIN {
+        return response::failed(ErrorCode::InvalidRequest);
+    }
     let by_id = context.api_version >= TOPIC_IDS;
     let session = match session::begin(broker, &request, by_id, replica.is_some()) {
         Ok(session) => session,

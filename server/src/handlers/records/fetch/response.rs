@@ -146,8 +146,13 @@ pub(super) fn failed(code: ErrorCode) -> FetchResponse {
 pub(super) fn denied(context: &RequestContext, request: &FetchRequest) -> FetchResponse {
     let mut response = FetchResponse::default();
     let code = match context.connection.is_for_controllers {
-        true if context.api_version >= 7 => return failed(ErrorCode::ClusterAuthorizationFailed),
-        true => ErrorCode::ClusterAuthorizationFailed,
+        true if context.api_version >= super::TOPIC_IDS => {
+            return failed(ErrorCode::ClusterAuthorizationFailed);
+        }
+        true => {
+            response.error_code = ErrorCode::ClusterAuthorizationFailed as i16;
+            ErrorCode::ClusterAuthorizationFailed
+        }
         false => ErrorCode::TopicAuthorizationFailed,
     };
     for topic in &request.topics {
