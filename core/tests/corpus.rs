@@ -1,4 +1,4 @@
-//! Replays the corpora of the file format fuzz targets as regression tests.
+//! Replays the corpora of the file format and security fuzz targets as regression tests.
 
 use std::fs;
 use std::path::Path;
@@ -14,10 +14,17 @@ mod files;
 #[expect(unreachable_pub, reason = "it is shared with the fuzz target")]
 mod validator;
 
+#[path = "../fuzz/src/security.rs"]
+#[expect(unreachable_pub, reason = "it is shared with the fuzz targets")]
+mod security;
+
 #[test]
 fn every_corpus_input_passes() {
     for (target, _) in files::TARGETS {
         replay(target, |data| files::run(target, data));
+    }
+    for (target, _) in security::TARGETS {
+        replay(target, |data| security::run(target, data));
     }
 }
 

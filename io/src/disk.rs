@@ -157,7 +157,10 @@ pub trait File: Clone + Send + Sync + 'static {
 }
 
 /// Reads a key store, a key set or a token.
-pub(crate) async fn read_credential_file(disk: &impl Disk, path: &Path) -> Result<Bytes> {
+///
+/// # Errors
+/// If the file cannot be read, or exceeds [`CREDENTIAL_FILE_BYTES_MAX`].
+pub async fn read_credential_file(disk: &impl Disk, path: &Path) -> Result<Bytes> {
     let file = disk.open(path, OpenMode::Read).await?;
     match usize::try_from(file.len().await?) {
         Ok(len @ ..=CREDENTIAL_FILE_BYTES_MAX) => file.read_at(0, len).await,

@@ -23,7 +23,7 @@ pub mod tls;
 pub use clock::Clock;
 #[allow(deprecated, reason = "aliases of released names")]
 pub use compat::memory;
-pub use disk::{Disk, File, OpenMode};
+pub use disk::{Disk, File, OpenMode, read_credential_file};
 pub use net::{Listener, Net, Stream};
 pub use task::{Spawn, Task, TaskLost};
 

@@ -253,6 +253,7 @@ impl BrokerConfig {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.file_warnings.clone();
         for key in &self.unknown_keys {
+            let key = ottla_core::config::properties::displayable_key(key);
             warnings.push(format!("an unknown configuration key is ignored: {key}"));
         }
         if !self.without_effect.is_empty() {

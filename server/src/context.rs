@@ -98,6 +98,10 @@ pub struct ClientState {
 }
 
 impl ClientState {
+    pub(crate) fn awaits_login(&self) -> bool {
+        self.protocol.has_sasl() && self.caller.get().is_none()
+    }
+
     pub(crate) fn new(protocol: SecurityProtocol) -> Self {
         Self {
             protocol,

@@ -2,6 +2,7 @@
 //! power losses.
 
 mod observer;
+mod secured;
 
 use std::{
     collections::BTreeMap,
@@ -206,6 +207,9 @@ impl Server {
             if !entry.member.is_broker {
                 overrides.remove("advertised.listeners");
             }
+            if cluster.secured {
+                secured::secure(&mut overrides, entry.node.address(), entry.member.is_broker);
+            }
             overrides.extend(cluster.config.clone());
             let format_options = BootstrapSettings {
                 voters: match entry.member.is_controller && cluster.dynamic_quorum {
@@ -254,6 +258,11 @@ impl Server {
     #[must_use]
     pub fn bootstrap(&self) -> String {
         format!("{}:{PORT}", self.node.address())
+    }
+
+    /// The `host:port` of a secured cluster's SASL listener.
+    pub(crate) fn sasl_address(&self) -> String {
+        format!("{}:{}", self.node.address(), secured::SASL_PORT)
     }
 
     /// Starts a new server process in the background. Poll [`Self::is_ready`] and [`Self::failure`]

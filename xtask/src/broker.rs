@@ -73,6 +73,32 @@ impl Broker {
         })
     }
 
+    /// Starts Ottla under the command `wrapper`, if any, with further settings. The broker's own
+    /// address completes `listeners`.
+    pub(crate) fn start_with(
+        paths: &InteropPaths,
+        wrapper: &[String],
+        listeners: &str,
+        mut settings: Vec<String>,
+    ) -> Result<Self, Failure> {
+        let failed = |error| Failure::Start("ottla".into(), error);
+        let data = fresh_data_dir(paths, "data").map_err(failed)?;
+        let address = address().map_err(failed)?;
+        settings.push(format!("listeners={listeners}://{address}"));
+        settings.push(format!("log.dirs={}", data.display()));
+        let words = [
+            wrapper,
+            &[binary().display().to_string(), "server".to_owned()],
+        ]
+        .concat();
+        Self::spawn(address, data, move || {
+            let mut command = Command::new(&words[0]);
+            command.args(&words[1..]);
+            command.args(settings.iter().flat_map(|it| ["--override", it]));
+            command
+        })
+    }
+
     /// Starts Apache Kafka with its defaults.
     pub(crate) fn start_kafka(paths: &InteropPaths) -> Result<Self, Failure> {
         let failed = |error| Failure::Start("kafka".into(), error);

@@ -5,8 +5,8 @@
 //! broker's address and prints `ok NAME` or `FAILED NAME: reason` for each check.
 //! `--against ADDRESS` runs the same suites against Apache Kafka, which is how they were validated.
 //!
-//! The suites that start their own brokers (`kafka-dir`, `configs`, `cluster`, `takeover`, `kills`)
-//! take the binary instead, and are skipped with `--against`. `wire` and `picture` need no broker.
+//! The suites that start their own brokers take the binary instead, and are skipped with
+//! `--against`. `wire` and `picture` need no broker.
 
 #![allow(
     clippy::print_stdout,
@@ -34,16 +34,40 @@ use crate::{
 use clocks::Clocks;
 
 const USAGE: &str = "usage: cargo xtask interop [--against ADDRESS | --install] [--full | SUITE...]
-suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, takeover, kills, picture, loader, hadoop";
+suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, takeover, security, authorization, secure-takeover, kills, picture, loader, hadoop";
 
-const SUITES: [&str; 16] = [
-    "python", "franz", "sarama", "js", "java", "tools", QUICKSTART, HADOOP, WIRE, KAFKA_DIR,
-    CONFIGS, CLUSTER, TAKEOVER, KILLS, PICTURE, LOADER,
+const SUITES: [&str; 19] = [
+    "python",
+    "franz",
+    "sarama",
+    "js",
+    "java",
+    "tools",
+    QUICKSTART,
+    HADOOP,
+    WIRE,
+    KAFKA_DIR,
+    CONFIGS,
+    CLUSTER,
+    TAKEOVER,
+    SECURITY,
+    AUTHORIZATION,
+    SECURE_TAKEOVER,
+    KILLS,
+    PICTURE,
+    LOADER,
 ];
 
 /// The suites that run only with `--full` or by name. CI has no time for them.
-const SLOW: [&str; 7] = [
-    HADOOP, QUICKSTART, TAKEOVER, KILLS, PICTURE, CLUSTER, CONFIGS,
+const SLOW: [&str; 8] = [
+    HADOOP,
+    QUICKSTART,
+    TAKEOVER,
+    SECURE_TAKEOVER,
+    KILLS,
+    PICTURE,
+    CLUSTER,
+    CONFIGS,
 ];
 
 /// Runs the tests of `ottla-load`, which `cargo xtask test` does not build.
@@ -68,6 +92,31 @@ const QUICKSTART: &str = "quickstart";
 const CLUSTER: &str = "cluster";
 /// Migrates an Apache Kafka cluster to Ottla, node by node.
 const TAKEOVER: &str = "takeover";
+/// Runs clients and Kafka's tools with TLS and SASL, and the commands of docs/security.md.
+const SECURITY: &str = "security";
+/// Sends every API to Ottla and to Apache Kafka, as principals with different rights.
+const AUTHORIZATION: &str = "authorization";
+/// Like [`TAKEOVER`], with SASL_SSL and ACLs on all listeners.
+const SECURE_TAKEOVER: &str = "secure-takeover";
+/// The suites that start their own nodes. They take the binary and a directory.
+const WITH_OWN_NODES: [&str; 7] = [
+    KAFKA_DIR,
+    CONFIGS,
+    CLUSTER,
+    TAKEOVER,
+    SECURITY,
+    AUTHORIZATION,
+    SECURE_TAKEOVER,
+];
+/// The suites that need Python packages.
+const WITH_PACKAGES: [&str; 6] = [
+    "python",
+    CLUSTER,
+    TAKEOVER,
+    HADOOP,
+    SECURITY,
+    SECURE_TAKEOVER,
+];
 /// Kills the broker under load, and fills its disk.
 const KILLS: &str = "kills";
 
@@ -119,6 +168,9 @@ pub(crate) fn interop(arguments: &[String]) -> Result<(), Failure> {
 
 /// The tool that creates Kerberos principals. Its directory may be missing from a non-root `PATH`.
 const KDC_TOOL: &str = "/usr/sbin/kadmin.local";
+
+/// The package that lets kcat use GSSAPI.
+const SASL_KERBEROS: &str = "libsasl2-modules-gssapi-mit";
 
 /// Number of broker kills. They take a minute and a half on two cores.
 const KILL_COUNT: &str = "40";
@@ -297,21 +349,22 @@ impl InteropPaths {
 
     pub(crate) fn install(&self, suites: &[&str]) -> Result<(), Failure> {
         let includes = |suite: &str| suites.contains(&suite);
-        if (includes("tools") || includes(KAFKA_DIR))
+        if (includes("tools") || includes(KAFKA_DIR) || includes(SECURITY))
             && Command::new("kcat").arg("-V").output().is_err()
         {
             apt_get(&["kcat"])?;
         }
-        if includes(HADOOP) && !Path::new(KDC_TOOL).exists() {
+        if (includes(HADOOP) || includes(SECURITY)) && !Path::new(KDC_TOOL).exists() {
             // This package depends on the KDC, which depends on the Kerberos clients.
             apt_get(&["krb5-admin-server"])?;
         }
-        if includes("python")
-            || includes(QUICKSTART)
-            || includes(CLUSTER)
-            || includes(TAKEOVER)
-            || includes(HADOOP)
-        {
+        let status = Command::new("dpkg")
+            .args(["--status", SASL_KERBEROS])
+            .output();
+        if includes(SECURITY) && !status.is_ok_and(|output| output.status.success()) {
+            apt_get(&[SASL_KERBEROS, "openssl"])?;
+        }
+        if includes(QUICKSTART) || WITH_PACKAGES.into_iter().any(includes) {
             let venv = self.installed.join("venv");
             if !venv.join("bin/pip").exists() {
                 run(Command::new("python3").args(["-m", "venv"]).arg(&venv))?;
@@ -338,13 +391,13 @@ impl InteropPaths {
                 }
             }
         }
-        if includes("franz") || includes("sarama") {
+        if includes("franz") || includes("sarama") || includes(SECURITY) {
             let go = self.sources.join("go");
             run(Command::new("go")
                 .current_dir(go)
                 .args(["build", "-o"])
                 .arg(&self.installed)
-                .args(["./franz", "./sarama"]))?;
+                .args(["./franz", "./sarama", "./secured"]))?;
         }
         if includes("js") || includes(QUICKSTART) {
             let js = self.sources.join("js");
@@ -362,10 +415,7 @@ impl InteropPaths {
             || includes(QUICKSTART)
             || includes("tools")
             || includes(WIRE)
-            || includes(KAFKA_DIR)
-            || includes(CONFIGS)
-            || includes(CLUSTER)
-            || includes(TAKEOVER)
+            || WITH_OWN_NODES.into_iter().any(includes)
         {
             run(Command::new(self.sources.join("kafka")).arg("install"))?;
         }
@@ -421,10 +471,13 @@ impl InteropPaths {
 
     fn command(&self, suite: &str, address: &str, data: Option<&Path>) -> Command {
         let mut command = match suite {
-            "python" | CLUSTER | TAKEOVER | HADOOP => {
+            _ if WITH_PACKAGES.contains(&suite) => {
                 let mut command = Command::new(self.installed.join("venv/bin/python"));
                 let file = if suite == "python" { "clients" } else { suite };
-                command.arg(self.sources.join(format!("python/{file}.py")));
+                command.arg(
+                    self.sources
+                        .join(format!("python/{}.py", file.replace('-', "_"))),
+                );
                 command
             }
             "js" => {
@@ -446,7 +499,7 @@ impl InteropPaths {
                 command.arg(self.sources.join("python/tools.py"));
                 command
             }
-            QUICKSTART | KAFKA_DIR | CONFIGS => {
+            QUICKSTART | KAFKA_DIR | CONFIGS | AUTHORIZATION => {
                 let mut command = Command::new("python3");
                 let file = format!("python/{}.py", suite.replace('-', "_"));
                 command.arg(self.sources.join(file));
@@ -455,7 +508,7 @@ impl InteropPaths {
             go => Command::new(self.installed.join(go)),
         };
         command.arg(address);
-        if let (Some(data), "tools" | KAFKA_DIR | CONFIGS | CLUSTER | TAKEOVER) = (data, suite) {
+        if let Some(data) = data.filter(|_| suite == "tools" || WITH_OWN_NODES.contains(&suite)) {
             command.arg(data);
         }
         if suite == QUICKSTART && data.is_some() {

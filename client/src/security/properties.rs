@@ -13,8 +13,12 @@ use ottla_io::{
 
 use super::{Connector, Login, SecurityError};
 
+/// Names a JAAS file, whose `KafkaClient` section applies without `sasl.jaas.config`.
+const JAAS_FILE: &str = "java.security.auth.login.config";
+
 /// The keys that take effect, besides [`TlsSettings::KEYS`].
-const KEYS: [&str; 22] = [
+const KEYS: [&str; 23] = [
+    JAAS_FILE,
     "bootstrap.servers",
     "client.id",
     "default.api.timeout.ms",
@@ -59,7 +63,8 @@ impl ClientProperties {
         Ok(Self(entries))
     }
 
-    /// Reads the file of `--command-config`, if any, and applies `KEY=VALUE` overrides.
+    /// Reads the file of `--command-config`, if any, and applies `KEY=VALUE` overrides. As for
+    /// Kafka's scripts, `KAFKA_OPTS` may name a JAAS file.
     ///
     /// # Errors
     /// If the file cannot be read, or an override has no `=`.
@@ -72,6 +77,10 @@ impl ClientProperties {
             let in_file = |cause: String| SecurityError(format!("{}: {cause}", path.display()));
             let contents = contents.map_err(|error| in_file(error.to_string()))?;
             properties = Self::parse(&contents).map_err(|error| in_file(error.0))?;
+        }
+        let options = std::env::var("KAFKA_OPTS").unwrap_or_default();
+        if let Some(path) = jaas::file_in_jvm_options(&options) {
+            properties.set(JAAS_FILE, path);
         }
         for given in overrides {
             let pair = given.split_once('=');
@@ -98,7 +107,7 @@ impl ClientProperties {
     pub fn warning(&self) -> Option<String> {
         let keys = self.0.keys().map(String::as_str);
         let unused = keys.filter(|key| !KEYS.contains(key) && !TlsSettings::KEYS.contains(key));
-        let unused: Vec<_> = unused.collect();
+        let unused: Vec<_> = unused.map(properties::displayable_key).collect();
         (!unused.is_empty()).then(|| format!("properties without effect: {}", unused.join(", ")))
     }
 
@@ -107,6 +116,16 @@ impl ClientProperties {
     /// # Errors
     /// If a setting is missing or invalid, or a store cannot be read.
     pub async fn connector<I: Io>(&self, io: &I) -> Result<Connector, SecurityError> {
+        let has_providers = self.get("config.providers").is_some();
+        if let Some((key, _)) = self
+            .0
+            .iter()
+            .find(|it| has_providers && it.1.contains("${"))
+        {
+            return Err(SecurityError(format!(
+                "{key} has a placeholder, but clients have no config providers; pass the value with -X"
+            )));
+        }
         let get = |key: &str| self.get(key).map(str::to_owned);
         let invalid = |key, values| SecurityError(format!("{key} must be {values}"));
         let protocol = self.get("security.protocol").map(str::to_ascii_uppercase);
@@ -129,13 +148,67 @@ impl ClientProperties {
             let values = "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER or GSSAPI";
             let mechanism = name.map_or(Some(Mechanism::Gssapi), Mechanism::parse);
             let mechanism = mechanism.ok_or_else(|| invalid("sasl.mechanism", values))?;
-            let module = self
-                .get("sasl.jaas.config")
-                .map(jaas::parse_entry)
-                .transpose();
-            let module = module.map_err(|it| SecurityError(format!("sasl.jaas.config: {it}")))?;
+            let module = self.login_module(io).await?;
             login = Some(Login::new(io, mechanism, module.as_ref(), &get).await?);
         }
         Ok(Connector::new(tls, login))
+    }
+
+    async fn login_module<I: Io>(
+        &self,
+        io: &I,
+    ) -> Result<Option<jaas::LoginModule>, SecurityError> {
+        if let Some(entry) = self.get("sasl.jaas.config") {
+            let module = jaas::parse_entry(entry);
+            return module
+                .map(Some)
+                .map_err(|it| SecurityError(format!("sasl.jaas.config: {it}")));
+        }
+        let Some(path) = self.get(JAAS_FILE) else {
+            return Ok(None);
+        };
+        let failed = |cause: String| SecurityError(format!("the JAAS file {path}: {cause}"));
+        let bytes = ottla_io::read_credential_file(io.disk(), path.as_ref()).await;
+        let bytes = bytes.map_err(|error| failed(error.to_string()))?;
+        let file = jaas::parse_file(&String::from_utf8_lossy(&bytes));
+        let mut file = file.map_err(|error| failed(error.to_string()))?;
+        Ok(file.remove("KafkaClient").into_iter().flatten().next())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn connector(file: String) -> Result<Connector, SecurityError> {
+        let properties = ClientProperties::parse(file.as_bytes()).unwrap();
+        ottla_io::real::run(|io| async move { properties.connector(&io).await }).unwrap()
+    }
+
+    const PLAIN: &str = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n";
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test prepares a real file")]
+    fn login_comes_from_the_client_section_of_a_jaas_file() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let properties = format!("{PLAIN}{JAAS_FILE}={}", file.path().display());
+        for section in ["KafkaServer", "KafkaClient"] {
+            let entry = "a.PlainLoginModule required username=ann password=secret;";
+            std::fs::write(&file, format!("{section} {{ {entry} }};")).unwrap();
+            assert_eq!(
+                connector(properties.clone()).is_ok(),
+                section == "KafkaClient"
+            );
+        }
+    }
+
+    #[test]
+    fn placeholder_is_not_sent_as_a_password() {
+        let login = "config.providers=env\nsasl.username=ann\nsasl.password=${env:PASSWORD}";
+        let error = connector(format!("{PLAIN}{login}")).unwrap_err();
+        assert!(
+            error.0.starts_with("sasl.password has a placeholder"),
+            "{error}"
+        );
     }
 }

@@ -232,6 +232,16 @@ impl Reader<'_> {
     }
 }
 
+/// A key as messages may show it. The lines of a PEM value without its backslashes parse as keys.
+#[must_use]
+pub fn displayable_key(key: &str) -> &str {
+    let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"+/".contains(&byte);
+    match key.len() >= 16 && key.bytes().all(is_base64) {
+        true => "(a line of base64; does the line before it lack a backslash?)",
+        false => key,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use alloc::string::ToString;

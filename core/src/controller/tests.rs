@@ -36,6 +36,7 @@ mod durable;
 mod eligible;
 mod random;
 mod registration;
+mod security;
 mod stored_configs;
 mod topics;
 mod upgrades;

@@ -67,6 +67,15 @@ pub fn parse_entry(text: &str) -> Result<LoginModule, JaasError> {
     }
 }
 
+/// The path that `-Djava.security.auth.login.config` has in the options of a JVM.
+#[must_use]
+pub fn file_in_jvm_options(options: &str) -> Option<&str> {
+    let words = options.split_whitespace();
+    let mut paths = words.filter_map(|it| it.strip_prefix("-Djava.security.auth.login.config="));
+    // Java also accepts `==`.
+    paths.next_back().map(|path| path.trim_start_matches('='))
+}
+
 /// Parses a file of the kind that `java.security.auth.login.config` names.
 ///
 /// # Errors

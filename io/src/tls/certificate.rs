@@ -6,6 +6,7 @@ use super::asn1::Node;
 
 const COMMON_NAME: &str = "2.5.4.3";
 const ALTERNATIVE_NAMES: &str = "2.5.29.17";
+const NAME_CONSTRAINTS: &str = "2.5.29.30";
 const BASIC_CONSTRAINTS: &str = "2.5.29.19";
 
 /// The tag of a DNS name among the alternative names.
@@ -34,6 +35,7 @@ pub(super) struct Certificate {
     pub(super) signature: Vec<u8>,
     pub(super) is_version_1: bool,
     pub(super) is_authority: bool,
+    pub(super) has_name_constraints: bool,
     /// In seconds since the Unix epoch.
     pub(super) validity: RangeInclusive<i64>,
     /// In the form of Java's `X500Principal.getName`, as is the issuer.
@@ -73,6 +75,7 @@ impl Certificate {
             is_version_1,
             // Version 1 has no extensions to restrict it.
             is_authority: is_version_1,
+            has_name_constraints: false,
             validity: seconds(&not_before)?..=seconds(&not_after)?,
             common_name: common_names.next().and_then(|(_, value)| text(value)),
             subject: rfc_2253(&subject),
@@ -98,6 +101,7 @@ impl Certificate {
             BASIC_CONSTRAINTS => {
                 self.is_authority = values()?.first().and_then(Node::boolean) == Some(true);
             }
+            NAME_CONSTRAINTS => self.has_name_constraints = true,
             ALTERNATIVE_NAMES => {
                 let name = |name: &Node| Some((name.context_tag()?, name.contents()?));
                 self.alternative_names = values()?.iter().map(name).collect::<Option<_>>()?;

@@ -6,7 +6,8 @@ use std::num::NonZero;
 use cbc::{
     Decryptor,
     cipher::{
-        BlockCipherDecrypt, BlockModeDecrypt as _, InnerIvInit as _, KeyInit, block_padding::Pkcs7,
+        BlockCipherDecrypt, BlockModeDecrypt as _, InnerIvInit as _, KeyInit, StreamCipher as _,
+        block_padding::Pkcs7,
     },
 };
 use ottla_core::limits::KEYSTORE_ITERATIONS_MAX;
@@ -25,6 +26,7 @@ enum Cipher {
     Aes,
     TripleDes,
     Rc2,
+    Rc4,
 }
 
 /// A cipher with its key and initialization vector.
@@ -47,6 +49,7 @@ pub(super) fn decrypt(
     } else {
         let keyed = fields.get(1).and_then(|parameters| match &*oid {
             PBES2 => pbes2(parameters, text),
+            "1.2.840.113549.1.12.1.1" => pkcs12(parameters, text, Cipher::Rc4, 16),
             "1.2.840.113549.1.12.1.3" => pkcs12(parameters, text, Cipher::TripleDes, 24),
             "1.2.840.113549.1.12.1.5" => pkcs12(parameters, text, Cipher::Rc2, 16),
             "1.2.840.113549.1.12.1.6" => pkcs12(parameters, text, Cipher::Rc2, 5),
@@ -54,7 +57,7 @@ pub(super) fn decrypt(
         });
         let unsupported =
             || format!("the encryption ({oid}) is not supported; use AES with PBKDF2");
-        decrypt_cbc(&keyed.ok_or_else(unsupported)?, &encrypted)
+        decipher(&keyed.ok_or_else(unsupported)?, &encrypted)
     };
     // One wrong password in 256 gives valid padding.
     let plain = plain.filter(|plain| Node(plain.clone()).children().is_some());
@@ -64,7 +67,7 @@ pub(super) fn decrypt(
     })
 }
 
-fn decrypt_cbc((cipher, key, iv): &Keyed, encrypted: &[u8]) -> Option<Vec<u8>> {
+fn decipher((cipher, key, iv): &Keyed, encrypted: &[u8]) -> Option<Vec<u8>> {
     fn run<C: BlockCipherDecrypt>(cipher: C, iv: &[u8], encrypted: &[u8]) -> Option<Vec<u8>> {
         let decryptor = Decryptor::inner_iv_slice_init(cipher, iv).ok()?;
         decryptor.decrypt_padded_vec::<Pkcs7>(encrypted).ok()
@@ -75,6 +78,13 @@ fn decrypt_cbc((cipher, key, iv): &Keyed, encrypted: &[u8]) -> Option<Vec<u8>> {
         (Cipher::Aes, _) => run(aes::Aes256::new_from_slice(key).ok()?, iv, encrypted),
         (Cipher::TripleDes, _) => run(des::TdesEde3::new_from_slice(key).ok()?, iv, encrypted),
         (Cipher::Rc2, _) => run(rc2::Rc2::new_from_slice(key).ok()?, iv, encrypted),
+        (Cipher::Rc4, _) => {
+            let mut plain = encrypted.to_vec();
+            rc4::Rc4::new_from_slice(key)
+                .ok()?
+                .apply_keystream(&mut plain);
+            Some(plain)
+        }
     }
 }
 

@@ -145,8 +145,8 @@ pub(super) fn rejection(error: &io::Error) -> Option<String> {
         Error::InvalidCertificate(C::NotValidForName) => {
             "the peer's certificate is for another host name (ssl.endpoint.identification.algorithm)"
         }
-        Error::InvalidCertificate(C::Other(other)) if other.to_string() == "CaUsedAsEndEntity" => {
-            "the peer's certificate is a CA's, and is not itself in the trust store"
+        Error::InvalidCertificate(C::UnsupportedSignatureAlgorithmContext { .. }) => {
+            "the peer's certificate is signed with an unsupported algorithm, such as SHA-1"
         }
         Error::AlertReceived(alert) => {
             let alert = alert.as_str().unwrap_or("unknown");

@@ -3,7 +3,7 @@
 //! | certificate | trusted if it is valid now, and |
 //! | --- | --- |
 //! | in the trust store itself | always, even if it is a CA's |
-//! | X.509 version 1 | a CA in the trust store has signed it |
+//! | X.509 version 1, or marked as a CA's | a CA in the trust store has signed it, directly or through one intermediate CA, and neither has name constraints |
 //! | any other | webpki finds a chain to a CA in the trust store |
 //!
 //! webpki rejects the first two, but Java accepts them and Kafka's guides produce them. As in Java,
@@ -27,6 +27,9 @@ use rustls::{
 };
 
 use super::{ClientAuth, TlsError, TlsFiles, certificate::Certificate, store::Store};
+
+/// The presented certificates among which an issuer is looked for. Each may cost a signature check.
+const INTERMEDIATES_MAX: usize = 8;
 
 pub(super) struct Verifier {
     trusted: Vec<Certificate>,
@@ -82,6 +85,7 @@ impl Verifier {
     fn verify(
         &self,
         certificate: &Certificate,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
         chain: impl FnOnce() -> Result<(), Error>,
     ) -> Result<(), Error> {
@@ -95,26 +99,36 @@ impl Verifier {
         if self.trusted.iter().any(|it| it.der == certificate.der) {
             return Ok(());
         }
-        if !certificate.is_version_1 {
+        if !certificate.is_authority {
             return chain();
         }
-        let has_signed = |issuer: &Certificate| {
-            let algorithms = self.algorithms.all.iter().copied();
-            let algorithms =
-                algorithms.filter(|it| *it.signature_alg_id() == *certificate.signature_algorithm);
-            issuer.is_authority
-                && issuer.subject == certificate.issuer
-                && is_signed_by(
-                    issuer,
-                    algorithms,
-                    &certificate.signed,
-                    &certificate.signature,
-                )
-        };
-        match self.trusted.iter().any(has_signed) {
+        let is_anchored = |it: &Certificate| self.trusted.iter().any(|ca| self.has_issued(ca, it));
+        let presented = intermediates.iter().take(INTERMEDIATES_MAX);
+        // Only the trust store can make a version 1 certificate a CA's.
+        let mut issuers = presented
+            .filter_map(|der| parse(der).ok())
+            .filter(|it| !it.is_version_1 && it.validity.contains(&now));
+        match is_anchored(certificate)
+            || issuers.any(|it| is_anchored(&it) && self.has_issued(&it, certificate))
+        {
             true => Ok(()),
             false => Err(CertificateError::UnknownIssuer.into()),
         }
+    }
+
+    fn has_issued(&self, issuer: &Certificate, certificate: &Certificate) -> bool {
+        let algorithms = self.algorithms.all.iter().copied();
+        let algorithms =
+            algorithms.filter(|it| *it.signature_alg_id() == *certificate.signature_algorithm);
+        issuer.is_authority
+            && !issuer.has_name_constraints
+            && issuer.subject == certificate.issuer
+            && is_signed_by(
+                issuer,
+                algorithms,
+                &certificate.signed,
+                &certificate.signature,
+            )
     }
 
     fn verify_tls12(&self, message: &[u8], der: &[u8], signed: &DigitallySignedStruct) -> Verdict {
@@ -186,7 +200,7 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let certificate = parse(der)?;
-        self.verify(&certificate, now, || {
+        self.verify(&certificate, intermediates, now, || {
             let (parsed, roots) = (ParsedCertificate::try_from(der)?, &self.authorities);
             let algorithms = self.algorithms.all;
             verify_server_cert_signed_by_trust_anchor(
@@ -240,7 +254,7 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verify(&parse(der)?, now, || match &self.clients {
+        self.verify(&parse(der)?, intermediates, now, || match &self.clients {
             Some(clients) => clients
                 .verify_client_cert(der, intermediates, now)
                 .map(drop),

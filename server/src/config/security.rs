@@ -79,9 +79,6 @@ const CLASS_KEYS: [(&str, &[&str]); 4] = [
     ),
 ];
 
-/// The JVM option that names a JAAS file.
-const JAAS_FILE_OPTION: &str = "-Djava.security.auth.login.config=";
-
 /// The security settings of a node. [`crate::Broker::start`] reads the stores that they name.
 #[derive(Clone, Default)]
 pub struct SecuritySettings {
@@ -176,15 +173,10 @@ impl SecuritySettings {
     ) -> Result<(), ConfigError> {
         let options = environment.variable("KAFKA_OPTS").unwrap_or_default();
         let options = options.to_string_lossy();
-        let mut paths = options
-            .split_whitespace()
-            .filter_map(|it| it.strip_prefix(JAAS_FILE_OPTION));
         let has_sasl = self.protocols.values().any(|protocol| protocol.has_sasl());
-        let Some(path) = paths.next_back().filter(|_| has_sasl) else {
+        let Some(path) = jaas::file_in_jvm_options(&options).filter(|_| has_sasl) else {
             return Ok(());
         };
-        // Java also accepts `==`.
-        let path = path.trim_start_matches('=');
         let failed = |cause: String| ConfigError::Security {
             cause: format!("the JAAS file in KAFKA_OPTS, {path}: {cause}"),
         };

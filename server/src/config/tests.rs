@@ -72,6 +72,19 @@ fn unknown_keys_are_reported_but_accepted() {
 }
 
 #[test]
+fn lines_of_a_pasted_private_key_are_not_logged() {
+    let line = "MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEHBG0wawIBAQQg";
+    let warnings = read(&format!("{line}\n{line}"))
+        .unwrap()
+        .warnings()
+        .join("\n");
+    assert!(
+        warnings.contains("backslash") && !warnings.contains(line),
+        "{warnings}"
+    );
+}
+
+#[test]
 fn secured_node_rejects_classes_that_it_cannot_run() {
     assert!(read("listeners=SSL://:9092").is_ok());
     for key in [

@@ -366,6 +366,12 @@ impl<I: Io, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<I, S> {
                 {
                     return Ok(false);
                 }
+                // The timeout of a re-authentication must not run behind a long poll.
+                if self.frames.api_key() == Some(ApiKey::SaslHandshake.code())
+                    && !self.slots.is_empty()
+                {
+                    return Ok(false);
+                }
                 if self.slots.back().is_some_and(|slot| slot.is_large) || self.is_muted(cx) {
                     return Ok(false);
                 }

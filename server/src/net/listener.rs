@@ -267,7 +267,6 @@ async fn accept<I: Io>(
                 let accepted = Accepted {
                     info,
                     security: security.clone(),
-                    is_for_nodes: settings.is_for_nodes,
                 };
                 let serving = serve(guard, accepted, stream, phase.clone(), alive.clone());
                 shared
@@ -467,18 +466,13 @@ fn log_close(admitted: Option<u64>, source: IpAddr, reason: &dyn std::fmt::Displ
 struct Accepted {
     info: Arc<ConnectionInfo>,
     security: Option<Arc<ListenerSecurity>>,
-    is_for_nodes: bool,
 }
 
 /// Serves a connection until it closes. A handler's panic unwinds through here: it closes only this
 /// connection and releases its slot.
 async fn serve<I: Io>(
     guard: ConnectionGuard<I>,
-    Accepted {
-        info,
-        security,
-        is_for_nodes,
-    }: Accepted,
+    Accepted { info, security }: Accepted,
     stream: StreamOf<I>,
     mut phase: watch::Receiver<Phase>,
     _alive: mpsc::Sender<()>,
@@ -486,7 +480,7 @@ async fn serve<I: Io>(
     let (shared, broker) = (&guard.shared, Arc::clone(&guard.shared.broker));
     // Boxed, so that an established connection does not keep the handshake's state.
     let secured = Box::pin(async {
-        if !is_for_nodes {
+        if !info.is_for_controllers {
             handshake::check_creation_rate(&broker, info.peer.ip()).await?;
         }
         handshake::secure(&broker.io, security.as_deref(), &info, stream).await

@@ -30,10 +30,11 @@ impl Quotas {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The quotas of a request's user and client id. `None` if the cluster has no quota.
+    /// The quotas of a request's user and client id. `None` if the cluster has no quota, and before
+    /// the login, when a stranger could use up the quota of any client id.
     #[inline]
     pub(crate) fn limits(cache: &MetadataCache, context: &RequestContext) -> Option<ClientLimits> {
-        cache.has_quotas().then(|| {
+        (cache.has_quotas() && !context.connection.client.awaits_login()).then(|| {
             let client_id = context.client_id.clone().unwrap_or_default();
             let user = context.caller.principal().name();
             ClientLimits::resolve(&cache.image(), user, &client_id)

@@ -74,7 +74,8 @@ impl TlsListener {
             }
             Err(cause) => warn!(
                 listener,
-                "the listener keeps its previous TLS stores: {cause}"
+                "the listener keeps its previous TLS stores: {}",
+                self.without_secrets(cause, dynamic)
             ),
         }
     }
@@ -85,8 +86,27 @@ impl TlsListener {
         settings: &BrokerSettings,
         dynamic: &Entries,
     ) -> Result<(), String> {
-        let files = self.read(io, settings, dynamic).await?;
-        self.check(io, settings, files).await.map(drop)
+        let checked = async {
+            self.check(io, settings, self.read(io, settings, dynamic).await?)
+                .await
+        };
+        checked
+            .await
+            .map(drop)
+            .map_err(|cause| self.without_secrets(cause, dynamic))
+    }
+
+    /// A cause may quote any value but a password, and a placeholder may stand for any secret.
+    fn without_secrets(&self, cause: String, dynamic: &Entries) -> String {
+        let mut quotable = dynamic
+            .iter()
+            .filter(|(key, _)| self.owns(key) && !key.ends_with(".password"));
+        match quotable.find(|(_, value)| value.contains("${")) {
+            Some((key, _)) => format!(
+                "the stores are unusable; the cause is hidden because {key} has a placeholder"
+            ),
+            None => cause,
+        }
     }
 
     async fn read<I: Io>(

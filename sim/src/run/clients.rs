@@ -25,6 +25,7 @@ use crate::{
         member::{self, GroupProgress, MemberPlan, Signals},
         producer::{self, ProducerPlan},
         session::{self, SessionPlan},
+        tenant::{self, TenantPlan},
     },
     world::Node,
 };
@@ -63,6 +64,8 @@ pub(super) enum Role {
     Malformed,
     /// Writes to and reads from every broker.
     Auditor,
+    /// Changes and tests its password, ACLs and quota.
+    Tenant,
     /// A process of an application under test.
     Application,
 }
@@ -78,6 +81,7 @@ impl Role {
             "admin" => Self::Admin,
             "hostile" => Self::Malformed,
             "auditor" => Self::Auditor,
+            "tenant" => Self::Tenant,
             _ => Self::Consumer,
         }
     }
@@ -133,7 +137,7 @@ impl Harness {
         let io = client.node.start();
         let number = client.next_incarnation();
         let stop = match client.role {
-            Role::Admin => self.stops().admins.subscribe(),
+            Role::Admin | Role::Tenant => self.stops().admins.subscribe(),
             role if role.reads_to_the_end() => self.stops().readers.subscribe(),
             _ => self.stops().writers.subscribe(),
         };
@@ -242,6 +246,9 @@ impl Harness {
                 };
                 auditor::run(io, recorder, plan, random, stop).boxed()
             }
+            Role::Tenant => {
+                tenant::run(io, recorder, self.tenant_plan(client, number), random, stop).boxed()
+            }
             Role::Malformed => {
                 let plan = FaultyProducerPlan {
                     // Reserves a range of producer numbers for each process.
@@ -266,6 +273,21 @@ impl Harness {
                 }
                 .boxed()
             }
+        }
+    }
+
+    fn tenant_plan(&self, client: &Client, number: u32) -> TenantPlan {
+        let brokers = self.servers().iter().filter(|server| server.is_broker());
+        let scenario = self.scenario();
+        TenantPlan {
+            number,
+            brokers: brokers
+                .map(|it| (it.bootstrap(), it.sasl_address()))
+                .collect(),
+            host: client.node.address().to_string(),
+            topic: scenario.topics[0].name.clone(),
+            is_durable: scenario.expects_durability() && !self.expects_damage(),
+            is_fault_free: scenario.is_fault_free(),
         }
     }
 

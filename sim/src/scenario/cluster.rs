@@ -26,6 +26,9 @@ pub struct Cluster {
     /// A controller whose disk was replaced then rejoins as a new voter.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dynamic_quorum: bool,
+    /// Whether the nodes have an authorizer, log in to controllers, and offer SCRAM to tenants.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub secured: bool,
     /// The Apache Kafka release whose feature levels the cluster is formatted with and keeps.
     /// Defaults to the latest.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -62,6 +65,7 @@ impl Default for Cluster {
             controllers: 0,
             racks: 0,
             dynamic_quorum: false,
+            secured: false,
             release: None,
             disk_bytes: 4 << 30,
             syncs_alone: false,
@@ -154,8 +158,8 @@ impl Cluster {
             .collect()
     }
 
-    /// Validates the node counts and the release.
-    pub(super) fn check(&self) -> Result<(), &'static str> {
+    /// Validates the node counts and the release, and that the cluster can serve the workload.
+    pub(super) fn check(&self, workload: &super::Workload) -> Result<(), &'static str> {
         let voters = self.members().iter().filter(|m| m.is_controller).count();
         match (self.brokers, voters) {
             (0, _) => Err("brokers = 0; expected at least 1"),
@@ -166,6 +170,7 @@ impl Cluster {
                 Err("more voters than brokers; use `controllers` for controller-only nodes")
             }
             _ if self.levels().is_none() => Err("unknown release; expected one from 3.3 to 4.3"),
+            _ if workload.tenants > 0 && !self.secured => Err("tenants need `secured = true`"),
             _ => Ok(()),
         }
     }

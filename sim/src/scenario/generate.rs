@@ -24,6 +24,9 @@ const HEAVY_ONE_IN: u64 = 20;
 /// One cluster in this many has a single fault, which allows a bound on the write outage.
 const ONE_FAULT_ONE_IN: u64 = 7;
 
+/// One run in this many has SASL, ACLs and quotas.
+const SECURED_ONE_IN: u64 = 6;
+
 impl Scenario {
     /// Generates a single-broker scenario from a seed. The enabled fault kinds are random too
     /// (swarm testing), so that rare combinations occur often.
@@ -34,6 +37,7 @@ impl Scenario {
         if random.chance(2, 3) {
             scenario.make_dense(&mut random);
         }
+        scenario.maybe_secure(seed);
         scenario
     }
 
@@ -271,7 +275,16 @@ impl Scenario {
         } else if single_fault.chance(5, 6) {
             scenario.make_dense(&mut SimRandom::new(seed, "dense"));
         }
+        scenario.maybe_secure(seed);
         scenario
+    }
+
+    fn maybe_secure(&mut self, seed: u64) {
+        let mut random = SimRandom::new(seed, "security");
+        if random.chance(1, SECURED_ONE_IN) {
+            self.cluster.secured = true;
+            self.workload.tenants = random.pick(&[1, 2]);
+        }
     }
 
     /// Gives each node a random clock skew and drift for the whole run.
@@ -346,6 +359,7 @@ fn random_workload(random: &mut SimRandom) -> Workload {
         ]),
         instances: 0,
         auditors: 0,
+        tenants: 0,
         duration: Span(Duration::from_secs(random.within(6..=20))),
         payload_bytes_max: random.pick(&[40, 300, 3000]),
         pause_max: millis(random.pick(&[10, 40, 40, 40, 100, 100, 100, 100, 100, 100, 400, 400])),

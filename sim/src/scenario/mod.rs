@@ -182,7 +182,9 @@ impl Scenario {
         if self.topics.is_empty() {
             return Err(ScenarioError::NoTopics);
         }
-        self.cluster.check().map_err(ScenarioError::Cluster)?;
+        self.cluster
+            .check(&self.workload)
+            .map_err(ScenarioError::Cluster)?;
         let node_names = self.node_names();
         let nodes = self.fault_targets();
         for fault in &self.faults {
@@ -310,7 +312,10 @@ impl Scenario {
         let clients = self.workload.clients();
         let clients = clients
             .into_iter()
-            .chain([("auditor", self.workload.auditors)])
+            .chain([
+                ("auditor", self.workload.auditors),
+                ("tenant", self.workload.tenants),
+            ])
             .flat_map(|(kind, count)| (1..=count).map(move |number| format!("{kind}{number}")));
         let brokers = self.cluster.names().into_iter();
         brokers

@@ -57,6 +57,10 @@ pub struct Workload {
     /// deposed leaders and coordinators.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub auditors: u32,
+    /// The number of clients that change and test their own passwords, ACLs and quotas. They need
+    /// `cluster.secured`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub tenants: u32,
     /// The maximum age of a record's timestamp when it is produced. The key is `timestamp_lag_max`.
     #[serde(default, skip_serializing_if = "is_zero_span")]
     #[serde(rename = "timestamp_lag_max", alias = "late_max")]
@@ -123,6 +127,7 @@ impl Workload {
             deletes_records: false,
             hostiles: 0,
             auditors: 0,
+            tenants: 0,
             assignor: AssignorKind::default(),
             instances: 0,
             late_max: Span::default(),

@@ -13,6 +13,7 @@ pub mod payload;
 pub mod producer;
 pub mod raw;
 pub mod session;
+pub(crate) mod tenant;
 pub(crate) mod writer;
 
 #[allow(deprecated, reason = "aliases of released names")]

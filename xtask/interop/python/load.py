@@ -6,6 +6,8 @@ import time
 
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
+SECURITY = {}
+
 
 def within(attempt, seconds=90):
     """Tries again what clients try again."""
@@ -29,7 +31,7 @@ class Writer(threading.Thread):
         self.acknowledged, self.failures, self.over = {}, [], threading.Event()
 
     def run(self):
-        producer = Producer({"bootstrap.servers": self.bootstrap, "enable.idempotence": True, "linger.ms": 5, "log_level": 0})
+        producer = Producer(SECURITY | {"bootstrap.servers": self.bootstrap, "enable.idempotence": True, "linger.ms": 5, "log_level": 0})
         number = 0
         while not self.over.wait(self.pause):
             for _ in range(20):
@@ -52,7 +54,7 @@ class Writer(threading.Thread):
 
     def check_log(self):
         """Whether each record is where it was acknowledged, once and in its order."""
-        reader = Consumer({"bootstrap.servers": self.bootstrap, "group.id": "unused", "enable.auto.commit": False, "log_level": 0})
+        reader = Consumer(SECURITY | {"bootstrap.servers": self.bootstrap, "group.id": "unused", "enable.auto.commit": False, "log_level": 0})
         parts = [TopicPartition(self.topic, at, 0) for at in range(self.partitions)]
         written = sum(reader.get_watermark_offsets(part, 30)[1] for part in parts)
         reader.assign(parts)
@@ -81,7 +83,7 @@ class Reader(threading.Thread):
     def run(self):
         settings = {"bootstrap.servers": self.writer.bootstrap, "group.id": "readers", "auto.offset.reset": "error", "log_level": 0,
                     "auto.commit.interval.ms": 200, "enable.auto.commit": True}
-        consumer = Consumer(settings)
+        consumer = Consumer(SECURITY | settings)
         begin = [TopicPartition(self.writer.topic, at, 0) for at in range(self.writer.partitions)]
         within(lambda: consumer.commit(offsets=begin, asynchronous=False))
         consumer.subscribe([self.writer.topic])

@@ -2,9 +2,9 @@
 //!
 //! Wall time on a shared machine is too noisy for CI. CI instead checks the instructions,
 //! allocations and copied bytes of the hot functions under valgrind ([`hot`]), the system calls of
-//! a release build ([`calls`]), and the broker's operations on the simulated disk ([`disk`]). Each
-//! count has a limit in `xtask/counts.toml` ([`limits`]), and exceeding it fails the
-//! command. `--write` updates the limits and records the reason.
+//! a release build ([`calls`]), the broker's operations on the simulated disk ([`disk`]), and the
+//! cost of ACLs and TLS ([`security`]). Each count has a limit in `xtask/counts.toml` ([`limits`]),
+//! and exceeding it fails the command. `--write` updates the limits and records the reason.
 
 #![allow(clippy::print_stdout, reason = "the table is the command's output")]
 
@@ -12,6 +12,7 @@ mod calls;
 mod disk;
 mod hot;
 mod limits;
+mod security;
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,8 @@ Counts instructions, allocations, copies, system calls and disk operations. Fail
 exceeds its limit in xtask/counts.toml. Needs valgrind, strace and kcat, and installs
 them with apt-get when run as root.
 
-  --only LIST     count only these comma-separated groups (hot, calls, disk); fail if one cannot run
+  --only LIST     count only these comma-separated groups (hot, calls, disk, security); fail if one
+                  cannot run
   --write REASON  set each limit that differs to the measured count, and record REASON
 ";
 
@@ -41,6 +43,8 @@ pub(crate) enum Unit {
     HandOvers,
     DiskOperations,
     DiskBytes,
+    BrokerInstructions,
+    ResidentBytes,
 }
 
 impl Unit {
@@ -54,6 +58,8 @@ impl Unit {
             Self::HandOvers => "hand-overs",
             Self::DiskOperations => "disk operations",
             Self::DiskBytes => "disk bytes",
+            Self::BrokerInstructions => "instructions",
+            Self::ResidentBytes => "resident bytes",
         }
     }
 
@@ -67,6 +73,8 @@ impl Unit {
             // Reported but not enforced. The scheduler decides whether a thread is still polling
             // when work arrives or must be woken (13 to 19 calls for the same binary).
             Self::HandOvers => f64::INFINITY,
+            // These vary with the machine. Their group enforces a ratio and a fixed limit.
+            Self::BrokerInstructions | Self::ResidentBytes => f64::INFINITY,
             Self::Allocations | Self::BytesAllocated | Self::DiskOperations | Self::DiskBytes => {
                 0.0
             }
@@ -80,10 +88,11 @@ type Counts = BTreeMap<(String, Unit), f64>;
 /// A function that measures one group of counts.
 type Counter = fn() -> Result<Counts, Failure>;
 
-const COUNTERS: [(&str, Counter); 3] = [
+const COUNTERS: [(&str, Counter); 4] = [
     ("hot", hot::count),
     ("calls", calls::count),
     ("disk", disk::count),
+    ("security", security::count),
 ];
 
 #[derive(Debug, Default, PartialEq, Eq)]

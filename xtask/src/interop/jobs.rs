@@ -10,8 +10,8 @@ use std::{
 };
 
 use super::{
-    CLUSTER, CONFIGS, HADOOP, InteropPaths, KAFKA_DIR, KILLS, LOADER, PICTURE, TAKEOVER, Tally,
-    WIRE, kills, loader,
+    AUTHORIZATION, CLUSTER, CONFIGS, HADOOP, InteropPaths, KAFKA_DIR, KILLS, LOADER, PICTURE,
+    SECURE_TAKEOVER, SECURITY, TAKEOVER, Tally, WIRE, WITH_OWN_NODES, kills, loader,
 };
 use crate::{
     broker::Broker,
@@ -19,7 +19,18 @@ use crate::{
 };
 
 /// Suites that do not share a broker with others, in start order: the longest first.
-const ISOLATED: [&str; 7] = [HADOOP, LOADER, KAFKA_DIR, TAKEOVER, CLUSTER, KILLS, CONFIGS];
+const ISOLATED: [&str; 10] = [
+    HADOOP,
+    LOADER,
+    KAFKA_DIR,
+    TAKEOVER,
+    SECURE_TAKEOVER,
+    CLUSTER,
+    KILLS,
+    SECURITY,
+    CONFIGS,
+    AUTHORIZATION,
+];
 
 /// Groups the suites that need a broker into jobs. The suites of one job run sequentially.
 pub(super) fn of(suites: &[&'static str], is_external: bool) -> Vec<Vec<&'static str>> {
@@ -79,7 +90,7 @@ impl InteropPaths {
         let binary = root().join("target/release/ottla");
         let first = suites.first().copied().unwrap_or_default();
         match (first, against) {
-            (KAFKA_DIR | CONFIGS | CLUSTER | TAKEOVER, _) => {
+            _ if WITH_OWN_NODES.contains(&first) => {
                 let dir = self.installed.join(first);
                 return self.run_suites(suites, &binary.to_string_lossy(), Some(&dir), tally);
             }

@@ -38,7 +38,7 @@ pub async fn handle<I: Io>(
         return one_group(broker, context, request).await;
     }
     let mut response = OffsetFetchResponse::default();
-    let mut seen = BTreeSet::new();
+    let (access, mut seen) = (broker.access(context), BTreeSet::new());
     for group in request.groups {
         // Duplicate group ids get one result.
         if !seen.insert(group.group_id.clone()) {
@@ -46,7 +46,7 @@ pub async fn handle<I: Io>(
         }
         response
             .groups
-            .push(fetch(broker, context, group, request.require_stable).await);
+            .push(fetch(broker, &access, group, request.require_stable).await);
     }
     response
 }
@@ -54,23 +54,23 @@ pub async fn handle<I: Io>(
 /// Fetches one group's offsets, in the format of version 8 and later.
 async fn fetch<I: Io>(
     broker: &Arc<Broker<I>>,
-    context: &RequestContext,
+    access: &Access<'_>,
     group: OffsetFetchRequestGroup,
     require_stable: bool,
 ) -> OffsetFetchResponseGroup {
+    let context = access.context;
     let by_id = context.api_version >= 10;
     let mut group_response = OffsetFetchResponseGroup {
         group_id: group.group_id.clone(),
         ..Default::default()
     };
-    let access = broker.access(context);
     if !access.allows(Operation::DESCRIBE, (ResourceType::GROUP, &group.group_id)) {
         group_response.error_code = ErrorCode::GroupAuthorizationFailed as i16;
         return group_response;
     }
     let topics = group
         .topics
-        .map(|topics| resolve_all(&access, topics, by_id, &mut group_response));
+        .map(|topics| resolve_all(access, topics, by_id, &mut group_response));
     let all = topics.is_none();
     let requested = OffsetFetch {
         group_id: group.group_id.clone(),
@@ -248,7 +248,13 @@ async fn one_group<I: Io>(
         }),
         ..Default::default()
     };
-    let group_response = fetch(broker, context, group, request.require_stable).await;
+    let group_response = fetch(
+        broker,
+        &broker.access(context),
+        group,
+        request.require_stable,
+    )
+    .await;
     // Version 1 has no group-level error, so each partition carries it.
     let topics = if group_response.error_code != 0 && context.api_version < 2 {
         failed_topics(requested.unwrap_or_default(), group_response.error_code)

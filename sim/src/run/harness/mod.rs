@@ -195,6 +195,10 @@ impl Harness {
         watcher.abort();
     }
 
+    pub(super) fn scenario(&self) -> &Scenario {
+        &self.inner.scenario
+    }
+
     pub(super) fn workload(&self) -> &Workload {
         &self.inner.scenario.workload
     }

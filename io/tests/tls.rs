@@ -1,0 +1,245 @@
+//! Handshakes with the stores that `keytool` and `openssl` write (`stores/generate.sh`).
+
+#![expect(clippy::unwrap_used, reason = "a test fails if its setup fails")]
+
+use std::{fs, net::Ipv4Addr, path::Path};
+
+use futures_util::future::join;
+use ottla_io::{
+    Io as _, Listener as _, Net as _,
+    real::{self, RealIo},
+    tls::{Tls, TlsError, TlsSettings},
+};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+const STORES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stores");
+const TRUST: &str = "truststore.location=ca.pem";
+const SERVER: &str = "keystore.location=openssl.p12 keystore.password=secret";
+
+fn read(name: &str) -> Vec<u8> {
+    fs::read(Path::new(STORES).join(name)).unwrap()
+}
+
+/// `properties` are pairs without `ssl.`. A value that starts with `@` is a file's contents, on one
+/// line as in a properties file.
+async fn load(io: &RealIo, properties: &str) -> Result<Tls, TlsError> {
+    let get = |key: &str| {
+        let mut pairs = properties
+            .split(' ')
+            .filter_map(|pair| pair.split_once('='));
+        let (_, value) = pairs.rfind(|(name, _)| key.strip_prefix("ssl.") == Some(name))?;
+        Some(match value.strip_prefix('@') {
+            Some(file) => String::from_utf8(read(file)).unwrap().replace('\n', " "),
+            None if key.ends_with("location") => {
+                Path::new(STORES).join(value).display().to_string()
+            }
+            None => value.to_owned(),
+        })
+    };
+    Tls::new(&TlsSettings::new(&get)?.read(io.disk()).await?)
+}
+
+fn pem(key: &str, certificate: &str) -> String {
+    format!(
+        "keystore.type=PEM keystore.key=@{key}.key keystore.certificate.chain=@{certificate}.pem"
+    )
+}
+
+/// Returns the client's subject, or both sides' errors.
+fn handshake(server: &str, client: &str, host: &'static str) -> Result<Option<String>, String> {
+    let (server, client) = (server.to_owned(), client.to_owned());
+    let run = real::run(|io| async move {
+        let server = load(&io, &server).await.unwrap();
+        let client = load(&io, &client).await.unwrap();
+        let listener = io
+            .net()
+            .listen((Ipv4Addr::LOCALHOST, 0).into())
+            .await
+            .unwrap();
+        let stream = io
+            .net()
+            .connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        let accepted = async {
+            let (mut stream, subject) = server.accept(listener.accept().await.unwrap().0).await?;
+            stream.write_all(b"x").await?;
+            stream.flush().await?;
+            Ok::<_, ottla_io::tls::HandshakeError>(subject)
+        };
+        let connected = async {
+            Ok::<_, ottla_io::tls::HandshakeError>(
+                client.connect(host, stream).await?.read_u8().await?,
+            )
+        };
+        match join(accepted, connected).await {
+            (Ok(subject), Ok(b'x')) => Ok(subject),
+            (server, client) => Err(format!("{server:?} {client:?}")),
+        }
+    });
+    run.unwrap()
+}
+
+fn load_error(properties: String) -> Option<String> {
+    let loaded = real::run(|io| async move { load(&io, &properties).await.err() });
+    loaded.unwrap().map(|error| error.to_string())
+}
+
+#[test]
+fn every_kind_of_key_store_authenticates_both_sides() {
+    let store = |name| format!("keystore.location={name} keystore.password=secret");
+    let encrypted = |name| format!("{} key.password=secret", pem(name, "ec"));
+    let stores = [
+        (store("openssl.p12"), "CN=ec"),
+        (store("legacy.p12"), "CN=ec"),
+        (store("keytool.p12"), "CN=ec"),
+        (store("keytool.jks") + " key.password=key-secret", "CN=ec"),
+        (pem("rsa", "rsa"), r"CN=rsa,O=Acme\, Inc."),
+        (pem("rsa-pkcs1", "rsa"), r"CN=rsa,O=Acme\, Inc."),
+        (pem("ed25519", "ed25519"), "CN=ed25519"),
+        (pem("ec-sec1", "ec"), "CN=ec"),
+        (pem("ec", "v1"), "CN=localhost"),
+        (encrypted("ec-aes"), "CN=ec"),
+        (encrypted("ec-pbes2-3des"), "CN=ec"),
+        (encrypted("ec-3des"), "CN=ec"),
+        (encrypted("ec-rc4"), "CN=ec"),
+        (
+            "key.location=ec.key certificate.location=ec.pem".to_owned(),
+            "CN=ec",
+        ),
+    ];
+    for (store, subject) in stores {
+        for protocol in ["TLSv1.2", "TLSv1.3"] {
+            let both = format!("{store} {TRUST} client.auth=required enabled.protocols={protocol}");
+            assert_eq!(
+                handshake(&both, &both, "localhost"),
+                Ok(Some(subject.to_owned())),
+                "{both}"
+            );
+        }
+    }
+}
+
+#[test]
+fn every_kind_of_trust_store_trusts_its_authority_and_no_other() {
+    for trust in [
+        TRUST,
+        "truststore.type=PEM truststore.certificates=@ca.pem",
+        "truststore.location=trust.jks",
+        "truststore.location=trust.jks truststore.password=secret",
+        "truststore.location=trust.p12 truststore.password=secret",
+    ] {
+        assert_eq!(handshake(SERVER, trust, "localhost"), Ok(None), "{trust}");
+        let error = handshake(&pem("self-signed", "self-signed"), trust, "localhost").unwrap_err();
+        assert!(error.contains("certificate"), "{trust}: {error}");
+    }
+}
+
+#[test]
+fn self_signed_certificate_is_accepted_if_the_trust_store_has_it() {
+    let both = pem("self-signed", "self-signed")
+        + " truststore.location=self-signed.pem client.auth=required";
+    assert_eq!(
+        handshake(&both, &both, "localhost"),
+        Ok(Some("CN=localhost".to_owned()))
+    );
+}
+
+#[test]
+fn only_an_unconstrained_intermediate_authority_can_issue_a_version_1_certificate() {
+    let server = format!("{SERVER} {TRUST} client.auth=required");
+    let is_admitted =
+        |identity| handshake(&server, &format!("{TRUST} {identity}"), "localhost").is_ok();
+    assert!(is_admitted(pem("intermediate", "intermediate")));
+    for issuer in ["intermediate", "constrained", "v1", "ec"] {
+        assert_eq!(
+            is_admitted(pem("ec", &format!("below-{issuer}"))),
+            issuer == "intermediate"
+        );
+    }
+}
+
+#[test]
+fn host_name_is_verified_unless_that_is_disabled() {
+    for server in [SERVER.to_owned(), pem("ec", "v1")] {
+        for host in ["elsewhere", "127.0.0.1", "ec"] {
+            assert!(handshake(&server, TRUST, host).is_err(), "{host}");
+            let lenient = format!("{TRUST} endpoint.identification.algorithm=");
+            assert_eq!(handshake(&server, &lenient, host), Ok(None));
+        }
+    }
+}
+
+#[test]
+fn client_auth_decides_whether_a_certificate_is_needed_but_never_admits_a_foreign_one() {
+    let (none, foreign) = (String::new(), pem("self-signed", "self-signed"));
+    for (mode, identity, is_admitted) in [
+        ("none", &foreign, true),
+        ("requested", &none, true),
+        ("requested", &foreign, false),
+        ("required", &none, false),
+        ("required", &foreign, false),
+    ] {
+        let server = format!("{SERVER} {TRUST} client.auth={mode}");
+        let result = handshake(&server, &format!("{TRUST} {identity}"), "localhost");
+        assert_eq!(result.ok(), is_admitted.then_some(None), "{mode}");
+    }
+}
+
+#[test]
+fn unusable_store_is_reported_with_its_name_and_without_the_password() {
+    for (properties, expected) in [
+        (
+            "keystore.location=openssl.p12 keystore.password=hunter2",
+            ["openssl.p12", "password"],
+        ),
+        (
+            "keystore.location=keytool.jks keystore.password=hunter2",
+            ["keytool.jks", "password"],
+        ),
+        (
+            "keystore.location=keytool.jks keystore.password=secret",
+            ["keytool.jks", "password"],
+        ),
+        (
+            "truststore.location=trust.jks truststore.password=hunter2",
+            ["trust.jks", "password"],
+        ),
+        (
+            "keystore.location=trust.p12 keystore.password=secret",
+            ["trust.p12", "key"],
+        ),
+        (
+            "keystore.location=absent.jks keystore.password=hunter2",
+            ["absent.jks", "No such file"],
+        ),
+        (
+            &(pem("ec-rc4", "ec") + " key.password=hunter2"),
+            ["ssl.keystore.key", "password"],
+        ),
+        (&pem("rsa", "ec"), ["ssl.keystore", "certificate"]),
+    ] {
+        let error = load_error(properties.to_owned()).unwrap();
+        assert!(
+            expected.iter().all(|part| error.contains(part)) && !error.contains("hunter2"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn truncated_store_is_an_error() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("store");
+    for name in ["legacy.p12", "keytool.jks"] {
+        let whole = read(name);
+        for len in (0..whole.len()).step_by(37) {
+            fs::write(&path, &whole[..len]).unwrap();
+            let properties = format!(
+                "keystore.location={} keystore.password=secret key.password=key-secret",
+                path.display()
+            );
+            assert!(load_error(properties).is_some(), "{name}: {len} bytes");
+        }
+    }
+}

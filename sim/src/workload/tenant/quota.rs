@@ -1,0 +1,63 @@
+//! Produces as fast as a quota allows, while ignoring the throttle times.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use ottla_io::Clock as _;
+
+use super::{
+    Abandon, Tenant, WRONG_THROTTLING,
+    requests::{self, NO_PARTITION},
+};
+use crate::workload::raw::RawClient;
+
+pub(super) const BYTES_PER_SECOND: u32 = 20_000;
+/// What a quota allows at once, given a secured cluster's `quota.window.num`.
+const BURST: Duration = Duration::from_secs(1);
+/// An upper bound on a request's bytes other than its records.
+const OVERHEAD_BYTES: u32 = 200;
+/// Rounding of throttle times.
+const ROUNDING: Duration = Duration::from_millis(20);
+/// The time for a response in a run without faults.
+const LATENCY_MAX: Duration = Duration::from_millis(200);
+
+fn time_for(bytes: u32) -> Duration {
+    Duration::from_secs(1) * bytes / BYTES_PER_SECOND
+}
+
+impl Tenant {
+    /// `bystander` is another user's connection to the same broker.
+    pub(super) async fn exhaust_quota(
+        &mut self,
+        session: &mut RawClient,
+        bystander: &mut RawClient,
+    ) -> Result<(), Abandon> {
+        let size = self.random.within(3000..=10_000) as u32;
+        let records = Bytes::from(vec![0; size as usize]);
+        let request = requests::produce(&self.plan.topic, NO_PARTITION, records);
+        let start = self.io.now().monotonic;
+        let elapsed = || self.io.now().monotonic.since(start);
+        let mut unmuted_by = Duration::ZERO;
+        for sent in (0..3 * BYTES_PER_SECOND).step_by(size as usize) {
+            let throttle_ms = session.call(&request, 9).await?.throttle_time_ms;
+            let throttle = Duration::from_millis(throttle_ms.unsigned_abs().into());
+            let responded = elapsed();
+            let other = bystander.call(&request, 9).await?.throttle_time_ms;
+            let problem = if time_for(sent) > BURST + responded + ROUNDING {
+                format!("the broker accepted {sent} bytes in {responded:?}")
+            } else if throttle > time_for(size + OVERHEAD_BYTES) + ROUNDING {
+                format!("{size} bytes were throttled for {throttle:?}")
+            } else if self.plan.is_fault_free && responded > unmuted_by + LATENCY_MAX {
+                format!("a connection was muted until {responded:?}, not {unmuted_by:?}")
+            } else if other != 0 || self.plan.is_fault_free && elapsed() > responded + LATENCY_MAX {
+                "another user was delayed".to_owned()
+            } else {
+                unmuted_by = responded + throttle;
+                continue;
+            };
+            let detail = format!("with a quota of {BYTES_PER_SECOND} bytes a second, {problem}");
+            return Err(self.report(WRONG_THROTTLING, detail));
+        }
+        Ok(())
+    }
+}
