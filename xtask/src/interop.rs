@@ -347,7 +347,8 @@ impl InteropPaths {
         })
     }
 
-    pub(crate) fn install(&self, suites: &[&str]) -> Result<(), Failure> {
+    /// Installs the Debian packages that `suites` need.
+    fn install_packages(suites: &[&str]) -> Result<(), Failure> {
         let includes = |suite: &str| suites.contains(&suite);
         if (includes("tools") || includes(KAFKA_DIR) || includes(SECURITY))
             && Command::new("kcat").arg("-V").output().is_err()
@@ -364,6 +365,12 @@ impl InteropPaths {
         if includes(SECURITY) && !status.is_ok_and(|output| output.status.success()) {
             apt_get(&[SASL_KERBEROS, "openssl"])?;
         }
+        Ok(())
+    }
+
+    pub(crate) fn install(&self, suites: &[&str]) -> Result<(), Failure> {
+        let includes = |suite: &str| suites.contains(&suite);
+        Self::install_packages(suites)?;
         if includes(QUICKSTART) || WITH_PACKAGES.into_iter().any(includes) {
             let venv = self.installed.join("venv");
             if !venv.join("bin/pip").exists() {

@@ -138,7 +138,8 @@ fn meters_are_bounded_and_idle_ones_are_dropped() {
         );
     }
     assert_eq!(usage.meters.len(), QUOTA_METERS_MAX + 1);
-    let later = Instant(0).after(Duration::from_secs(11));
+    // The meter that the surplus clients share is dropped only when its debt is repaid.
+    let later = Instant(0).after(Duration::from_secs(2 * QUOTA_METERS_MAX as u64));
     usage.record_bytes(later, &limit(QuotaKind::Fetch, "app", 1.0), 1);
     assert_eq!(usage.meters.len(), 1);
 }

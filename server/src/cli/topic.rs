@@ -181,23 +181,26 @@ async fn list(admin: &Admin<RealIo>, internal: bool, json: bool) -> Result<(), F
     tool::print_table(&["TOPIC", "PARTITIONS", "REPLICAS"], &rows)
 }
 
+/// The topic's configuration, or nothing and a warning if the principal may not read it.
+async fn visible_configs(admin: &Admin<RealIo>, name: &str) -> Result<Vec<ConfigEntry>, Failure> {
+    let resource = ConfigResource::topic(name);
+    match admin.describe_configs(&resource, None).await {
+        Err(AdminError::Broker(error)) if error.code == ErrorCode::TopicAuthorizationFailed => {
+            eprintln!(
+                "ottla: warning: the configuration is omitted; it needs DescribeConfigs on the topic"
+            );
+            Ok(Vec::new())
+        }
+        configs => Ok(configs?),
+    }
+}
+
 async fn describe(admin: &Admin<RealIo>, name: &str, json: bool) -> Result<(), Failure> {
     let topic = admin
         .describe_topic(name)
         .await
         .map_err(|e| named(name, e))?;
-    let configs = match admin
-        .describe_configs(&ConfigResource::topic(name), None)
-        .await
-    {
-        Err(AdminError::Broker(error)) if error.code == ErrorCode::TopicAuthorizationFailed => {
-            eprintln!(
-                "ottla: warning: the configuration is omitted; it needs DescribeConfigs on the topic"
-            );
-            Vec::new()
-        }
-        configs => configs?,
-    };
+    let configs = visible_configs(admin, name).await?;
     let set: Vec<&ConfigEntry> = configs
         .iter()
         .filter(|c| !matches!(c.source, ConfigSource::Default))

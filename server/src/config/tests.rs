@@ -74,7 +74,7 @@ fn unknown_keys_are_reported_but_accepted() {
 #[test]
 fn lines_of_a_pasted_private_key_are_not_logged() {
     let line = "MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEHBG0wawIBAQQg";
-    let warnings = read(&format!("{line}\n{line}"))
+    let warnings = read(&format!("node.id=1\n{line}\n{line}"))
         .unwrap()
         .warnings()
         .join("\n");

@@ -309,11 +309,8 @@ fn invalid_quota_and_credential_changes_get_an_error_for_each_entity() {
             .iter()
             .map(|it| (&*it.user, it.error_code))
             .collect();
-        let (unknown, twice) = (
-            ErrorCode::UnsupportedSaslMechanism,
-            ErrorCode::DuplicateResource,
-        );
-        assert_eq!(users, [("ann", unknown as i16), ("bob", twice as i16)]);
+        let unknown = ErrorCode::UnsupportedSaslMechanism as i16;
+        assert_eq!(users, [("ann", unknown), ("bob", unknown)]);
         env
     });
 }

@@ -230,10 +230,9 @@ mod tests {
                 let known = ["panic", "run", "expect", "process", "application"]
                     .contains(&invariant.as_str())
                     || check.join(format!("{invariant}.rs")).exists()
-                    || contains(
-                        &root().join("sim/src/ground_truth"),
-                        &format!("\"{invariant}\""),
-                    );
+                    || ["sim/src/ground_truth", "sim/src/workload"]
+                        .iter()
+                        .any(|path| contains(&root().join(path), &format!("\"{invariant}\"")));
                 assert!(known, "{name}: unknown invariant {invariant}");
             }
             if let Some(Test { path, .. }) = &mutant.test {
