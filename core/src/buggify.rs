@@ -61,6 +61,7 @@ points! {
     LATE_ELECTION_OUTPUT = "late-election-output": "A voter pauses before it persists, sends or applies a decision.",
     LATE_COORDINATOR_COMMIT = "late-coordinator-commit": "A group coordinator learns late that its append is committed.",
     LATE_HEARTBEAT = "late-heartbeat": "A broker pauses before it sends a heartbeat or its registration.",
+    LATE_SEGMENT_SWAP = "late-segment-swap": "The log cleaner pauses before it replaces segments.",
     TINY_REPLICA_FETCH = "tiny-replica-fetch": "A follower fetches one batch.",
     TINY_METADATA_FETCH = "tiny-metadata-fetch": "A node fetches one batch of the metadata log.",
     TINY_METADATA_READ = "tiny-metadata-read": "A node replays one batch of the metadata log.",

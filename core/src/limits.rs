@@ -207,22 +207,19 @@ const _: () = {
 /// request size.
 pub const GROUP_SUBSCRIBED_TOPICS_MAX: usize = 100_000;
 
-/// The size that a `__consumer_offsets` partition may always reach before its live state is
-/// rewritten, or the segment size if that is less. Loading 8 MiB takes well under a second, so
-/// rewriting a smaller log gains nothing.
+/// Has no effect: the log cleaner compacts `__consumer_offsets`.
+#[doc(hidden)]
 pub const GROUP_LOG_REWRITE_BYTES_MIN: usize = 8 << 20;
 
-/// How many times larger than the live state the log may grow. A rewrite writes the live state once
-/// per this many times its size in ordinary appends. Write amplification is thus at most a quarter,
-/// and a load reads at most five times the live state.
+/// Has no effect, like [`GROUP_LOG_REWRITE_BYTES_MIN`].
+#[doc(hidden)]
 pub const GROUP_LOG_REWRITE_RATIO: usize = 4;
 
-/// Bytes of one coordinator append: a part of a rewrite, tombstones, or batched records. A lower
+/// Bytes of one coordinator append: tombstones, or batched records. A lower
 /// `max.message.bytes` of the offsets topic overrides it (Kafka's default is 1 MiB).
 pub const GROUP_APPEND_BYTES_MAX: usize = 512 << 10;
 
 const _: () = assert!(GROUP_APPEND_BYTES_MAX < 1 << 20);
-const _: () = assert!(GROUP_APPEND_BYTES_MAX < GROUP_LOG_REWRITE_BYTES_MIN);
 
 /// The longest string in a group record, whose length field is an `i16`.
 pub const GROUP_STRING_BYTES_MAX: usize = i16::MAX as usize;

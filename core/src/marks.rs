@@ -87,6 +87,7 @@ marks! {
         SEGMENT_DELETED_BELOW_START: "a segment below the log start offset is deleted",
         ACTIVE_SEGMENT_TOO_OLD: "the active segment rolls so that retention can delete it",
         LOG_START_WITHIN_BATCH: "the log start offset advances to the middle of a segment",
+        COMPACTED_LOG_COPIED_AGAIN: "a follower discards its log, because the leader has compacted past it",
         READ_BELOW_LOG_START: "a fetch offset is below the log start offset",
         WRITE_TAKEN_BACK: "an append is rolled back because the disk is full",
         PARTITION_LOST: "a partition goes offline after a failed write or sync",

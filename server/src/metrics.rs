@@ -4,6 +4,7 @@
 //! ...), so an update is an atomic addition without a look-up. Values computed at scrape time, such
 //! as log sizes, come from a [`Collector`] added with [`Metrics::register_collector`].
 
+pub(crate) mod cleaner;
 pub(crate) mod partitions;
 
 use std::{

@@ -19,7 +19,7 @@ use crate::{
     coordinator::Groups,
     dispatch,
     metadata::{self, Metadata, MetadataSettings},
-    metrics::{Metrics, partitions::Partitions},
+    metrics::{Metrics, cleaner::Cleaner, partitions::Partitions},
     net::Network,
     replication,
     security::{Listeners, Quotas},
@@ -70,6 +70,7 @@ impl<I: Io> Broker<I> {
             settings.fetch_session_idle_min,
         );
         let metrics = Metrics::for_apis(dispatch::SERVED);
+        metrics.register_collector(Box::new(Cleaner(storage.clone())));
         metrics.register_collector(Box::new(Partitions {
             metadata: metadata.clone(),
             storage: storage.clone(),

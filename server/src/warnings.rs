@@ -12,6 +12,9 @@ use ottla_core::{limits::WARNED_SOURCES_MAX, time::Instant};
 /// The minimum interval between warnings about one address.
 const INTERVAL: Duration = Duration::from_secs(60);
 
+/// The most warnings with different causes about one address in that interval.
+const CAUSES_MAX: usize = 64;
+
 /// The addresses that recently caused a warning.
 #[derive(Debug)]
 pub(crate) struct Warnings<S = IpAddr> {
@@ -67,9 +70,31 @@ impl<S: Ord> Warnings<S> {
     }
 }
 
+impl Warnings<(IpAddr, u64)> {
+    /// Like [`Warnings::admit`] for each cause, so that one failure does not hide another.
+    pub(crate) fn admit_cause(&self, source: IpAddr, cause: u64, now: Instant) -> Option<u64> {
+        let sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        let causes = sources.range((source, 0)..=(source, u64::MAX));
+        let recent = causes
+            .filter(|(_, warned)| now.since(warned.at) < INTERVAL)
+            .count();
+        drop(sources);
+        (recent < CAUSES_MAX).then(|| self.admit((source, cause), now))?
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_cause_is_logged_up_to_a_limit_for_each_address() {
+        let warnings = Warnings::default();
+        for source in [[10, 0, 0, 1], [10, 0, 0, 2]].map(IpAddr::from) {
+            let admitted = (0..2000).filter_map(|n| warnings.admit_cause(source, n / 2, at(0)));
+            assert_eq!(admitted.count(), CAUSES_MAX);
+        }
+    }
 
     fn at(seconds: u64) -> Instant {
         Instant(seconds * 1_000_000_000)

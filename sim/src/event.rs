@@ -9,6 +9,7 @@ mod annotation;
 mod indexed;
 mod line;
 mod quorum_state;
+mod record_log;
 mod replica;
 mod stored;
 mod work;
@@ -30,6 +31,7 @@ pub use self::{
 };
 pub(crate) use self::{
     quorum_state::{controller_known, election_state},
+    record_log::{RecordLog, StoredRecord, Visibility, headers_digest},
     stored::batches,
 };
 #[allow(deprecated, reason = "aliases of released names")]

@@ -10,6 +10,7 @@
 //! The checkers then examine the recorded events.
 
 mod clients;
+mod compaction;
 mod convergence;
 mod faults;
 mod final_read;

@@ -3,6 +3,7 @@
 //! A log appends only [`Batches`]. Each origin has its own checks: [`validate`] reads every record
 //! of a producer's batch, and batches from a coordinator or a leader are checked by their headers.
 
+pub(crate) mod compact;
 mod marker;
 pub(crate) mod old;
 mod reader;

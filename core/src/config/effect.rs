@@ -1,8 +1,7 @@
 //! Topic configuration that Ottla stores and describes but does not act on yet.
 
-use super::{Value, topic_key};
+use super::topic_key;
 
-const NO_COMPACTION: &str = "log compaction is not implemented";
 const NO_TIERS: &str = "tiered storage is not implemented";
 
 /// Why this value of a topic key has no effect. `None` if the broker acts on it, if it is the key's
@@ -11,26 +10,13 @@ const NO_TIERS: &str = "tiered storage is not implemented";
 pub fn why_no_effect(name: &str, text: &str) -> Option<&'static str> {
     let key = topic_key(name)?;
     let value = key.parse(text).ok()?;
-    let why = match (name, &value) {
-        ("cleanup.policy", Value::List(policies)) if policies.iter().any(|p| p == "compact") => {
-            NO_COMPACTION
-        }
-        (
-            "delete.retention.ms"
-            | "max.compaction.lag.ms"
-            | "min.cleanable.dirty.ratio"
-            | "min.compaction.lag.ms",
-            _,
-        ) => NO_COMPACTION,
-        (
-            "local.retention.bytes"
-            | "local.retention.ms"
-            | "remote.log.copy.disable"
-            | "remote.log.delete.on.disable"
-            | "remote.storage.enable",
-            _,
-        ) => NO_TIERS,
-        ("preallocate", _) => "segment files are not preallocated",
+    let why = match name {
+        "local.retention.bytes"
+        | "local.retention.ms"
+        | "remote.log.copy.disable"
+        | "remote.log.delete.on.disable"
+        | "remote.storage.enable" => NO_TIERS,
+        "preallocate" => "segment files are not preallocated",
         _ => return None,
     };
     let default = key.default.and_then(|default| key.parse(default).ok());
@@ -44,10 +30,10 @@ mod tests {
     #[test]
     fn only_values_that_ask_for_a_missing_feature_have_no_effect() {
         for (key, value, why) in [
-            ("cleanup.policy", "delete, compact", Some(NO_COMPACTION)),
+            ("cleanup.policy", "delete, compact", None),
             ("cleanup.policy", "delete", None),
             ("cleanup.policy", "", None),
-            ("min.compaction.lag.ms", "1", Some(NO_COMPACTION)),
+            ("min.compaction.lag.ms", "1", None),
             ("local.retention.ms", "1", Some(NO_TIERS)),
             ("remote.storage.enable", "FALSE", None),
             ("retention.ms", "1", None),

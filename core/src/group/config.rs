@@ -19,8 +19,8 @@ pub struct GroupConfig {
     pub offsets_retention: Duration,
     /// `offsets.retention.check.interval.ms`
     pub offsets_retention_check_interval: Duration,
-    /// The log is not rewritten below this size. It is `offsets.topic.segment.bytes`, capped at
-    /// [`GROUP_LOG_REWRITE_BYTES_MIN`].
+    /// Has no effect: the log cleaner compacts the log.
+    #[doc(hidden)]
     pub log_rewrite_bytes_min: usize,
 }
 

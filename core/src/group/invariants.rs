@@ -2,16 +2,12 @@
 //!
 //! Each check is independent of the number of groups and members.
 
-use super::{
-    rewrite::Rewrite,
-    shard::{GroupShard, Phase},
-};
+use super::shard::{GroupShard, Phase};
 
 impl GroupShard {
     pub(super) fn assert_invariants(&self) {
         self.assert_unloaded_shard_is_empty();
         self.assert_appends_are_consecutive();
-        self.assert_rewrite_can_progress();
     }
 
     fn assert_unloaded_shard_is_empty(&self) {
@@ -36,21 +32,6 @@ impl GroupShard {
         assert!(
             first + count == next && last + 1 == next,
             "{count} appends in flight have sequences {first} to {last}, but the next is {next}"
-        );
-    }
-
-    /// Only the completion of an append advances a rewrite, and only the start of a rewrite
-    /// releases the held appends.
-    fn assert_rewrite_can_progress(&self) {
-        let rewrite = self.rewrite;
-        assert!(
-            rewrite == Rewrite::Idle || !self.pending.is_empty(),
-            "the rewrite is {rewrite:?}, but no append is in flight"
-        );
-        assert!(
-            rewrite == Rewrite::Waiting || self.held.is_empty(),
-            "{} appends are held, but the rewrite is {rewrite:?}",
-            self.held.len()
         );
     }
 }

@@ -10,7 +10,7 @@
 //! They become visible, and the response is sent, only when the driver reports
 //! [`Input::Committed`]. A response is therefore never ahead of the log.
 //!
-//! `rewrite` describes how the log's size is bounded.
+//! The log cleaner bounds the log's size. Any record may therefore be the first of its group.
 
 use alloc::{collections::BTreeSet, sync::Arc, vec::Vec};
 
@@ -31,7 +31,6 @@ mod rebalance;
 mod records;
 mod replay;
 pub mod request;
-mod rewrite;
 mod shard;
 mod stale_commits;
 mod subscription;
@@ -171,7 +170,8 @@ pub enum Output {
         /// The response, independent of its wire version.
         response: Response,
     },
-    /// Advance the log start offset. Every live record before it has been rewritten after it.
+    /// Never emitted: the log cleaner compacts the log.
+    #[doc(hidden)]
     AdvanceLogStart {
         /// The first offset to keep.
         offset: i64,

@@ -209,12 +209,6 @@ pub(super) fn parse(record: &Record) -> Parsed {
     }
 }
 
-/// The record type and group id, with which the keys of all group protocols start.
-pub(super) fn kind_and_group(key: &Bytes) -> Option<(i16, Str)> {
-    let mut d = ottla_wire::Decoder::new(key.clone());
-    Some((d.i16().ok()?, d.str(false).ok()?))
-}
-
 fn unversioned<M: Message>(bytes: &Bytes) -> Option<M> {
     let mut d = ottla_wire::Decoder::new(bytes.clone());
     let version = d.i16().ok()?;

@@ -1,8 +1,8 @@
 //! Applies records to the state, during loading and when an append becomes durable.
 //!
 //! Offsets take the same path in both cases, but membership does not. An active shard's membership
-//! is ahead of the log, because rebalances are not written. A group record is then only retained
-//! for the next log rewrite. During loading, the record replaces the group's membership.
+//! is ahead of the log, because rebalances are not written. A group record then only shows
+//! that the group needs a tombstone. During loading, the record replaces the group's membership.
 //!
 //! A log written by Kafka may hold transactional offsets. They stay pending until the producer's
 //! marker, and then apply in record order: of two commits for one key, the later record wins,
@@ -16,7 +16,7 @@ use ottla_wire::{Str, Uuid};
 use super::{
     Output, Record,
     classic::ClassicGroup,
-    records::{Parsed, RECORD_OVERHEAD, StoredOffset, parse},
+    records::{Parsed, StoredOffset, parse},
     shard::{Group, GroupShard},
     writes::{Change, Completion},
 };
@@ -39,11 +39,6 @@ impl PendingOffset {
     }
 }
 
-/// The approximate size of an offset record: the fixed fields of key and value, plus the strings.
-fn offset_size(group: &Str, topic: &Str, stored: &StoredOffset) -> usize {
-    RECORD_OVERHEAD + 10 + group.len() + topic.len() + 24 + stored.metadata.len()
-}
-
 impl GroupShard {
     pub(super) fn replay(
         &mut self,
@@ -52,13 +47,9 @@ impl GroupShard {
         offset: i64,
         producer_id: Option<i64>,
     ) {
-        self.size.log = self.size.log.saturating_add(record.size());
-        self.next_offset = offset.saturating_add(1);
-        let parsed = parse(record);
-        // Any record supersedes an unknown record with the same key.
-        self.remove_unknown_record(&record.key);
-        match (parsed, producer_id) {
-            (Parsed::Unknown, _) => self.retain_unknown_record(record),
+        match (parse(record), producer_id) {
+            // Another broker may need the record, and the cleaner keeps it.
+            (Parsed::Unknown, _) => {}
             (
                 Parsed::Offset {
                     group,
@@ -118,11 +109,6 @@ impl GroupShard {
         }
     }
 
-    pub(super) fn replay_marker(&mut self, now: Now, producer_id: i64, committed: bool) {
-        self.next_offset = self.next_offset.saturating_add(1);
-        self.end_transaction(now, producer_id, committed);
-    }
-
     /// Like [`Self::end_transaction`], for an active shard. Also removes groups that held only
     /// aborted offsets.
     pub(super) fn transaction_ended(&mut self, now: Now, producer_id: i64, committed: bool) {
@@ -175,26 +161,6 @@ impl GroupShard {
         }
     }
 
-    /// Retains a record that the shard cannot decode, because another broker may need it.
-    fn retain_unknown_record(&mut self, record: &Record) {
-        let Some(value) = &record.value else {
-            return;
-        };
-        self.size.live = self.size.live.saturating_add(record.size());
-        self.unknown_records.insert(
-            Bytes::copy_from_slice(&record.key),
-            Bytes::copy_from_slice(value),
-        );
-    }
-
-    /// Drops the unknown record with this key, which a newer record has superseded.
-    pub(super) fn remove_unknown_record(&mut self, key: &Bytes) {
-        if let Some(value) = self.unknown_records.remove(key) {
-            let size = RECORD_OVERHEAD + key.len() + value.len();
-            self.size.live = self.size.live.saturating_sub(size);
-        }
-    }
-
     /// Makes a durable change visible.
     pub(super) fn apply(&mut self, now: Now, change: Change) {
         match change {
@@ -216,7 +182,6 @@ impl GroupShard {
                 }
             }
             Change::Group { group, value } => {
-                let key_size = RECORD_OVERHEAD + 4 + group.len();
                 if value.is_none() && !self.groups.contains_key(&group) {
                     return;
                 }
@@ -224,10 +189,7 @@ impl GroupShard {
                     .groups
                     .entry(group)
                     .or_insert_with(|| Group::new(now.wall));
-                let old = entry.record.as_ref().map_or(0, |v| v.len() + key_size);
-                let new = value.as_ref().map_or(0, |v| v.len() + key_size);
                 entry.record = value;
-                self.size.live = (self.size.live + new).saturating_sub(old);
             }
         }
     }
@@ -240,25 +202,15 @@ impl GroupShard {
         partition: i32,
         stored: StoredOffset,
     ) {
-        let new = offset_size(group, &topic, &stored);
         let entry = self
             .groups
             .entry(group.clone())
             .or_insert_with(|| Group::new(now.wall));
-        let old = match entry.offsets.get_mut(&topic) {
-            Some(partitions) => partitions
-                .insert(partition, stored)
-                .map_or(0, |old| offset_size(group, &topic, &old)),
-            None => {
-                entry
-                    .offsets
-                    .entry(topic)
-                    .or_default()
-                    .insert(partition, stored);
-                0
-            }
-        };
-        self.size.live = (self.size.live + new).saturating_sub(old);
+        entry
+            .offsets
+            .entry(topic)
+            .or_default()
+            .insert(partition, stored);
     }
 
     fn remove_offset(&mut self, group: &Str, topic: &Str, partition: i32) {
@@ -272,12 +224,7 @@ impl GroupShard {
         let Some(partitions) = entry.offsets.get_mut(topic) else {
             return;
         };
-        if let Some(old) = partitions.remove(&partition) {
-            self.size.live = self
-                .size
-                .live
-                .saturating_sub(offset_size(group, topic, &old));
-        }
+        partitions.remove(&partition);
         if partitions.is_empty() {
             entry.offsets.remove(topic);
         }

@@ -16,10 +16,9 @@ use super::{
     member::Member,
     records::StoredOffset,
     request::{GroupError, JoinResult, Request, Response},
-    rewrite::{LogSize, Rewrite},
     stale_commits::LastCommits,
     timer::{TimerKey, TimerReason, Timers},
-    writes::{Change, Completion, Pending, Write},
+    writes::{Change, Completion, Pending},
 };
 use crate::{
     limits::{GROUP_APPEND_BYTES_MAX, GROUP_PAUSE_THRESHOLD},
@@ -84,18 +83,11 @@ pub struct GroupShard {
     pub(super) phase: Phase,
     /// Appends in flight, oldest first.
     pub(super) pending: VecDeque<Pending>,
-    /// Appends that wait for a rewrite to begin.
-    pub(super) held: Vec<Write>,
     pub(super) next_sequence: u64,
     /// The batch size limit for appends that may be split.
     pub(super) batch_bytes_max: usize,
-    /// The offset after the last record known to be in the log.
-    pub(super) next_offset: i64,
     /// The offsets of open transactions, by producer id.
     pub(super) open_transactions: BTreeMap<i64, Vec<super::replay::PendingOffset>>,
-    /// The latest undecodable record for each key, such as those that Kafka wrote for other group
-    /// protocols.
-    pub(super) unknown_records: BTreeMap<Bytes, Bytes>,
     /// The ids of all existing topics, and when they were listed. Set only while loading.
     pub(super) known_topics: Option<(Timestamp, Arc<BTreeSet<Uuid>>)>,
     /// Topics deleted while the shard was being loaded.
@@ -103,8 +95,6 @@ pub struct GroupShard {
     /// Transactions that ended during loading, as producer id and whether it committed. Their
     /// markers may be after the end of the loaded records.
     ended_while_loading: Vec<(i64, bool)>,
-    pub(super) size: LogSize,
-    pub(super) rewrite: Rewrite,
 }
 
 impl GroupShard {
@@ -117,17 +107,12 @@ impl GroupShard {
             timers: Timers::default(),
             phase: Phase::Loading,
             pending: VecDeque::new(),
-            held: Vec::new(),
             next_sequence: 0,
             batch_bytes_max: GROUP_APPEND_BYTES_MAX,
-            next_offset: 0,
             open_transactions: BTreeMap::new(),
-            unknown_records: BTreeMap::new(),
             known_topics: None,
             deleted_while_loading: Vec::new(),
             ended_while_loading: Vec::new(),
-            size: LogSize::default(),
-            rewrite: Rewrite::Idle,
         }
     }
 
@@ -162,7 +147,7 @@ impl GroupShard {
             } => {
                 self.request(now, ticket, &client, request, out);
             }
-            Input::Committed { sequence, offset } => self.committed(now, sequence, offset, out),
+            Input::Committed { sequence, .. } => self.committed(now, sequence, out),
             Input::AppendFailed { sequence, failure } => {
                 self.append_failed(now, sequence, failure, out);
             }
@@ -180,7 +165,7 @@ impl GroupShard {
                 committed,
             } => {
                 if self.phase == Phase::Loading {
-                    self.replay_marker(now, producer_id, committed);
+                    self.end_transaction(now, producer_id, committed);
                 }
             }
             Input::TransactionEnded {
@@ -217,9 +202,6 @@ impl GroupShard {
                 self.on_assignment_timeout(now, &group, generation, out);
             }
             Input::Timer => self.fire_timers(now, out),
-        }
-        if self.phase == Phase::Active {
-            self.maybe_rewrite(now, out);
         }
         if cfg!(debug_assertions) {
             self.assert_invariants();
@@ -284,8 +266,7 @@ impl GroupShard {
         self.phase = Phase::Unloaded;
         let error = GroupError::NotCoordinator;
         let pending = core::mem::take(&mut self.pending);
-        let held = core::mem::take(&mut self.held);
-        for write in pending.into_iter().map(|p| p.write).chain(held) {
+        for write in pending.into_iter().map(|p| p.write) {
             for (ticket, _) in write.waiting_fetches {
                 out.push(Output::Reply {
                     ticket,
@@ -318,9 +299,7 @@ impl GroupShard {
             }
         }
         self.open_transactions.clear();
-        self.unknown_records.clear();
         self.timers.clear();
-        self.rewrite = Rewrite::Idle;
     }
 
     fn fire_timers(&mut self, now: Now, out: &mut Vec<Output>) {

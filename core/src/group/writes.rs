@@ -69,11 +69,6 @@ pub(super) enum Completion {
     },
     /// Respond to a returning static member, and revert the replacement if the append failed.
     Replaced(super::join::Replacement),
-    /// A batch of a log rewrite.
-    Rewritten {
-        first: bool,
-        last: bool,
-    },
 }
 
 /// The changes of one append, and the requests that wait for it.
@@ -90,8 +85,6 @@ pub(super) struct Write {
 pub(super) struct Pending {
     pub(super) sequence: u64,
     pub(super) write: Write,
-    records: i64,
-    bytes: usize,
 }
 
 impl GroupShard {
@@ -108,12 +101,6 @@ impl GroupShard {
             completion,
             waiting_fetches: Vec::new(),
         };
-        if let Some(write) = self.hold_if_waiting(write) {
-            self.write(now, write, out);
-        }
-    }
-
-    pub(super) fn write(&mut self, now: Now, write: Write, out: &mut Vec<Output>) {
         let records: Result<Vec<_>, _> = write.changes.iter().map(Change::record).collect();
         match records {
             Ok(records) => self.emit(records, write, out),
@@ -163,15 +150,10 @@ impl GroupShard {
         }
     }
 
-    pub(super) fn emit(&mut self, records: Vec<Record>, write: Write, out: &mut Vec<Output>) {
+    fn emit(&mut self, records: Vec<Record>, write: Write, out: &mut Vec<Output>) {
         let sequence = self.next_sequence;
         self.next_sequence += 1;
-        self.pending.push_back(Pending {
-            sequence,
-            write,
-            records: i64::try_from(records.len()).unwrap_or(i64::MAX),
-            bytes: records.iter().map(Record::size).sum(),
-        });
+        self.pending.push_back(Pending { sequence, write });
         out.push(Output::Append { sequence, records });
     }
 
@@ -184,19 +166,10 @@ impl GroupShard {
         }
     }
 
-    pub(super) fn committed(
-        &mut self,
-        now: Now,
-        sequence: u64,
-        offset: i64,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn committed(&mut self, now: Now, sequence: u64, out: &mut Vec<Output>) {
         let Some(pending) = self.take_pending(sequence) else {
             return;
         };
-        self.size.log = self.size.log.saturating_add(pending.bytes);
-        self.size.since_rewrite = self.size.since_rewrite.saturating_add(pending.bytes);
-        self.next_offset = offset.saturating_add(pending.records);
         let Write {
             changes,
             completion,
@@ -207,11 +180,6 @@ impl GroupShard {
         for change in changes {
             if touched.last() != Some(change.group()) {
                 touched.push(change.group().clone());
-            }
-            if !self.unknown_records.is_empty()
-                && let Ok(record) = change.record()
-            {
-                self.remove_unknown_record(&record.key);
             }
             self.apply(now, change);
         }
@@ -246,9 +214,6 @@ impl GroupShard {
             }
             Completion::Replaced(replacement) => {
                 self.complete_replacement(now, replacement, None, out)
-            }
-            Completion::Rewritten { first, last } => {
-                self.on_rewrite_durable(first, last, offset, out)
             }
         }
         self.complete_fetches(waiting_fetches, out);
@@ -287,7 +252,6 @@ impl GroupShard {
         self.count_writes(&changes, -1);
         match completion {
             Completion::Nothing => {}
-            Completion::Rewritten { .. } => self.rewrite_failed(),
             Completion::Reply(ticket, response) => {
                 out.push(Output::Reply {
                     ticket,
@@ -341,16 +305,11 @@ impl GroupShard {
 
     /// The writes that are not durable yet, newest first.
     pub(super) fn newest_writes(&mut self) -> impl Iterator<Item = &mut Write> {
-        let pending = self.pending.iter_mut().map(|p| &mut p.write);
-        pending.chain(&mut self.held).rev()
+        self.pending.iter_mut().map(|p| &mut p.write).rev()
     }
 
     /// The changes that are not durable yet, oldest first.
     pub(super) fn pending_changes(&self) -> impl Iterator<Item = &Change> {
-        self.pending
-            .iter()
-            .map(|p| &p.write)
-            .chain(&self.held)
-            .flat_map(|write| &write.changes)
+        self.pending.iter().flat_map(|p| &p.write.changes)
     }
 }

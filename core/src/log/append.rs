@@ -106,7 +106,7 @@ pub(super) struct Undo {
     /// Producer snapshots created by the append, at a roll or inside the segment.
     snapshots: Vec<i64>,
     /// The previous number of entries in the summary file.
-    summaries: u64,
+    pub(super) summaries: u64,
 }
 
 impl Undo {

@@ -2,6 +2,7 @@
 
 use core::ops::RangeInclusive;
 
+use super::{Segment, cleaner::CompactionConfig};
 use crate::{
     limits,
     time::{Duration, Timestamp},
@@ -47,6 +48,8 @@ pub struct LogConfig {
     pub delete: bool,
     /// Whether `cleanup.policy` has `compact`.
     pub compact: bool,
+    /// The settings that apply if it has.
+    pub compaction: CompactionConfig,
     /// Bytes of log between producer snapshots inside a segment. Kafka has no such setting.
     pub snapshot_interval_bytes: u64,
     /// `producer.id.expiration.ms`: how long an idle producer is remembered.
@@ -69,6 +72,7 @@ impl Default for LogConfig {
             retention_bytes: None,
             delete: true,
             compact: false,
+            compaction: CompactionConfig::default(),
             snapshot_interval_bytes: limits::SNAPSHOT_INTERVAL_BYTES,
             producer_id_expiration: Duration::from_secs(24 * 3600),
         }
@@ -98,6 +102,13 @@ impl LogConfig {
         u64::from(self.segment_index_bytes.max(limits::INDEX_BYTES_MIN))
             / limits::TIME_INDEX_ENTRY_BYTES as u64
             - 1
+    }
+
+    /// Whether a batch of `size` bytes would overflow the segment or one of its indexes.
+    pub(super) fn is_segment_full(&self, segment: &Segment, size: u64) -> bool {
+        segment.size + size > self.segment_bytes_max()
+            || segment.offsets.count() >= self.offset_index_entries_max()
+            || segment.times.count() >= self.time_index_entries_max()
     }
 
     /// The largest segment, within what an index can address.

@@ -70,4 +70,9 @@ pub enum Effect {
         /// The suffix to drop.
         mark: FileSuffix,
     },
+    /// Renames a file from its `.cleaned` name to its `.swap` name.
+    MarkAsSwap(FileName),
+    /// Performs these effects one after the other, as one change. If one fails, even on a full
+    /// disk, the driver reopens the log.
+    Swap(Vec<Effect>),
 }

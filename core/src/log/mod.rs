@@ -11,6 +11,7 @@
 
 mod append;
 pub mod checkpoint;
+pub mod cleaner;
 mod config;
 mod effect;
 pub mod epochs;
@@ -27,6 +28,7 @@ mod scan;
 mod segment;
 pub mod snapshot;
 pub mod summary;
+mod swap;
 mod truncation;
 
 use alloc::{
@@ -45,6 +47,7 @@ pub use recovery::{Cut, Listed, Recovered, Recovery, RecoveryError, RecoveryInpu
 pub use retention::{LogStartError, Retained};
 pub use scan::Request;
 pub use segment::Segment;
+pub use swap::Swap;
 pub use truncation::{Truncation, TruncationStep};
 
 #[allow(deprecated, reason = "aliases of released names")]
@@ -85,7 +88,7 @@ pub struct Log {
     /// The active segment's base offset after an unclean shutdown. An earlier sync of its indexes
     /// may have failed.
     unclean_segment: Option<i64>,
-    /// The seed for `segment.jitter.ms`.
+    /// Random for each opening of the log. It also seeds `segment.jitter.ms`.
     seed: u64,
     /// Bytes of all segments but the active one.
     sealed_bytes: u64,
@@ -93,6 +96,7 @@ pub struct Log {
     summaries: u64,
     /// Whether a sealed segment lacks a summary.
     summaries_missing: bool,
+    cleaned: cleaner::Progress,
 }
 
 impl Log {
@@ -125,6 +129,7 @@ impl Log {
             sealed_bytes: 0,
             summaries: 0,
             summaries_missing: false,
+            cleaned: cleaner::Progress::default(),
         }
     }
 

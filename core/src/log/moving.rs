@@ -25,7 +25,7 @@ pub use crate::compat::log_moving::*;
 /// The most bytes copied and synced at a time.
 const CHUNK_BYTES: u64 = 16 << 20;
 
-/// A file prefix that is immutable unless the log is truncated.
+/// A file prefix that is immutable unless the log is truncated or compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StableRange {
     /// The file that the prefix belongs to.
@@ -72,10 +72,7 @@ impl Log {
         let snapshots = snapshots.map(|offset| FileName::ProducerSnapshot(*offset));
         let segments = self.segments.iter();
         let sealed = segments.take_while(|segment| segment.base < base.min(unwritten_from));
-        let sealed = sealed.flat_map(|segment| {
-            let file_count = if segment.has_txn_index() { 4 } else { 3 };
-            segment.files().into_iter().take(file_count)
-        });
+        let sealed = sealed.flat_map(Segment::existing_files);
         let whole = snapshots.chain(sealed);
         let mut stable_ranges: Vec<_> =
             whole.map(|file| StableRange { file, upto: None }).collect();

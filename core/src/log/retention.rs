@@ -108,7 +108,7 @@ impl Log {
     }
 
     /// Rolls at the log end offset, with an undo record.
-    fn seal_active(&mut self, now: Timestamp, out: &mut Vec<Effect>) {
+    pub(crate) fn seal_active(&mut self, now: Timestamp, out: &mut Vec<Effect>) {
         let (end, active) = (self.log_end, self.active().savepoint());
         let summaries = self.summaries;
         let wrote_snapshot = self.roll(now, end, out);

@@ -67,9 +67,23 @@ impl Log {
         }
     }
 
-    /// `segment.ms` less this segment's jitter.
-    fn segment_ms(&self) -> i64 {
+    /// `segment.ms`. The active segment is not compacted, so `max.compaction.lag.ms` limits it too.
+    pub(super) fn segment_ms_max(&self) -> i64 {
         let segment_ms = i64::try_from(self.config.segment_ms.as_millis()).unwrap_or(i64::MAX);
+        match self.config.compact {
+            true => segment_ms.min(self.config.compaction.max_lag_ms),
+            false => segment_ms,
+        }
+    }
+
+    /// Whether the active segment has a record that is overdue for compaction.
+    pub(crate) fn is_roll_overdue(&self, now: Timestamp) -> bool {
+        self.active().size > 0 && self.exceeds_max_lag(now, self.active())
+    }
+
+    /// The age limit less this segment's jitter.
+    fn segment_ms(&self) -> i64 {
+        let segment_ms = self.segment_ms_max();
         let jitter = u64::try_from(self.config.segment_jitter_ms.as_millis()).unwrap_or(u64::MAX);
         if jitter == 0 {
             return segment_ms;
@@ -215,10 +229,5 @@ impl Log {
 
 /// Makes a segment's files durable.
 pub(super) fn sync_segment(segment: &Segment) -> impl Iterator<Item = Effect> {
-    let file_count = if segment.has_txn_index() { 4 } else { 3 };
-    segment
-        .files()
-        .into_iter()
-        .take(file_count)
-        .map(Effect::Sync)
+    segment.existing_files().map(Effect::Sync)
 }

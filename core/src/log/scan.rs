@@ -41,6 +41,7 @@ pub(super) struct Scan {
     chunk: Bytes,
     chunk_at: u64,
     requested: usize,
+    chunk_bytes: usize,
 }
 
 /// The result of one scan step.
@@ -77,6 +78,14 @@ impl Scan {
             chunk: Bytes::new(),
             chunk_at: at,
             requested: 0,
+            chunk_bytes: SCAN_CHUNK_BYTES,
+        }
+    }
+
+    pub(super) fn in_chunks_of(self, chunk_bytes: usize) -> Self {
+        Self {
+            chunk_bytes,
+            ..self
         }
     }
 
@@ -101,7 +110,7 @@ impl Scan {
             .min(self.chunk.len());
         let rest = self.chunk.slice(start..);
         if rest.len() < header_bytes(left) {
-            return self.need(SCAN_CHUNK_BYTES, left);
+            return self.need(self.chunk_bytes, left);
         }
         let (header, size) = match header_at(&rest) {
             Ok(found) => found,
@@ -123,7 +132,7 @@ impl Scan {
             });
         }
         if size > rest.len() {
-            return self.need(size.max(SCAN_CHUNK_BYTES), left);
+            return self.need(size.max(self.chunk_bytes), left);
         }
         let bytes = rest.slice(..size);
         if !batch::crc_matches(&header, &bytes) {

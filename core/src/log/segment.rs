@@ -106,6 +106,12 @@ impl Segment {
         ]
     }
 
+    /// The files that the segment has, the log first.
+    pub(super) fn existing_files(&self) -> impl DoubleEndedIterator<Item = FileName> + use<> {
+        let count = if self.has_txn_index() { 4 } else { 3 };
+        self.files().into_iter().take(count)
+    }
+
     /// Where a scan for `offset` begins.
     pub(super) fn start_for(&self, offset: i64) -> Start {
         match self.offsets.lookup(offset) {

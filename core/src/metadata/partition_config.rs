@@ -7,7 +7,7 @@ use ottla_wire::records::Compression;
 use crate::{
     config::{Entries, Layers, Value, topic_key},
     limits::SNAPSHOT_INTERVAL_BYTES,
-    log::{LogConfig, TimestampType},
+    log::{LogConfig, TimestampType, cleaner::CompactionConfig},
     partition::{FlushPolicy, PartitionConfig, TopicCompression},
     replication::Policy,
     time::Duration,
@@ -63,6 +63,7 @@ pub fn partition_config(layers: &Layers<'_>, overrides: &Entries) -> PartitionCo
         retention_bytes: limit("retention.bytes").map(i64::cast_unsigned),
         delete: has("delete"),
         compact: has("compact"),
+        compaction: compaction(layers, overrides),
         producer_id_expiration: expiration,
     };
     PartitionConfig {
@@ -79,6 +80,20 @@ pub fn partition_config(layers: &Layers<'_>, overrides: &Entries) -> PartitionCo
         retention_check_interval: check,
         file_delete_delay: Some(millis(integer("file.delete.delay.ms"))),
         ..PartitionConfig::default()
+    }
+}
+
+fn compaction(layers: &Layers<'_>, overrides: &Entries) -> CompactionConfig {
+    let number = |key| match value(layers, key, overrides) {
+        Some(Value::Integer(number)) => number,
+        Some(Value::Double(fraction)) => (fraction * 1e6) as i64,
+        _ => 0,
+    };
+    CompactionConfig {
+        delete_retention_ms: number("delete.retention.ms"),
+        min_lag_ms: number("min.compaction.lag.ms"),
+        max_lag_ms: number("max.compaction.lag.ms"),
+        dirty_ratio_min: number("min.cleanable.dirty.ratio") as u32,
     }
 }
 

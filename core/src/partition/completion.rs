@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::{
     Answer, AppendError, Condition, EffectId, FetchState, FlushPolicy, Output, Partition,
-    QueryError,
+    QueryError, SwapOutcome,
 };
 use crate::{
     limits::BACKGROUND_SYNC_INTERVAL,
@@ -22,6 +22,7 @@ impl Partition {
         if self.rollback_in_flight.is_some_and(|last| last <= through) {
             self.rollback_in_flight = None;
         }
+        self.maybe_finish_swap(through, out);
         while self
             .deleting
             .pop_front_if(|(id, _)| *id <= through)
@@ -72,6 +73,7 @@ impl Partition {
             return;
         }
         marks::WRITE_TAKEN_BACK.reach();
+        self.abandon_swap(SwapOutcome::Rejected, out);
         let dir_sync_pending = self.last_dir_sync > self.last_sync[1];
         let epoch_checkpoint_pending =
             self.epoch_checkpoint_pending || self.last_replace > self.last_change[1];
@@ -181,6 +183,7 @@ impl Partition {
         self.unwritten.clear();
         self.unwritten_bytes = 0;
         self.sync_in_flight = None;
+        self.abandon_swap(SwapOutcome::Interrupted, out);
         self.fail_pending_appends(AppendError::Storage, out);
         self.wake_all(Err(QueryError::Offline), out);
         out.push(match closing {

@@ -16,6 +16,10 @@ impl Partition {
     /// and deleted once the roll is written, because a full disk can roll back a roll like an
     /// append.
     pub(super) fn retain(&mut self, now: Now, out: &mut Vec<Output>) {
+        if self.swap.is_some() {
+            self.retention_due = Some(now.monotonic.after(RETENTION_PAUSE));
+            return;
+        }
         let high_watermark = self.replication.high_watermark();
         let retained = self.log.retain(now.wall, high_watermark, &mut self.effects);
         if retained.more {

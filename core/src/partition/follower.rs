@@ -7,6 +7,10 @@
 //!
 //! If the logs have diverged, the follower reopens and truncates its log, using the same path as
 //! after a failed write. The truncated records were never committed.
+//!
+//! If the leader has compacted records that the follower lacks, one of them may be a tombstone for
+//! a key that the follower has. The follower then discards its log and copies the leader's
+//! (`docs/adr/0021-compaction.md`).
 
 use alloc::vec::Vec;
 
@@ -175,9 +179,13 @@ impl Partition {
                 self.on_leader_log_start(leader.log_start, out);
                 let records = up_to_epoch(&records, to.epoch);
                 let has_diverged = self.ends_within(&records);
-                if has_diverged && leader.log_start < to.offset {
+                if has_diverged && (leader.log_start < to.offset || self.swap.is_some()) {
                     // The leader has earlier records that this log lacks, as after an unclean
                     // election.
+                    self.truncate_fully_and_start_at(leader.log_start, out);
+                } else if !has_diverged && self.may_have_missed_tombstone(to, &records) {
+                    tracing::debug!(offset = to.offset, "the leader has compacted past this log");
+                    marks::COMPACTED_LOG_COPIED_AGAIN.reach();
                     self.truncate_fully_and_start_at(leader.log_start, out);
                 } else if !records.is_empty() {
                     if has_diverged {
@@ -187,6 +195,8 @@ impl Partition {
                     }
                     self.append_as_follower(now, &records, out);
                 }
+                self.copy_epoch
+                    .take_if(|_| self.log.log_end() >= high_watermark);
             }
             Found::Parted(end) => {
                 let own = self
@@ -211,6 +221,18 @@ impl Partition {
     fn ends_within(&self, records: &Bytes) -> bool {
         let first = batch::read_header(records);
         !self.log.is_empty() && first.is_some_and(|first| first.base_offset < self.log.log_end())
+    }
+
+    /// Whether `records` lack an offset, unless this follower is copying the log from its start.
+    /// In that case it has only records that the same leader still had, and that leader keeps their
+    /// tombstones ([`Replication::lowest_copy_offset`](crate::replication::Replication)).
+    fn may_have_missed_tombstone(&mut self, fetch: &ReplicaFetch, records: &Bytes) -> bool {
+        if fetch.offset <= fetch.log_start {
+            self.copy_epoch = Some(fetch.epoch);
+        }
+        self.replication.shares_log_start()
+            && self.copy_epoch != Some(fetch.epoch)
+            && is_compacted(records, fetch.offset)
     }
 
     fn append_as_follower(&mut self, now: Now, records: &Bytes, out: &mut Vec<Output>) {
@@ -274,7 +296,13 @@ impl Partition {
                 return;
             }
         }
-        if offset < self.log.log_start() {
+        // The cleaner may have removed records because of those that are now truncated.
+        let cleaned = match self.config.log.compact {
+            true => self.replication.high_watermark(),
+            false => 0,
+        };
+        let cleaned = cleaned.max(self.log.cleaning_progress().first_dirty);
+        if offset < self.log.log_start().max(cleaned) {
             // The leader has earlier records that this log lacks.
             self.truncate_fully_and_start_at(log_start, out);
             return;
@@ -298,4 +326,13 @@ fn up_to_epoch(records: &Bytes, epoch: i32) -> Bytes {
         end += size;
     }
     records.clone()
+}
+
+/// Whether a record from offset `next` on is missing in the batches. Legacy messages do not tell.
+fn is_compacted(records: &Bytes, mut next: i64) -> bool {
+    let mut batches = batch::Split::new(records).map_while(Result::ok);
+    batches.any(|(_, header, _)| {
+        let has_gap = header.base_offset > core::mem::replace(&mut next, header.next_offset());
+        has_gap || header.records_count <= header.last_offset_delta
+    })
 }

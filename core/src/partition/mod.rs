@@ -13,6 +13,7 @@
 //! Syncs use group commit. Writes continue during a sync, and the next sync covers all of them.
 
 mod append;
+mod cleaning;
 mod completion;
 mod config;
 mod deletion;
@@ -33,6 +34,8 @@ use alloc::{
 
 use bytes::Bytes;
 
+use cleaning::PendingSwap;
+pub use cleaning::{CleanerInput, SwapOutcome};
 pub use config::{FlushPolicy, PartitionConfig, TopicCompression};
 use follower::FetchState;
 pub use follower::{Found, LeaderLog, ReplicaFetch};
@@ -171,6 +174,8 @@ pub enum Input {
         /// When the append is acknowledged.
         acks: Acks,
     },
+    /// An input from the log cleaner.
+    Cleaner(CleanerInput),
 }
 
 /// An action for the driver to execute.
@@ -222,6 +227,8 @@ pub enum Answer {
         /// Whether the log is fully durable and needs no recovery.
         clean: bool,
     },
+    /// The reply to [`CleanerInput::Swap`].
+    Swapped(SwapOutcome),
 }
 
 /// The work that the next timer is for.
@@ -303,6 +310,9 @@ pub struct Partition {
     /// records of a topic with longer retention.
     retention_due: Option<Instant>,
     fetch_state: FetchState,
+    /// The leader epoch in which this follower is copying the log from its start.
+    copy_epoch: Option<i32>,
+    swap: Option<PendingSwap>,
     isr: Isr,
     /// Effects of the current step.
     effects: Vec<Effect>,
@@ -350,6 +360,8 @@ impl Partition {
             awaiting_deletion: Vec::new(),
             retention_due: None,
             fetch_state: FetchState::NotFollowing,
+            copy_epoch: None,
+            swap: None,
             isr: Isr::default(),
             effects: Vec::new(),
             log,
@@ -436,6 +448,7 @@ impl Partition {
                 }
                 self.replication
                     .on_replica_fetch(replica, log_start, broker_epoch, sent_after);
+                self.replication.on_copy_progress(replica, durable_end);
                 self.complete_delete_records(out);
                 let log_end = self.log.log_end();
                 if self
@@ -449,6 +462,7 @@ impl Partition {
             }
             Input::IsrAnswered { to, answer } => self.on_alter_isr_response(now, &to, answer, out),
             Input::DeleteRecords { from, before } => self.delete_records(from, before, out),
+            Input::Cleaner(input) => self.on_cleaner_input(now, input, out),
             Input::Timer => self.timer(now, out),
             Input::Close { from } => self.close(from, out),
         }

@@ -8,7 +8,7 @@ use crate::{
 
 input_kinds!(Input {
     Append Produce Changed ChangeFailed Synced SyncFailed Await Cancel Lead Follow Detach
-    LeaderAnswered Configure ReplicaFetched IsrAnswered DeleteRecords Timer Close
+    LeaderAnswered Configure ReplicaFetched IsrAnswered DeleteRecords Timer Close Cleaner
 });
 
 pub(crate) static MACHINE: Machine = Machine {
@@ -27,7 +27,7 @@ pub(crate) static MACHINE: Machine = Machine {
             "isr-at-minimum",
             "isr-below-minimum",
         ],
-        &["isr-change-pending"],
+        &["isr-change-pending", "swapping"],
         &["committed", "uncommitted", "unsynced", "offline", "closing"],
     ],
     inputs: INPUTS,
@@ -56,6 +56,8 @@ impl Partition {
         };
         let change = if self.has_pending_isr_change() {
             "isr-change-pending"
+        } else if self.swap.is_some() {
+            "swapping"
         } else {
             ""
         };

@@ -71,6 +71,12 @@ pub struct Replica {
     /// The highest recovery point that the checkpoint file may contain.
     checkpointed_recovery_point: i64,
     checkpointed_log_start: i64,
+    /// The highest first dirty offset that the checkpoint file may contain.
+    checkpointed_first_dirty: i64,
+    /// Counts the starts and ends of swaps.
+    generation: u64,
+    /// No swap has reached beyond this offset.
+    swapped_end: i64,
     disk: DiskHealth,
     reopen_count: u64,
     had_records: bool,
@@ -156,6 +162,9 @@ impl Replica {
             last_known: checkpointed,
             checkpointed_recovery_point: checkpointed.recovery_point,
             checkpointed_log_start: checkpointed.log_start,
+            checkpointed_first_dirty: checkpointed.first_dirty,
+            generation: 0,
+            swapped_end: 0,
             disk: DiskHealth::default(),
             reopen_count: 0,
             had_records: false,
@@ -177,12 +186,18 @@ impl Replica {
             }
             Input::CheckpointStarted => {
                 // A write that fails may still reach the disk.
-                let recovery_point = self.log_state().recovery_point;
+                let CheckpointedState {
+                    recovery_point,
+                    first_dirty,
+                    ..
+                } = self.log_state();
                 self.checkpointed_recovery_point =
                     self.checkpointed_recovery_point.max(recovery_point);
+                self.checkpointed_first_dirty = self.checkpointed_first_dirty.max(first_dirty);
             }
             Input::RecoveryPointCheckpointed(offset) => self.checkpointed_recovery_point = offset,
             Input::LogStartCheckpointed(offset) => self.checkpointed_log_start = offset,
+            Input::FirstDirtyCheckpointed(offset) => self.checkpointed_first_dirty = offset,
             Input::CheckpointFailed => {
                 if let State::Reopening(reopen) = &mut self.state {
                     reopen.start_backoff(now.monotonic);
@@ -203,6 +218,7 @@ impl Replica {
             }
             Input::Moved(written) => {
                 self.checkpointed_log_start = written.log_start;
+                self.checkpointed_first_dirty = written.first_dirty;
                 self.checkpointed_recovery_point = written.recovery_point;
                 self.disk = DiskHealth::default();
                 out(Output::FaultChanged);
@@ -276,6 +292,7 @@ impl Replica {
         {
             // The records that replace the truncated ones are not synced yet.
             log_state.recovery_point = log_state.recovery_point.min(cut_to);
+            log_state.first_dirty = log_state.first_dirty.min(cut_to);
         }
         log_state
     }
@@ -316,8 +333,27 @@ impl Replica {
         }
     }
 
-    /// How often the log was closed for reopening. File positions and copies from an earlier count
-    /// are invalid.
+    /// Identifies the current contents of the sealed segments; see [`Replica::has_swapped_since`].
+    #[must_use]
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Whether the segment at `base` may have been replaced since a read was planned in
+    /// `generation`. The read's result is then void, because it may mix two versions of the files.
+    #[must_use]
+    pub fn has_swapped_since(&self, generation: u64, base: i64) -> bool {
+        base < self.swapped_end && (generation != self.generation || self.is_swapping())
+    }
+
+    /// Whether the files of some segments are being replaced.
+    #[must_use]
+    pub fn is_swapping(&self) -> bool {
+        self.partition().and_then(Partition::swap_end).is_some()
+    }
+
+    /// How often the log was closed for reopening, or a swap began or ended. File positions and
+    /// copies from an earlier count are invalid.
     #[must_use]
     pub fn reopen_count(&self) -> u64 {
         self.reopen_count
@@ -395,7 +431,14 @@ impl Replica {
         let Some(partition) = &mut self.partition else {
             return;
         };
+        let swap_end = partition.swap_end();
         partition.step(now, input, &mut self.outputs);
+        if swap_end != partition.swap_end() {
+            self.swapped_end = self.swapped_end.max(partition.swap_end().unwrap_or(0));
+            self.generation += 1;
+            self.reopen_count += 1;
+            out(Output::SegmentsChanged);
+        }
         let mut truncation = None;
         for output in self.outputs.drain(..) {
             if let partition::Output::Reopen { cut_to } = output {
@@ -426,12 +469,26 @@ impl Replica {
         // The checkpointed log start offset must not be above the new records either.
         log_state.recovery_point < self.checkpointed_recovery_point
             || log_state.log_start < self.checkpointed_log_start
+            || log_state.first_dirty < self.checkpointed_first_dirty
     }
 
     fn on_opened(&mut self, now: Now, partition: Partition, out: &mut impl FnMut(Output)) {
         let State::Reopening(reopen) = self.state else {
             return;
         };
+        let log_end = partition.log().log_end();
+        if reopen
+            .cut_to
+            .is_some_and(|cut_to| log_end < cut_to.min(self.checkpointed_recovery_point))
+        {
+            // A truncation inside a batch removes all of it. The checkpoint must not cover the
+            // records that replace it.
+            self.state = State::Reopening(Reopen {
+                cut_to: Some(log_end),
+                ..reopen
+            });
+            return;
+        }
         self.state = State::OPEN;
         self.partition = Some(partition);
         if reopen.has_failed {
@@ -470,7 +527,7 @@ impl Replica {
 
     fn request_pause(&mut self, reopen_count: u64, out: &mut impl FnMut(Output)) {
         let is_online = self.partition().is_some_and(Partition::is_online);
-        if is_online && reopen_count == self.reopen_count {
+        if is_online && reopen_count == self.reopen_count && !self.is_swapping() {
             self.state = State::Open {
                 is_pause_requested: true,
             };

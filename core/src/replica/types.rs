@@ -41,6 +41,8 @@ pub enum Input {
     RecoveryPointCheckpointed(i64),
     /// The checkpoint file durably contains this log start offset.
     LogStartCheckpointed(i64),
+    /// The checkpoint file durably contains this first dirty offset.
+    FirstDirtyCheckpointed(i64),
     /// [`Action::LowerCheckpoint`] failed.
     CheckpointFailed,
     /// [`Action::Open`] succeeded.
@@ -82,6 +84,8 @@ pub enum Output {
     FaultChanged,
     /// The pause request failed, because the log is offline or was reopened since the copy started.
     PauseRejected,
+    /// A swap of segments has begun or ended. The driver drops the cached file positions.
+    SegmentsChanged,
 }
 
 /// What the driver task does next.
@@ -137,6 +141,8 @@ pub struct CheckpointedState {
     pub log_start: i64,
     /// The last known high watermark.
     pub high_watermark: i64,
+    /// The offset below which the log is compacted.
+    pub first_dirty: i64,
     /// Set after a failed write or sync: records from this offset on count as lost, whatever the
     /// files contain.
     pub cut_to: Option<i64>,
@@ -153,6 +159,7 @@ impl CheckpointedState {
             recovery_point: partition.recovery_point(),
             log_start: offsets.log_start,
             high_watermark: offsets.high_watermark,
+            first_dirty: partition.log().cleaning_progress().first_dirty,
             retention_due: partition.retention_due(),
             ..Self::default()
         }

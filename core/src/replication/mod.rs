@@ -68,6 +68,8 @@ pub struct Replica {
     last_fetch: (Instant, i64),
     /// A lower bound on when it sent its latest fetch.
     fetch_sent_after: Instant,
+    /// Its fetch offset, while it is copying the log from its start.
+    copy_offset: Option<i64>,
 }
 
 /// An invalid role change. Epochs never decrease, and each has at most one leader.
@@ -256,6 +258,7 @@ impl Replication {
                     caught_up_at: now,
                     last_fetch: (now, i64::MAX),
                     fetch_sent_after: Instant::default(),
+                    copy_offset: None,
                 },
             })
             .collect();
@@ -270,6 +273,7 @@ impl Replication {
                 caught_up_at: now,
                 last_fetch: (now, i64::MAX),
                 fetch_sent_after: Instant::default(),
+                copy_offset: None,
             });
         }
         self.replicas.sort_by_key(|r| r.id);
@@ -342,6 +346,26 @@ impl Replication {
             }
             (replica.log_start, replica.broker_epoch) = (log_start, broker_epoch);
         }
+    }
+
+    /// Records a follower's fetch offset, after [`Replication::on_replica_fetch`]. A copy starts
+    /// with an empty log, and ends when that has records and reaches the high watermark.
+    pub(crate) fn on_copy_progress(&mut self, replica: i32, offset: i64) {
+        if let Some(replica) = self.replicas.iter_mut().find(|r| r.id == replica) {
+            let continues = replica.copy_offset.is_some() && offset < self.high_watermark;
+            replica.copy_offset = (continues || offset <= replica.log_start).then_some(offset);
+        }
+    }
+
+    /// The lowest offset that a follower which is copying the log still needs. It may have fetched
+    /// a record that a later tombstone deletes, so the cleaner keeps the tombstones from here on.
+    #[must_use]
+    pub fn lowest_copy_offset(&self) -> i64 {
+        let offsets = self
+            .replicas
+            .iter()
+            .filter_map(|replica| replica.copy_offset);
+        offsets.min().unwrap_or(i64::MAX)
     }
 
     /// Adds `members` to the replicas that count towards the high watermark.

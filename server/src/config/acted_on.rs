@@ -1,7 +1,7 @@
 //! Which of Kafka's keys this version implements, rejects, or accepts with a warning that they have
 //! no effect.
 
-use ottla_core::config::{Entries, broker_key, listeners::Listener, why_no_effect};
+use ottla_core::config::{Entries, broker_key, listeners::Listener};
 
 use super::{ConfigError, Roles, SecuritySettings, StaticValues, security};
 
@@ -48,6 +48,17 @@ const ACTED_ON: &[&str] = &[
     "leader.imbalance.check.interval.seconds",
     "listener.security.protocol.map",
     "listeners",
+    "log.cleaner.backoff.ms",
+    "log.cleaner.dedupe.buffer.size",
+    "log.cleaner.delete.retention.ms",
+    "log.cleaner.enable",
+    "log.cleaner.io.buffer.load.factor",
+    "log.cleaner.io.buffer.size",
+    "log.cleaner.io.max.bytes.per.second",
+    "log.cleaner.max.compaction.lag.ms",
+    "log.cleaner.min.cleanable.ratio",
+    "log.cleaner.min.compaction.lag.ms",
+    "log.cleaner.threads",
     "log.cleanup.policy",
     "log.dir",
     "log.dirs",
@@ -150,16 +161,9 @@ const RATES: [&str; 3] = [
     "replica.alter.log.dirs.io.max.bytes.per.second",
 ];
 
-/// Whether the broker acts on this value of a key.
-pub(crate) fn acts_on(key: &str, value: &str) -> bool {
-    match key {
-        "log.cleanup.policy" => why_no_effect("cleanup.policy", value).is_none(),
-        _ => {
-            ACTED_ON.binary_search(&key).is_ok()
-                || RATES.contains(&key)
-                || security::is_reloaded(key)
-        }
-    }
+/// Whether the broker acts on a key.
+pub(crate) fn acts_on(key: &str) -> bool {
+    ACTED_ON.binary_search(&key).is_ok() || RATES.contains(&key) || security::is_reloaded(key)
 }
 
 /// The Kafka keys that are set to a non-default value and have no effect.
@@ -177,7 +181,7 @@ pub(super) fn without_effect(entries: &Entries, security: &SecuritySettings) -> 
         let default = key.default.and_then(|text| key.parse(text).ok());
         // Any other per-listener override (`listener.name.NAME.KEY`) has no effect, even if `KEY`
         // does.
-        (*name != key.name || !acts_on(name, value)) && key.parse(value).ok() != default
+        (*name != key.name || !acts_on(name)) && key.parse(value).ok() != default
     };
     entries
         .iter()
@@ -256,7 +260,7 @@ mod tests {
         let both = format!("max.connection.creation.rate=7\n{of_listener}=7");
         assert_eq!(read(&both).unwrap().without_effect, [of_listener]);
         let compacted = read("log.cleanup.policy=compact").unwrap();
-        assert_eq!(compacted.without_effect, ["log.cleanup.policy"]);
+        assert!(compacted.without_effect.is_empty());
         let own = read("replica.selector.class=a.B").unwrap();
         assert_eq!(own.without_effect, ["replica.selector.class"]);
         let kafkas = format!("replica.selector.class={RACK_AWARE_SELECTOR}");

@@ -66,19 +66,7 @@ fn topic_keys() -> String {
         let why = values(key)
             .iter()
             .find_map(|value| why_no_effect(key.name, value));
-        let is_partial = why.is_some() && key.name == "cleanup.policy";
-        if is_partial {
-            by_effect
-                .entry(None)
-                .or_default()
-                .push("cleanup.policy=delete");
-        }
-        let name = if is_partial {
-            "cleanup.policy=compact"
-        } else {
-            key.name
-        };
-        by_effect.entry(why).or_default().push(name);
+        by_effect.entry(why).or_default().push(key.name);
     }
     let mut text = "## Topic keys\n| effect | keys |\n| --- | --- |\n".to_owned();
     for (why, keys) in by_effect {
@@ -99,7 +87,7 @@ fn broker_keys() -> String {
         (Update::Cluster, "per broker or cluster-wide"),
     ] {
         let keys = BROKER_KEYS.iter().filter(|key| key.update == update);
-        let keys = keys.filter(|key| acts_on(key.name, key.default.unwrap_or_default()));
+        let keys = keys.filter(|key| acts_on(key.name));
         let keys = list(keys.map(|key| key.name));
         if !keys.is_empty() {
             writeln!(text, "| {scope} | {keys} |").unwrap();

@@ -78,7 +78,7 @@ pub(super) async fn load<I: Io>(
             continue;
         }
         if offset >= end || is_written {
-            // Apache Kafka may have removed these offsets by compaction.
+            // Compaction may have removed these offsets.
             return Ok(offset.max(end));
         }
         // An earlier append, possibly the last one as a follower, is still being written. The state

@@ -86,12 +86,7 @@ impl GroupSettings {
                     1,
                     groups.offsets_retention_check_interval,
                 ),
-                log_rewrite_bytes_min: usize::try_from(number(
-                    "offsets.topic.segment.bytes",
-                    i64::MAX,
-                ))
-                .unwrap_or(usize::MAX)
-                .min(groups.log_rewrite_bytes_min),
+                ..defaults.groups
             },
             node_id,
         }

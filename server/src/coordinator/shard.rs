@@ -304,7 +304,7 @@ impl<I: Io> Shared<I> {
                         let _ = sender.send(response);
                     }
                 }
-                Output::AdvanceLogStart { offset } => self.advance_log_start(offset),
+                Output::AdvanceLogStart { .. } => {}
             }
         }
         state.outputs = outputs;
@@ -332,18 +332,6 @@ impl<I: Io> Shared<I> {
         // Rethrow in a separate task. That is harmless in production, but fails a simulator run.
         let raise = async move { resume_unwind(panic) };
         self.io.spawn_detached("group-shard-panic", Box::pin(raise));
-    }
-
-    /// Deletes the records before `offset`. A failure only leaves the log longer, and the next
-    /// rewrite retries.
-    fn advance_log_start(&self, offset: i64) {
-        let handle = self.handle.clone();
-        let advance = async move {
-            if let Err(error) = handle.delete_records(offset).await {
-                tracing::warn!(partition = %handle.name(), offset, %error, "cannot advance the log start");
-            }
-        };
-        self.io.spawn_detached("group-log-start", Box::pin(advance));
     }
 
     /// Loads and serves the partition until the shard stops. Reloads it after a panic or an append

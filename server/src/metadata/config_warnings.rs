@@ -11,7 +11,7 @@ use tracing::warn;
 
 use crate::config::acts_on;
 
-/// How many topics one warning names. A cluster may have thousands of compacted topics.
+/// How many topics one warning names. A cluster may have thousands of them.
 const TOPICS_NAMED_MAX: usize = 10;
 
 /// Logs one line for each topic key without effect, and one for the dynamic keys of broker
@@ -30,7 +30,7 @@ pub(crate) fn warn_of_configs(node_id: i32, image: &MetadataImage, delta: &Metad
                 }
             }
             ResourceType::Broker if name.is_empty() || name.parse() == Ok(node_id) => {
-                let ignored = entries.iter().filter(|(key, value)| !acts_on(key, value));
+                let ignored = entries.iter().filter(|(key, _)| !acts_on(key));
                 let keys: Vec<_> = ignored.map(|(key, _)| key.as_str()).collect();
                 if !keys.is_empty() {
                     warn!(

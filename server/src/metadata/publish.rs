@@ -8,10 +8,14 @@ use std::{
 };
 
 use futures_util::future::{BoxFuture, join_all};
-use ottla_core::metadata::{
-    MetadataDelta, MetadataImage, ReplayError, TransactionBuffer,
-    reconcile::{Action, Plan, Reconciler, Role, StoredReplica, Unopened},
-    throttles::log_dir_move_rate,
+use ottla_core::{
+    config::Layers,
+    log::cleaner::CleanerSettings,
+    metadata::{
+        ConfigResource, MetadataDelta, MetadataImage, ReplayError, TransactionBuffer,
+        reconcile::{Action, Plan, Reconciler, Role, StoredReplica, Unopened},
+        throttles::log_dir_move_rate,
+    },
 };
 use ottla_io::Io;
 use ottla_wire::metadata::MetadataRecord;
@@ -132,6 +136,12 @@ impl<I: Io> Publisher<I> {
     fn execute(&self, io: &I, image: &MetadataImage, plan: Plan) -> Option<PartitionUpdate> {
         let move_rate = log_dir_move_rate(image, self.settings.node_id);
         self.storage.limit_moves(move_rate);
+        self.storage
+            .configure_cleaner(CleanerSettings::from_layers(&Layers {
+                broker: image.configs(&ConfigResource::broker(self.settings.node_id)),
+                cluster: image.configs(&ConfigResource::broker_default()),
+                file: &self.settings.file,
+            }));
         for (name, directory) in &plan.expected {
             self.storage.expect_replica(name, *directory);
         }

@@ -10,9 +10,6 @@ use ottla_core::{limits::AUTHENTICATION_TIMEOUT, security::sasl::Failure};
 use super::frame::FrameError;
 use crate::dispatch::RequestError;
 
-/// The most warnings about failed handshakes for one address in a minute.
-const HANDSHAKE_CAUSES_MAX: u64 = 127;
-
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CloseReason {
@@ -77,7 +74,7 @@ impl CloseReason {
             Self::Frame(FrameError::TooLongForLogin { .. }) => "size",
             _ => return None,
         };
-        Some(BuildHasherDefault::<DefaultHasher>::default().hash_one(text) % HANDSHAKE_CAUSES_MAX)
+        Some(BuildHasherDefault::<DefaultHasher>::default().hash_one(text))
     }
 
     /// Whether the reason deserves a warning in the log.

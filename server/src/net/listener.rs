@@ -417,9 +417,9 @@ impl<I: Io> Shared<I> {
                 CloseReason::CreationRate => broker.metrics.connections.refused.inc(),
                 _ => broker.metrics.security.failed_authentications.inc(),
             };
-            let admitted = self
-                .handshake_warnings
-                .admit((source, cause), broker.io.now().monotonic);
+            let admitted =
+                self.handshake_warnings
+                    .admit_cause(source, cause, broker.io.now().monotonic);
             log_close(
                 admitted,
                 source,

@@ -1,5 +1,5 @@
-//! The checkpoint files of a log directory: each partition's recovery point, log start offset and
-//! high watermark.
+//! The checkpoint files of a log directory: each partition's recovery point, log start offset, high
+//! watermark and first dirty offset.
 
 use std::{
     io::{self, ErrorKind},
@@ -18,15 +18,17 @@ use super::{OpenError, directory::Directory, hosted_partition::HostedPartition};
 const RECOVERY_POINT: &str = "recovery-point-offset-checkpoint";
 const LOG_START: &str = "log-start-offset-checkpoint";
 const HIGH_WATERMARK: &str = "replication-offset-checkpoint";
+const FIRST_DIRTY: &str = "cleaner-offset-checkpoint";
 
-pub(super) const NAMES: [&str; 3] = [RECOVERY_POINT, LOG_START, HIGH_WATERMARK];
+pub(super) const NAMES: [&str; 4] = [RECOVERY_POINT, LOG_START, HIGH_WATERMARK, FIRST_DIRTY];
 
-/// The contents of the three files.
+/// The contents of the files.
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     recovery_points: Offsets,
     log_starts: Offsets,
     high_watermarks: Offsets,
+    first_dirty_offsets: Offsets,
 }
 
 /// The checkpoint files that a write covers.
@@ -43,6 +45,7 @@ impl Checkpoints {
             &self.recovery_points,
             &self.log_starts,
             &self.high_watermarks,
+            &self.first_dirty_offsets,
         ];
         let keys = files.into_iter().flat_map(|offsets| offsets.keys());
         keys.map(|(topic, partition)| TopicPartition::new(topic.as_str(), *partition))
@@ -56,6 +59,7 @@ impl Checkpoints {
             recovery_point: of(&self.recovery_points),
             log_start: of(&self.log_starts),
             high_watermark: of(&self.high_watermarks),
+            first_dirty: of(&self.first_dirty_offsets),
             clean,
             ..CheckpointedState::default()
         }
@@ -66,7 +70,11 @@ impl<I: Io> Directory<I> {
     /// Reads the checkpoints. A corrupt file is ignored, which costs time but no data, because
     /// recovery then checks every log in full.
     pub(super) async fn read_checkpoints(&self, io: &I) -> Result<Checkpoints, OpenError> {
+        let first_dirty_offsets = self.read_offsets(io, FIRST_DIRTY).await?;
+        self.has_cleaner_checkpoint
+            .store(!first_dirty_offsets.is_empty(), Ordering::Relaxed);
         Ok(Checkpoints {
+            first_dirty_offsets,
             recovery_points: self.read_offsets(io, RECOVERY_POINT).await?,
             log_starts: self.read_offsets(io, LOG_START).await?,
             high_watermarks: self.read_offsets(io, HIGH_WATERMARK).await?,
@@ -146,6 +154,7 @@ impl<I: Io> Directory<I> {
                 RECOVERY_POINT => Some(log_state.recovery_point),
                 // A log that starts at 0 needs no entry.
                 LOG_START => Some(log_state.log_start).filter(|start| *start > 0),
+                FIRST_DIRTY => Some(log_state.first_dirty).filter(|offset| *offset > 0),
                 _ => Some(log_state.high_watermark),
             };
             let opened = log_state
@@ -155,14 +164,25 @@ impl<I: Io> Directory<I> {
                 Some((name.topic.as_ref(), name.partition, offset(log_state)?))
             });
             let lines: Vec<_> = lines.collect();
-            let contents = checkpoint::format_offsets(lines.into_iter());
-            io.disk().replace(&self.path.join(name), contents).await?;
+            // A directory that never had a compacted log needs no cleaner checkpoint.
+            if *name != FIRST_DIRTY
+                || self
+                    .has_cleaner_checkpoint
+                    .fetch_or(!lines.is_empty(), Ordering::Relaxed)
+                || !lines.is_empty()
+            {
+                let contents = checkpoint::format_offsets(lines.into_iter());
+                io.disk().replace(&self.path.join(name), contents).await?;
+            }
             for (hosted, log_state) in &log_state {
                 match *name {
                     RECOVERY_POINT => {
                         hosted.step(Input::RecoveryPointCheckpointed(log_state.recovery_point));
                     }
                     LOG_START => hosted.step(Input::LogStartCheckpointed(log_state.log_start)),
+                    FIRST_DIRTY => {
+                        hosted.step(Input::FirstDirtyCheckpointed(log_state.first_dirty))
+                    }
                     _ => {}
                 }
             }

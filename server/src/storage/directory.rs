@@ -7,7 +7,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io::ErrorKind,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU64},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64},
+    },
 };
 
 use ottla_core::{
@@ -124,10 +127,12 @@ pub(super) struct Directory<I: Io> {
     /// The broker epoch at that shutdown, or -1 if unknown.
     pub(super) clean_epoch: i64,
     /// Held while the checkpoints are written. Contains the last generation that was written to all
-    /// three files.
+    /// files.
     pub(super) checkpoint_lock: tokio::sync::Mutex<u64>,
     /// Incremented whenever a checkpoint writer reads the partitions' offsets.
     pub(super) checkpoint_generation: AtomicU64,
+    /// Whether `cleaner-offset-checkpoint` may have entries.
+    pub(super) has_cleaner_checkpoint: AtomicBool,
     /// Notified when a partition's crash recovery could start later than its checkpointed recovery
     /// point.
     pub(super) anchor_advanced: Arc<Notify>,
@@ -224,6 +229,7 @@ impl<I: Io> Directory<I> {
             clean_epoch: -1,
             checkpoint_lock: tokio::sync::Mutex::default(),
             checkpoint_generation: AtomicU64::new(0),
+            has_cleaner_checkpoint: AtomicBool::new(false),
             anchor_advanced: Arc::default(),
             stale: Mutex::default(),
             unopened: Mutex::default(),

@@ -385,7 +385,23 @@ pub(super) async fn perform<I: Io>(location: &LogLocation<I>, effect: Effect) ->
             location.files.forget(location.number, file);
             Ok(())
         }
+        Effect::MarkAsSwap(file) => {
+            let [from, to] = [FileSuffix::Cleaned, FileSuffix::Swap]
+                .map(|it| location.dir.join(file.with_suffix(it)));
+            location.io.disk().rename(&from, &to).await
+        }
+        Effect::Swap(steps) => swap(location, steps).await,
     }
+}
+
+/// An error loses its kind, because the partition cannot roll a swap back as it would a write.
+fn swap<I: Io>(location: &LogLocation<I>, steps: Vec<Effect>) -> BoxFuture<'_, io::Result<()>> {
+    Box::pin(async {
+        for step in steps {
+            perform(location, step).await.map_err(io::Error::other)?;
+        }
+        Ok(())
+    })
 }
 
 /// Renames files at once and removes them after a delay, so that planned reads can still use the

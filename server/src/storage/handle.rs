@@ -1,7 +1,9 @@
 //! The API of one partition: appends, reads and offsets.
 
 use std::{
+    borrow::Cow,
     future::Future,
+    io,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -34,6 +36,10 @@ use super::{ReadError, Shared, Uuid, hosted_partition::HostedPartition};
 /// How often a leader checks whether its followers have confirmed its leadership.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(20);
 
+/// How often a read checks whether a swap has ended. A swap takes a few directory syncs.
+const SWAP_POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
+const SWAP_POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
+
 /// One partition of a [`super::Storage`]. Clones refer to the same partition.
 pub struct PartitionHandle<I: Io> {
     pub(super) hosted: Arc<HostedPartition<I>>,
@@ -65,6 +71,10 @@ pub struct ReadPlan {
     index_interval_bytes: u32,
     /// The partition's reopen count at planning time.
     reopen_count: u64,
+    /// The generation of the segments at planning time.
+    generation: u64,
+    /// Whether the fetcher needs the aborted transactions.
+    is_read_committed: bool,
 }
 
 impl ReadPlan {
@@ -161,7 +171,7 @@ impl<I: Io> PartitionHandle<I> {
 
     /// Plans a read without I/O. [`PartitionHandle::read`] executes the plan.
     pub fn plan_fetch(&self, query: FetchQuery) -> Result<ReadPlan, QueryError> {
-        let reopen_count = self.hosted.state().replica.reopen_count();
+        let (reopen_count, generation) = self.file_versions();
         self.query(|machine| {
             let Fetched {
                 offsets,
@@ -181,13 +191,80 @@ impl<I: Io> PartitionHandle<I> {
                 aborted,
                 index_interval_bytes,
                 reopen_count,
+                generation,
+                is_read_committed: query.isolation == Isolation::ReadCommitted,
             })
         })
+    }
+
+    /// The reopen count and the generation. A plan is void if they were read after it was made.
+    pub(super) fn file_versions(&self) -> (u64, u64) {
+        let replica = &self.hosted.state().replica;
+        (replica.reopen_count(), replica.generation())
+    }
+
+    /// Whether a swap has voided what was read from the segment at `base` in `generation`. If so,
+    /// waits for the swap to end.
+    pub(super) async fn must_read_again(&self, generation: u64, base: i64) -> bool {
+        if !self
+            .hosted
+            .state()
+            .replica
+            .has_swapped_since(generation, base)
+        {
+            return false;
+        }
+        let mut interval = SWAP_POLL_INTERVAL_MIN;
+        while self.hosted.state().replica.is_swapping() {
+            self.hosted.io.sleep(interval).await;
+            interval = (2 * interval).min(SWAP_POLL_INTERVAL_MAX);
+        }
+        true
     }
 
     /// Reads the planned batches as they are stored. The result is empty if the first batch exceeds
     /// the limit and the query did not require at least one.
     pub async fn read(&self, plan: &ReadPlan) -> Result<Bytes, ReadError> {
+        Ok(self.read_with_aborted(plan).await?.0)
+    }
+
+    /// Like [`PartitionHandle::read`], with the aborted transactions of a `read_committed` plan.
+    /// Both come from the same generation of the segments.
+    pub async fn read_with_aborted(
+        &self,
+        plan: &ReadPlan,
+    ) -> Result<(Bytes, Vec<AbortedTxn>), ReadError> {
+        let mut plan = Cow::Borrowed(plan);
+        loop {
+            let read = async {
+                let records = self.read_once(&plan).await?;
+                let aborted = self.read_aborted(&plan, &records).await?;
+                Ok((records, aborted))
+            };
+            let read = read.await;
+            match plan.plan {
+                Some(old) if self.must_read_again(plan.generation, old.segment).await => {
+                    self.plan_again(plan.to_mut(), &old)?;
+                }
+                _ => return read,
+            }
+        }
+    }
+
+    fn plan_again(&self, plan: &mut ReadPlan, old: &read::ReadPlan) -> Result<(), QueryError> {
+        (plan.reopen_count, plan.generation) = self.file_versions();
+        self.query(|machine| {
+            machine.check_online()?;
+            let log = machine.log();
+            plan.plan = log.plan_read(old.from, old.upto, old.max_bytes, old.min_one)?;
+            if plan.is_read_committed {
+                plan.aborted = log.plan_aborted(old.from);
+            }
+            Ok(())
+        })
+    }
+
+    async fn read_once(&self, plan: &ReadPlan) -> Result<Bytes, ReadError> {
         let (interval, reopen_count) = (plan.index_interval_bytes, plan.reopen_count);
         let mut next = plan.plan;
         while let Some(plan) = next {
@@ -255,7 +332,7 @@ impl<I: Io> PartitionHandle<I> {
                     (position, len) = (at, more);
                 }
                 Trimmed::More { .. } => {
-                    return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into());
+                    return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
                 }
                 Trimmed::End => return Ok(None),
             }
@@ -270,7 +347,7 @@ impl<I: Io> PartitionHandle<I> {
         segment: i64,
         offset: i64,
     ) -> ReadError {
-        let gone = |error: &ReadError| matches!(error, ReadError::Io(error) if error.kind() == std::io::ErrorKind::NotFound);
+        let gone = |error: &ReadError| matches!(error, ReadError::Io(error) if error.kind() == io::ErrorKind::NotFound);
         if !gone(&error) {
             return error;
         }
@@ -293,8 +370,22 @@ impl<I: Io> PartitionHandle<I> {
     }
 
     /// The aborted transactions that overlap `records`. A `read_committed` consumer skips their
-    /// records.
+    /// records. This fails if the log was compacted meanwhile; [`Self::read_with_aborted`] does
+    /// not.
     pub async fn aborted(
+        &self,
+        plan: &ReadPlan,
+        records: &Bytes,
+    ) -> Result<Vec<AbortedTxn>, ReadError> {
+        let aborted = self.read_aborted(plan, records).await;
+        let base = plan.plan.map_or(i64::MAX, |plan| plan.segment);
+        match self.must_read_again(plan.generation, base).await {
+            true => Err(io::Error::from(io::ErrorKind::Interrupted).into()),
+            false => aborted,
+        }
+    }
+
+    async fn read_aborted(
         &self,
         plan: &ReadPlan,
         records: &Bytes,
@@ -320,7 +411,7 @@ impl<I: Io> PartitionHandle<I> {
                         .read_at(0, usize::try_from(*len).unwrap_or(usize::MAX))
                         .await?;
                     let transactions = txn::decode_all(&bytes).map_err(|_| {
-                        ReadError::from(std::io::Error::from(std::io::ErrorKind::InvalidData))
+                        ReadError::from(io::Error::from(io::ErrorKind::InvalidData))
                     })?;
                     txn::collect(transactions, read.from, upto, &mut found)
                 }

@@ -285,6 +285,7 @@ impl ReplicaState {
                 }
             },
             replica::Output::FaultChanged => self.outbox.placing.mark_dirty(&self.name),
+            replica::Output::SegmentsChanged => self.read_positions.clear(),
             replica::Output::PauseRejected => self.pause_request = None,
         };
         self.replica.step(io.now(), input, &mut perform);

@@ -48,6 +48,7 @@ impl<I: Io> PartitionHandle<I> {
             self.await_high_watermark().await;
         }
         let found = loop {
+            let (_, generation) = self.file_versions();
             let lookup = self.query(|machine| {
                 machine.check_online()?;
                 machine.check_readable(current_leader_epoch)?;
@@ -64,6 +65,7 @@ impl<I: Io> PartitionHandle<I> {
                 Lookup::Largest(plans) => self.largest(plans).await,
             };
             match found {
+                _ if self.must_read_again(generation, 0).await => {}
                 // Retention deleted a segment of the plan. Plan again from the new log start
                 // offset.
                 Err(ReadError::Query(QueryError::OffsetOutOfRange { .. })) => {}

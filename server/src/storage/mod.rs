@@ -4,13 +4,14 @@
 //! `ottla_core` behind a mutex, and one task that executes the machine's effects in order. Callers
 //! use it through a [`PartitionHandle`]. The files are Kafka's, byte for byte: `meta.properties`,
 //! `recovery-point-offset-checkpoint`, `log-start-offset-checkpoint`,
-//! `replication-offset-checkpoint`, `.kafka_cleanshutdown`, and one directory per partition. Either
-//! broker can start on the other's log directory.
+//! `replication-offset-checkpoint`, `cleaner-offset-checkpoint`, `.kafka_cleanshutdown`, and one
+//! directory per partition. Either broker can start on the other's log directory.
 //!
 //! After a crash, [`Storage::open`] validates each log above its recovery point, truncates a torn
 //! tail, and logs one line per truncated partition.
 
 mod checkpoints;
+mod cleaner;
 mod directory;
 mod driver;
 mod effect_executor;
@@ -139,6 +140,7 @@ struct Shared<I: Io> {
     /// Held while a partition directory is created, renamed or removed.
     partition_locks: partition_locks::PartitionLocks,
     moves: Moves,
+    cleaner: Arc<cleaner::Cleaner>,
     background: Mutex<Vec<Task<()>>>,
 }
 

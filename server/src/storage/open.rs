@@ -77,6 +77,7 @@ impl<I: Io> Storage<I> {
             closed: AtomicBool::new(false),
             partition_locks: PartitionLocks::default(),
             moves: Moves::default(),
+            cleaner: Arc::default(),
             background: Default::default(),
             settings,
         });
@@ -104,6 +105,11 @@ impl<I: Io> Storage<I> {
             let task = shared.io.spawn("checkpoints", task);
             shared.background().push(task);
         }
+        let cleaner = Arc::clone(&shared.cleaner);
+        let task = super::cleaner::run(Arc::downgrade(&shared), shared.io.clone(), cleaner);
+        shared
+            .background()
+            .push(shared.io.spawn("log-cleaner", task));
         shared.resume_moves(copies).await;
         Ok(Self { shared })
     }

@@ -148,6 +148,7 @@ pub(super) async fn open<I: Io>(
         let offset = offset.max(log_state.log_start);
         truncate(location, &mut log, offset).await?;
     }
+    log.restore_first_dirty(log_state.first_dirty);
     let mut partition = Partition::open(node_id, log, config, log_state.high_watermark);
     partition.keep_retention_due(log_state.retention_due);
     Ok(partition)

@@ -87,7 +87,8 @@ impl Violation {
         let known = INVARIANTS.iter().find(|invariant| invariant.name == name);
         let mut while_running = crate::ground_truth::INVARIANTS
             .iter()
-            .chain(&crate::workload::tenant::INVARIANTS);
+            .chain(&crate::workload::tenant::INVARIANTS)
+            .chain(&crate::workload::keyed::INVARIANTS);
         let while_running = while_running.find(|(known, _)| *known == name);
         let promise = known.map(|it| it.promise).or(while_running.map(|it| it.1));
         match (promise, self.invariant) {

@@ -5,8 +5,7 @@
 use super::{Finding, History};
 use crate::event::{WorkloadEvent, first_divergence};
 
-pub(super) const PROMISE: &str =
-    "After writes stop, all replicas of a partition have the same batches, byte for byte.";
+pub(super) const PROMISE: &str = "After writes stop, all replicas of a partition have the same batches, byte for byte, or the same value for each key if they are compacted.";
 
 pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
     let events = history.work.iter().enumerate();

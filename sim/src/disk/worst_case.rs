@@ -70,6 +70,14 @@ impl DiskDevice {
         let mut dirs = dirs.filter(|(name, dir)| changed.contains(dir) && is_live(name));
         dirs.find_map(|(name, dir)| {
             let images = state.images(*dir)?;
+            if images
+                .durable
+                .keys()
+                .any(|name| name.ends_with(".log.swap"))
+            {
+                // Recovery replaces the segments that the cleaner is removing.
+                return None;
+            }
             let bases = |entries: &BTreeMap<String, u64>| -> BTreeSet<i64> {
                 entries
                     .keys()
@@ -118,8 +126,11 @@ impl DiskState {
         let images = self.images(dir)?;
         let mut found = None;
         for (name, inode) in images.cached.iter().rev() {
+            // Recovery completes a swap.
+            let name = name.trim_end_matches(".swap");
+            let is_durable_as = |name: &str| images.durable.get(name) == Some(inode);
             if let Some(base) = base_offset(name)
-                && images.durable.get(name) == Some(inode)
+                && (is_durable_as(name) || is_durable_as(&format!("{name}.swap")))
             {
                 found = Some((base, *inode));
                 if base < end {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ottla_core::log::{FileName, checkpoint};
 
-use super::stored::batches;
+use super::{RecordLog, stored::batches};
 use crate::hash::digest;
 
 /// The log of one replica.
@@ -19,7 +19,7 @@ pub struct Replica {
     pub first_epoch: i64,
     /// The log end offset.
     pub end: i64,
-    /// The digest of each batch, by base offset.
+    /// The digest of each batch, by base offset. For a compacted log, that of each key's value.
     pub batches: BTreeMap<i64, u64>,
 }
 
@@ -53,6 +53,25 @@ impl Replica {
         }
         replica
     }
+
+    /// Like [`Replica::parse`] for a compacted log, which each replica cleans on its own schedule.
+    pub(crate) fn folded<'a>(
+        broker: i32,
+        files: impl IntoIterator<Item = (&'a str, &'a [u8])>,
+    ) -> Self {
+        let (files, mut log): (BTreeMap<_, _>, _) =
+            (files.into_iter().collect(), RecordLog::default());
+        for (_, segment) in files.iter().filter(|(name, _)| name.ends_with(".log")) {
+            batches(segment).for_each(|(header, batch)| log.push(&header, batch));
+        }
+        let values = log
+            .fold()
+            .map(|(offset, it)| (offset, digest(&[format!("{it:?}").as_bytes()])));
+        Self {
+            batches: values.collect(),
+            ..Self::parse(broker, files)
+        }
+    }
 }
 
 /// Describes the first difference between two replicas. `None` if all are identical from their
@@ -67,7 +86,8 @@ pub fn first_divergence(replicas: &[Replica]) -> Option<String> {
     let start = start.max(replicas.iter().map(|replica| replica.first_epoch).min()?);
     others.iter().find_map(|other| {
         let (ours, theirs) = (first.batches.range(start..), other.batches.range(start..));
-        let mut pairs = ours.zip(theirs);
+        let end = std::iter::once((&i64::MAX, &0));
+        let mut pairs = ours.chain(end.clone()).zip(theirs.chain(end));
         let (a, b) = (first.broker, other.broker);
         if let Some(((ours, _), (theirs, _))) = pairs.find(|(ours, theirs)| ours != theirs) {
             let offset = ours.min(theirs);

@@ -10,6 +10,7 @@ mod invalid_metadata;
 mod minority_leader;
 mod premature_claim;
 mod wrong_assignment;
+mod wrong_compaction;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,16 +25,18 @@ use ottla_core::{
 };
 use ottla_wire::Uuid;
 
+pub(crate) use self::wrong_compaction::Model;
 use crate::{
     event::{NodeId, Recorder},
     io::SimIo,
     net::Exchange,
     probes,
+    scenario::Scenario,
     world::Node,
 };
 
 /// The name and the guarantee of each invariant.
-pub(crate) const INVARIANTS: [(&str, &str); 7] = [
+pub(crate) const INVARIANTS: [(&str, &str); 8] = [
     (incomplete_replica::NAME, incomplete_replica::PROMISE),
     (
         forgotten_eligible_replica::NAME,
@@ -43,6 +46,7 @@ pub(crate) const INVARIANTS: [(&str, &str); 7] = [
     (premature_claim::NAME, premature_claim::PROMISE),
     (minority_leader::NAME, minority_leader::PROMISE),
     (wrong_assignment::NAME, wrong_assignment::PROMISE),
+    (wrong_compaction::NAME, wrong_compaction::PROMISE),
     (
         SEGMENT_GAP,
         "No power loss can keep two segments of a log and lose one between them.",
@@ -138,10 +142,11 @@ pub(crate) struct GroundTruth {
     commits: incomplete_replica::Commits,
     votes: minority_leader::Votes,
     assignments: wrong_assignment::Assignments,
+    models: wrong_compaction::Models,
 }
 
 impl GroundTruth {
-    pub(crate) fn new(recorder: Recorder, nodes: Vec<Node>, expects_durability: bool) -> Self {
+    pub(crate) fn new(recorder: Recorder, nodes: Vec<Node>, scenario: &Scenario) -> Self {
         let server = |node| Server {
             node,
             broker: Weak::new(),
@@ -153,7 +158,8 @@ impl GroundTruth {
                 servers: nodes.into_iter().map(server).collect(),
                 violated: BTreeSet::new(),
             },
-            expects_durability,
+            expects_durability: scenario.expects_durability(),
+            models: wrong_compaction::Models::new(scenario.has_clock_faults()),
             applied: -1,
             controller: (-1, -1),
             may_miss_metadata: false,
@@ -209,6 +215,14 @@ impl GroundTruth {
         })
     }
 
+    /// The committed records of a compacted partition, unless the run may lose some.
+    pub(crate) fn model(&self, dir: &str) -> Option<&Model> {
+        self.models
+            .by_dir
+            .get(dir)
+            .filter(|_| self.expects_durability)
+    }
+
     /// The node that leads the metadata quorum in the highest epoch, if one is running.
     pub(crate) fn active_controller(&self) -> Option<NodeId> {
         let leaders = self.cluster.servers.iter().filter_map(|server| {
@@ -249,6 +263,12 @@ impl GroundTruth {
                 self.may_miss_metadata |= self.cluster.running(leader).is_none();
             }
         }
+        if let Some((id, broker)) = id
+            .zip(broker.as_deref())
+            .filter(|_| changes.has_stepped_partition)
+        {
+            self.check_compaction(id, broker);
+        }
         if !self.may_miss_metadata {
             self.check_commits(broker.as_deref(), has_new_metadata, &changes);
         }
@@ -283,6 +303,14 @@ impl GroundTruth {
         }
         for (dir, start) in &changes.deletions {
             premature_claim::on_deleted(cluster, partitions, dir, *start);
+        }
+    }
+
+    fn check_compaction(&mut self, id: i32, broker: &Broker<SimIo>) {
+        let now = self.cluster.recorder.lock().last_at();
+        let disk = self.cluster.server(id).map(|server| server.node.disk());
+        if let Some(Err(detail)) = disk.map(|disk| self.models.on_step(broker, (id, disk), now)) {
+            self.cluster.report(wrong_compaction::NAME, id, detail);
         }
     }
 
@@ -348,6 +376,7 @@ impl GroundTruth {
                     .insert((topic.id, index), (dir, now.clone()));
             }
         }
+        self.models.on_image(image);
         self.broker_epochs = image.brokers().map(|it| (it.id, it.epoch)).collect();
     }
 }

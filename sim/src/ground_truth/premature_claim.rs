@@ -23,7 +23,9 @@ pub(super) fn on_recovery_points(
     for ((topic, index), point) in parse_offsets(file).unwrap_or_default() {
         let log = broker.storage.get(&TopicPartition::new(&*topic, index));
         // The log may have been truncated or deleted since the node collected the offsets.
-        let log = log.and_then(|log| log.offsets_if_open());
+        let log = log
+            .filter(|log| log.is_online())
+            .and_then(|log| log.offsets_if_open());
         let dir = format!("{topic}-{index}");
         if log.is_some_and(|log| log.log_start < point && point <= log.log_end)
             && !commits.is_durable(cluster, id, &dir, point)

@@ -21,6 +21,7 @@ use crate::{
         auditor::{self, AuditorPlan},
         consumer::{self, ConsumerPlan, Start},
         faulty_producer::FaultyProducerPlan,
+        keyed::{self, KeyedPlan},
         list_offsets, malformed_client,
         member::{self, GroupProgress, MemberPlan, Signals},
         producer::{self, ProducerPlan},
@@ -66,6 +67,8 @@ pub(super) enum Role {
     Auditor,
     /// Changes and tests its password, ACLs and quota.
     Tenant,
+    /// Writes and reads the compacted topics.
+    Keyed,
     /// A process of an application under test.
     Application,
 }
@@ -82,6 +85,7 @@ impl Role {
             "hostile" => Self::Malformed,
             "auditor" => Self::Auditor,
             "tenant" => Self::Tenant,
+            "keyed" => Self::Keyed,
             _ => Self::Consumer,
         }
     }
@@ -249,6 +253,15 @@ impl Harness {
             Role::Tenant => {
                 tenant::run(io, recorder, self.tenant_plan(client, number), random, stop).boxed()
             }
+            Role::Keyed => {
+                let partitions = self.keyed_partitions();
+                let plan = KeyedPlan {
+                    number,
+                    bootstrap,
+                    partitions,
+                };
+                keyed::run(io, recorder, plan, random, stop).boxed()
+            }
             Role::Malformed => {
                 let plan = FaultyProducerPlan {
                     // Reserves a range of producer numbers for each process.
@@ -285,7 +298,7 @@ impl Harness {
                 .map(|it| (it.bootstrap(), it.sasl_address()))
                 .collect(),
             host: client.node.address().to_string(),
-            topic: scenario.topics[0].name.clone(),
+            topic: self.topic_names().swap_remove(0),
             is_durable: scenario.expects_durability() && !self.expects_damage(),
             is_fault_free: scenario.is_fault_free(),
         }

@@ -113,6 +113,9 @@ impl Harness {
 
     fn replicas_of(&self, topic: &Topic) -> Vec<PartitionReplicas> {
         let name: Arc<str> = Arc::from(&*topic.name);
+        let mut listed = self.scenario().topics.iter();
+        let is_compacted =
+            topic.is_internal || listed.any(|it| it.name == *name && it.is_compacted());
         let partitions = topic.partitions.iter().map(|one| {
             let partition = TopicPartition {
                 topic: Arc::clone(&name),
@@ -124,7 +127,11 @@ impl Harness {
             let servers = servers.filter(|(_, id)| one.replicas.contains(id));
             let replicas = servers.map(|(server, id)| {
                 let files = server.node().disk().dir_contents(&dir);
-                Replica::parse(id, files.iter().map(|(name, bytes)| (&**name, &**bytes)))
+                let files = files.iter().map(|(name, bytes)| (&**name, &**bytes));
+                match is_compacted {
+                    true => Replica::folded(id, files),
+                    false => Replica::parse(id, files),
+                }
             });
             PartitionReplicas {
                 partition,

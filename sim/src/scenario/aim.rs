@@ -117,7 +117,12 @@ impl Scenario {
     }
 
     /// Adds the faults of one aim: at `event`, or else at an event of the focus.
-    fn add_aim(&mut self, focus: &Focus, event: Option<ProtocolEvent>, random: &mut SimRandom) {
+    pub(super) fn add_aim(
+        &mut self,
+        focus: &Focus,
+        event: Option<ProtocolEvent>,
+        random: &mut SimRandom,
+    ) {
         use target::{CONTROLLER, NODE, OTHERS, PEER, SERVERS};
         let events: Vec<&str> = focus.events.split(' ').collect();
         let event = event.unwrap_or_else(|| self::event(random.pick(&events)));

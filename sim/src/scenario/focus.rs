@@ -76,7 +76,11 @@ pub(super) static STORAGE: Focus = Focus {
              partition:offline partition:unsynced partition:DeleteRecords partition:ChangeFailed \
              partition:SyncFailed response:Produce response:Fetch response:DeleteRecords",
     messages: &[(ApiKey::Produce, "process:ready")],
-    points: &[&buggify::LATE_DISK_COMPLETION, &buggify::LATE_FETCH_READ],
+    points: &[
+        &buggify::LATE_DISK_COMPLETION,
+        &buggify::LATE_FETCH_READ,
+        &buggify::LATE_SEGMENT_SWAP,
+    ],
 };
 
 pub(super) static GROUPS: Focus = Focus {

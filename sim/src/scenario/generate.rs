@@ -38,6 +38,7 @@ impl Scenario {
             scenario.make_dense(&mut random);
         }
         scenario.maybe_secure(seed);
+        scenario.maybe_compact(seed);
         scenario
     }
 
@@ -276,6 +277,7 @@ impl Scenario {
             scenario.make_dense(&mut SimRandom::new(seed, "dense"));
         }
         scenario.maybe_secure(seed);
+        scenario.maybe_compact(seed);
         scenario
     }
 
@@ -360,6 +362,7 @@ fn random_workload(random: &mut SimRandom) -> Workload {
         instances: 0,
         auditors: 0,
         tenants: 0,
+        keyed_clients: 0,
         duration: Span(Duration::from_secs(random.within(6..=20))),
         payload_bytes_max: random.pick(&[40, 300, 3000]),
         pause_max: millis(random.pick(&[10, 40, 40, 40, 100, 100, 100, 100, 100, 100, 400, 400])),
@@ -459,9 +462,8 @@ fn random_broker_config(random: &mut SimRandom) -> BTreeMap<String, String> {
     }
     let mut groups = random.branch("the groups' log");
     if groups.chance(1, 3) {
-        // The coordinator rewrites the groups' state when the log reaches the segment size and
-        // several times the state's size.
-        set("offsets.topic.segment.bytes", groups.within(2_000..=40_000));
+        // The cleaner needs sealed segments.
+        set("offsets.topic.segment.bytes", groups.within(2_000..=12_000));
     }
     config
 }

@@ -6,6 +6,7 @@
 
 mod aim;
 mod cluster;
+mod compaction;
 mod fault;
 mod focus;
 mod generate;
@@ -85,6 +86,11 @@ impl Topic {
         let allowed = self.config.get("unclean.leader.election.enable");
         allowed.is_some_and(|value| value == "true")
     }
+
+    pub(crate) fn is_compacted(&self) -> bool {
+        let policy = self.config.get("cleanup.policy");
+        policy.is_some_and(|policy| policy.contains("compact"))
+    }
 }
 
 /// Expectations to check in addition to the invariants: the `[expect]` table.
@@ -163,6 +169,9 @@ pub enum ScenarioError {
     /// A fault destroys acknowledged data, but `expect.damaged` is not set.
     #[error("the fault \"{0}\" destroys acknowledged data; expected damaged = true in [expect]")]
     Damage(FaultKind),
+    /// A client has no topic that it can use.
+    #[error("[workload] {0}")]
+    Workload(&'static str),
 }
 
 impl Scenario {
@@ -185,6 +194,7 @@ impl Scenario {
         self.cluster
             .check(&self.workload)
             .map_err(ScenarioError::Cluster)?;
+        self.check_topics().map_err(ScenarioError::Workload)?;
         let node_names = self.node_names();
         let nodes = self.fault_targets();
         for fault in &self.faults {
@@ -215,6 +225,38 @@ impl Scenario {
             Some(kind) if !self.expect.damaged => Err(ScenarioError::Damage(*kind)),
             _ => Ok(self),
         }
+    }
+
+    fn check_topics(&self) -> Result<(), &'static str> {
+        let (workload, compacted) = (
+            &self.workload,
+            self.topics.iter().filter(|it| it.is_compacted()).count(),
+        );
+        let others =
+            self.node_names().len() - self.cluster.names().len() - workload.keyed_clients as usize;
+        match workload.keyed_clients {
+            0 if compacted > 0 && workload.producers > 0 => {
+                Err("producers write no keys; a compacted topic needs keyed_clients")
+            }
+            1.. if compacted == 0 => {
+                Err("keyed_clients need a topic with `cleanup.policy` compact")
+            }
+            1.. if compacted == self.topics.len() && others > 0 => {
+                Err("all clients but keyed_clients need a topic that is not compacted")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether a fault changes the speed or the time of a wall clock.
+    pub(crate) fn has_clock_faults(&self) -> bool {
+        let generated = self.chaos.iter().flat_map(|chaos| &chaos.kinds);
+        let mut kinds = self
+            .faults
+            .iter()
+            .map(|fault| &fault.fault)
+            .chain(generated);
+        kinds.any(|kind| kind.is_clock_fault())
     }
 
     fn check_fault(&self, fault: &Fault) -> Result<(), ScenarioError> {
@@ -315,6 +357,7 @@ impl Scenario {
             .chain([
                 ("auditor", self.workload.auditors),
                 ("tenant", self.workload.tenants),
+                ("keyed", self.workload.keyed_clients),
             ])
             .flat_map(|(kind, count)| (1..=count).map(move |number| format!("{kind}{number}")));
         let brokers = self.cluster.names().into_iter();

@@ -61,6 +61,10 @@ pub struct Workload {
     /// `cluster.secured`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub tenants: u32,
+    /// The number of clients that update, delete and read the keys of the compacted topics. The
+    /// other clients use only the other topics.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub keyed_clients: u32,
     /// The maximum age of a record's timestamp when it is produced. The key is `timestamp_lag_max`.
     #[serde(default, skip_serializing_if = "is_zero_span")]
     #[serde(rename = "timestamp_lag_max", alias = "late_max")]
@@ -128,6 +132,7 @@ impl Workload {
             hostiles: 0,
             auditors: 0,
             tenants: 0,
+            keyed_clients: 0,
             assignor: AssignorKind::default(),
             instances: 0,
             late_max: Span::default(),

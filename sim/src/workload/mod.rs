@@ -6,6 +6,7 @@ pub mod consumer;
 mod delayed_commits;
 pub mod faulty_producer;
 mod invalid_batches;
+pub(crate) mod keyed;
 pub mod list_offsets;
 pub mod malformed_client;
 pub mod member;

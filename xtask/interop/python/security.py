@@ -163,7 +163,7 @@ def kafka_delegation_tokens_creates_renews_describes_and_expires():
     java({"ann-token": profile})
     ottla(profile, "topic", "describe", "ann-token")
     expect("New expiry date", tool("delegation-tokens", "--renew", "--renew-time-period", 600_000, "--hmac", hmac, user="bob"))
-    expect(re.escape(token), tool("delegation-tokens", "--describe", user="bob"))
+    expect(re.escape(token), tool("delegation-tokens", "--describe", "--owner-principal", "User:ann", user="bob"))
     tool("delegation-tokens", "--expire", "--expiry-time-period", -1, "--hmac", hmac, user="ann")
     expect("(?i)authentication", ottla(profile, "topic", "list", status=1))
 

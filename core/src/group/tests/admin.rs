@@ -124,7 +124,7 @@ fn deletion_includes_commits_in_flight() {
     f.commit_all();
     f.crash();
     assert_eq!(f.state("g"), None);
-    assert_eq!(f.shard.live_records().count(), 0);
+    assert!(durable_state(&f.shard).is_empty());
 }
 
 #[test]

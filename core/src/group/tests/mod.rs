@@ -51,7 +51,48 @@ struct Fixture {
     connected: Instant,
 }
 
+/// The value of each key in a shard's durable state.
+fn durable_state(shard: &GroupShard) -> BTreeMap<Bytes, Option<Bytes>> {
+    let mut records = Vec::new();
+    for (id, group) in &shard.groups {
+        let membership = group
+            .record
+            .clone()
+            .map(|it| records::group_record(id, Some(it)));
+        records.extend(membership);
+        for (topic, partitions) in &group.offsets {
+            let offsets = partitions.iter();
+            records.extend(
+                offsets.map(|(index, it)| records::offset_record(id, topic, *index, Some(it))),
+            );
+        }
+    }
+    records
+        .into_iter()
+        .map(Result::unwrap)
+        .map(|it| (it.key, it.value))
+        .collect()
+}
+
 impl Fixture {
+    /// Applies a legal compaction: removes each superseded record and each tombstone that covers
+    /// nothing, if `removes` chooses its offset.
+    fn compact(&mut self, removes: impl Fn(i64) -> bool) {
+        let last: BTreeMap<_, _> = self
+            .log
+            .iter()
+            .map(|(at, it)| (it.key.clone(), *at))
+            .collect();
+        let mut kept = alloc::collections::BTreeSet::new();
+        self.log.retain(|(at, record)| {
+            let may_go =
+                *at < last[&record.key] || record.value.is_none() && !kept.contains(&record.key);
+            let stays = !(may_go && removes(*at));
+            kept.extend(stays.then(|| record.key.clone()));
+            stays
+        });
+    }
+
     fn new() -> Self {
         Self::with(GroupConfig::default())
     }
@@ -92,13 +133,7 @@ impl Fixture {
                     let earlier = self.responses.insert(ticket, response);
                     assert_eq!(earlier, None, "{ticket:?} got two responses");
                 }
-                Output::AdvanceLogStart { offset } => {
-                    assert!(
-                        offset <= self.next_offset,
-                        "the log start offset is past the log end"
-                    );
-                    self.log.retain(|(at, _)| *at >= offset);
-                }
+                Output::AdvanceLogStart { .. } => panic!("only the cleaner shortens the log"),
             }
         }
         if self.is_durable_at_once {

@@ -488,14 +488,7 @@ impl World {
             };
             loaded.step(self.f.now, input, &mut out);
         }
-        let durable = |shard: &GroupShard| {
-            shard
-                .live_records()
-                .map(Result::unwrap)
-                .map(|r| (r.key.to_vec(), r.value))
-                .collect::<BTreeMap<_, _>>()
-        };
-        let (ours, theirs) = (durable(&self.f.shard), durable(&loaded));
+        let (ours, theirs) = (durable_state(&self.f.shard), durable_state(&loaded));
         if ours == theirs {
             Ok(())
         } else {
@@ -554,13 +547,12 @@ proptest! {
     #[test]
     fn invariants_hold_under_random_events(
         events in proptest::collection::vec(event(), 1..250),
-        rewrites in any::<bool>(),
+        removed in any::<u64>(),
     ) {
         let mut world = World::new();
         for (n, event) in events.iter().enumerate() {
-            if rewrites && n % 40 == 39 {
-                // Fake a large log, so that a rewrite starts once no append is in flight.
-                world.f.shard.size.log = usize::MAX / 2;
+            if n % 20 == 19 {
+                world.f.compact(|offset| removed.rotate_left((offset as usize + n) as u32) & 1 == 1);
             }
             world.apply(event);
             world.check().map_err(TestCaseError::fail)?;

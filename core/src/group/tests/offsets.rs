@@ -82,23 +82,6 @@ fn unload_fails_a_waiting_fetch() {
 }
 
 #[test]
-fn fetch_waits_for_a_commit_held_by_a_rewrite() {
-    let mut f = Fixture::new();
-    f.commit("g", None, 1).unwrap();
-    f.is_durable_at_once = false;
-    f.send(Request::OffsetCommit(Fixture::commit_request("g", None, 2)));
-    f.shard.size.log = usize::MAX / 2;
-    f.step(Input::Timer);
-    f.send(Request::OffsetCommit(Fixture::commit_request("g", None, 3)));
-    let waiting = send_fetch(&mut f, "g");
-    f.commit_one();
-    f.commit_one();
-    assert_eq!(fetched(&f, waiting), None);
-    f.commit_one();
-    assert_eq!(fetched(&f, waiting), Some(Ok(3)));
-}
-
-#[test]
 fn metadata_too_long_for_a_record_is_rejected_regardless_of_the_setting() {
     let mut f = Fixture::with(GroupConfig {
         offset_metadata_max_bytes: 1 << 20,

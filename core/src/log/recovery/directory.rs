@@ -2,7 +2,7 @@
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
-    string::ToString,
+    string::{String, ToString},
     vec::Vec,
 };
 
@@ -123,38 +123,36 @@ impl Directory {
 
     /// Marks the segments in this offset range as replaced by the `.swap` files.
     pub(super) fn replace_span(&mut self, (from, upto): (i64, i64)) {
-        let is_segment = |file: &FileName| !matches!(file, FileName::ProducerSnapshot(_));
-        let inside = |file: &FileName| {
-            file.base_offset()
-                .is_some_and(|base| (from..upto).contains(&base))
+        // A replay from an earlier snapshot could wait for a marker that is now gone.
+        let is_replaced = |file: &FileName| match file {
+            FileName::ProducerSnapshot(offset) => *offset < upto,
+            _ => file
+                .base_offset()
+                .is_some_and(|base| (from..upto).contains(&base)),
         };
-        self.replaced.extend(
-            self.files
-                .keys()
-                .copied()
-                .filter(|file| is_segment(file) && inside(file)),
-        );
-        self.files
-            .retain(|file, _| !(is_segment(file) && inside(file)));
+        let replaced = self.files.extract_if(.., |file, _| is_replaced(file));
+        self.replaced.extend(replaced.map(|(file, _)| file));
     }
 
     /// Renames `.swap` files into place, and removes leftovers and orphaned indexes.
     pub(super) fn finish(&mut self, out: &mut Vec<Effect>) {
-        let first = out.len();
-        let mut to_remove: Vec<_> = self
+        // An incomplete swap is recognized by its `.cleaned` files, so those go last.
+        let incomplete = self
             .leftovers
-            .drain(..)
+            .extract_if(.., |(_, mark)| *mark == FileSuffix::Swap);
+        remove(
+            incomplete
+                .map(|(file, mark)| file.with_suffix(mark))
+                .collect(),
+            out,
+        );
+        let leftovers = self.leftovers.drain(..);
+        let mut to_remove: Vec<_> = leftovers
             .map(|(file, mark)| file.with_suffix(mark))
             .collect();
         to_remove.extend(self.replaced.drain(..).map(|file| file.to_string()));
-        for (file, len) in core::mem::take(&mut self.swaps) {
-            self.files.insert(file, len);
-            out.push(Effect::Unmark {
-                file,
-                mark: FileSuffix::Swap,
-            });
-            to_remove.retain(|name| *name != file.to_string());
-        }
+        let swaps = core::mem::take(&mut self.swaps);
+        self.files.extend(&swaps);
         let logs: BTreeSet<i64> = self.logs().collect();
         let orphan = |file: &FileName| match file {
             FileName::OffsetIndex(base) | FileName::TimeIndex(base) | FileName::TxnIndex(base) => {
@@ -169,12 +167,34 @@ impl Directory {
                 .map(ToString::to_string),
         );
         self.files.retain(|file, _| !orphan(file));
-        if !to_remove.is_empty() {
-            out.insert(first, Effect::Remove(to_remove));
-        }
-        if out.len() > first {
-            out.push(Effect::SyncDir);
-        }
+        remove(to_remove, out);
+        unmark_swaps(swaps.into_keys(), out);
+    }
+}
+
+fn remove(names: Vec<String>, out: &mut Vec<Effect>) {
+    if !names.is_empty() {
+        out.extend([Effect::Remove(names), Effect::SyncDir]);
+    }
+}
+
+/// Renames `.swap` files into place, once the segments that they replace are durably gone.
+///
+/// Recovery removes every file in the span of the `.swap` logs. Those therefore go first, one at a
+/// time and in ascending order, so that no new file is in the span of the others.
+pub(in crate::log) fn unmark_swaps(files: impl Iterator<Item = FileName>, out: &mut Vec<Effect>) {
+    let unmark = |file| Effect::Unmark {
+        file,
+        mark: FileSuffix::Swap,
+    };
+    let (logs, indexes): (Vec<_>, Vec<_>) =
+        files.partition(|file| matches!(file, FileName::Log(_)));
+    out.extend(
+        logs.into_iter()
+            .flat_map(|file| [unmark(file), Effect::SyncDir]),
+    );
+    if !indexes.is_empty() {
+        out.extend(indexes.into_iter().map(unmark).chain([Effect::SyncDir]));
     }
 }
 

@@ -34,6 +34,7 @@ mod directory;
 mod pass;
 mod summaries;
 
+pub(super) use directory::unmark_swaps;
 pub(super) use pass::replay;
 
 use alloc::{

@@ -447,6 +447,7 @@ impl Recovery {
             sealed_bytes,
             summaries: self.summaries.len() as u64,
             summaries_missing,
+            cleaned: Default::default(),
         };
         log.truncate_summaries(valid_summaries, out);
         if self.epochs_changed || cut_epochs {

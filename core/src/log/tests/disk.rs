@@ -9,7 +9,7 @@ use alloc::{
 
 use bytes::Bytes;
 
-use crate::log::{Effect, Listed, Request};
+use crate::log::{Effect, FileSuffix, Listed, Request};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Inode {
@@ -27,6 +27,8 @@ pub(super) struct Disk {
     inodes: Vec<Inode>,
     names: BTreeMap<String, usize>,
     durable: BTreeMap<String, usize>,
+    /// The old name of each file that was renamed since the last sync. A rename is atomic.
+    renamed: BTreeMap<String, String>,
     /// Makes every file sync a no-op.
     pub(super) fails: bool,
 }
@@ -84,7 +86,7 @@ impl Disk {
                     }
                 }
             }
-            Effect::SyncDir => self.durable = self.names.clone(),
+            Effect::SyncDir => (self.durable, self.renamed) = (self.names.clone(), BTreeMap::new()),
             Effect::Truncate { file, len } | Effect::Recut { file, len } => {
                 if let Some(&at) = self.names.get(&file.to_string()) {
                     let is_forced = matches!(effect, Effect::Recut { .. });
@@ -109,11 +111,21 @@ impl Disk {
                 .iter()
                 .for_each(|file| _ = self.names.remove(&file.to_string())),
             Effect::Remove(names) => names.iter().for_each(|name| _ = self.names.remove(name)),
-            Effect::Unmark { file, mark } => {
-                if let Some(inode) = self.names.remove(&file.with_suffix(*mark)) {
-                    self.names.insert(file.to_string(), inode);
-                }
+            Effect::MarkAsSwap(file) => {
+                self.rename(
+                    file.with_suffix(FileSuffix::Cleaned),
+                    file.with_suffix(FileSuffix::Swap),
+                );
             }
+            Effect::Swap(steps) => steps.iter().for_each(|step| self.perform(step)),
+            Effect::Unmark { file, mark } => self.rename(file.with_suffix(*mark), file.to_string()),
+        }
+    }
+
+    fn rename(&mut self, from: String, to: String) {
+        if let Some(inode) = self.names.remove(&from) {
+            self.names.insert(to.clone(), inode);
+            self.renamed.insert(to, from);
         }
     }
 
@@ -143,6 +155,12 @@ impl Disk {
         &mut self.inode(name).data
     }
 
+    pub(super) fn append_synced(&mut self, name: &str, bytes: &[u8]) {
+        let inode = self.inode(name);
+        inode.data.extend_from_slice(bytes);
+        inode.synced.clone_from(&inode.data);
+    }
+
     pub(super) fn remove(&mut self, name: &str) {
         self.names.remove(name);
     }
@@ -168,8 +186,14 @@ impl Disk {
             .collect();
         names.sort();
         names.dedup();
+        let is_lost: BTreeMap<_, _> = names
+            .iter()
+            .map(|name| (name.clone(), chance(2) == 0))
+            .collect();
+        let renamed = core::mem::take(&mut self.renamed);
         for name in names {
-            if chance(2) == 0 {
+            let old = renamed.get(&name).and_then(|old| is_lost.get(old));
+            if *old.unwrap_or(&is_lost[&name]) {
                 match self.durable.get(&name) {
                     Some(&inode) => _ = self.names.insert(name, inode),
                     None => _ = self.names.remove(&name),

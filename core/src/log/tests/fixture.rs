@@ -259,6 +259,12 @@ impl Fixture {
 
     /// Checks the log against the model. All effects must be complete.
     pub(super) fn check(&self) {
+        self.check_files();
+        assert_eq!(view(self.log.producers()), view(&self.replayed()));
+    }
+
+    /// Like [`Self::check`], without the producer state.
+    pub(super) fn check_files(&self) {
         let end = self.model.last().map_or(self.log.log_start(), |batch| {
             header(batch).last_offset() + 1
         });
@@ -313,7 +319,6 @@ impl Fixture {
             self.model.concat(),
             "the log differs from the model"
         );
-        assert_eq!(view(self.log.producers()), view(&self.replayed()));
         let readable = |batch: &&Bytes| header(batch).last_offset() >= self.log.log_start();
         for batch in self.model.iter().filter(readable) {
             let found = header(batch);

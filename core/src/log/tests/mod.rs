@@ -1,6 +1,7 @@
 //! Fixtures shared by the log's tests.
 
 mod anchors;
+mod compaction;
 mod disk;
 mod durability;
 mod fixture;

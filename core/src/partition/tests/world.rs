@@ -79,7 +79,9 @@ impl Disk {
                 self.files
                     .retain(|name, _| !names.contains(&name.to_string()));
             }
-            Effect::Unmark { .. } => unreachable!("nothing is compacted here"),
+            Effect::Unmark { .. } | Effect::MarkAsSwap(_) | Effect::Swap(_) => {
+                unreachable!("nothing is compacted here")
+            }
         }
     }
 

@@ -138,6 +138,22 @@ fn follower_drains_and_lowers_the_checkpoint_before_it_truncates() {
 }
 
 #[test]
+fn checkpoint_is_lowered_again_if_a_truncation_ends_below_its_offset() {
+    let mut world = World::new(Assigned::OnlyReplica);
+    (0..3).for_each(|_| world.apply(Event::Append));
+    world.run_until_idle();
+    world.apply(Event::Checkpoint);
+    world.apply(Event::Elect(Assigned::Follower));
+    world.apply(Event::Diverge(1));
+    world.apply(Event::Drive(Disk::Works));
+    (world.acknowledged, _) = (1, world.file.split_off(1));
+    world.apply(Event::Drive(Disk::Works));
+    assert_eq!(world.action(), Action::LowerCheckpoint);
+    world.run_until_idle();
+    assert!(world.is_online() && world.checkpoint == 1);
+}
+
+#[test]
 fn full_disk_is_a_fault_until_it_expires_or_the_log_grows() {
     let mut world = World::new(Assigned::Leader);
     world.apply(Event::Append);

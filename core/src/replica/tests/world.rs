@@ -88,9 +88,9 @@ pub(super) struct World {
     /// A failed sync dropped the records from here on. They can be read until the power fails.
     dropped_from: Option<usize>,
     /// The recovery point in the checkpoint file.
-    checkpoint: i64,
+    pub(super) checkpoint: i64,
     /// The end offset of the records that were acknowledged with acks=all.
-    acknowledged: i64,
+    pub(super) acknowledged: i64,
     /// The epochs in which this replica led followers, and those in which it resigned.
     replicated_epochs: BTreeSet<i32>,
     resigned_epochs: BTreeSet<i32>,
@@ -221,6 +221,7 @@ impl World {
         for output in outputs {
             match output {
                 Output::Partition(output) => self.on_partition_output(output),
+                Output::SegmentsChanged => {}
                 Output::FaultChanged => self.fault_changes += 1,
                 Output::PauseRejected => self.rejected_pauses += 1,
             }

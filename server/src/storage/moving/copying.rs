@@ -208,7 +208,7 @@ impl<I: Io> Mover<I> {
         let future_dir = state.future_dir.clone().ok_or(AttemptError::Cancelled)?;
         if future_dir.reopen_count != reopen_count {
             // The next attempt restarts the copy.
-            return Err(AttemptError::retry("the log was reopened"));
+            return Err(AttemptError::retry("the log was reopened or compacted"));
         }
         let chunk = state.copied.next_chunk(&[stable], REST_BYTES);
         Ok(chunk.map(|chunk| (chunk, future_dir)))

@@ -142,6 +142,10 @@ impl Moves {
         is_reported.then_some(pending.to)
     }
 
+    pub(super) fn is_pending(&self, name: &TopicPartition) -> bool {
+        self.of(name).is_some()
+    }
+
     fn of(&self, name: &TopicPartition) -> Option<Arc<Move>> {
         self.pending().get(name).cloned()
     }

@@ -20,7 +20,7 @@ use crate::{
     ground_truth::GroundTruth,
     net::Link,
     probes,
-    scenario::{FAULTS_STREAM, Fault, Scenario, Span, Workload},
+    scenario::{FAULTS_STREAM, Fault, Scenario, Span, Topic, Workload},
     server::Server,
     workload::{admin::OwnTopics, consumer, member::GroupProgress},
     world::{Node, World},
@@ -167,12 +167,8 @@ impl Harness {
     pub(super) async fn run(&self) {
         let world = self.world();
         let nodes = self.servers().iter().map(|server| server.node().clone());
-        let expects_durability = self.inner.scenario.expects_durability();
-        let ground_truth = GroundTruth::new(
-            world.recorder().clone(),
-            nodes.collect(),
-            expects_durability,
-        );
+        let ground_truth =
+            GroundTruth::new(world.recorder().clone(), nodes.collect(), self.scenario());
         probes::start(
             world.network().clone(),
             world.random("probes"),
@@ -264,14 +260,27 @@ impl Harness {
         &self.inner.stops
     }
 
-    pub(super) fn topic_names(&self) -> Vec<String> {
+    /// The topics of the keyed clients, or those of all other clients.
+    fn topics(&self, are_keyed: bool) -> impl Iterator<Item = &Topic> {
+        let has_keyed_clients = self.workload().keyed_clients > 0;
         let topics = self.inner.scenario.topics.iter();
-        topics.map(|topic| topic.name.clone()).collect()
+        topics.filter(move |topic| are_keyed == (has_keyed_clients && topic.is_compacted()))
+    }
+
+    pub(super) fn topic_names(&self) -> Vec<String> {
+        self.topics(false).map(|topic| topic.name.clone()).collect()
     }
 
     pub(super) fn partitions(&self) -> Vec<TopicPartition> {
-        let topics = self.inner.scenario.topics.iter();
-        topics
+        self.partitions_of(false)
+    }
+
+    pub(super) fn keyed_partitions(&self) -> Vec<TopicPartition> {
+        self.partitions_of(true)
+    }
+
+    fn partitions_of(&self, are_keyed: bool) -> Vec<TopicPartition> {
+        self.topics(are_keyed)
             .flat_map(|topic| {
                 let name: Arc<str> = topic.name.as_str().into();
                 (0..topic.partitions).map(move |partition| TopicPartition {

@@ -277,16 +277,14 @@ impl<I: Io> PartitionFetch<I> {
             }
             errors::of_read(&error)
         };
-        let records = match &plan.diverging {
-            None if self.gets_records() => partition.read(&plan).await.map_err(code)?,
-            _ => Bytes::new(),
-        };
-        let aborted = match self.visibility.isolation {
-            Isolation::ReadCommitted if self.gets_records() => {
-                Some(partition.aborted(&plan, &records).await.map_err(code)?)
+        let (records, aborted) = match &plan.diverging {
+            None if self.gets_records() => {
+                partition.read_with_aborted(&plan).await.map_err(code)?
             }
-            _ => None,
+            _ => (Bytes::new(), Vec::new()),
         };
+        let is_read_committed = self.visibility.isolation == Isolation::ReadCommitted;
+        let aborted = (is_read_committed && self.gets_records()).then_some(aborted);
         Ok(PartitionRead {
             offsets: plan.offsets,
             diverging: plan.diverging,

@@ -1,0 +1,283 @@
+//! What a pass keeps of each batch.
+//!
+//! | batch or record | kept |
+//! | --- | --- |
+//! | at or after the end of the key map | unchanged |
+//! | a record of an aborted transaction, or one without a key | no |
+//! | a record whose key has a later record in the map | no |
+//! | a tombstone | until its delete horizon, which the pass that first maps it sets |
+//! | a transaction marker | until its delete horizon, which the pass that removes the transaction's last batch sets |
+//! | a batch that is in its producer's state | always, even if empty, so that duplicates are still detected |
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::String,
+    vec::Vec,
+};
+
+use bytes::Bytes;
+use ottla_wire::records::Codecs;
+
+use super::{Progress, key_map::KeyMap, output::Output};
+use crate::{
+    batch::{BatchHeader, EndTxnMarker, compact},
+    log::{Log, index::txn::AbortedTxn},
+    time::Timestamp,
+};
+
+/// Leaves space for the deltas of all plausible timestamps.
+const HORIZON_MAX: i64 = 1 << 62;
+
+#[derive(Debug)]
+pub(super) struct Filter {
+    now: Timestamp,
+    /// The delete horizon that this pass sets.
+    horizon: i64,
+    first_dirty: i64,
+    /// Tombstones and markers from this offset on stay, because a follower may still need them.
+    removable: i64,
+    map: KeyMap,
+    /// The offset of the first record that is not in the map.
+    pub(super) map_end: i64,
+    /// The number that the map has for the first record of the next dirty batch.
+    next_number: u64,
+    /// By producer id and first offset.
+    aborted: BTreeMap<(i64, i64), AbortedTxn>,
+    /// For each producer with a batch since its last marker, whether one of those was kept.
+    transactions: BTreeMap<i64, bool>,
+    /// The last offsets of the batches in the producer state.
+    recent_batches: BTreeSet<i64>,
+    /// The producers whose current epoch appears only in markers.
+    marker_epochs: BTreeSet<(i64, i16)>,
+    next_horizon: Option<(Timestamp, i64)>,
+    scratch: Vec<u8>,
+}
+
+impl Filter {
+    pub(super) fn new(log: &Log, now: Timestamp, removable: i64, map_bytes: usize) -> Self {
+        let producers = || log.producers.iter();
+        let batches = producers().flat_map(|(_, entry)| entry.batches());
+        let without_batches = producers().filter(|(_, entry)| entry.batches().is_empty());
+        let retention = log.config.compaction.delete_retention_ms;
+        Self {
+            now,
+            horizon: now.0.saturating_add(retention).min(HORIZON_MAX),
+            first_dirty: log.cleaned.first_dirty,
+            removable,
+            map: KeyMap::new(map_bytes, log.seed),
+            map_end: i64::MAX,
+            next_number: 0,
+            aborted: BTreeMap::new(),
+            transactions: BTreeMap::new(),
+            recent_batches: batches.map(|batch| batch.last_offset).collect(),
+            marker_epochs: without_batches
+                .map(|(id, it)| (id, it.producer_epoch))
+                .collect(),
+            next_horizon: None,
+            scratch: Vec::new(),
+        }
+    }
+
+    pub(super) fn add_aborted(&mut self, transaction: AbortedTxn) {
+        self.aborted.insert(
+            (transaction.producer_id, transaction.first_offset),
+            transaction,
+        );
+    }
+
+    /// The aborted transaction that a batch belongs to, or that a marker ends.
+    fn aborted(&self, header: &BatchHeader) -> Option<AbortedTxn> {
+        let (producer, offset) = (header.producer_id, header.last_offset());
+        let mut earlier = self
+            .aborted
+            .range((producer, i64::MIN)..=(producer, offset));
+        let transaction = *earlier
+            .next_back()
+            .filter(|_| header.attributes.is_transactional())?
+            .1;
+        (offset <= transaction.last_offset).then_some(transaction)
+    }
+
+    /// Whether the map numbers the batch's records.
+    fn is_mapped(&self, header: &BatchHeader) -> bool {
+        header.last_offset() >= self.first_dirty
+            && !header.attributes.is_control()
+            && self.aborted(header).is_none()
+    }
+
+    /// Adds a batch to the key map. Returns false once the map is full.
+    pub(super) fn map(
+        &mut self,
+        header: &BatchHeader,
+        bytes: &[u8],
+        codecs: &dyn Codecs,
+    ) -> Result<bool, String> {
+        if !self.is_mapped(header) {
+            return Ok(true);
+        }
+        for record in compact::decode(header, bytes, codecs, &mut self.scratch)? {
+            if !self
+                .map
+                .push(record.key.filter(|_| record.offset >= self.first_dirty))
+            {
+                self.map_end = record.offset;
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Appends what remains of a batch to `output`.
+    pub(super) fn copy(
+        &mut self,
+        header: &BatchHeader,
+        bytes: &Bytes,
+        codecs: &dyn Codecs,
+        output: &mut Output,
+    ) -> Result<(), String> {
+        if header.attributes.is_control() {
+            return self.copy_control(header, bytes, codecs, output);
+        }
+        let mut is_kept = match header.base_offset >= self.map_end {
+            true => {
+                output.push(header, bytes);
+                true
+            }
+            false => {
+                self.aborted(header).is_none()
+                    && self.copy_records(header, bytes, codecs, output)?
+            }
+        };
+        if !is_kept {
+            is_kept = self.recent_batches.contains(&header.last_offset());
+            match is_kept {
+                true => output.push_empty(*header),
+                false => output.skip(*header),
+            }
+        }
+        if header.attributes.is_transactional() {
+            *self.transactions.entry(header.producer_id).or_default() |= is_kept;
+        }
+        Ok(())
+    }
+
+    /// Returns whether any record remains.
+    fn copy_records(
+        &mut self,
+        header: &BatchHeader,
+        bytes: &[u8],
+        codecs: &dyn Codecs,
+        output: &mut Output,
+    ) -> Result<bool, String> {
+        let count = u64::try_from(header.records_count).unwrap_or(0);
+        let mut numbers = self.next_number..self.next_number + count;
+        if self.is_mapped(header) {
+            self.next_number = numbers.end;
+            if numbers.clone().all(|number| self.map.is_superseded(number)) {
+                return Ok(false);
+            }
+        }
+        let (is_expired, mut scratch) =
+            (self.is_expired(header), core::mem::take(&mut self.scratch));
+        let mut records = compact::decode(header, bytes, codecs, &mut scratch)?;
+        records.retain(|record| match (numbers.next(), record.key) {
+            _ if record.offset >= self.map_end => true,
+            (Some(number), Some(_)) if record.offset >= self.first_dirty => {
+                !self.map.is_superseded(number)
+            }
+            (_, Some(key)) => !(self.map.contains(key) || record.is_tombstone && is_expired),
+            (_, None) => false,
+        });
+        let has_tombstone = records.iter().any(|record| record.is_tombstone);
+        let horizon = has_tombstone
+            .then(|| self.new_horizon(header, false))
+            .flatten();
+        let written = match records.len() as u64 {
+            0 => None,
+            kept if kept == count && horizon.is_none() => Some(output.push(header, bytes)),
+            _ => Some(
+                output.push_with(|out| compact::encode(*header, &records, horizon, codecs, out))?,
+            ),
+        };
+        if let Some(written) = written.filter(|_| has_tombstone) {
+            self.await_horizon(&written);
+        }
+        self.scratch = scratch;
+        Ok(written.is_some())
+    }
+
+    fn copy_control(
+        &mut self,
+        header: &BatchHeader,
+        bytes: &Bytes,
+        codecs: &dyn Codecs,
+        output: &mut Output,
+    ) -> Result<(), String> {
+        let defines_epoch = self
+            .marker_epochs
+            .contains(&(header.producer_id, header.producer_epoch));
+        if EndTxnMarker::parse(header, bytes).is_none() {
+            // Kafka's cleaner empties markers. Other control records have no delete horizon.
+            match header.records_count == 0 && !defines_epoch {
+                true => output.skip(*header),
+                false => _ = output.push(header, bytes),
+            }
+            return Ok(());
+        }
+        let batches = self.transactions.remove(&header.producer_id);
+        if batches == Some(true) || defines_epoch || header.base_offset >= self.map_end {
+            output.push(header, bytes);
+            let aborted = self
+                .aborted(header)
+                .filter(|it| it.last_offset == header.base_offset);
+            aborted
+                .filter(|_| batches == Some(true))
+                .into_iter()
+                .for_each(|it| output.push_aborted(it));
+        } else if batches.is_none() && self.is_expired(header) {
+            output.skip(*header);
+        } else {
+            let horizon = self.new_horizon(header, batches.is_some());
+            let records = compact::decode(header, bytes, codecs, &mut self.scratch)?;
+            let written =
+                output.push_with(|out| compact::encode(*header, &records, horizon, codecs, out))?;
+            self.await_horizon(&written);
+        }
+        Ok(())
+    }
+
+    /// Whether the batch's tombstones or marker may go. A dirty batch may have a horizon from
+    /// another replica's cleaner, while this log still has the records that it covers.
+    fn is_expired(&self, header: &BatchHeader) -> bool {
+        let has_passed = header
+            .delete_horizon()
+            .is_some_and(|horizon| horizon <= self.now.0);
+        has_passed && header.last_offset() < self.first_dirty.min(self.removable)
+    }
+
+    /// The horizon to set in a batch with tombstones or a marker, unless its own still applies.
+    fn new_horizon(&self, header: &BatchHeader, covers_removed_batches: bool) -> Option<i64> {
+        let is_dirty = header.last_offset() >= self.first_dirty || covers_removed_batches;
+        (is_dirty || header.delete_horizon().is_none()).then_some(self.horizon)
+    }
+
+    fn await_horizon(&mut self, written: &BatchHeader) {
+        let horizon = written
+            .delete_horizon()
+            .filter(|_| written.last_offset() < self.map_end);
+        let horizon = horizon.map(|at| (Timestamp(at), written.last_offset()));
+        self.next_horizon = self.next_horizon.into_iter().chain(horizon).min();
+    }
+
+    /// The log's progress after all batches below `end` were copied.
+    pub(super) fn progress(&self, end: i64) -> Progress {
+        Progress {
+            first_dirty: end.min(self.map_end).max(self.first_dirty),
+            next_horizon: self.next_horizon,
+        }
+    }
+
+    pub(super) fn map_bytes(&self) -> usize {
+        self.map.bytes()
+    }
+}

@@ -1,0 +1,100 @@
+//! Replaces sealed segments with the cleaner's output, in Kafka's steps.
+//!
+//! A power loss may keep any subset of the directory changes since the last sync, so each row ends
+//! with one.
+//!
+//! | step | recovery after a crash in it |
+//! | --- | --- |
+//! | the `.cleaned` files are complete | removes them |
+//! | rename them to `.swap`, the first log last | removes all while one `.cleaned` file of the first segment remains; otherwise completes the swap |
+//! | delete the old segments | completes the swap |
+//! | rename each log into place, in ascending order | completes the swap |
+//! | rename the indexes into place | completes the swap |
+
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use super::{Effect, FileName, Log, Segment, cleaner::CompactionConfig};
+
+/// New segments, whose files are durable under `.cleaned` names, and the offsets that they replace.
+#[derive(Clone, Debug)]
+pub struct Swap {
+    /// The seed of the log for which they were written. Each opening of a log has a new one.
+    pub(super) opening: u64,
+    pub(super) config: CompactionConfig,
+    pub(super) replaced: Range<i64>,
+    /// Not empty. The first has the base offset of the first replaced segment.
+    pub(super) segments: Vec<Segment>,
+}
+
+impl Swap {
+    /// The files that the cleaner has written, without their suffix.
+    pub fn files(&self) -> impl DoubleEndedIterator<Item = FileName> + '_ {
+        self.segments.iter().flat_map(Segment::existing_files)
+    }
+
+    /// The offset after the replaced segments.
+    #[must_use]
+    pub fn end(&self) -> i64 {
+        self.replaced.end
+    }
+}
+
+impl Log {
+    /// The indexes of the segments that `swap` replaces, if the log still has all of them.
+    fn replaced_by(&self, swap: &Swap) -> Option<Range<usize>> {
+        let find = |base| self.segments.binary_search_by_key(&base, |it| it.base).ok();
+        Some(find(swap.replaced.start)?..find(swap.replaced.end)?)
+    }
+
+    /// The effect that changes the files, or `None` if the log or its configuration has changed
+    /// since the pass began. No segment may be deleted until [`Log::finish_swap`].
+    pub fn begin_swap(&mut self, swap: &Swap) -> Option<Effect> {
+        let is_current = swap.opening == self.seed
+            && self.config.compact
+            && self.config.compaction == swap.config;
+        let replaced = self.replaced_by(swap).filter(|_| is_current)?;
+        // A summary matches a segment by its lengths, which may stay the same.
+        let summaries = FileName::Summaries;
+        let mut steps = alloc::vec![
+            Effect::Truncate {
+                file: summaries,
+                len: 0
+            },
+            Effect::Sync(summaries),
+            Effect::SyncDir
+        ];
+        (self.summaries, self.summaries_missing) = (0, true);
+        self.undo.iter_mut().for_each(|undo| undo.summaries = 0);
+        let (first, later) = swap.segments.split_first()?;
+        let mark = |segment: &Segment| segment.existing_files().rev().map(Effect::MarkAsSwap);
+        if !later.is_empty() {
+            steps.extend(later.iter().flat_map(mark).chain([Effect::SyncDir]));
+        }
+        steps.extend(mark(first).chain([Effect::SyncDir]));
+        // A replay from an earlier snapshot could wait for a marker that is now gone.
+        let snapshots = self.snapshots.range(..swap.replaced.end);
+        let snapshots = snapshots.map(|offset| FileName::ProducerSnapshot(*offset));
+        let old = self.segments.range(replaced).flat_map(Segment::files);
+        steps.extend([
+            Effect::Delete(snapshots.chain(old).collect()),
+            Effect::SyncDir,
+        ]);
+        super::recovery::unmark_swaps(swap.files(), &mut steps);
+        Some(Effect::Swap(steps))
+    }
+
+    /// Uses the new segments, after the effect of [`Log::begin_swap`] is complete.
+    pub fn finish_swap(&mut self, swap: Swap) {
+        let Some(replaced) = self.replaced_by(&swap) else {
+            return;
+        };
+        let later = self.segments.split_off(replaced.end);
+        self.segments.truncate(replaced.start);
+        self.segments.extend(swap.segments.into_iter().chain(later));
+        self.sealed_bytes = self.segments.iter().rev().skip(1).map(Segment::size).sum();
+        self.snapshots = self.snapshots.split_off(&swap.replaced.end);
+        self.recent
+            .retain(|batch| batch.segment >= swap.replaced.end);
+    }
+}

@@ -1,0 +1,350 @@
+//! Drives the log cleaner ([`ottla_core::log::cleaner`]): finds logs that need a pass, and performs
+//! the reads and writes of each pass.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    pin::pin,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use futures_util::{
+    StreamExt as _,
+    future::{Either, select},
+    stream::FuturesUnordered,
+};
+use ottla_core::{
+    log::{
+        FileName, FileSuffix, Request, Swap,
+        cleaner::{Cleaned, CleanedWrite, CleanerSettings, Pass, PassStep, Scheduler, Uncleanable},
+    },
+    partition::{Answer, CleanerInput, Input, SwapOutcome, TopicPartition},
+};
+use ottla_io::{Disk, File, Io, OpenMode};
+use ottla_wire::records::streaming::StreamingCodecs;
+use tokio::sync::Notify;
+
+use super::{
+    Shared, Storage, directory::remove_if_exists, effect_executor::LogLocation,
+    hosted_partition::HostedPartition, recovery,
+};
+use crate::buggify;
+
+/// A pass syncs its output after this many bytes. One large sync would delay those of producers.
+const UNSYNCED_BYTES_MAX: usize = 8 << 20;
+
+/// The cleaner's state, shared by its passes.
+#[derive(Debug, Default)]
+pub(super) struct Cleaner {
+    scheduler: Mutex<Scheduler>,
+    reconfigured: Notify,
+    passes: AtomicU64,
+    failed_passes: AtomicU64,
+    read_bytes: AtomicU64,
+    written_bytes: AtomicU64,
+}
+
+impl Cleaner {
+    fn scheduler(&self) -> MutexGuard<'_, Scheduler> {
+        self.scheduler
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The cleaner's totals since the start.
+pub(crate) struct CleanerStats {
+    pub(crate) passes: u64,
+    pub(crate) failed_passes: u64,
+    pub(crate) read_bytes: u64,
+    pub(crate) written_bytes: u64,
+    /// The partitions whose last pass failed.
+    pub(crate) uncleanable: usize,
+}
+
+impl<I: Io> Storage<I> {
+    /// Applies the `log.cleaner.*` keys. The cleaner is off until the first call.
+    pub fn configure_cleaner(&self, settings: CleanerSettings) {
+        let cleaner = &self.shared.cleaner;
+        if std::mem::replace(&mut cleaner.scheduler().settings, settings) != settings {
+            cleaner.reconfigured.notify_one();
+        }
+    }
+
+    pub(crate) fn cleaner_stats(&self) -> CleanerStats {
+        let cleaner = &self.shared.cleaner;
+        CleanerStats {
+            passes: cleaner.passes.load(Ordering::Relaxed),
+            failed_passes: cleaner.failed_passes.load(Ordering::Relaxed),
+            read_bytes: cleaner.read_bytes.load(Ordering::Relaxed),
+            written_bytes: cleaner.written_bytes.load(Ordering::Relaxed),
+            uncleanable: cleaner.scheduler().failed().len(),
+        }
+    }
+}
+
+/// Why a pass did not complete.
+#[derive(Debug, thiserror::Error)]
+enum PassError {
+    #[error(transparent)]
+    Uncleanable(#[from] Uncleanable),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("the log or its configuration has changed")]
+    Outdated,
+    #[error("the log was closed during a swap")]
+    Interrupted,
+}
+
+/// Runs until the storage is dropped.
+pub(super) async fn run<I: Io>(storage: Weak<Shared<I>>, io: I, cleaner: Arc<Cleaner>) {
+    let (mut passes, mut searches) = (FuturesUnordered::new(), true);
+    loop {
+        let Some(shared) = storage.upgrade() else {
+            return;
+        };
+        if searches {
+            passes.extend(start_passes(&shared).into_iter().map(Job::run));
+        }
+        drop(shared);
+        let backoff = cleaner.scheduler().settings.backoff;
+        let idle = io.timeout(backoff, cleaner.reconfigured.notified());
+        searches = match select(passes.next(), pin!(idle)).await {
+            // A log that keeps changing must not cause a busy loop.
+            Either::Left((Some(has_completed), _)) => has_completed,
+            Either::Left((None, idle)) => {
+                idle.await;
+                true
+            }
+            Either::Right(_) => true,
+        };
+    }
+}
+
+fn start_passes<I: Io>(shared: &Shared<I>) -> Vec<Job<I>> {
+    if shared.cleaner.scheduler().settings.threads == 0 {
+        return Vec::new();
+    }
+    let (now, mut candidates) = (shared.io.now(), BTreeMap::new());
+    let partitions = shared.partitions();
+    let mut all: BTreeMap<TopicPartition, _> = BTreeMap::new();
+    for (name, entry) in partitions.iter() {
+        let state = entry.hosted.state();
+        let Some(partition) = state.partition().filter(|it| it.config().log.compact) else {
+            continue;
+        };
+        let is_roll_overdue = partition.is_roll_overdue(now.wall);
+        if let Some(priority) = partition.cleaning_priority(now.wall) {
+            candidates.insert(name.clone(), priority);
+            all.insert(name.clone(), Arc::clone(&entry.hosted));
+        }
+        drop(state);
+        if is_roll_overdue {
+            entry
+                .hosted
+                .send(Input::Cleaner(CleanerInput::RollIfOverdue));
+        }
+    }
+    drop(partitions);
+    // A swap would restart the move.
+    candidates.retain(|name, _| !shared.moves.is_pending(name));
+    let started = shared.cleaner.scheduler().start(now.monotonic, &candidates);
+    let hosted = started.iter().filter_map(|name| all.remove(name));
+    hosted
+        .map(|hosted| Job {
+            storage: Weak::clone(&shared.me),
+            cleaner: Arc::clone(&shared.cleaner),
+            location: hosted.location(),
+            hosted,
+            files: BTreeMap::new(),
+            unsynced_bytes: 0,
+        })
+        .collect()
+}
+
+/// One pass over one partition.
+struct Job<I: Io> {
+    storage: Weak<Shared<I>>,
+    cleaner: Arc<Cleaner>,
+    hosted: Arc<HostedPartition<I>>,
+    location: Arc<LogLocation<I>>,
+    /// The `.cleaned` files of the next swap.
+    files: BTreeMap<FileName, <I::Disk as Disk>::File>,
+    unsynced_bytes: usize,
+}
+
+impl<I: Io> Job<I> {
+    /// Returns whether the pass completed.
+    async fn run(mut self) -> bool {
+        let (started, name) = (self.hosted.io.now().monotonic, self.hosted.name.clone());
+        let result = self.clean().await;
+        self.files.clear();
+        if !matches!(result, Ok(_) | Err(PassError::Interrupted)) {
+            // The next pass tries again.
+            let _ = self.remove_cleaned_files().await;
+        }
+        let now = self.hosted.io.now().monotonic;
+        let has_failed = matches!(result, Err(PassError::Uncleanable(_) | PassError::Io(_)));
+        let retry = self.cleaner.scheduler().on_finished(now, &name, has_failed);
+        match (&result, retry) {
+            (Ok(cleaned), _) => {
+                self.cleaner.passes.fetch_add(1, Ordering::Relaxed);
+                tracing::info!(
+                    partition = %name, first_dirty_offset = cleaned.progress.first_dirty,
+                    bytes_before = cleaned.bytes_before, bytes_after = cleaned.bytes_after,
+                    key_map_bytes = cleaned.key_map_bytes, took_ms = now.since(started).as_millis(),
+                    "compacted the log"
+                );
+            }
+            (Err(error), Some(retry)) => {
+                self.cleaner.failed_passes.fetch_add(1, Ordering::Relaxed);
+                tracing::warn!(partition = %name, backoff_ms = retry.as_millis(), "failed to compact the log: {error}");
+            }
+            (Err(error), None) => tracing::debug!(partition = %name, "stopped compacting: {error}"),
+        }
+        result.is_ok()
+    }
+
+    async fn clean(&mut self) -> Result<Cleaned, PassError> {
+        let (io, settings) = (self.hosted.io.clone(), self.cleaner.scheduler().settings);
+        let plan =
+            |it: &ottla_core::partition::Partition| it.plan_cleaning(io.now().wall, &settings);
+        // An offline log may have the files of an interrupted swap.
+        let mut pass = Box::new(
+            self.hosted
+                .state()
+                .partition()
+                .and_then(plan)
+                .ok_or(PassError::Interrupted)?,
+        );
+        // Recovery would discard a swap because of an earlier pass's file.
+        self.remove_cleaned_files().await?;
+        let mut read = None;
+        loop {
+            let stepped = io.spawn_compute("log-cleaner", move || step(pass, read));
+            let (returned, next, writes) = stepped.await.map_err(|_| PassError::Outdated)?;
+            (pass, read) = (returned, None);
+            for write in writes {
+                self.write(write).await?;
+            }
+            match next? {
+                PassStep::Read(request) => read = Some(self.read(request).await?),
+                PassStep::Swap(swap) => self.swap(swap).await?,
+                PassStep::Done(cleaned) => {
+                    self.hosted
+                        .send(Input::Cleaner(CleanerInput::Cleaned(cleaned)));
+                    return Ok(cleaned);
+                }
+            }
+        }
+    }
+
+    async fn remove_cleaned_files(&self) -> io::Result<()> {
+        let LogLocation { io, dir, .. } = &*self.location;
+        for file in recovery::list(io, dir).await? {
+            if let Some((_, Some(FileSuffix::Cleaned))) = FileName::parse(&file.name) {
+                remove_if_exists(io, &dir.join(&file.name)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the partition was closed, is moving, or no longer has the segment at `base`.
+    fn check(&self, base: Option<i64>) -> Result<(), PassError> {
+        let is_moving = self
+            .storage
+            .upgrade()
+            .is_none_or(|it| it.moves.is_pending(&self.hosted.name));
+        let is_here = !is_moving && Arc::ptr_eq(&self.location, &self.hosted.location());
+        let state = self.hosted.state();
+        let partition = state
+            .partition()
+            .filter(|it| is_here && it.is_online() && it.config().log.compact);
+        let first = partition
+            .and_then(|it| it.log().segments().next())
+            .map(|it| it.base_offset());
+        match first.is_some_and(|first| base.is_none_or(|base| first <= base)) {
+            true => Ok(()),
+            false => Err(PassError::Outdated),
+        }
+    }
+
+    async fn read(&self, request: Request) -> Result<bytes::Bytes, PassError> {
+        let read = async {
+            let file = self.hosted.open(request.file, OpenMode::Read).await?;
+            let bytes = file.read_at(request.at, request.len).await?;
+            Ok::<_, io::Error>(bytes)
+        };
+        let read = read.await;
+        self.check(request.file.base_offset())?;
+        self.throttle(&self.cleaner.read_bytes, request.len).await;
+        Ok(read?)
+    }
+
+    async fn write(
+        &mut self,
+        CleanedWrite {
+            file, at, bytes, ..
+        }: CleanedWrite,
+    ) -> Result<(), PassError> {
+        self.check(None)?;
+        let (location, len) = (&self.location, bytes.len());
+        if !location.accepts_records().await {
+            return Err(io::Error::from(io::ErrorKind::StorageFull).into());
+        }
+        let opened = match self.files.get(&file) {
+            Some(opened) => opened.clone(),
+            None => {
+                let path = location.dir.join(file.with_suffix(FileSuffix::Cleaned));
+                location.io.disk().open(&path, OpenMode::Create).await?
+            }
+        };
+        self.files.insert(file, opened.clone());
+        if len > 0 {
+            opened.write_at(at, vec![bytes]).await?;
+        }
+        self.unsynced_bytes += len;
+        if self.unsynced_bytes >= UNSYNCED_BYTES_MAX {
+            self.unsynced_bytes = 0;
+            opened.sync_data().await?;
+        }
+        self.throttle(&self.cleaner.written_bytes, len).await;
+        Ok(())
+    }
+
+    async fn throttle(&self, total: &AtomicU64, bytes: usize) {
+        total.fetch_add(bytes as u64, Ordering::Relaxed);
+        let io = &self.hosted.io;
+        let delay = self.cleaner.scheduler().throttle(io.now().monotonic, bytes);
+        if !delay.is_zero() {
+            io.sleep(delay).await;
+        }
+    }
+
+    async fn swap(&mut self, swap: Box<Swap>) -> Result<(), PassError> {
+        for file in std::mem::take(&mut self.files).into_values() {
+            file.sync_data().await?;
+        }
+        buggify::pause!(self.hosted.io, LATE_SEGMENT_SWAP);
+        self.check(None)?;
+        let (_, reply) = self
+            .hosted
+            .request(|from| Input::Cleaner(CleanerInput::Swap { from, swap }));
+        match reply.await {
+            Ok(Answer::Swapped(SwapOutcome::Done)) => Ok(()),
+            Ok(Answer::Swapped(SwapOutcome::Rejected)) => Err(PassError::Outdated),
+            _ => Err(PassError::Interrupted),
+        }
+    }
+}
+
+type Stepped = (Box<Pass>, Result<PassStep, Uncleanable>, Vec<CleanedWrite>);
+
+fn step(mut pass: Box<Pass>, read: Option<bytes::Bytes>) -> Stepped {
+    let mut writes = Vec::new();
+    let next = pass.step(read, &StreamingCodecs::default(), &mut writes);
+    (pass, next, writes)
+}

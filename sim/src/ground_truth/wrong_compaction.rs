@@ -1,0 +1,254 @@
+//! Invariant: every replica of a compacted log, and every read of it, is a legal compaction of the
+//! records that were ever committed.
+//!
+//! The model of a log gets each record when the first high watermark passes it, and keeps it.
+
+use std::collections::BTreeMap;
+
+use ottla::broker::Broker;
+use ottla_core::metadata::MetadataImage;
+use ottla_wire::Uuid;
+
+use crate::{
+    disk::DiskDevice,
+    event::{RecordLog, StoredRecord, Visibility, batches},
+    io::SimIo,
+};
+
+pub(super) const NAME: &str = "wrong_compaction";
+pub(super) const PROMISE: &str = "Every replica of a compacted log, folded by key, equals the model. Survivors keep their offset, timestamp and headers.";
+
+/// Every committed record of a partition.
+#[derive(Debug, Default)]
+pub(crate) struct Model {
+    pub(crate) log: RecordLog,
+    end: i64,
+    /// When each high watermark was first reached, in nanoseconds.
+    committed_at: BTreeMap<i64, u64>,
+    /// How long tombstones and markers must stay, in nanoseconds.
+    delete_retention: u64,
+    /// The highest log start offset of any replica.
+    start: i64,
+    /// The high watermark and size of each replica at its last step, and the number of records
+    /// that it lacked at its last check.
+    replicas: BTreeMap<i32, ((i64, Option<u64>), i64)>,
+}
+
+impl Model {
+    /// Whether compaction may have removed the record at `offset` by `now`.
+    fn may_be_absent(&self, offset: i64, now: u64) -> bool {
+        let Some(logged) = self.log.records.get(&offset) else {
+            return true;
+        };
+        let committed = self.committed_at.range(offset + 1..).next();
+        let is_expired = committed.is_some_and(|(_, at)| now - at >= self.delete_retention);
+        match logged.visibility {
+            Visibility::Pending => false,
+            Visibility::Aborted => true,
+            Visibility::Marker => is_expired,
+            Visibility::Visible => {
+                self.log.is_superseded(offset) || logged.record.value.is_none() && is_expired
+            }
+        }
+    }
+
+    /// Checks a record that follows `from` in a replica or a read.
+    pub(crate) fn check_next(
+        &self,
+        from: i64,
+        (offset, record): (i64, &StoredRecord),
+        now: u64,
+    ) -> Result<(), String> {
+        self.check_absent(from.max(self.start)..offset, now)?;
+        match self.log.records.get(&offset).map(|it| &it.record) {
+            Some(committed) if committed == record => Ok(()),
+            committed => Err(format!(
+                "offset {offset} has {record:?}, but {committed:?} was committed"
+            )),
+        }
+    }
+
+    fn check_absent(&self, offsets: std::ops::Range<i64>, now: u64) -> Result<(), String> {
+        match offsets
+            .into_iter()
+            .find(|offset| !self.may_be_absent(*offset, now))
+        {
+            Some(offset) => Err(format!(
+                "offset {offset} is missing: {:?}",
+                self.log.records[&offset]
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the records of a replica from its log start offset up to its high watermark.
+    fn check_replica(
+        &self,
+        replica: &RecordLog,
+        (start, end): (i64, i64),
+        now: u64,
+    ) -> Result<(), String> {
+        let mut next = start;
+        for (&offset, own) in replica.records.range(start..end) {
+            self.check_next(next, (offset, &own.record), now)?;
+            next = offset + 1;
+            let committed = &self.log.records[&offset];
+            if committed.decided_at < end
+                && committed.visibility != Visibility::Pending
+                && committed.visibility != own.visibility
+            {
+                return Err(format!(
+                    "offset {offset} is {:?}, not {:?}",
+                    own.visibility, committed.visibility
+                ));
+            }
+        }
+        self.check_absent(next.max(self.start)..end, now)?;
+        for (key, &own) in replica.last_of_key.iter().filter(|(_, own)| **own >= start) {
+            let last = self.log.last_of_key.get(key).copied().unwrap_or(own);
+            if own < last
+                && self.log.records[&last].decided_at < end
+                && replica.records[&own].record.value.is_some()
+            {
+                return Err(format!(
+                    "key {key:?} has the value of offset {own}, but offset {last} deleted it"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the records up to a new high watermark.
+    fn extend(
+        &mut self,
+        disk: &DiskDevice,
+        dir: &str,
+        high_watermark: i64,
+        now: u64,
+    ) -> Result<(), String> {
+        let (from, mut count) = (self.end.max(self.start), 0);
+        disk.visit_segments(dir, from, |segment| {
+            for (header, batch) in batches(segment)
+                .filter(|(it, _)| (from..high_watermark).contains(&it.last_offset()))
+            {
+                self.log.push(&header, batch);
+                self.end = header.next_offset();
+                count += i64::from(header.records_count) - (from - header.base_offset).max(0);
+            }
+        });
+        self.committed_at.entry(self.end).or_insert(now);
+        match count >= self.end - from {
+            true => Ok(()),
+            false => Err(format!(
+                "a record from offset {from} on was removed before it was committed"
+            )),
+        }
+    }
+
+    /// Checks a replica if the number of its removed records has changed.
+    fn check_if_changed(
+        &mut self,
+        (id, disk): (i32, &DiskDevice),
+        dir: &str,
+        (start, end): (i64, i64),
+        now: u64,
+    ) -> Result<(), String> {
+        let (mut first, mut absent) = (None, end);
+        disk.visit_segments(dir, start, |segment| {
+            for (header, _) in batches(segment).filter(|(it, _)| it.last_offset() < end) {
+                first.get_or_insert(header.base_offset.min(start));
+                absent -= i64::from(header.records_count);
+            }
+        });
+        let (absent, checked) = (
+            first.map_or(0, |first| absent - first),
+            &mut self.replicas.entry(id).or_default().1,
+        );
+        if absent == *checked || start >= end {
+            return Ok(());
+        }
+        let files = disk.dir_contents(dir);
+        if files.is_empty() || files.iter().any(|(name, _)| name.ends_with(".swap")) {
+            return Ok(());
+        }
+        *checked = absent;
+        let mut replica = RecordLog::default();
+        disk.visit_segments(dir, start, |segment| {
+            let committed = batches(segment).filter(|(it, _)| it.last_offset() < end);
+            committed.for_each(|(header, batch)| replica.push(&header, batch));
+        });
+        self.check_replica(&replica, (start, end), now)
+    }
+}
+
+/// The models of the compacted partitions.
+#[derive(Default)]
+pub(super) struct Models {
+    /// By the name of the partition's directory. A topic with such a name is never deleted.
+    pub(super) by_dir: BTreeMap<String, Model>,
+    dirs: BTreeMap<(Uuid, i32), String>,
+    /// If so, a broker's clock may pass a delete horizon at any time.
+    has_clock_faults: bool,
+}
+
+impl Models {
+    pub(super) fn new(has_clock_faults: bool) -> Self {
+        Self {
+            has_clock_faults,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn on_image(&mut self, image: &MetadataImage) {
+        for topic in image.topics() {
+            let config = |key: &str| image.topic_configs(&topic.name).get(key);
+            if !config("cleanup.policy").is_some_and(|policy| policy.contains("compact")) {
+                continue;
+            }
+            let millis = config("delete.retention.ms").and_then(|it| it.parse::<u64>().ok());
+            let millis = millis.filter(|_| !self.has_clock_faults).unwrap_or(0);
+            for index in 0..topic.partition_count() {
+                let dir = self
+                    .dirs
+                    .entry((topic.id, index))
+                    .or_insert_with(|| format!("{}-{index}", topic.name));
+                // A horizon is rounded to milliseconds.
+                self.by_dir.entry(dir.clone()).or_default().delete_retention =
+                    millis.saturating_sub(2).saturating_mul(1_000_000);
+            }
+        }
+    }
+
+    /// Updates the models from the replicas of a broker, and checks those.
+    pub(super) fn on_step(
+        &mut self,
+        broker: &Broker<SimIo>,
+        (id, disk): (i32, &DiskDevice),
+        now: u64,
+    ) -> Result<(), String> {
+        for handle in broker.storage.iter() {
+            let dir = self.dirs.get(&(handle.topic_id(), handle.name().partition));
+            let model = dir.and_then(|dir| self.by_dir.get_mut(dir));
+            let (Some(dir), Some(model), Some(offsets)) = (dir, model, handle.offsets_if_open())
+            else {
+                continue;
+            };
+            let state = (offsets.high_watermark, handle.size());
+            if std::mem::replace(&mut model.replicas.entry(id).or_default().0, state) == state {
+                continue;
+            }
+            let fail = |detail| format!("{dir} on broker {id}: {detail}");
+            model.start = model.start.max(offsets.log_start);
+            if offsets.high_watermark > model.end {
+                model
+                    .extend(disk, dir, offsets.high_watermark, now)
+                    .map_err(fail)?;
+            }
+            let span = (offsets.log_start, offsets.high_watermark.min(model.end));
+            model
+                .check_if_changed((id, disk), dir, span, now)
+                .map_err(fail)?;
+        }
+        Ok(())
+    }
+}

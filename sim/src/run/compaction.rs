@@ -1,0 +1,61 @@
+//! Checks that the cleaner catches up after the faults end.
+
+use std::time::Duration;
+
+use super::harness::Harness;
+use crate::{
+    event::{RecordLog, TopicPartition, batches},
+    server::Server,
+};
+
+/// Covers the back-off after passes that failed during the faults.
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(120);
+
+impl Harness {
+    /// Waits until no key occurs twice in the sealed segments of a log that is cleaned at any
+    /// dirty ratio.
+    pub(super) async fn wait_for_compaction(&self) {
+        let is_eager = |partition: &TopicPartition| {
+            let mut topics = self
+                .scenario()
+                .topics
+                .iter()
+                .filter(|it| it.name == partition.name());
+            topics.any(|it| {
+                it.config
+                    .get("min.cleanable.dirty.ratio")
+                    .is_some_and(|it| it == "0")
+            })
+        };
+        let clock = self.world().clock();
+        let deadline = clock.now() + COMPACTION_TIMEOUT.as_nanos() as u64;
+        for partition in self.keyed_partitions().into_iter().filter(is_eager) {
+            for server in self.servers() {
+                while let Some(offset) = first_superseded(server, &partition) {
+                    if clock.now() > deadline {
+                        let node = server.node().name();
+                        return self.report_stuck(format!(
+                            "{node} has not compacted offset {offset} of {partition} within {COMPACTION_TIMEOUT:?}"
+                        ));
+                    }
+                    clock.sleep(Duration::from_millis(500)).await;
+                }
+            }
+        }
+    }
+}
+
+fn first_superseded(server: &Server, partition: &TopicPartition) -> Option<i64> {
+    let (mut sealed, mut last) = (RecordLog::default(), Vec::new());
+    server
+        .node()
+        .disk()
+        .visit_segments(&partition.to_string(), 0, |segment| {
+            batches(&last).for_each(|(header, batch)| sealed.push(&header, batch));
+            segment.clone_into(&mut last);
+        });
+    let offsets = sealed.records.keys();
+    offsets
+        .copied()
+        .find(|offset| sealed.is_superseded(*offset))
+}
