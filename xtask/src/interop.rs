@@ -34,9 +34,9 @@ use crate::{
 use clocks::Clocks;
 
 const USAGE: &str = "usage: cargo xtask interop [--against ADDRESS | --install] [--full | SUITE...]
-suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, takeover, security, authorization, secure-takeover, kills, picture, loader, hadoop";
+suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, takeover, security, authorization, secure-takeover, compaction, kills, picture, loader, hadoop";
 
-const SUITES: [&str; 19] = [
+const SUITES: [&str; 20] = [
     "python",
     "franz",
     "sarama",
@@ -53,6 +53,7 @@ const SUITES: [&str; 19] = [
     SECURITY,
     AUTHORIZATION,
     SECURE_TAKEOVER,
+    COMPACTION,
     KILLS,
     PICTURE,
     LOADER,
@@ -98,8 +99,11 @@ const SECURITY: &str = "security";
 const AUTHORIZATION: &str = "authorization";
 /// Like [`TAKEOVER`], with SASL_SSL and ACLs on all listeners.
 const SECURE_TAKEOVER: &str = "secure-takeover";
+/// Compacts the same input on Ottla and on Apache Kafka, and restores a Kafka Streams store.
+const COMPACTION: &str = "compaction";
 /// The suites that start their own nodes. They take the binary and a directory.
-const WITH_OWN_NODES: [&str; 7] = [
+const WITH_OWN_NODES: [&str; 8] = [
+    COMPACTION,
     KAFKA_DIR,
     CONFIGS,
     CLUSTER,
@@ -109,7 +113,8 @@ const WITH_OWN_NODES: [&str; 7] = [
     SECURE_TAKEOVER,
 ];
 /// The suites that need Python packages.
-const WITH_PACKAGES: [&str; 6] = [
+const WITH_PACKAGES: [&str; 7] = [
+    COMPACTION,
     "python",
     CLUSTER,
     TAKEOVER,

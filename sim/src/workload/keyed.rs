@@ -56,7 +56,7 @@ pub(crate) async fn run(
     io: SimIo,
     recorder: Recorder,
     plan: KeyedPlan,
-    mut random: SimRandom,
+    random: SimRandom,
     mut stop: watch::Receiver<bool>,
 ) {
     let client = KeyedClient { io, recorder, plan };

@@ -86,7 +86,7 @@ impl Contender {
             Workload::Read(..) => row
                 .moved(scale)
                 .is_none_or(|bytes| bytes < KLITE_RETENTION_BYTES),
-            Workload::Crash { .. } | Workload::Stored(_) => false,
+            Workload::Crash { .. } | Workload::Stored(_) | Workload::Compaction(_) => false,
             _ => true,
         };
         (self == Self::Klite && !is_retained)

@@ -13,6 +13,7 @@
 
 mod clients;
 mod cluster;
+mod compaction;
 mod connection_pool;
 mod contenders;
 mod controller;

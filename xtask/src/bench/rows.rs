@@ -53,6 +53,8 @@ pub(super) enum Workload {
     Metadata(u32),
     /// Time to load a topic into HDFS. This measures the loader, not the broker.
     ToHadoop(Load),
+    /// Time of one pass of the log cleaner over records with this codec.
+    Compaction(&'static str),
     /// Time from process start to the first response, on an empty directory.
     Start,
     /// Start-up time after SIGKILL. The partition holds `stored` GiB before `load` is produced.
@@ -166,6 +168,7 @@ impl Row {
             | Workload::ManyPartitions(_)
             | Workload::Metadata(_)
             | Workload::ToHadoop(_)
+            | Workload::Compaction(_)
             | Workload::Start
             | Workload::Crash { .. }
             | Workload::Stored(_) => Unit::Milliseconds,
@@ -189,6 +192,7 @@ impl Row {
             Workload::ManyPartitions(partitions) | Workload::Metadata(partitions) => *partitions,
             Workload::EndToEnd { .. }
             | Workload::Paced { .. }
+            | Workload::Compaction(_)
             | Workload::Start
             | Workload::Stored(_)
             | Workload::Idle
@@ -546,6 +550,18 @@ pub(super) const ROWS: [Row; 42] = [
         name: "1 TiB stored",
         work: Workload::Stored(1024),
         target: "within 5 % of the row above",
+    },
+    Row {
+        id: "compact",
+        name: "one cleaner pass over 1 GB with a million keys",
+        work: Workload::Compaction("none"),
+        target: "2x Kafka; CPU 1/2",
+    },
+    Row {
+        id: "compact-lz4",
+        name: "the same with lz4",
+        work: Workload::Compaction("lz4"),
+        target: "2x Kafka; CPU 1/2",
     },
     Row {
         id: "client-produce-100",

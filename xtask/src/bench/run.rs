@@ -230,6 +230,7 @@ impl Bench {
                 broker.startup_time().as_secs_f64() * 1e3,
                 &broker,
             )),
+            Workload::Compaction(codec) => self.compaction(&broker, codec),
             Workload::Idle => {
                 run(Command::new("sleep").arg(IDLE_SECONDS))?;
                 Ok(self.memory_of(&broker))

@@ -10,8 +10,8 @@ use std::{
 };
 
 use super::{
-    AUTHORIZATION, CLUSTER, CONFIGS, HADOOP, InteropPaths, KAFKA_DIR, KILLS, LOADER, PICTURE,
-    SECURE_TAKEOVER, SECURITY, TAKEOVER, Tally, WIRE, WITH_OWN_NODES, kills, loader,
+    AUTHORIZATION, CLUSTER, COMPACTION, CONFIGS, HADOOP, InteropPaths, KAFKA_DIR, KILLS, LOADER,
+    PICTURE, SECURE_TAKEOVER, SECURITY, TAKEOVER, Tally, WIRE, WITH_OWN_NODES, kills, loader,
 };
 use crate::{
     broker::Broker,
@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Suites that do not share a broker with others, in start order: the longest first.
-const ISOLATED: [&str; 10] = [
+const ISOLATED: [&str; 11] = [
     HADOOP,
     LOADER,
     KAFKA_DIR,
@@ -28,6 +28,7 @@ const ISOLATED: [&str; 10] = [
     CLUSTER,
     KILLS,
     SECURITY,
+    COMPACTION,
     CONFIGS,
     AUTHORIZATION,
 ];
