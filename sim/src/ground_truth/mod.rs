@@ -276,7 +276,7 @@ impl GroundTruth {
             if let Some(id) = self.cluster.id_of(node) {
                 premature_claim::on_recovery_points(
                     &mut self.cluster,
-                    &mut self.commits,
+                    (&mut self.commits, &self.models),
                     id,
                     &file,
                 );

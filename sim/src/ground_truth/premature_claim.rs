@@ -4,7 +4,7 @@
 use ottla::{broker::Broker, storage::TopicPartition};
 use ottla_core::log::checkpoint::parse_offsets;
 
-use super::{Cluster, Partitions, incomplete_replica::Commits};
+use super::{Cluster, Partitions, incomplete_replica::Commits, wrong_compaction::Models};
 use crate::io::SimIo;
 
 pub(super) const NAME: &str = "premature_claim";
@@ -13,7 +13,7 @@ pub(super) const PROMISE: &str = "A recovery point is durable, acknowledged dele
 /// Checks a `recovery-point-offset-checkpoint` that a node has written.
 pub(super) fn on_recovery_points(
     cluster: &mut Cluster,
-    commits: &mut Commits,
+    (commits, models): (&mut Commits, &Models),
     id: i32,
     file: &[u8],
 ) {
@@ -29,6 +29,7 @@ pub(super) fn on_recovery_points(
         let dir = format!("{topic}-{index}");
         if log.is_some_and(|log| log.log_start < point && point <= log.log_end)
             && !commits.is_durable(cluster, id, &dir, point)
+            && !(models.by_dir.contains_key(&dir) && starts_segment(cluster, id, &dir, point))
         {
             let detail = format!(
                 "node {id} has checkpointed {dir} as synced up to offset {point}, which is not durable"
@@ -36,6 +37,12 @@ pub(super) fn on_recovery_points(
             cluster.report(NAME, id, detail);
         }
     }
+}
+
+/// Whether a durable segment starts at `offset`. The one before may end earlier in a compacted log.
+fn starts_segment(cluster: &Cluster, id: i32, dir: &str, offset: i64) -> bool {
+    let disk = cluster.server(id).map(|server| server.node.disk());
+    disk.is_some_and(|disk| disk.any_safe_copy(dir, offset + 1, |it| it.base_offset == offset))
 }
 
 /// Checks a DeleteRecords response (KIP-107).

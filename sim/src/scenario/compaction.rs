@@ -57,7 +57,7 @@ fn random_cleaner_config(random: &mut SimRandom) -> BTreeMap<String, String> {
     let choices: [(_, &[_]); 6] = [
         ("log.cleaner.backoff.ms", &["200", "500", "1000"]),
         ("log.cleaner.threads", &["", "", "2"]),
-        ("log.cleaner.dedupe.buffer.size", &["", "", "1000"]),
+        ("log.cleaner.io.buffer.load.factor", &["", "", "0.00001"]),
         ("log.cleaner.io.buffer.size", &["", "1024"]),
         (
             "log.cleaner.io.max.bytes.per.second",
