@@ -258,7 +258,7 @@ const MANY: Load = Load {
 };
 
 /// All rows, in the order in which they run.
-pub(super) const ROWS: [Row; 42] = [
+pub(super) const ROWS: [Row; 44] = [
     Row {
         id: "produce-100",
         name: "write 100 B, acks=1, 1 partition",
