@@ -136,6 +136,10 @@ impl Directory {
 
     /// Renames `.swap` files into place, and removes leftovers and orphaned indexes.
     pub(super) fn finish(&mut self, out: &mut Vec<Effect>) {
+        if !self.swaps.is_empty() {
+            // A killed process may not have synced the renames that make the swap complete.
+            out.push(Effect::SyncDir);
+        }
         // An incomplete swap is recognized by its `.cleaned` files, so those go last.
         let incomplete = self
             .leftovers
