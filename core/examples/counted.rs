@@ -120,7 +120,10 @@ impl Driven {
                         _ => changed = Some(id),
                     },
                     Output::Reply { .. } => self.replies += 1,
-                    Output::Reopen { .. } | Output::Fetch(_) | Output::AlterIsr(_) => {
+                    Output::Reopen { .. }
+                    | Output::Fetch(_)
+                    | Output::AlterIsr(_)
+                    | Output::Verify(_) => {
                         unreachable!("nothing fails")
                     }
                 }

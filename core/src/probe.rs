@@ -30,6 +30,7 @@ pub static MACHINES: &[&Machine] = &[
     &crate::group::probe::MACHINE,
     &crate::partition::probe::MACHINE,
     &crate::quorum::probe::MACHINE,
+    &crate::transaction::probe::MACHINE,
 ];
 
 /// The simulator's side. Its methods must not step a machine.

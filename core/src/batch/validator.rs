@@ -158,8 +158,8 @@ pub enum ValidationError {
     /// The header, size or checksum is wrong.
     #[error(transparent)]
     Batch(#[from] BatchError),
-    /// The batch is transactional.
-    #[error("this broker does not serve transactions")]
+    /// The batch is transactional, and has no producer id.
+    #[error("a transactional batch needs a producer id")]
     Transactional,
     /// The request is too old for zstd.
     #[error("zstd requires version {PRODUCE_VERSION_ZSTD} of the Produce request or later")]
@@ -306,7 +306,7 @@ fn check_attributes(
     codec: Compression,
     rules: &Rules,
 ) -> Result<(), ValidationError> {
-    if header.attributes.is_transactional() {
+    if header.attributes.is_transactional() && !header.has_producer_id() {
         return Err(ValidationError::Transactional);
     }
     if codec == Compression::Zstd && rules.produce_version < PRODUCE_VERSION_ZSTD {

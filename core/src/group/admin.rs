@@ -118,12 +118,10 @@ impl GroupShard {
     /// Every partition with an offset in the group, including offsets in flight and in open
     /// transactions.
     fn offsets_to_delete(&self, id: &Str) -> BTreeSet<(Str, i32)> {
-        let durable = self.groups.get(id).into_iter().flat_map(|group| {
-            group.offsets.iter().flat_map(|(topic, partitions)| {
-                partitions
-                    .keys()
-                    .map(move |partition| (topic.clone(), *partition))
-            })
+        let durable = self.offsets.of(id).iter().flat_map(|(topic, partitions)| {
+            partitions
+                .keys()
+                .map(move |partition| (topic.clone(), *partition))
         });
         let in_flight = self.pending_changes().filter_map(|change| match change {
             Change::Offset {
@@ -135,11 +133,9 @@ impl GroupShard {
             _ => None,
         });
         let open = self
-            .open_transactions
-            .values()
-            .flatten()
-            .filter(|pending| pending.group == *id)
-            .map(|pending| (pending.topic.clone(), pending.partition));
+            .offsets
+            .pending_of(id)
+            .map(|(topic, partition)| (topic.clone(), partition));
         durable.chain(in_flight).chain(open).collect()
     }
 }

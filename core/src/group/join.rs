@@ -357,6 +357,7 @@ impl GroupShard {
             }
             Err(_) => {
                 let write = Write {
+                    kind: None,
                     changes: Vec::new(),
                     completion,
                     waiting_fetches: Vec::new(),

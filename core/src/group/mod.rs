@@ -14,10 +14,14 @@
 
 use alloc::{collections::BTreeSet, sync::Arc, vec::Vec};
 
-use bytes::Bytes;
 use ottla_wire::{Str, Uuid};
 
-use crate::time::Instant;
+pub use crate::coordinator::Record;
+use crate::{
+    coordinator::Append,
+    partition::{Verification, VerificationError},
+    time::Instant,
+};
 
 mod admin;
 mod classic;
@@ -25,12 +29,14 @@ mod config;
 mod invariants;
 mod join;
 mod member;
+mod offset_store;
 mod offsets;
 pub(crate) mod probe;
 mod rebalance;
 mod records;
 mod replay;
 pub mod request;
+mod runtime;
 mod shard;
 mod stale_commits;
 mod subscription;
@@ -38,6 +44,7 @@ mod sync;
 #[cfg(test)]
 mod tests;
 mod timer;
+mod transactional;
 mod writes;
 
 pub use classic::GroupState;
@@ -58,23 +65,6 @@ pub struct Client {
     pub host: Str,
     /// When the broker accepted the request's connection.
     pub connected: Instant,
-}
-
-/// A record of the shard's log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
-    /// The key, which starts with a two-byte record type.
-    pub key: Bytes,
-    /// The value, or `None` for a tombstone.
-    pub value: Option<Bytes>,
-}
-
-impl Record {
-    /// An upper bound on the record's size in the log, in bytes.
-    #[must_use]
-    pub fn size(&self) -> usize {
-        self.key.len() + self.value.as_ref().map_or(0, Bytes::len) + records::RECORD_OVERHEAD
-    }
 }
 
 /// An event for [`GroupShard::step`].
@@ -151,6 +141,8 @@ pub enum Input {
     },
     /// The deadline from [`GroupShard::next_timer`] has passed.
     Timer,
+    /// The result of an [`Output::Verify`].
+    Verified(Verification, Result<(), VerificationError>),
 }
 
 /// An action for the driver to perform, in order.
@@ -176,4 +168,13 @@ pub enum Output {
         /// The first offset to keep.
         offset: i64,
     },
+    /// Like [`Output::Append`], for the offsets or the marker of a transaction.
+    AppendTransactional {
+        /// Identifies the append.
+        sequence: u64,
+        /// The batch.
+        append: Append,
+    },
+    /// Ask the transaction coordinator, and report [`Input::Verified`].
+    Verify(Verification),
 }

@@ -14,6 +14,7 @@ use ottla_wire::{Str, Uuid};
 use super::{
     Client, Output, Ticket,
     classic::GroupState,
+    offset_store::GroupOffsets,
     records::StoredOffset,
     request::{
         CommitTopic, FetchedOffset, FetchedTopic, GroupError, OffsetCommit, OffsetDelete,
@@ -110,7 +111,7 @@ impl GroupShard {
         let is_stale = |group: &Group| {
             group
                 .last_commits
-                .is_stale(request, client.connected, &group.offsets)
+                .is_stale(request, client.connected, self.offsets.of(id))
         };
         match self.groups.get(id).is_some_and(is_stale) {
             true => Err(GroupError::NetworkException),
@@ -145,7 +146,7 @@ impl GroupShard {
         }
     }
 
-    fn commit_topic(
+    pub(super) fn commit_topic(
         &self,
         now: Now,
         id: &Str,
@@ -225,16 +226,14 @@ impl GroupShard {
 
     pub(super) fn offset_fetch(&self, request: &OffsetFetch) -> Vec<FetchedTopic> {
         // A group that is being deleted keeps its offsets until their tombstones are durable.
-        let group = self.groups.get(&request.group_id);
+        let group = self.offsets.of(&request.group_id);
         let Some(topics) = &request.topics else {
-            return group
-                .map(|g| self.fetch_all(g, request))
-                .unwrap_or_default();
+            return self.fetch_all(group, request);
         };
         topics
             .iter()
             .map(|(topic, partitions)| {
-                let offsets = group.and_then(|g| g.offsets.get(&topic.name));
+                let offsets = group.get(&topic.name);
                 let fetched = partitions.iter().map(|partition| {
                     let stored = offsets
                         .and_then(|o| o.get(partition))
@@ -249,9 +248,8 @@ impl GroupShard {
             .collect()
     }
 
-    fn fetch_all(&self, group: &Group, request: &OffsetFetch) -> Vec<FetchedTopic> {
+    fn fetch_all(&self, group: &GroupOffsets, request: &OffsetFetch) -> Vec<FetchedTopic> {
         group
-            .offsets
             .iter()
             .map(|(topic, partitions)| FetchedTopic {
                 topic: TopicName {
@@ -275,8 +273,8 @@ impl GroupShard {
         partition: i32,
         stored: Option<&StoredOffset>,
     ) -> FetchedOffset {
-        let unstable = request.require_stable
-            && self.has_open_transaction(&request.group_id, topic, partition);
+        let unstable =
+            request.require_stable && self.offsets.is_pending(&request.group_id, topic, partition);
         match stored.filter(|_| !unstable) {
             Some(stored) => FetchedOffset {
                 partition,
@@ -351,14 +349,15 @@ impl GroupShard {
             }
             let name = topic.detach();
             for partition in partitions {
-                let stored = group
+                let stored = self
                     .offsets
+                    .of(id)
                     .get(topic)
                     .is_some_and(|o| o.contains_key(partition));
                 // An offset that is still in flight is deleted too.
                 if stored
                     || group.pending_writes > 0
-                    || self.has_open_transaction(id, topic, *partition)
+                    || self.offsets.is_pending(id, topic, *partition)
                 {
                     changes.push(Change::Offset {
                         group: id.clone(),
@@ -428,12 +427,12 @@ impl GroupShard {
             {
                 None
             }
-            _ => return group.offsets.is_empty(),
+            _ => return !self.offsets.has_any(id),
         };
         let retention =
             i64::try_from(self.config.offsets_retention.as_millis()).unwrap_or(i64::MAX);
-        let mut all = true;
-        for (topic, partitions) in &group.offsets {
+        let mut all = self.offsets.pending_of(id).next().is_none();
+        for (topic, partitions) in self.offsets.of(id) {
             let subscribed = classic.is_subscribed(topic);
             for (partition, stored) in partitions {
                 // A commit to an empty group restarts that offset's retention.
@@ -443,7 +442,7 @@ impl GroupShard {
                     Some(expires) => now >= expires,
                     None => now.0.saturating_sub(since.0) >= retention,
                 };
-                if is_expired && !subscribed && !self.has_open_transaction(id, topic, *partition) {
+                if is_expired && !subscribed && !self.offsets.is_pending(id, topic, *partition) {
                     changes.push(Change::Offset {
                         group: id.clone(),
                         topic: topic.clone(),

@@ -5,9 +5,9 @@ use crate::probe::{Machine, State, input_kinds};
 
 input_kinds!(Input {
     Committed AppendFailed Loaded LoadedMarker TransactionEnded KnownTopics LoadDone Unload
-    TopicsDeleted Config BatchBytesMax AssignmentLate Timer
+    TopicsDeleted Config BatchBytesMax AssignmentLate Timer Verified
 } Input::Request { request, .. } => request: Request {
-    Join Sync Heartbeat Leave OffsetCommit OffsetFetch OffsetDelete Describe List Delete
+    Join Sync Heartbeat Leave OffsetCommit OffsetFetch OffsetDelete Describe List Delete TxnOffsetCommit Marker
 });
 
 pub(crate) static MACHINE: Machine = Machine {

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use ottla_wire::{
-    EncodeError, Message, Str, Uuid,
+    EncodeError, Str, Uuid,
     group::{
         CoordinatorKey, GroupMetadataKey, GroupMetadataValue, OffsetCommitKey, OffsetCommitValue,
         group_metadata_value::MemberMetadata,
@@ -22,16 +22,13 @@ use super::{
     member::Member,
     request::{CommitPartition, Protocol},
 };
-use crate::{limits::GROUP_APPEND_BYTES_MAX, time::Timestamp};
+use crate::{
+    coordinator::{unversioned, versioned},
+    time::Timestamp,
+};
 
 /// The topic that holds the records of all groups.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
-
-/// The maximum overhead of a record in a batch of up to 1 MiB: length, attributes, timestamp delta,
-/// offset delta, key length, value length and header count.
-pub(super) const RECORD_OVERHEAD: usize = 3 + 1 + 1 + 3 + 3 + 3 + 1;
-
-const _: () = assert!(GROUP_APPEND_BYTES_MAX <= 1 << 20);
 
 /// The partition of [`OFFSETS_TOPIC`] that a group belongs to: Java's `String.hashCode`, made
 /// positive as Kafka does, modulo `offsets.topic.num.partitions`.
@@ -105,17 +102,6 @@ impl StoredOffset {
         }
         versioned(&value, 4)
     }
-}
-
-/// Encodes a value with its version prefix.
-///
-/// Fails if a string is too long for a record. [`super::request::Request::check`] already bounds
-/// requests, so this is a second guard: a string that the check misses must not crash the shard.
-fn versioned<M: Message>(value: &M, version: i16) -> Result<Bytes, EncodeError> {
-    let mut e = ottla_wire::Encoder::new();
-    e.i16(version);
-    value.encode(&mut e, version)?;
-    Ok(e.finish().into_bytes())
 }
 
 /// Encodes an offset record, or its tombstone if `stored` is `None`.
@@ -207,14 +193,6 @@ pub(super) fn parse(record: &Record) -> Parsed {
         Ok(CoordinatorKey::GroupMetadata(key)) => parse_group(&key.group, record.value.as_ref()),
         _ => Parsed::Unknown,
     }
-}
-
-fn unversioned<M: Message>(bytes: &Bytes) -> Option<M> {
-    let mut d = ottla_wire::Decoder::new(bytes.clone());
-    let version = d.i16().ok()?;
-    let value = M::decode(&mut d, version).ok()?;
-    d.finish().ok()?;
-    Some(value)
 }
 
 fn parse_offset(group: &Str, topic: &Str, partition: i32, value: Option<&Bytes>) -> Parsed {

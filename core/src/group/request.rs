@@ -11,7 +11,9 @@ use ottla_wire::{Str, Uuid};
 
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::group::*;
+pub use crate::coordinator::AppendFailure;
 use crate::limits::{GROUP_MEMBER_METADATA_BYTES_MAX, GROUP_PROTOCOLS_MAX, GROUP_STRING_BYTES_MAX};
+use crate::partition::{Claim, Marker, VerificationError};
 
 /// A group error. Each variant is the Kafka error of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -76,6 +78,18 @@ pub enum GroupError {
     /// A string is too long for a record, or the request has too many protocols.
     #[error("the request exceeds a group size limit")]
     InvalidRequest,
+    /// The producer was fenced, or its transaction has ended.
+    #[error("the producer epoch is stale")]
+    InvalidProducerEpoch,
+    /// The transactional id has another producer id.
+    #[error("the producer id does not belong to the transactional id")]
+    InvalidProducerIdMapping,
+    /// A later transaction coordinator has written a marker.
+    #[error("the transaction coordinator's epoch is stale")]
+    TransactionCoordinatorFenced,
+    /// The producer has not added the group to its transaction.
+    #[error("the group was not added to the transaction")]
+    TransactionAbortable,
 }
 
 impl GroupError {
@@ -96,6 +110,9 @@ impl GroupError {
             Self::InvalidSessionTimeout => 26,
             Self::RebalanceInProgress => 27,
             Self::InvalidRequest => 42,
+            Self::InvalidProducerEpoch => 47,
+            Self::InvalidProducerIdMapping => 49,
+            Self::TransactionCoordinatorFenced => 52,
             Self::NonEmptyGroup => 68,
             Self::GroupIdNotFound => 69,
             Self::MemberIdRequired => 79,
@@ -103,25 +120,23 @@ impl GroupError {
             Self::FencedInstanceId => 82,
             Self::GroupSubscribedToTopic => 86,
             Self::UnstableOffsetCommit => 88,
+            Self::TransactionAbortable => 120,
         }
     }
 }
 
-/// Why an append to the offsets partition failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AppendFailure {
-    /// The partition has too few in-sync replicas, or the append timed out.
-    #[error("the append did not become durable in time")]
-    NotAvailable,
-    /// This broker does not lead the partition, or its disk failed.
-    #[error("this broker is not the partition's leader, or its storage failed")]
-    NotLeader,
-    /// The data exceeds the record or batch size limit. Nothing was appended.
-    #[error("the records exceed the partition's size limit")]
-    TooLarge,
-    /// The disk is full. Nothing was appended, and the partition stays online.
-    #[error("the disk is full")]
-    Full,
+impl From<VerificationError> for GroupError {
+    fn from(error: VerificationError) -> Self {
+        match error {
+            VerificationError::Fenced => Self::InvalidProducerEpoch,
+            VerificationError::UnknownProducer => Self::InvalidProducerIdMapping,
+            VerificationError::NotAdded => Self::TransactionAbortable,
+            // Every client retries this, without looking for another group coordinator.
+            VerificationError::Concurrent | VerificationError::Unavailable => {
+                Self::CoordinatorLoadInProgress
+            }
+        }
+    }
 }
 
 impl From<AppendFailure> for GroupError {
@@ -132,6 +147,8 @@ impl From<AppendFailure> for GroupError {
             // retries.
             AppendFailure::NotLeader | AppendFailure::Full => Self::NotCoordinator,
             AppendFailure::TooLarge => Self::UnknownServerError,
+            AppendFailure::ProducerFenced => Self::InvalidProducerEpoch,
+            AppendFailure::CoordinatorFenced => Self::TransactionCoordinatorFenced,
         }
     }
 }
@@ -159,6 +176,21 @@ pub enum Request {
     List(ListGroups),
     /// Deletes the group with this id, and its offsets.
     Delete(Str),
+    /// Commits offsets in a transaction. The response is [`Response::OffsetCommit`].
+    TxnOffsetCommit(TxnOffsetCommit),
+    /// Ends a transaction for all groups of the shard.
+    Marker(Marker),
+}
+
+/// A TxnOffsetCommit request, restricted to topics that exist.
+#[derive(Clone, Debug, PartialEq)]
+pub struct TxnOffsetCommit {
+    /// The member and its offsets.
+    pub commit: OffsetCommit,
+    /// The transaction.
+    pub claim: Claim,
+    /// False only if `transaction.partition.verification.enable` is.
+    pub needs_verification: bool,
 }
 
 /// Whether a record can hold these strings.
@@ -188,7 +220,10 @@ impl Request {
     pub(super) fn check(&self) -> Result<(), GroupError> {
         let fits = match self {
             Self::Join(request) => request.fits(),
-            Self::OffsetCommit(request) => {
+            Self::OffsetCommit(request)
+            | Self::TxnOffsetCommit(TxnOffsetCommit {
+                commit: request, ..
+            }) => {
                 let topics = request.topics.iter().map(|t| &t.topic.name);
                 all_fit(core::iter::once(&request.group_id).chain(topics))
             }
@@ -213,7 +248,8 @@ impl Request {
             }
             Self::Heartbeat(_) => Response::Heartbeat(Err(error)),
             Self::Leave(_) => Response::Leave(Err(error)),
-            Self::OffsetCommit(_) => Response::OffsetCommit(Err(error)),
+            Self::OffsetCommit(_) | Self::TxnOffsetCommit(_) => Response::OffsetCommit(Err(error)),
+            Self::Marker(_) => Response::Marker(Err(error)),
             Self::OffsetFetch(_) => Response::OffsetFetch(Err(error)),
             Self::OffsetDelete(_) => Response::OffsetDelete(Err(error)),
             Self::Describe(_) => Response::Describe(Err(error)),
@@ -246,6 +282,8 @@ pub enum Response {
     List(Result<Vec<GroupListing>, GroupError>),
     /// Success once the tombstones are durable.
     Delete(Result<(), GroupError>),
+    /// Success once the marker is durable.
+    Marker(Result<(), GroupError>),
 }
 
 /// An assignor (or whatever the protocol type calls it) that a member supports.

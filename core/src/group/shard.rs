@@ -14,23 +14,23 @@ use super::{
     classic::{ClassicGroup, GroupState},
     config::GroupConfig,
     member::Member,
+    offset_store::OffsetStore,
     records::StoredOffset,
-    request::{GroupError, JoinResult, Request, Response},
+    request::{GroupError, JoinResult, OffsetCommit, Request, Response},
     stale_commits::LastCommits,
     timer::{TimerKey, TimerReason, Timers},
     writes::{Change, Completion, Pending},
 };
 use crate::{
     limits::{GROUP_APPEND_BYTES_MAX, GROUP_PAUSE_THRESHOLD},
+    partition::Verifier,
     time::{Duration, Instant, Now, Timestamp},
 };
 
-/// A group with its offsets.
+/// A group. Its offsets are in the [`OffsetStore`].
 #[derive(Clone, Debug)]
 pub(super) struct Group {
     pub(super) classic: ClassicGroup,
-    /// The durable offsets, by topic and partition.
-    pub(super) offsets: BTreeMap<Str, BTreeMap<i32, StoredOffset>>,
     /// The members' last commits, durable or not.
     pub(super) last_commits: LastCommits,
     /// The latest durable group metadata record, or `None` if none was written.
@@ -43,18 +43,16 @@ impl Group {
     pub(super) fn new(now: Timestamp) -> Self {
         Self {
             classic: ClassicGroup::new(now),
-            offsets: BTreeMap::new(),
             last_commits: LastCommits::default(),
             record: None,
             pending_writes: 0,
         }
     }
 
-    /// Whether the group can be dropped without losing any state.
+    /// Whether the group has no state besides its offsets.
     fn is_unused(&self) -> bool {
         self.classic.is(GroupState::Empty)
             && self.classic.pending_join.is_empty()
-            && self.offsets.is_empty()
             && self.record.is_none()
             && self.pending_writes == 0
     }
@@ -86,8 +84,8 @@ pub struct GroupShard {
     pub(super) next_sequence: u64,
     /// The batch size limit for appends that may be split.
     pub(super) batch_bytes_max: usize,
-    /// The offsets of open transactions, by producer id.
-    pub(super) open_transactions: BTreeMap<i64, Vec<super::replay::PendingOffset>>,
+    pub(super) offsets: OffsetStore,
+    pub(super) verifier: Verifier<OffsetCommit>,
     /// The ids of all existing topics, and when they were listed. Set only while loading.
     pub(super) known_topics: Option<(Timestamp, Arc<BTreeSet<Uuid>>)>,
     /// Topics deleted while the shard was being loaded.
@@ -109,7 +107,8 @@ impl GroupShard {
             pending: VecDeque::new(),
             next_sequence: 0,
             batch_bytes_max: GROUP_APPEND_BYTES_MAX,
-            open_transactions: BTreeMap::new(),
+            offsets: OffsetStore::default(),
+            verifier: Verifier::default(),
             known_topics: None,
             deleted_while_loading: Vec::new(),
             ended_while_loading: Vec::new(),
@@ -153,11 +152,11 @@ impl GroupShard {
             }
             Input::Loaded {
                 record,
-                offset,
                 producer_id,
+                ..
             } => {
                 if self.phase == Phase::Loading {
-                    self.replay(now, &record, offset, producer_id);
+                    self.replay(now, &record, producer_id);
                 }
             }
             Input::LoadedMarker {
@@ -165,7 +164,7 @@ impl GroupShard {
                 committed,
             } => {
                 if self.phase == Phase::Loading {
-                    self.end_transaction(now, producer_id, committed);
+                    self.offsets.end_transaction(producer_id, committed);
                 }
             }
             Input::TransactionEnded {
@@ -173,7 +172,7 @@ impl GroupShard {
                 committed,
             } => match self.phase {
                 Phase::Loading => self.ended_while_loading.push((producer_id, committed)),
-                Phase::Active => self.transaction_ended(now, producer_id, committed),
+                Phase::Active => self.end_transaction(producer_id, committed),
                 Phase::Unloaded => {}
             },
             Input::KnownTopics(topics) => {
@@ -181,16 +180,10 @@ impl GroupShard {
                     self.known_topics = Some((now.wall, topics));
                 }
             }
-            Input::LoadDone => {
-                if self.phase == Phase::Loading {
-                    self.phase = Phase::Active;
-                    for (producer_id, committed) in core::mem::take(&mut self.ended_while_loading) {
-                        self.end_transaction(now, producer_id, committed);
-                    }
-                    self.on_load_done(now, out);
-                    let deleted = core::mem::take(&mut self.deleted_while_loading);
-                    self.topics_deleted(now, &deleted, out);
-                }
+            Input::LoadDone if self.phase == Phase::Loading => self.activate(now, out),
+            Input::LoadDone => {}
+            Input::Verified(verification, result) => {
+                self.on_verified(now, &verification, result, out)
             }
             Input::Unload => self.unload(out),
             Input::TopicsDeleted(topics) => self.topics_deleted(now, &topics, out),
@@ -206,6 +199,16 @@ impl GroupShard {
         if cfg!(debug_assertions) {
             self.assert_invariants();
         }
+    }
+
+    fn activate(&mut self, now: Now, out: &mut Vec<Output>) {
+        self.phase = Phase::Active;
+        for (producer_id, committed) in core::mem::take(&mut self.ended_while_loading) {
+            self.end_transaction(producer_id, committed);
+        }
+        self.on_load_done(now, out);
+        let deleted = core::mem::take(&mut self.deleted_while_loading);
+        self.topics_deleted(now, &deleted, out);
     }
 
     fn request(
@@ -243,6 +246,10 @@ impl GroupShard {
             Request::OffsetDelete(request) => {
                 return self.offset_delete(now, ticket, &request, out);
             }
+            Request::TxnOffsetCommit(request) => {
+                return self.txn_offset_commit(now, ticket, request, out);
+            }
+            Request::Marker(marker) => return self.write_marker(now, ticket, marker, out),
             Request::Describe(group) => Response::Describe(self.describe(&group)),
             Request::List(filter) => Response::List(Ok(self.list(&filter))),
             Request::Delete(group) => return self.delete(now, ticket, &group, out),
@@ -254,6 +261,7 @@ impl GroupShard {
     /// would re-create the group without its generation.
     pub(super) fn remove_if_unused(&mut self, id: &Str) {
         if self.groups.get(id).is_some_and(Group::is_unused)
+            && !self.offsets.has_any(id)
             && !self.pending_changes().any(|c| c.group() == id)
         {
             self.groups.remove(id);
@@ -298,7 +306,12 @@ impl GroupShard {
                 fail_waiting_requests(member, error, out);
             }
         }
-        self.open_transactions.clear();
+        let response = || Response::OffsetCommit(Err(error));
+        out.extend(self.verifier.drain().map(|ticket| Output::Reply {
+            ticket,
+            response: response(),
+        }));
+        self.offsets = OffsetStore::default();
         self.timers.clear();
     }
 
@@ -378,15 +391,20 @@ impl GroupShard {
                 .any(|(name, id)| name == topic && stored.fits(*id))
         };
         let mut changes: BTreeSet<(Str, Str, i32)> = BTreeSet::new();
-        for (id, group) in &self.groups {
+        for (id, offsets) in self.offsets.iter() {
             for (topic, topic_id) in topics {
-                let partitions = group.offsets.get(topic).into_iter().flatten();
+                let partitions = offsets.get(topic).into_iter().flatten();
                 let is_deleted = partitions.filter(|(_, stored)| stored.fits(*topic_id));
                 changes.extend(
                     is_deleted.map(|(partition, _)| (id.clone(), topic.clone(), *partition)),
                 );
             }
         }
+        let pending = self
+            .offsets
+            .all_pending()
+            .filter(|((_, topic, _), stored)| is_deleted(topic, stored));
+        changes.extend(pending.map(|(key, _)| key.clone()));
         // Oldest first, because the last commit may be for a re-created topic of the same name.
         for change in self.pending_changes() {
             let Change::Offset {
@@ -447,6 +465,7 @@ pub(super) fn to_error_response(response: &Response, error: GroupError) -> Respo
     match response {
         Response::OffsetDelete(_) => Response::OffsetDelete(Err(error)),
         Response::Delete(_) => Response::Delete(Err(error)),
+        Response::Marker(_) => Response::Marker(Err(error)),
         _ => Response::OffsetCommit(Err(error)),
     }
 }

@@ -12,7 +12,11 @@ use super::{
     request::{GroupError, OffsetFetch, Response},
     shard::{GroupShard, to_error_response},
 };
-use crate::time::{Now, Timestamp};
+use crate::{
+    coordinator::Append,
+    partition::{Marker, ProducerIdAndEpoch},
+    time::{Now, Timestamp},
+};
 
 /// A state change that applies once its append is durable.
 #[derive(Clone, Debug)]
@@ -71,9 +75,17 @@ pub(super) enum Completion {
     Replaced(super::join::Replacement),
 }
 
+/// An append's part in a transaction.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Transactional {
+    Offsets(ProducerIdAndEpoch),
+    Marker(Marker),
+}
+
 /// The changes of one append, and the requests that wait for it.
 #[derive(Clone, Debug)]
 pub(super) struct Write {
+    pub(super) kind: Option<Transactional>,
     pub(super) changes: Vec<Change>,
     pub(super) completion: Completion,
     /// OffsetFetch requests that complete with this write, so that a client reads its own commits.
@@ -96,7 +108,19 @@ impl GroupShard {
         completion: Completion,
         out: &mut Vec<Output>,
     ) {
+        self.append_as(now, (None, changes), completion, out);
+    }
+
+    /// Like [`Self::append`], possibly as part of a transaction.
+    pub(super) fn append_as(
+        &mut self,
+        now: Now,
+        (kind, changes): (Option<Transactional>, Vec<Change>),
+        completion: Completion,
+        out: &mut Vec<Output>,
+    ) {
         let write = Write {
+            kind,
             changes,
             completion,
             waiting_fetches: Vec::new(),
@@ -153,8 +177,15 @@ impl GroupShard {
     fn emit(&mut self, records: Vec<Record>, write: Write, out: &mut Vec<Output>) {
         let sequence = self.next_sequence;
         self.next_sequence += 1;
+        let transactional = |append| Output::AppendTransactional { sequence, append };
+        out.push(match write.kind {
+            None => Output::Append { sequence, records },
+            Some(Transactional::Offsets(producer)) => {
+                transactional(Append::Transactional(producer, records))
+            }
+            Some(Transactional::Marker(marker)) => transactional(Append::Marker(marker)),
+        });
         self.pending.push_back(Pending { sequence, write });
-        out.push(Output::Append { sequence, records });
     }
 
     fn take_pending(&mut self, sequence: u64) -> Option<Pending> {
@@ -166,23 +197,52 @@ impl GroupShard {
         }
     }
 
-    pub(super) fn committed(&mut self, now: Now, sequence: u64, out: &mut Vec<Output>) {
-        let Some(pending) = self.take_pending(sequence) else {
-            return;
-        };
-        let Write {
-            changes,
-            completion,
-            waiting_fetches,
-        } = pending.write;
+    /// Applies the changes of a durable append. Returns their groups.
+    fn apply_write(
+        &mut self,
+        now: Now,
+        kind: Option<Transactional>,
+        changes: Vec<Change>,
+    ) -> Vec<Str> {
         self.count_writes(&changes, -1);
         let mut touched: Vec<Str> = Vec::new();
         for change in changes {
             if touched.last() != Some(change.group()) {
                 touched.push(change.group().clone());
             }
-            self.apply(now, change);
+            match (kind, change) {
+                (
+                    Some(Transactional::Offsets(producer)),
+                    Change::Offset {
+                        group,
+                        topic,
+                        partition,
+                        stored: Some(stored),
+                    },
+                ) => {
+                    self.offsets
+                        .apply_pending(producer.id, (group, topic, partition), stored);
+                }
+                (_, change) => self.apply(now, change),
+            }
         }
+        if let Some(Transactional::Marker(marker)) = kind {
+            self.end_transaction(marker.producer.id, marker.commit);
+        }
+        touched
+    }
+
+    pub(super) fn committed(&mut self, now: Now, sequence: u64, out: &mut Vec<Output>) {
+        let Some(pending) = self.take_pending(sequence) else {
+            return;
+        };
+        let Write {
+            kind,
+            changes,
+            completion,
+            waiting_fetches,
+        } = pending.write;
+        let touched = self.apply_write(now, kind, changes);
         match completion {
             Completion::Nothing => {}
             Completion::Reply(ticket, response) => out.push(Output::Reply { ticket, response }),
@@ -190,11 +250,11 @@ impl GroupShard {
                 // The tombstones removed the offsets, unless an earlier batch failed on a full
                 // disk. Only the membership remains to be reset.
                 let mut result = Ok(());
-                if let Some(group) = self.groups.get_mut(&group)
-                    && group.classic.is(GroupState::Dead)
+                if let Some(entry) = self.groups.get_mut(&group)
+                    && entry.classic.is(GroupState::Dead)
                 {
-                    group.classic = ClassicGroup::new(now.wall);
-                    if !group.offsets.is_empty() {
+                    entry.classic = ClassicGroup::new(now.wall);
+                    if self.offsets.has_any(&group) {
                         result = Err(GroupError::CoordinatorNotAvailable);
                     }
                 }
@@ -247,6 +307,7 @@ impl GroupShard {
             changes,
             completion,
             waiting_fetches,
+            ..
         } = write;
         let error = GroupError::from(failure);
         self.count_writes(&changes, -1);

@@ -93,7 +93,7 @@ pub const FINALIZED: [Feature; 6] = [
     feature(GROUP_VERSION, (0, 1), 22).not_served(),
     feature(SHARE_VERSION, (0, 1), 28).not_served(),
     feature(STREAMS_VERSION, (0, 1), 29).not_served(),
-    feature(TRANSACTION_VERSION, (0, 2), 24).not_served(),
+    feature(TRANSACTION_VERSION, (0, 2), 24),
 ];
 
 /// The definition of `kraft.version`, which registrations list in addition to [`FINALIZED`].

@@ -1,12 +1,12 @@
 //! The append path: validation, backpressure and acknowledgement.
 
-use alloc::vec::Vec;
+use alloc::{boxed::Box, vec::Vec};
 
 use bytes::Bytes;
 
 use super::{
-    Acks, Answer, AppendError, AppendOptions, Appended, Condition, Origin, Output, Partition,
-    Ticket, Unwritten,
+    Acks, Answer, AppendError, AppendOptions, Appended, Condition, Marker, Origin, Output,
+    Partition, Ticket, Unwritten, transactional::Unverified,
 };
 use crate::{batch::Batches, log::Append, time::Now};
 
@@ -17,6 +17,9 @@ pub(super) enum Records {
     Raw(Bytes),
     /// The caller has validated them.
     Validated(Batches),
+    /// Like `Validated`, in a transaction that the coordinator may have to confirm.
+    Unverified(Box<Unverified>),
+    Marker(Marker),
 }
 
 impl Records {
@@ -24,6 +27,8 @@ impl Records {
         match self {
             Self::Raw(bytes) => bytes.len(),
             Self::Validated(batch) => batch.bytes().len(),
+            Self::Unverified(write) => write.batch.bytes().len(),
+            Self::Marker(_) => 0,
         }
     }
 }
@@ -84,7 +89,7 @@ impl Partition {
         }
     }
 
-    fn append_and_reply(
+    pub(super) fn append_and_reply(
         &mut self,
         now: Now,
         from: Ticket,
@@ -92,6 +97,9 @@ impl Partition {
         options: AppendOptions,
         out: &mut Vec<Output>,
     ) {
+        if let Records::Unverified(write) = records {
+            return self.append_or_verify(now, from, (write, options), out);
+        }
         match self.try_append(now, records, &options, out) {
             Err(error) => {
                 out.push(Output::Reply {
@@ -115,6 +123,16 @@ impl Partition {
         let bytes = records.len();
         let batches = match (records, options.origin) {
             (Records::Validated(batch), _) => batch,
+            (Records::Unverified(_), _) => {
+                return Err(AppendError::Unverified(
+                    super::VerificationError::Unavailable,
+                ));
+            }
+            (Records::Marker(marker), origin) => {
+                self.admit_marker(&marker)?;
+                // A small `max.message.bytes` must not keep a transaction open.
+                Batches::from_node(marker.batch(now.wall), origin, usize::MAX)?
+            }
             (Records::Raw(raw), Origin::Client) => Batches::from_client(raw, max)?,
             (Records::Raw(raw), Origin::Replication) => Batches::from_leader(raw)?,
             (Records::Raw(raw), origin) => Batches::from_node(raw, origin, max)?,
@@ -146,7 +164,7 @@ impl Partition {
         })
     }
 
-    fn check_writable(&self, options: &AppendOptions) -> Result<(), AppendError> {
+    pub(super) fn check_writable(&self, options: &AppendOptions) -> Result<(), AppendError> {
         let current = self.replication.epoch();
         let is_leader = self.replication.is_leader();
         // Check the role first. A follower is offline while it reopens its log to truncate, and
@@ -222,6 +240,7 @@ impl Partition {
             written
                 .chain(uncommitted)
                 .chain(parked)
+                .chain(self.verifications.verifier.drain())
                 .map(|to| Output::Reply {
                     to,
                     answer: Answer::Appended(Err(error)),

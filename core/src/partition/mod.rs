@@ -17,6 +17,7 @@ mod cleaning;
 mod completion;
 mod config;
 mod deletion;
+mod error_codes;
 mod follower;
 mod invariants;
 mod isr;
@@ -24,7 +25,9 @@ pub(crate) mod probe;
 mod query;
 #[cfg(test)]
 mod tests;
+mod transactional;
 mod types;
+mod verification;
 
 use alloc::{
     boxed::Box,
@@ -42,10 +45,13 @@ pub use follower::{Found, LeaderLog, ReplicaFetch};
 use isr::Isr;
 pub use isr::{IsrAnswer, IsrChange};
 pub use query::{FetchQuery, Fetched};
+pub use transactional::TransactionInput;
 pub use types::{
     Acks, AppendError, AppendOptions, Appended, EffectId, EpochEnd, Isolation, ListedOffset,
     OffsetSpec, Offsets, ProducerView, Producers, QueryError, Ticket, TopicPartition,
 };
+pub(crate) use verification::Verifier;
+pub use verification::{Claim, Marker, ProducerIdAndEpoch, Verification, VerificationError};
 
 pub use crate::batch::Origin;
 use crate::{
@@ -176,6 +182,8 @@ pub enum Input {
     },
     /// An input from the log cleaner.
     Cleaner(CleanerInput),
+    /// A transactional write, or the result of its verification.
+    Transaction(Box<TransactionInput>),
 }
 
 /// An action for the driver to execute.
@@ -211,6 +219,8 @@ pub enum Output {
         /// Records from this offset on count as lost, even if the files contain them.
         cut_to: i64,
     },
+    /// Ask the transaction coordinator, and report [`TransactionInput::Verified`].
+    Verify(Verification),
 }
 
 /// The result of a request, delivered in [`Output::Reply`].
@@ -313,6 +323,7 @@ pub struct Partition {
     /// The leader epoch in which this follower is copying the log from its start.
     copy_epoch: Option<i32>,
     swap: Option<PendingSwap>,
+    verifications: transactional::Verifications,
     isr: Isr,
     /// Effects of the current step.
     effects: Vec<Effect>,
@@ -362,6 +373,7 @@ impl Partition {
             fetch_state: FetchState::NotFollowing,
             copy_epoch: None,
             swap: None,
+            verifications: Default::default(),
             isr: Isr::default(),
             effects: Vec::new(),
             log,
@@ -462,6 +474,7 @@ impl Partition {
             }
             Input::IsrAnswered { to, answer } => self.on_alter_isr_response(now, &to, answer, out),
             Input::DeleteRecords { from, before } => self.delete_records(from, before, out),
+            Input::Transaction(input) => self.on_transaction_input(now, *input, out),
             Input::Cleaner(input) => self.on_cleaner_input(now, input, out),
             Input::Timer => self.timer(now, out),
             Input::Close { from } => self.close(from, out),

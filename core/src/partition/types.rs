@@ -288,6 +288,9 @@ pub enum AppendError {
     /// The log rejected the batches, for example because of producer state. Nothing was appended.
     #[error(transparent)]
     Log(#[from] log::AppendError),
+    /// The transaction coordinator did not confirm the write.
+    #[error(transparent)]
+    Unverified(super::VerificationError),
 }
 
 /// Identifies an effect when the driver reports its completion. Ids increase in push order.

@@ -12,6 +12,7 @@ mod replay;
 mod stale_commits;
 mod static_members;
 mod timeouts;
+mod transactions;
 
 use alloc::{
     collections::{BTreeMap, VecDeque},
@@ -49,6 +50,8 @@ struct Fixture {
     next_ticket: u64,
     /// The accept time of the connection used for requests. The default is newer than any commit.
     connected: Instant,
+    /// Claims that wait for the transaction coordinator.
+    verifications: VecDeque<crate::partition::Verification>,
 }
 
 /// The value of each key in a shard's durable state.
@@ -60,7 +63,7 @@ fn durable_state(shard: &GroupShard) -> BTreeMap<Bytes, Option<Bytes>> {
             .clone()
             .map(|it| records::group_record(id, Some(it)));
         records.extend(membership);
-        for (topic, partitions) in &group.offsets {
+        for (topic, partitions) in shard.offsets.of(id) {
             let offsets = partitions.iter();
             records.extend(
                 offsets.map(|(index, it)| records::offset_record(id, topic, *index, Some(it))),
@@ -118,6 +121,7 @@ impl Fixture {
             responses: BTreeMap::new(),
             next_ticket: 0,
             connected: Instant(u64::MAX),
+            verifications: VecDeque::new(),
         }
     }
 
@@ -133,6 +137,12 @@ impl Fixture {
                     let earlier = self.responses.insert(ticket, response);
                     assert_eq!(earlier, None, "{ticket:?} got two responses");
                 }
+                // `log` has no transactions: `replay.rs` tests how they load.
+                Output::AppendTransactional { sequence, .. } => {
+                    self.next_offset += 1;
+                    self.in_flight.push_back((sequence, Vec::new()));
+                }
+                Output::Verify(verification) => self.verifications.push_back(verification),
                 Output::AdvanceLogStart { .. } => panic!("only the cleaner shortens the log"),
             }
         }
@@ -367,8 +377,7 @@ impl Fixture {
 
     /// The durable offset of t-0, ignoring commits in flight.
     fn durable(&self, group: &str) -> i64 {
-        let group = self.shard.groups.get(group);
-        let offsets = group.and_then(|g| g.offsets.get("t"));
+        let offsets = self.shard.offsets.of(group).get("t");
         offsets.and_then(|o| o.get(&0)).map_or(-1, |o| o.offset)
     }
 

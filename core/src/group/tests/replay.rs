@@ -104,7 +104,7 @@ fn transaction_can_end_during_or_after_loading() {
         let expected = if committed { (2, 3) } else { (1, -1) };
         assert_eq!((f.fetch("g"), f.fetch("h")), expected);
         assert_eq!(f.state("h").is_some(), committed);
-        assert!(f.shard.open_transactions.is_empty());
+        assert!(f.shard.offsets.all_pending().next().is_none());
     }
 }
 

@@ -197,6 +197,9 @@ pub(super) struct World {
     pub(super) fetch: Option<ReplicaFetch>,
     /// The pending ISR change.
     pub(super) proposal: Option<IsrChange>,
+    pub(super) verifications: VecDeque<Verification>,
+    /// The appends that failed.
+    pub(super) rejections: Vec<AppendError>,
     pub(super) disk: Disk,
     pub(super) partition: Partition,
     pub(super) config: PartitionConfig,
@@ -261,6 +264,8 @@ impl World {
             role: AssignedRole::Alone,
             fetch: None,
             proposal: None,
+            verifications: VecDeque::new(),
+            rejections: Vec::new(),
             partition: Partition::open(me, log, config.clone(), 0),
             disk,
             config,
@@ -287,6 +292,7 @@ impl World {
         for output in out {
             match output {
                 Output::Effect { id, effect } => self.queue.push_back((id, effect)),
+                Output::Verify(verification) => self.verifications.push_back(verification),
                 Output::Fetch(fetch) => self.fetch = fetch,
                 Output::AlterIsr(change) => self.proposal = Some(change),
                 Output::Reopen { cut_to } => {
@@ -299,6 +305,9 @@ impl World {
                     let leader_value = self.leader_values.remove(&to);
                     if let Answer::RecordsDeleted(Ok(start)) = answer {
                         self.deleted = self.deleted.max(start);
+                    }
+                    if let Answer::Appended(Err(error)) = answer {
+                        self.rejections.push(error);
                     }
                     if let Answer::Appended(Ok(appended)) = answer {
                         let at = appended.base_offset;

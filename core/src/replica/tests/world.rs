@@ -240,7 +240,9 @@ impl World {
                 answer: Answer::Appended(Ok(appended)),
                 ..
             } => self.acknowledged = appended.last_offset + 1,
-            partition::Output::Reply { .. } | partition::Output::AlterIsr(_) => {}
+            partition::Output::Reply { .. }
+            | partition::Output::AlterIsr(_)
+            | partition::Output::Verify(_) => {}
         }
     }
 

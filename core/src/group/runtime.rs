@@ -1,0 +1,73 @@
+//! [`GroupShard`] as a [`Coordinator`].
+
+use alloc::vec::Vec;
+
+use super::{Client, GroupShard, Input, Output, Request, Response};
+use crate::{
+    coordinator::{self, Append, Coordinator, Entry},
+    partition::Verification,
+    time::{Instant, Now},
+};
+
+impl Coordinator for GroupShard {
+    type Request = (Client, Request);
+    type Response = Response;
+    type Event = Input;
+    type Action = Verification;
+
+    fn on_input(
+        &mut self,
+        now: Now,
+        input: coordinator::Input<Self>,
+        out: &mut Vec<coordinator::Output<Self>>,
+    ) {
+        use coordinator::{Input as In, Output as Out};
+        let input = match input {
+            In::Replayed(Entry::Record {
+                record,
+                offset,
+                producer_id,
+            }) => Input::Loaded {
+                record,
+                offset,
+                producer_id,
+            },
+            In::Replayed(Entry::Marker {
+                producer_id,
+                committed,
+            }) => Input::LoadedMarker {
+                producer_id,
+                committed,
+            },
+            In::LoadDone => Input::LoadDone,
+            In::Request(ticket, (client, request)) => Input::Request {
+                ticket,
+                client,
+                request,
+            },
+            In::Appended(sequence, Ok(offset)) => Input::Committed { sequence, offset },
+            In::Appended(sequence, Err(failure)) => Input::AppendFailed { sequence, failure },
+            In::BatchBytesMax(bytes) => Input::BatchBytesMax(bytes),
+            In::Event(input) => input,
+            In::Timer => Input::Timer,
+            In::Unload => Input::Unload,
+        };
+        let mut outputs = Vec::new();
+        self.step(now, input, &mut outputs);
+        out.extend(outputs.into_iter().filter_map(|output| {
+            Some(match output {
+                Output::Append { sequence, records } => {
+                    Out::Append(sequence, Append::Records(records))
+                }
+                Output::AppendTransactional { sequence, append } => Out::Append(sequence, append),
+                Output::Reply { ticket, response } => Out::Reply(ticket, response),
+                Output::Verify(verification) => Out::Action(verification),
+                Output::AdvanceLogStart { .. } => return None,
+            })
+        }));
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.next_timer().map(|(at, _)| at)
+    }
+}

@@ -1,0 +1,248 @@
+//! Appends of transactional batches and of markers.
+
+use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
+
+use ottla_wire::Str;
+
+use super::{
+    Acks, Answer, AppendError, AppendOptions, Origin, Output, Partition, Ticket,
+    append::Records,
+    verification::{Claim, Marker, ProducerIdAndEpoch, Verification, VerificationError, Verifier},
+};
+use crate::{
+    batch::{BatchHeader, Batches},
+    log::{self, ProducerError},
+    marks,
+    time::Now,
+};
+
+/// The most producers whose rejected first batch a partition remembers.
+const REJECTED_PRODUCERS_MAX: usize = 1024;
+
+/// An input that concerns a transaction.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum TransactionInput {
+    /// Like [`Input::Produce`](super::Input::Produce), for a batch that needs a verification.
+    Produce {
+        /// Receives [`Answer::Appended`].
+        from: Ticket,
+        /// One validated, transactional batch.
+        batch: Batches,
+        /// When the append is acknowledged.
+        acks: Acks,
+        /// The id in the request.
+        transactional_id: Str,
+        /// See [`Claim::adds_partition`].
+        adds_partition: bool,
+    },
+    /// Appends a marker, with acks=all.
+    Marker {
+        /// Receives [`Answer::Appended`].
+        from: Ticket,
+        /// The marker.
+        marker: Marker,
+        /// See [`AppendOptions::expected_leader_epoch`].
+        expected_leader_epoch: Option<i32>,
+    },
+    /// The result of an [`Output::Verify`].
+    Verified(Verification, Result<(), VerificationError>),
+}
+
+/// A transactional batch that has not been verified.
+#[derive(Debug)]
+pub(super) struct Unverified {
+    pub(super) batch: Batches,
+    header: BatchHeader,
+    claim: Claim,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Verifications {
+    pub(super) verifier: Verifier<(Box<Unverified>, AppendOptions)>,
+    /// The base sequence of a batch whose verification failed, until the producer is in the log. A
+    /// later batch must not overtake its retry, although an unknown producer may start anywhere.
+    rejected: BTreeMap<ProducerIdAndEpoch, i32>,
+}
+
+impl Partition {
+    pub(super) fn on_transaction_input(
+        &mut self,
+        now: Now,
+        input: TransactionInput,
+        out: &mut Vec<Output>,
+    ) {
+        match input {
+            TransactionInput::Produce {
+                from,
+                batch,
+                acks,
+                transactional_id,
+                adds_partition,
+            } => {
+                let Some((header, _)) = batch.iter().next() else {
+                    return self.produce(now, from, batch, acks, out);
+                };
+                let producer = ProducerIdAndEpoch {
+                    id: header.producer_id,
+                    epoch: header.producer_epoch,
+                };
+                let claim = Claim {
+                    transactional_id,
+                    producer,
+                    adds_partition,
+                };
+                let options = AppendOptions {
+                    acks,
+                    origin: Origin::Client,
+                    expected_leader_epoch: None,
+                };
+                let records = Records::Unverified(Box::new(Unverified {
+                    batch,
+                    header,
+                    claim,
+                }));
+                self.append(now, from, records, options, out);
+            }
+            TransactionInput::Marker {
+                from,
+                marker,
+                expected_leader_epoch,
+            } => {
+                let options = AppendOptions {
+                    acks: Acks::All,
+                    origin: Origin::Coordinator,
+                    expected_leader_epoch,
+                };
+                self.append(now, from, Records::Marker(marker), options, out);
+            }
+            TransactionInput::Verified(verification, result) => {
+                self.on_verified(now, &verification, result, out)
+            }
+        }
+    }
+
+    /// Appends a batch at once if that cannot start a transaction.
+    pub(super) fn append_or_verify(
+        &mut self,
+        now: Now,
+        from: Ticket,
+        write: (Box<Unverified>, AppendOptions),
+        out: &mut Vec<Output>,
+    ) {
+        let (Unverified { header, claim, .. }, producers) = (&*write.0, self.log.producers());
+        let is_decided = producers.get(header.producer_id).is_some_and(|entry| {
+            let is_open = entry.current_txn_first_offset.is_some();
+            entry.producer_epoch > header.producer_epoch
+                || entry.producer_epoch == header.producer_epoch && is_open
+                || producers.duplicate(header).is_some()
+        });
+        let verifier = &self.verifications.verifier;
+        if is_decided && !verifier.has_writes_of(header.producer_id)
+            || self.check_writable(&write.1).is_err()
+        {
+            return self.append_and_reply(
+                now,
+                from,
+                Records::Validated(write.0.batch),
+                write.1,
+                out,
+            );
+        }
+        let claim = claim.clone();
+        out.extend(
+            self.verifications
+                .verifier
+                .push(from, claim, write)
+                .map(Output::Verify),
+        );
+    }
+
+    fn on_verified(
+        &mut self,
+        now: Now,
+        verification: &Verification,
+        result: Result<(), VerificationError>,
+        out: &mut Vec<Output>,
+    ) {
+        let (released, next) = self
+            .verifications
+            .verifier
+            .on_verified(verification, result.is_ok());
+        if released.is_empty() && next.is_some() {
+            marks::VERIFICATION_REPEATED.reach();
+        }
+        for (from, (write, options)) in released {
+            match result
+                .map_err(AppendError::Unverified)
+                .and_then(|()| self.check_first_sequence(&write))
+            {
+                Ok(()) => {
+                    self.append_and_reply(now, from, Records::Validated(write.batch), options, out)
+                }
+                Err(error) => {
+                    let rejected = &mut self.verifications.rejected;
+                    if rejected.len() >= REJECTED_PRODUCERS_MAX {
+                        rejected.pop_first();
+                    }
+                    let lowest = rejected.entry(write.claim.producer).or_insert(i32::MAX);
+                    *lowest = write.header.base_sequence.min(*lowest);
+                    out.push(Output::Reply {
+                        to: from,
+                        answer: Answer::Appended(Err(error)),
+                    });
+                }
+            }
+        }
+        out.extend(next.map(Output::Verify));
+    }
+
+    /// In `transaction.version` 2, each transaction starts at sequence 0.
+    fn check_first_sequence(
+        &mut self,
+        Unverified { header, claim, .. }: &Unverified,
+    ) -> Result<(), AppendError> {
+        let (producer_id, got) = (header.producer_id, header.base_sequence);
+        let rejected = &mut self.verifications.rejected;
+        let highest = if claim.adds_partition {
+            Some(0)
+        } else {
+            rejected.get(&claim.producer).copied()
+        };
+        if self.log.producers().get(producer_id).is_none()
+            && highest.is_some_and(|highest| got > highest)
+        {
+            return Err(producer_error(ProducerError::OutOfOrderSequence {
+                producer_id,
+                last: -1,
+                got,
+            }));
+        }
+        rejected.remove(&claim.producer);
+        Ok(())
+    }
+
+    /// Rejects a late marker that has the epoch of the producer's next transaction (KIP-1228).
+    pub(super) fn admit_marker(&mut self, marker: &Marker) -> Result<(), AppendError> {
+        let ProducerIdAndEpoch {
+            id: producer_id,
+            epoch,
+        } = marker.producer;
+        let entry = self.log.producers().get(producer_id);
+        let has_open = entry
+            .is_some_and(|it| it.producer_epoch == epoch && it.current_txn_first_offset.is_some());
+        if marker.bumps_epoch && has_open && epoch < i16::MAX {
+            return Err(producer_error(ProducerError::InvalidProducerEpoch {
+                producer_id,
+                current: epoch,
+                got: epoch,
+            }));
+        }
+        self.verifications.verifier.on_marker(marker);
+        Ok(())
+    }
+}
+
+fn producer_error(error: ProducerError) -> AppendError {
+    AppendError::Log(log::AppendError::Producer(error))
+}
