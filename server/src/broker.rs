@@ -27,7 +27,7 @@ pub(crate) use self::{
 pub use crate::compat::broker::*;
 use crate::{
     context::RequestContext,
-    coordinator::Groups,
+    coordinator::{Groups, Transactions},
     metadata::{self, Metadata},
     metrics::Metrics,
     security::{Access, Listeners, Quotas},
@@ -48,6 +48,8 @@ pub struct Broker<I: Io> {
     pub metadata: Metadata<I>,
     /// The groups that this node coordinates.
     pub groups: Groups<I>,
+    /// The transactional ids that this node coordinates.
+    pub(crate) transactions: Transactions<I>,
     /// The cache of incremental fetch sessions (KIP-227).
     pub fetch_sessions: FetchSessions,
     /// The memory budget for fetch responses to consumers.
@@ -77,6 +79,12 @@ impl<I: Io> Broker<I> {
         let authorizer = self.settings.security.authorizer.as_ref();
         let denials = &self.metrics.security.denied_operations;
         Access::new(authorizer, &self.metadata.cache, context, denials)
+    }
+
+    /// Stops all coordinators. Pending requests get NOT_COORDINATOR.
+    pub(crate) fn stop_coordinators(&self) {
+        self.groups.shutdown();
+        self.transactions.shutdown();
     }
 
     /// Applies changed TLS stores, and this node's dynamic TLS configuration.

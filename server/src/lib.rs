@@ -38,6 +38,7 @@ mod replication;
 mod security;
 pub mod settings;
 pub mod storage;
+mod transactions;
 mod validation;
 mod warnings;
 

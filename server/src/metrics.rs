@@ -6,6 +6,9 @@
 
 pub(crate) mod cleaner;
 pub(crate) mod partitions;
+mod transactions;
+
+pub(crate) use transactions::OpenTransactions;
 
 use std::{
     fmt,

@@ -16,9 +16,10 @@ use ottla_wire::Str;
 use crate::{
     broker::{AutoTopicCreation, Broker, FetchSessions, LargeRequests, ResponseMemory, StartError},
     broker_lifecycle::BrokerLifecycle,
-    coordinator::Groups,
+    coordinator::{Groups, Transactions},
     dispatch,
     metadata::{self, Metadata, MetadataSettings},
+    metrics::OpenTransactions,
     metrics::{Metrics, cleaner::Cleaner, partitions::Partitions},
     net::Network,
     replication,
@@ -57,12 +58,14 @@ impl<I: Io> Broker<I> {
             }
         };
         let groups = Groups::new(io.clone(), storage.clone(), settings.groups.clone());
-        let listener_groups = groups.clone();
-        metadata
-            .cache
-            .add_listener(move |image, delta| listener_groups.publish(image, delta));
         let node_id = settings.node_id;
+        let (transactions, jobs) = metadata.cache.with_broker_layers(|_, layers| {
+            Transactions::new(io.clone(), storage.clone(), node_id, layers)
+        });
+        let coordinators = (groups.clone(), transactions.clone());
         metadata.cache.add_listener(move |image, delta| {
+            coordinators.0.publish(image, delta);
+            coordinators.1.publish(image);
             metadata::config_warnings::warn_of_configs(node_id, image, delta);
         });
         let fetch_sessions = FetchSessions::new(
@@ -71,6 +74,7 @@ impl<I: Io> Broker<I> {
         );
         let metrics = Metrics::for_apis(dispatch::SERVED);
         metrics.register_collector(Box::new(Cleaner(storage.clone())));
+        metrics.register_collector(Box::new(OpenTransactions(io.clone(), transactions.clone())));
         metrics.register_collector(Box::new(Partitions {
             metadata: metadata.clone(),
             storage: storage.clone(),
@@ -83,6 +87,7 @@ impl<I: Io> Broker<I> {
             storage,
             metadata,
             groups,
+            transactions,
             fetch_sessions,
             response_memory: ResponseMemory::new(),
             replica_memory: ResponseMemory::new(),
@@ -92,6 +97,7 @@ impl<I: Io> Broker<I> {
             throttle: Mutex::default(),
             metrics,
         });
+        crate::transactions::start(&broker, jobs);
         match broker.listen().await {
             Ok((network, endpoints)) => Ok(RunningBroker {
                 lifecycle: broker.join(endpoints),
@@ -99,7 +105,7 @@ impl<I: Io> Broker<I> {
                 network,
             }),
             Err(error) => {
-                broker.groups.shutdown();
+                broker.stop_coordinators();
                 if let Some(quorum) = broker.metadata.raft.quorum() {
                     quorum.stop().await;
                     quorum.stop_fetching();
@@ -198,13 +204,13 @@ impl<I: Io> RunningBroker<I> {
         }
         // Fail pending rebalance requests first, or they would delay the shutdown. Their members
         // then look for another coordinator.
-        self.broker.groups.shutdown();
+        self.broker.stop_coordinators();
         let metadata = &self.broker.metadata;
         if let Some(quorum) = metadata.raft.quorum() {
             quorum.stop().await;
         }
         self.network.shutdown(&self.broker).await;
-        self.broker.groups.shutdown();
+        self.broker.stop_coordinators();
         let epoch = match &self.lifecycle {
             Some(lifecycle) => lifecycle.epoch(),
             // A standalone node registered itself at start-up.

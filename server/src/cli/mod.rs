@@ -20,6 +20,7 @@ mod size_limit;
 mod storage;
 mod tool;
 mod topic;
+mod txn;
 mod user;
 
 use std::{
@@ -64,6 +65,8 @@ enum Command {
     User(user::UserArgs),
     /// Manages client quotas.
     Quota(quota::QuotaArgs),
+    /// Inspects and aborts transactions.
+    Txn(txn::TxnArgs),
     /// Formats and inspects log directories.
     Storage(storage::StorageArgs),
     /// Writes a completion script for a shell.
@@ -106,6 +109,7 @@ pub(crate) fn run() -> ExitCode {
         Some(Command::Acl(args)) => acl::run(args),
         Some(Command::User(args)) => user::run(args),
         Some(Command::Quota(args)) => quota::run(args),
+        Some(Command::Txn(args)) => txn::run(args),
         Some(Command::Storage(args)) => storage::run(args),
         Some(Command::Completions { shell }) => {
             let mut command = Ottla::command();

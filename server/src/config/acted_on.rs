@@ -7,6 +7,8 @@ use super::{ConfigError, Roles, SecuritySettings, StaticValues, security};
 
 /// The implemented keys, sorted. All other Kafka keys have no effect yet.
 const ACTED_ON: &[&str] = &[
+    "add.partitions.to.txn.retry.backoff.max.ms",
+    "add.partitions.to.txn.retry.backoff.ms",
     "advertised.listeners",
     "authorizer.class.name",
     "auto.create.topics.enable",
@@ -123,10 +125,16 @@ const ACTED_ON: &[&str] = &[
     "share.coordinator.state.topic.replication.factor",
     "share.coordinator.state.topic.segment.bytes",
     "socket.request.max.bytes",
+    "transaction.abort.timed.out.transaction.cleanup.interval.ms",
+    "transaction.max.timeout.ms",
+    "transaction.partition.verification.enable",
+    "transaction.remove.expired.transaction.cleanup.interval.ms",
+    "transaction.state.log.load.buffer.size",
     "transaction.state.log.min.isr",
     "transaction.state.log.num.partitions",
     "transaction.state.log.replication.factor",
     "transaction.state.log.segment.bytes",
+    "transactional.id.expiration.ms",
     "unclean.leader.election.enable",
     "unclean.leader.election.interval.ms",
 ];

@@ -1,10 +1,10 @@
-//! Loads a `__consumer_offsets` partition into the group state machine.
+//! Reads a coordinator's partition.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use ottla_core::{
-    group::{Input, Record},
+    coordinator::{Entry, Record},
     limits::{GROUP_LOAD_BATCH_BYTES_MAX, GROUP_RELOAD_DELAY},
 };
 use ottla_io::Io;
@@ -56,12 +56,12 @@ impl LoadError {
 const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Reads the whole log in chunks of `read_bytes` (at least one batch), and passes each batch's
-/// inputs to `apply`. Returns the end offset; see [`wait_until_committed`].
+/// entries to `apply`. Returns the end offset; see [`wait_until_committed`].
 pub(super) async fn load<I: Io>(
     io: &I,
     handle: &PartitionHandle<I>,
     read_bytes: usize,
-    mut apply: impl FnMut(Vec<Input>),
+    mut apply: impl FnMut(Vec<Entry>),
 ) -> Result<i64, LoadError> {
     let mut offset = handle.log_start();
     let mut missing_since = None;
@@ -108,7 +108,7 @@ pub(super) async fn wait_until_committed<I: Io>(
 fn read_part(
     from: i64,
     bytes: Bytes,
-    apply: &mut impl FnMut(Vec<Input>),
+    apply: &mut impl FnMut(Vec<Entry>),
 ) -> Result<i64, LoadError> {
     let mut next = from;
     for batch in batches(bytes) {
@@ -123,13 +123,13 @@ fn read_part(
                 });
             }
         };
-        apply(inputs(&batch)?);
+        apply(entries(&batch)?);
         next = next.max(batch.next_offset());
     }
     Ok(next)
 }
 
-fn inputs(batch: &BatchView) -> Result<Vec<Input>, LoadError> {
+fn entries(batch: &BatchView) -> Result<Vec<Entry>, LoadError> {
     let header = batch.header();
     let offset = header.base_offset;
     batch
@@ -143,7 +143,7 @@ fn inputs(batch: &BatchView) -> Result<Vec<Input>, LoadError> {
         .attributes
         .is_transactional()
         .then_some(header.producer_id);
-    let mut inputs = Vec::new();
+    let mut entries = Vec::new();
     for record in RecordIter::new(header, &payload) {
         let record = record.map_err(|source| LoadError::Record { offset, source })?;
         let (record_offset, (key, value)) = (record.offset, record.shared(&payload));
@@ -157,19 +157,19 @@ fn inputs(batch: &BatchView) -> Result<Vec<Input>, LoadError> {
                 Some(ControlRecordType::Abort) => false,
                 _ => continue,
             };
-            inputs.push(Input::LoadedMarker {
+            entries.push(Entry::Marker {
                 producer_id: header.producer_id,
                 committed,
             });
         } else if let Some(key) = key {
             // Records without a key carry no state. Kafka skips them too.
             let record = Record { key, value };
-            inputs.push(Input::Loaded {
+            entries.push(Entry::Record {
                 record,
                 offset: record_offset,
                 producer_id,
             });
         }
     }
-    Ok(inputs)
+    Ok(entries)
 }

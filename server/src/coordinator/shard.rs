@@ -1,48 +1,85 @@
-//! One `__consumer_offsets` partition, and the task that drives its group state machine.
+//! The driver of one [`Coordinator`]: a state machine behind a mutex, plus one task. The task loads
+//! the partition, appends the machine's records and fires its timers.
 
 use std::{
     any::Any,
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    future::Future,
+    collections::{BTreeMap, VecDeque},
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
-use bytes::Bytes;
 use futures_util::FutureExt;
 use ottla_core::{
-    batch::BatchError,
-    group::{
-        AppendFailure, Client, GroupError, GroupShard, Input, Output, Record, Request, Response,
-        Ticket,
-    },
+    coordinator::{Append, AppendFailure, Coordinator, Input, Output},
     limits::{BATCH_HEADER_BYTES, GROUP_APPEND_BYTES_MAX, GROUP_RELOAD_DELAY},
-    log,
+    partition::Ticket,
     time::Instant,
 };
 use ottla_io::Io;
-use ottla_wire::{Str, Uuid, records::BatchBuilder};
+use ottla_wire::Uuid;
 use tokio::sync::{
     Notify,
     oneshot::{self, error::TryRecvError},
 };
 
 use super::{
-    GroupSettings,
+    appends::{self, InFlight, classify_append_error},
     load::{load, wait_until_committed},
 };
 use crate::{
     buggify,
-    storage::{Acks, AppendError, AppendOptions, Appended, Origin, PartitionHandle},
+    storage::{AppendError, Appended, PartitionHandle, TopicPartition},
 };
 
-/// A handle to the shard of a partition that this node leads. Clones share the state.
-pub(super) struct Shard<I: Io> {
-    shared: Arc<Shared<I>>,
+/// What one kind of coordinator supplies to the driver.
+pub(super) trait Host: Send + Sync + 'static {
+    type Machine: Coordinator<Request: Send, Response: Send, Event: Send, Action: Send> + Send;
+    const TOPIC: &'static str;
+
+    fn settings(&self) -> ShardSettings;
+
+    fn new_machine(&self, leader_epoch: i32) -> Self::Machine;
+
+    /// Starts an action without blocking. The shard is locked, so `report` must be called later.
+    fn perform(
+        &self,
+        partition: &TopicPartition,
+        action: <Self::Machine as Coordinator>::Action,
+        report: Report<Event<Self>>,
+    );
 }
 
-impl<I: Io> Clone for Shard<I> {
+pub(super) type Event<H> = <<H as Host>::Machine as Coordinator>::Event;
+type Request<H> = <<H as Host>::Machine as Coordinator>::Request;
+type Response<H> = <<H as Host>::Machine as Coordinator>::Response;
+
+/// Passes the result of an action to the machine that requested it, if that still exists.
+pub(crate) type Report<E> = Box<dyn FnOnce(E) + Send>;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ShardSettings {
+    pub(super) node_id: i32,
+    /// How long a request waits for its records to be committed.
+    pub(super) commit_timeout: Duration,
+    pub(super) load_read_bytes: usize,
+}
+
+/// Why a request has no response from the machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Unanswered {
+    /// The machine has panicked.
+    Dropped,
+    /// The request's records may still be committed.
+    TimedOut,
+}
+
+/// A handle to the shard of a partition that this node leads. Clones share the state.
+pub(super) struct Shard<I: Io, H: Host> {
+    shared: Arc<Shared<I, H>>,
+}
+
+impl<I: Io, H: Host> Clone for Shard<I, H> {
     fn clone(&self) -> Self {
         Self {
             shared: Arc::clone(&self.shared),
@@ -50,22 +87,24 @@ impl<I: Io> Clone for Shard<I> {
     }
 }
 
-struct Shared<I: Io> {
+struct Shared<I: Io, H: Host> {
     io: I,
     handle: PartitionHandle<I>,
     leader_epoch: i32,
-    settings: GroupSettings,
-    state: Mutex<State>,
+    host: Arc<H>,
+    state: Mutex<State<H>>,
     /// Wakes the task when records are queued, the next timer is earlier, or the shard stops.
     changed: Notify,
 }
 
-struct State {
-    machine: GroupShard,
-    waiting: BTreeMap<Ticket, oneshot::Sender<Response>>,
+struct State<H: Host> {
+    machine: H::Machine,
+    /// Counts the machines.
+    generation: u64,
+    waiting: BTreeMap<Ticket, oneshot::Sender<Response<H>>>,
     next_ticket: u64,
     /// Appends that the machine requested and that have not started.
-    queue: VecDeque<(u64, Vec<Record>)>,
+    queue: VecDeque<(u64, Append)>,
     /// The time at which the task wakes up next.
     wake_at: Option<Instant>,
     /// The batch size limit that was last passed to the machine.
@@ -76,13 +115,7 @@ struct State {
     /// A panic has invalidated the in-memory state, and the task must create a new machine.
     panicked: bool,
     /// A buffer that is reused between steps.
-    outputs: Vec<Output>,
-}
-
-struct InFlight {
-    /// The sequence number and record count of each machine append in the batch.
-    parts: Vec<(u64, usize)>,
-    done: Pin<Box<dyn Future<Output = Result<Appended, AppendError>> + Send>>,
+    outputs: Vec<Output<H::Machine>>,
 }
 
 /// Why the task stopped driving a loaded machine.
@@ -93,18 +126,19 @@ enum Ended {
     Reload,
 }
 
-impl<I: Io> Shard<I> {
-    /// Starts the task that loads the partition and serves its groups. `topics` are the ids of all
-    /// topics at the time this node became leader.
+impl<I: Io, H: Host> Shard<I, H> {
+    /// Starts the task that loads and serves the partition. Only the first machine gets
+    /// `first_event`.
     pub(super) fn start(
         io: I,
         handle: PartitionHandle<I>,
         leader_epoch: i32,
-        settings: GroupSettings,
-        topics: Arc<BTreeSet<Uuid>>,
+        host: Arc<H>,
+        first_event: Option<Event<H>>,
     ) -> Self {
         let state = Mutex::new(State {
-            machine: GroupShard::new(settings.groups.clone()),
+            machine: host.new_machine(leader_epoch),
+            generation: 0,
             waiting: BTreeMap::new(),
             next_ticket: 0,
             queue: VecDeque::new(),
@@ -119,16 +153,18 @@ impl<I: Io> Shard<I> {
             io,
             handle,
             leader_epoch,
-            settings,
+            host,
             state,
             changed: Notify::new(),
         });
-        // Only on the first load: a reload may find commits for topics created since.
-        shared.step(Input::KnownTopics(topics));
+        first_event
+            .into_iter()
+            .for_each(|event| shared.step(Input::Event(event)));
         let task = Arc::clone(&shared);
-        shared
-            .io
-            .spawn_detached("group-shard", Box::pin(async move { task.serve().await }));
+        shared.io.spawn_detached(
+            "coordinator-shard",
+            Box::pin(async move { task.serve().await }),
+        );
         Self { shared }
     }
 
@@ -149,9 +185,9 @@ impl<I: Io> Shard<I> {
     /// Whether loading has been blocked for longer than the commit timeout, so that its end cannot
     /// be predicted.
     pub(super) fn is_load_stalled(&self) -> bool {
-        let Shared { io, settings, .. } = &*self.shared;
+        let Shared { io, host, .. } = &*self.shared;
         let since = self.shared.lock().stalled_since;
-        since.is_some_and(|since| io.now().monotonic.since(since) > settings.commit_timeout)
+        since.is_some_and(|since| io.now().monotonic.since(since) > host.settings().commit_timeout)
     }
 
     /// Confirms that no other node has become leader of the partition.
@@ -168,35 +204,12 @@ impl<I: Io> Shard<I> {
         self.shared.changed.notify_one();
     }
 
-    pub(super) fn topics_deleted(&self, topics: Vec<(Str, Uuid)>) {
-        self.shared.step(Input::TopicsDeleted(topics));
+    pub(super) fn send(&self, event: Event<H>) {
+        self.shared.step(Input::Event(event));
     }
 
-    /// See `Groups::end_transaction`.
-    pub(super) async fn end_transaction(
-        &self,
-        marker: Bytes,
-        (producer_id, committed): (i64, bool),
-    ) -> Result<(), AppendError> {
-        let options = AppendOptions {
-            acks: Acks::All,
-            origin: Origin::Coordinator,
-            expected_leader_epoch: Some(self.leader_epoch()),
-        };
-        let written = self.shared.handle.append_with(marker, options);
-        let shared = Arc::clone(&self.shared);
-        // Use a separate task: the caller may give up before the marker is durable, and the machine
-        // must still learn of it.
-        let ending = async move {
-            written.await?;
-            shared.step(Input::TransactionEnded {
-                producer_id,
-                committed,
-            });
-            Ok::<_, AppendError>(())
-        };
-        let ended = self.shared.io.spawn("end-transaction", ending);
-        ended.await.unwrap_or(Err(AppendError::Storage))
+    pub(super) fn inspect<T>(&self, read: impl FnOnce(&H::Machine) -> T) -> T {
+        read(&self.shared.lock().machine)
     }
 
     /// Simulates a panic of the machine.
@@ -206,137 +219,113 @@ impl<I: Io> Shard<I> {
             .on_panic(&mut self.shared.lock(), Box::new("for a test"));
     }
 
-    /// Passes a request to the machine and waits for the response.
-    ///
-    /// A write that is not committed within `offsets.commit.timeout.ms` gets
-    /// COORDINATOR_NOT_AVAILABLE, although it may be committed later. An OffsetFetch that waits for
-    /// such a write gets COORDINATOR_LOAD_IN_PROGRESS, the only error on which consumers retry it
-    /// (KAFKA-17267).
-    pub(super) async fn handle_request(&self, client: Client, request: Request) -> Response {
+    /// Passes a request to the machine and waits for the response, at most for the commit timeout
+    /// if `has_timeout`.
+    pub(super) async fn request(
+        &self,
+        request: Request<H>,
+        has_timeout: bool,
+    ) -> Result<Response<H>, Unanswered> {
         let (sender, mut receiver) = oneshot::channel();
-        let not_coordinator = request.error_response(GroupError::NotCoordinator);
-        let timeout_error = match request {
-            Request::OffsetFetch(_) => GroupError::CoordinatorLoadInProgress,
-            _ => GroupError::CoordinatorNotAvailable,
-        };
-        let timeout_response =
-            waits_for_the_log(&request).then(|| request.error_response(timeout_error));
-        let assignment = match &request {
-            Request::Sync(sync) => Some((sync.group_id.detach(), sync.generation_id)),
-            _ => None,
-        };
         let ticket = {
             let mut state = self.shared.lock();
             let ticket = Ticket(state.next_ticket);
             state.next_ticket += 1;
             state.waiting.insert(ticket, sender);
-            self.shared.step_locked(
-                &mut state,
-                Input::Request {
-                    ticket,
-                    client,
-                    request,
-                },
-            );
+            self.shared
+                .step_locked(&mut state, Input::Request(ticket, request));
             ticket
         };
         // Most responses are immediate and need no timer.
-        match receiver.try_recv() {
-            Ok(response) => return response,
-            Err(TryRecvError::Closed) => return not_coordinator,
-            Err(TryRecvError::Empty) => {}
-        }
-        let Some(timeout_response) = timeout_response else {
-            return receiver.await.unwrap_or(not_coordinator);
-        };
-        let timeout = self.shared.settings.commit_timeout;
-        match self.shared.io.timeout(timeout, receiver).await {
-            Some(response) => response.unwrap_or(not_coordinator),
-            None => {
-                self.shared.lock().waiting.remove(&ticket);
-                if let Some((group, generation)) = assignment {
-                    self.shared
-                        .step(Input::AssignmentLate { group, generation });
-                }
-                timeout_response
+        let response = match receiver.try_recv() {
+            Err(TryRecvError::Empty) if has_timeout => {
+                let timeout = self.shared.host.settings().commit_timeout;
+                let Some(response) = self.shared.io.timeout(timeout, receiver).await else {
+                    self.shared.lock().waiting.remove(&ticket);
+                    return Err(Unanswered::TimedOut);
+                };
+                response.ok()
             }
-        }
+            Err(TryRecvError::Empty) => receiver.await.ok(),
+            response => response.ok(),
+        };
+        response.ok_or(Unanswered::Dropped)
     }
 }
 
-/// Whether a request can only be waiting for the log. A JoinGroup waits for other members, and so
-/// does a SyncGroup without assignments.
-fn waits_for_the_log(request: &Request) -> bool {
-    match request {
-        Request::Join(_) => false,
-        Request::Sync(request) => !request.assignments.is_empty(),
-        _ => true,
-    }
-}
-
-impl<I: Io> Shared<I> {
-    fn lock(&self) -> MutexGuard<'_, State> {
+impl<I: Io, H: Host> Shared<I, H> {
+    fn lock(&self) -> MutexGuard<'_, State<H>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn step(&self, input: Input) {
+    fn step(self: &Arc<Self>, input: Input<H::Machine>) {
         self.step_locked(&mut self.lock(), input);
     }
 
     /// Steps the machine. Responses are sent immediately, and appends are queued for the task.
-    fn step_locked(&self, state: &mut State, input: Input) {
+    fn step_locked(self: &Arc<Self>, state: &mut State<H>, input: Input<H::Machine>) {
         if state.panicked {
             state.waiting.clear();
             return;
         }
         let mut outputs = std::mem::take(&mut state.outputs);
         let (now, machine) = (self.io.now(), &mut state.machine);
-        let step = AssertUnwindSafe(|| machine.step(now, input, &mut outputs));
+        let step = AssertUnwindSafe(|| machine.on_input(now, input, &mut outputs));
         if let Err(panic) = catch_unwind(step) {
             return self.on_panic(state, panic);
         }
         for output in outputs.drain(..) {
             match output {
-                Output::Append { sequence, records } => state.queue.push_back((sequence, records)),
-                Output::Reply { ticket, response } => {
+                Output::Append(sequence, append) => state.queue.push_back((sequence, append)),
+                Output::Reply(ticket, response) => {
                     if let Some(sender) = state.waiting.remove(&ticket) {
                         // The client may have disconnected.
                         let _ = sender.send(response);
                     }
                 }
-                Output::AdvanceLogStart { .. } => {}
+                Output::Action(action) => {
+                    self.host
+                        .perform(self.handle.name(), action, self.reporter(state.generation))
+                }
             }
         }
         state.outputs = outputs;
-        let timer = state.machine.next_timer().map(|(at, _)| at);
         // A later timer needs no wake-up: the task wakes, finds nothing due, and sleeps again.
-        let sooner = match (timer, state.wake_at) {
-            (Some(timer), Some(wake_at)) => timer < wake_at,
-            (Some(_), None) => true,
-            (None, _) => false,
-        };
-        if sooner || !state.queue.is_empty() {
+        let is_sooner = |timer| state.wake_at.is_none_or(|wake_at| timer < wake_at);
+        if state.machine.deadline().is_some_and(is_sooner) || !state.queue.is_empty() {
             self.changed.notify_one();
         }
     }
 
-    /// Recovers from a panic, which must not disable the partition's groups permanently. Pending
-    /// requests get NOT_COORDINATOR, and the task reloads the log.
-    fn on_panic(&self, state: &mut State, panic: Box<dyn Any + Send>) {
+    fn reporter(self: &Arc<Self>, generation: u64) -> Report<Event<H>> {
+        let shared = Arc::downgrade(self);
+        Box::new(move |event| {
+            if let Some(shared) = shared.upgrade() {
+                let mut state = shared.lock();
+                if state.generation == generation {
+                    shared.step_locked(&mut state, Input::Event(event));
+                }
+            }
+        })
+    }
+
+    /// Recovers from a panic, which must not disable the partition permanently. Pending requests
+    /// get NOT_COORDINATOR, and the task reloads the log.
+    fn on_panic(&self, state: &mut State<H>, panic: Box<dyn Any + Send>) {
         let partition = self.handle.name();
-        tracing::error!(%partition, "the group coordinator panicked; reloading its groups");
+        tracing::error!(%partition, "the coordinator panicked; reloading its partition");
         state.panicked = true;
         state.waiting.clear();
         state.queue.clear();
         self.changed.notify_one();
         // Rethrow in a separate task. That is harmless in production, but fails a simulator run.
         let raise = async move { resume_unwind(panic) };
-        self.io.spawn_detached("group-shard-panic", Box::pin(raise));
+        self.io.spawn_detached("coordinator-panic", Box::pin(raise));
     }
 
     /// Loads and serves the partition until the shard stops. Reloads it after a panic or an append
     /// with an unknown outcome.
-    async fn serve(&self) {
+    async fn serve(self: &Arc<Self>) {
         loop {
             match AssertUnwindSafe(self.serve_once()).catch_unwind().await {
                 Ok(Ended::Stopped) => return,
@@ -350,14 +339,16 @@ impl<I: Io> Shared<I> {
         }
     }
 
-    async fn serve_once(&self) -> Ended {
+    async fn serve_once(self: &Arc<Self>) -> Ended {
         match self.load().await {
             Ok(()) => self.serve_loaded().await,
             Err(error) => {
                 let partition = self.handle.name();
                 match error.is_not_leader() {
-                    true => tracing::debug!(%partition, "lost leadership while loading the groups"),
-                    false => tracing::error!(%partition, %error, "cannot load the groups"),
+                    true => {
+                        tracing::debug!(%partition, "lost leadership while loading the coordinator")
+                    }
+                    false => tracing::error!(%partition, %error, "cannot load the coordinator"),
                 }
                 self.mark_stalled();
                 Ended::Reload
@@ -366,14 +357,15 @@ impl<I: Io> Shared<I> {
     }
 
     /// Replaces the machine with an empty one. Returns false if the shard is stopped.
-    fn reset(&self) -> bool {
+    fn reset(self: &Arc<Self>) -> bool {
         let mut state = self.lock();
         if state.stopped {
             return false;
         }
         self.step_locked(&mut state, Input::Unload);
         state.queue.clear();
-        state.machine = GroupShard::new(self.settings.groups.clone());
+        state.machine = self.host.new_machine(self.leader_epoch);
+        state.generation += 1;
         state.batch_bytes_max = GROUP_APPEND_BYTES_MAX;
         state.panicked = false;
         true
@@ -384,13 +376,13 @@ impl<I: Io> Shared<I> {
         self.lock().stalled_since.get_or_insert(now);
     }
 
-    async fn load(&self) -> Result<(), super::load::LoadError> {
+    async fn load(self: &Arc<Self>) -> Result<(), super::load::LoadError> {
         self.update_batch_bytes_max(&mut self.lock());
-        let read_bytes = buggify::TINY_GROUP_LOAD.choose(self.settings.load_read_bytes, 1);
-        let end = load(&self.io, &self.handle, read_bytes, |inputs| {
+        let read_bytes = buggify::TINY_GROUP_LOAD.choose(self.host.settings().load_read_bytes, 1);
+        let end = load(&self.io, &self.handle, read_bytes, |entries| {
             let mut state = self.lock();
-            for input in inputs {
-                self.step_locked(&mut state, input);
+            for entry in entries {
+                self.step_locked(&mut state, Input::Replayed(entry));
             }
         })
         .await?;
@@ -401,8 +393,8 @@ impl<I: Io> Shared<I> {
         Ok(())
     }
 
-    async fn serve_loaded(&self) -> Ended {
-        let mut in_flight: Option<InFlight> = None;
+    async fn serve_loaded(self: &Arc<Self>) -> Ended {
+        let mut in_flight = VecDeque::new();
         loop {
             let wake_at = {
                 let mut state = self.lock();
@@ -412,22 +404,22 @@ impl<I: Io> Shared<I> {
                 if state.panicked {
                     return Ended::Reload;
                 }
-                if in_flight.is_none() {
-                    in_flight = self.begin_append(&mut state);
+                if in_flight.is_empty() && !state.queue.is_empty() {
+                    in_flight = self.start_round(&mut state);
                 }
-                state.wake_at = state.machine.next_timer().map(|(at, _)| at);
+                state.wake_at = state.machine.deadline();
                 state.wake_at
             };
             tokio::select! {
                 biased;
-                done = append_finished(&mut in_flight) => {
+                done = first_finished(&mut in_flight) => {
                     buggify::pause!(self.io, LATE_COORDINATOR_COMMIT);
-                    if let Some(ended) = self.report(in_flight.take(), done) {
+                    if let Some(ended) = self.report(in_flight.pop_front(), done) {
                         return ended;
                     }
                 }
-                () = self.changed.notified() => {}
                 () = self.until(wake_at) => self.step(Input::Timer),
+                () = self.changed.notified() => {}
             }
         }
     }
@@ -440,7 +432,7 @@ impl<I: Io> Shared<I> {
     }
 
     /// Passes the batch size limit to the machine if it has changed.
-    fn update_batch_bytes_max(&self, state: &mut State) {
+    fn update_batch_bytes_max(self: &Arc<Self>, state: &mut State<H>) {
         let log = self.handle.config().log;
         let whole = log.max_message_bytes.min(log.segment_bytes) as usize;
         let bytes = GROUP_APPEND_BYTES_MAX.min(whole.saturating_sub(BATCH_HEADER_BYTES));
@@ -450,55 +442,19 @@ impl<I: Io> Shared<I> {
         }
     }
 
-    /// Starts appending as many queued appends as fit in one batch. An oversized append goes alone,
-    /// so that its rejection affects no other.
-    fn begin_append(&self, state: &mut State) -> Option<InFlight> {
-        if !state.queue.is_empty() {
-            self.update_batch_bytes_max(state);
-        }
-        let now = self.io.now().wall.0;
-        let mut batch = BatchBuilder::new();
-        let mut parts = Vec::new();
-        let mut bytes = 0;
-        while let Some((_, records)) = state.queue.front() {
-            let size: usize = records.iter().map(Record::size).sum();
-            if !parts.is_empty() && bytes + size > state.batch_bytes_max {
-                break;
-            }
-            let Some((sequence, records)) = state.queue.pop_front() else {
-                break;
-            };
-            let pushed = records
-                .iter()
-                .try_for_each(|r| batch.push(now, Some(&r.key), r.value.as_deref()));
-            if let Err(error) = pushed {
-                // This needs 2 GiB of records. They are first in their batch, so the failure is
-                // reported in order.
-                tracing::warn!(%error, "a group's records do not fit a batch");
-                let failure = AppendFailure::TooLarge;
-                self.step_locked(state, Input::AppendFailed { sequence, failure });
-                batch = BatchBuilder::new();
-                continue;
-            }
-            bytes += size;
-            parts.push((sequence, records.len()));
-        }
-        if parts.is_empty() {
-            return None;
-        }
-        let options = AppendOptions {
-            acks: Acks::All,
-            origin: Origin::Coordinator,
-            expected_leader_epoch: Some(self.leader_epoch),
-        };
-        // Start the append under the lock, so that the log has the order of the queue.
-        let done = Box::pin(self.handle.append_with(batch.build(), options));
-        Some(InFlight { parts, done })
+    /// The appends start under the lock, so that the log has the order of the queue.
+    fn start_round(self: &Arc<Self>, state: &mut State<H>) -> VecDeque<InFlight> {
+        self.update_batch_bytes_max(state);
+        let (partition, now) = ((&self.handle, self.leader_epoch), self.io.now().wall.0);
+        std::iter::from_fn(|| {
+            appends::start_next(&mut state.queue, partition, state.batch_bytes_max, now)
+        })
+        .collect()
     }
 
     /// Reports the result of an append to the machine.
     fn report(
-        &self,
+        self: &Arc<Self>,
         in_flight: Option<InFlight>,
         done: Result<Appended, AppendError>,
     ) -> Option<Ended> {
@@ -508,17 +464,21 @@ impl<I: Io> Shared<I> {
             Ok(appended) => {
                 let mut offset = appended.base_offset;
                 for (sequence, records) in parts {
-                    self.step_locked(&mut state, Input::Committed { sequence, offset });
+                    self.step_locked(&mut state, Input::Appended(sequence, Ok(offset)));
                     offset += i64::try_from(records).unwrap_or(i64::MAX);
                 }
                 None
             }
             Err(error) => {
-                let partition = self.handle.name();
-                tracing::warn!(%partition, %error, "cannot append to the offsets partition");
                 let (failure, needs_reload) = classify_append_error(&error);
+                if !matches!(
+                    failure,
+                    AppendFailure::ProducerFenced | AppendFailure::CoordinatorFenced
+                ) {
+                    tracing::warn!(partition = %self.handle.name(), %error, "cannot append to the coordinator's partition");
+                }
                 for (sequence, _) in parts {
-                    self.step_locked(&mut state, Input::AppendFailed { sequence, failure });
+                    self.step_locked(&mut state, Input::Appended(sequence, Err(failure)));
                 }
                 needs_reload.then_some(Ended::Reload)
             }
@@ -526,22 +486,9 @@ impl<I: Io> Shared<I> {
     }
 }
 
-/// Maps an append error to the failure that the machine sees, and to whether the shard must reload.
-/// No reload is needed if the append was rejected or rolled back, because the log end is then
-/// known.
-pub(super) fn classify_append_error(error: &AppendError) -> (AppendFailure, bool) {
-    match error {
-        AppendError::NotEnoughReplicas { .. } => (AppendFailure::NotAvailable, false),
-        AppendError::Full => (AppendFailure::Full, false),
-        AppendError::Batch(BatchError::TooLarge { .. })
-        | AppendError::Log(log::AppendError::TooLarge { .. }) => (AppendFailure::TooLarge, false),
-        _ => (AppendFailure::NotLeader, true),
-    }
-}
-
-/// Completes when the append in flight does; never if there is none.
-async fn append_finished(in_flight: &mut Option<InFlight>) -> Result<Appended, AppendError> {
-    match in_flight {
+/// Completes when the oldest append in flight does; never if there is none.
+async fn first_finished(in_flight: &mut VecDeque<InFlight>) -> Result<Appended, AppendError> {
+    match in_flight.front_mut() {
         Some(it) => it.done.as_mut().await,
         None => std::future::pending().await,
     }

@@ -18,15 +18,10 @@ use ottla_core::{
 use ottla_io::real::RealIo;
 use ottla_wire::{
     Uuid,
-    records::{BatchBuilder, ControlRecord, RecordIter, batches},
-    transaction::EndTxnMarker,
+    records::{BatchBuilder, RecordIter, batches},
 };
 
-use super::{
-    GroupSettings,
-    load::load,
-    shard::{Shard, classify_append_error},
-};
+use super::{GroupSettings, appends::classify_append_error, groups::GroupHost, load::load};
 use crate::storage::{
     Acks, AppendError, Isolation, Origin, PartitionConfig, PartitionHandle, Storage,
     StorageSettings, TopicPartition,
@@ -56,7 +51,9 @@ async fn opened_with(
     (storage, handle)
 }
 
-fn started(io: &RealIo, handle: &PartitionHandle<RealIo>, epoch: i32) -> Shard<RealIo> {
+type Shard = super::shard::Shard<RealIo, GroupHost>;
+
+fn started(io: &RealIo, handle: &PartitionHandle<RealIo>, epoch: i32) -> Shard {
     with(io, handle, epoch, GroupSettings::new(1))
 }
 
@@ -65,12 +62,17 @@ fn with(
     handle: &PartitionHandle<RealIo>,
     epoch: i32,
     settings: GroupSettings,
-) -> Shard<RealIo> {
-    Shard::start(io.clone(), handle.clone(), epoch, settings, Arc::default())
+) -> Shard {
+    let host = Arc::new(GroupHost {
+        settings,
+        verifications: Default::default(),
+    });
+    let topics = ottla_core::group::Input::KnownTopics(Arc::default());
+    Shard::start(io.clone(), handle.clone(), epoch, host, Some(topics))
 }
 
 /// Sends a request, and retries while the shard is loading.
-async fn send(shard: &Shard<RealIo>, request: Request) -> Response {
+async fn send(shard: &Shard, request: Request) -> Response {
     loop {
         let response = shard
             .handle_request(Client::default(), request.clone())
@@ -103,7 +105,7 @@ fn commit(group: &str, offset: i64) -> Request {
     })
 }
 
-async fn committed(shard: &Shard<RealIo>, group: &str) -> i64 {
+async fn committed(shard: &Shard, group: &str) -> i64 {
     let request = OffsetFetch {
         group_id: group.into(),
         topics: Some(vec![(
@@ -397,11 +399,16 @@ fn transactional_offsets_become_visible_with_the_commit_marker() {
         written.await.unwrap();
         let shard = started(&io, &handle, EPOCH);
         assert_eq!(committed(&shard, "g").await, 6);
-        let mut marker = BatchBuilder::new().producer(7, 0, -1).transactional(true);
-        let end = ControlRecord::Commit(EndTxnMarker::default());
-        marker.push_control(0, &end).unwrap();
-        let ended = shard.end_transaction(marker.build(), (7, true));
-        ended.await.unwrap();
+        let marker = ottla_core::partition::Marker {
+            producer: ottla_core::partition::ProducerIdAndEpoch { id: 7, epoch: 0 },
+            commit: true,
+            coordinator_epoch: 0,
+            bumps_epoch: false,
+        };
+        assert_eq!(
+            send(&shard, Request::Marker(marker)).await,
+            Response::Marker(Ok(()))
+        );
         assert_eq!(committed(&shard, "g").await, 5);
     });
 }

@@ -12,6 +12,7 @@ use super::{
     limited::Limited,
     screen::{Entries, Verdict, deny, screen},
 };
+use crate::handlers::{add_partitions_to_txn, produce};
 use crate::security::Access;
 
 const TOPIC: ResourceType = ResourceType::TOPIC;
@@ -81,8 +82,30 @@ macro_rules! group_rules {
 
 group_rules! {
     HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, OffsetCommitRequest, OffsetDeleteRequest,
-    SyncGroupRequest
+    SyncGroupRequest, AddOffsetsToTxnRequest, TxnOffsetCommitRequest
 }
+
+/// The request needs Write on its transactional id, and then the other rule applies.
+pub(super) struct Transaction<R>(pub(super) R);
+
+macro_rules! transaction_rules {
+    ($($request:ident),*) => {$(
+        impl<R: Rule<$request>> Rule<$request> for Transaction<R> {
+            fn apply(&self, access: &Access<'_>, request: &mut $request) -> Verdict<$request> {
+                match access.allows(Operation::WRITE, (TRANSACTIONAL_ID, &request.transactional_id)) {
+                    true => self.0.apply(access, request),
+                    false => deny(access.context, request, TRANSACTIONAL_ID.denial()),
+                }
+            }
+        }
+    )*};
+}
+
+transaction_rules!(
+    AddOffsetsToTxnRequest,
+    EndTxnRequest,
+    TxnOffsetCommitRequest
+);
 
 /// Each entry of the request needs an operation on the resource that it names.
 pub(super) struct Each(pub(super) Operation, pub(super) ResourceType);
@@ -148,22 +171,35 @@ impl Configs {
 /// The API has a rule of its own, below.
 pub(super) struct Own;
 
+/// A producer needs Write on the transactional id, and the handler authorizes the topics.
+impl Rule<AddPartitionsToTxnRequest> for Own {
+    fn apply(
+        &self,
+        access: &Access<'_>,
+        request: &mut AddPartitionsToTxnRequest,
+    ) -> Verdict<AddPartitionsToTxnRequest> {
+        if access.context.api_version >= add_partitions_to_txn::FROM_BROKERS {
+            return Cluster(Operation::CLUSTER_ACTION).apply(access, request);
+        }
+        match access.allows(
+            Operation::WRITE,
+            (TRANSACTIONAL_ID, &request.v3_and_below_transactional_id),
+        ) {
+            true => Verdict::Allowed,
+            false => deny(access.context, request, TRANSACTIONAL_ID.denial()),
+        }
+    }
+}
+
 /// A transactional batch needs Write on the transactional id. The handler authorizes the topics.
 impl Rule<ProduceRequest> for Own {
     fn apply(&self, access: &Access<'_>, request: &mut ProduceRequest) -> Verdict<ProduceRequest> {
-        /// The low byte of a batch's attributes, and the flag in it.
-        const TRANSACTIONAL: (usize, u8) = (22, 0x10);
         let mut partitions = request
             .topic_data
             .iter()
             .flat_map(|topic| &topic.partition_data);
-        let is_transactional = partitions.any(|partition| {
-            let attributes = partition
-                .records
-                .as_ref()
-                .and_then(|it| it.get(TRANSACTIONAL.0));
-            attributes.is_some_and(|attributes| attributes & TRANSACTIONAL.1 != 0)
-        });
+        let is_transactional =
+            partitions.any(|it| it.records.as_deref().is_some_and(produce::is_transactional));
         let may_write = |id: &str| access.allows(Operation::WRITE, (TRANSACTIONAL_ID, id));
         match !is_transactional || request.transactional_id.as_deref().is_some_and(may_write) {
             true => Verdict::Allowed,

@@ -60,7 +60,9 @@ top_level! { REQUEST_ENTRIES_MAX:
 
 top_level! { SHORT_REQUEST_ENTRIES_MAX:
     AddRaftVoterRequest (message from 0),
+    AddOffsetsToTxnRequest,
     AllocateProducerIdsRequest,
+    EndTxnRequest,
     ApiVersionsRequest,
     BeginQuorumEpochRequest,
     BrokerHeartbeatRequest,
@@ -218,6 +220,17 @@ per_entry! {
             })
         }),
     }
+    TxnOffsetCommitRequest.topics => topics:
+    |topic, rejection| txn_offset_commit_response::TxnOffsetCommitResponseTopic {
+        name: topic.name,
+        partitions: each(topic.partitions, |partition| {
+            with!(txn_offset_commit_response::TxnOffsetCommitResponsePartition {
+                partition_index: partition.partition_index,
+                error_code: rejection.code,
+            })
+        }),
+    }
+
     WriteTxnMarkersRequest.markers => markers:
     |marker, rejection| write_txn_markers_response::WritableTxnMarkerResult {
         producer_id: marker.producer_id,
@@ -232,6 +245,30 @@ per_entry! {
                 }),
             })
         }),
+    }
+}
+
+impl Limited for AddPartitionsToTxnRequest {
+    fn reject(rejection: &mut Rejection<'_, Self>) -> Option<AddPartitionsToTxnResponse> {
+        use add_partitions_to_txn_response::{
+            AddPartitionsToTxnPartitionResult, AddPartitionsToTxnTopicResult,
+        };
+        // Only the versions that brokers send have a top-level error.
+        let topics = each(rejection.request()?.v3_and_below_topics, |topic| {
+            with!(AddPartitionsToTxnTopicResult {
+                name: topic.name,
+                results_by_partition: each(topic.partitions, |index| {
+                    with!(AddPartitionsToTxnPartitionResult {
+                        partition_index: index,
+                        partition_error_code: rejection.code,
+                    })
+                }),
+            })
+        });
+        Some(with!(AddPartitionsToTxnResponse {
+            error_code: rejection.code,
+            results_by_topic_v3_and_below: topics,
+        }))
     }
 }
 

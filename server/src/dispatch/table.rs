@@ -21,7 +21,7 @@ use ottla_wire::{
 
 use super::{
     Request, RequestError, RequestOutcome, ResponseTo, Started, api_versions,
-    authorization::{Cluster, ClusterOr, Configs, Each, Group, InHandler, Open, Own},
+    authorization::{Cluster, ClusterOr, Configs, Each, Group, InHandler, Open, Own, Transaction},
     encode, envelope,
     forwarding::{
         self, always, briefly, if_deletion_is_enabled, if_tokens_are_allowed, with_catch_up,
@@ -199,8 +199,16 @@ apis! {
         auth Own, quota Time, route local;
     OffsetForLeaderEpoch: OffsetForLeaderEpochRequest, 2..=4, offset_for_leader_epoch::handle,
         auth ClusterOr(CLUSTER_ACTION, Each(DESCRIBE, TOPIC)), quota Time, route local;
+    AddPartitionsToTxn: AddPartitionsToTxnRequest, 0..=5, add_partitions_to_txn::handle,
+        auth Own, quota Time, route local;
+    AddOffsetsToTxn: AddOffsetsToTxnRequest, 0..=4, add_offsets_to_txn::handle,
+        auth Transaction(Group(READ)), quota Time, route local;
+    EndTxn: EndTxnRequest, 0..=5, end_txn::handle,
+        auth Transaction(InHandler), quota Time, route local;
     WriteTxnMarkers: WriteTxnMarkersRequest, 1..=2, write_txn_markers::handle,
         auth ClusterOr(ALTER, Cluster(CLUSTER_ACTION)), quota Exempt, route local;
+    TxnOffsetCommit: TxnOffsetCommitRequest, 0..=5, txn_offset_commit::handle,
+        auth Transaction(Group(READ)), quota Time, route local;
     DescribeAcls: DescribeAclsRequest, 1..=3, describe_acls::handle,
         auth Cluster(DESCRIBE), quota Time, route local;
     CreateAcls: CreateAclsRequest, 1..=3, create_acls::handle,

@@ -1,39 +1,9 @@
 //! Maps storage and controller errors to Kafka's error codes.
 
-use ottla_core::{
-    controller::{RequestError, Response},
-    log::{self, ProducerError},
-};
+use ottla_core::controller::{RequestError, Response};
 use ottla_wire::{ErrorCode, Str};
 
-use crate::storage::{AppendError, MoveError, QueryError, ReadError};
-
-/// The code for an append that was rejected or not acknowledged.
-pub(super) fn of_append(error: &AppendError) -> ErrorCode {
-    match error {
-        AppendError::NotLeader { .. } | AppendError::Closed => ErrorCode::NotLeaderOrFollower,
-        AppendError::WrongLeaderEpoch { expected, current } if expected > current => {
-            ErrorCode::UnknownLeaderEpoch
-        }
-        AppendError::WrongLeaderEpoch { .. } => ErrorCode::FencedLeaderEpoch,
-        AppendError::Gone => ErrorCode::UnknownTopicOrPartition,
-        AppendError::Storage | AppendError::Full => ErrorCode::KafkaStorageError,
-        AppendError::NotEnoughReplicas { .. } => ErrorCode::NotEnoughReplicas,
-        AppendError::Batch(error) => error.code(),
-        AppendError::Log(error) => of_log(error),
-    }
-}
-
-fn of_log(error: &log::AppendError) -> ErrorCode {
-    match error {
-        log::AppendError::Producer(error) => of_producer(error),
-        log::AppendError::InvalidTimestamp { .. } => ErrorCode::InvalidTimestamp,
-        log::AppendError::TooLarge { .. } => ErrorCode::RecordListTooLarge,
-        log::AppendError::OffsetNotRising { .. } | log::AppendError::OffsetsExhausted { .. } => {
-            ErrorCode::UnknownServerError
-        }
-    }
-}
+use crate::storage::{MoveError, QueryError, ReadError};
 
 pub(super) fn of_query(error: &QueryError) -> ErrorCode {
     match error {
@@ -78,17 +48,6 @@ pub(super) fn of_move(error: MoveError) -> ErrorCode {
         MoveError::Offline => ErrorCode::KafkaStorageError,
         MoveError::NotHere => ErrorCode::ReplicaNotAvailable,
         MoveError::NameTooLong => ErrorCode::InvalidTopicException,
-    }
-}
-
-fn of_producer(error: &ProducerError) -> ErrorCode {
-    match error {
-        ProducerError::InvalidProducerEpoch { .. } => ErrorCode::InvalidProducerEpoch,
-        ProducerError::OutOfOrderSequence { .. } => ErrorCode::OutOfOrderSequenceNumber,
-        ProducerError::InvalidTxnState { .. } => ErrorCode::InvalidTxnState,
-        ProducerError::TransactionCoordinatorFenced { .. } => {
-            ErrorCode::TransactionCoordinatorFenced
-        }
     }
 }
 

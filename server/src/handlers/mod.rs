@@ -65,5 +65,9 @@ pub use self::{
         describe_topic_partitions, elect_leaders, list_partition_reassignments,
     },
 };
+pub(crate) use self::{
+    groups::txn_offset_commit,
+    producers::{add_offsets_to_txn, add_partitions_to_txn, end_txn},
+};
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::handlers::*;

@@ -165,7 +165,7 @@ fn encode_logs<I: Io>(
     logs: &[PartitionHandle<I>],
     encoder: &mut DescriptorEncoder<'_>,
 ) -> fmt::Result {
-    let metrics: [(&str, &str, LogGauge<I>); 4] = [
+    let metrics: [(&str, &str, LogGauge<I>); 5] = [
         ("log_start_offset", "First offset of a log", |log| {
             log.log_start()
         }),
@@ -182,6 +182,14 @@ fn encode_logs<I: Io>(
             "replica_lag",
             "Committed records that this replica does not have yet",
             |log| log.lag(),
+        ),
+        (
+            "last_stable_offset_lag",
+            "Committed records that open transactions hide from read_committed consumers",
+            |log| {
+                log.offsets_if_open()
+                    .map_or(0, |it| it.high_watermark - it.last_stable)
+            },
         ),
     ];
     for (name, help, of) in metrics {

@@ -60,6 +60,7 @@ pub(super) struct LogLocation<I: Io> {
     pub(super) anchor_advanced: Arc<Notify>,
     /// Where the partition signals pending requests to other nodes.
     pub(super) outbox: Arc<ReplicaOutbox>,
+    pub(super) verifications: super::Verifications,
     /// The disk space reserved for metadata.
     pub(super) reserves: Arc<Reserves>,
     /// The index of the log directory.
@@ -78,6 +79,7 @@ impl<I: Io> Clone for LogLocation<I> {
             delete_delay: Arc::clone(&self.delete_delay),
             anchor_advanced: Arc::clone(&self.anchor_advanced),
             outbox: Arc::clone(&self.outbox),
+            verifications: self.verifications.clone(),
             reserves: Arc::clone(&self.reserves),
             directory: self.directory,
             is_metadata: self.is_metadata,

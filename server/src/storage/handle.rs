@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use ottla_core::partition::{Marker, TransactionInput};
 use ottla_core::{
     batch::Batches,
     limits::LOG_END_SYNC_TIMEOUT,
@@ -133,6 +134,21 @@ impl<I: Io> PartitionHandle<I> {
         acks: Acks,
     ) -> impl Future<Output = Result<Appended, AppendError>> + Send + 'static {
         self.client_append(move |from| Input::Produce { from, batch, acks })
+    }
+
+    /// Appends a transaction marker, with acks=all.
+    pub(crate) fn append_marker(
+        &self,
+        marker: Marker,
+        expected_leader_epoch: Option<i32>,
+    ) -> impl Future<Output = Result<Appended, AppendError>> + Send + 'static {
+        self.client_append(move |from| {
+            Input::Transaction(Box::new(TransactionInput::Marker {
+                from,
+                marker,
+                expected_leader_epoch,
+            }))
+        })
     }
 
     pub(crate) fn client_append(

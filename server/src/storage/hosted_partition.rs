@@ -2,9 +2,10 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
+use ottla_core::partition::{TransactionInput, Verification};
 use ottla_core::{
     limits::CACHED_READ_POSITIONS_MAX,
     log::Effect,
@@ -68,6 +69,8 @@ pub(super) struct ReplicaState {
     pub(super) pending_isr: Option<IsrChange>,
     /// Signals changes of that, and of the partition's pending fetch.
     outbox: Arc<ReplicaOutbox>,
+    /// Starts a verification, whose result goes to this replica.
+    verify: Box<dyn Fn(Verification) + Send>,
     /// See [`ReplicaState::has_new_anchor`].
     anchor: Option<i64>,
     /// Where sequential fetchers continue: offset, segment and position. The most recent is last.
@@ -138,7 +141,34 @@ impl<I: Io> HostedPartition<I> {
         replica: Replica,
         node_id: i32,
     ) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self::with_self(this, name, topic, location, replica, node_id))
+    }
+
+    fn with_self(
+        this: &Weak<Self>,
+        name: TopicPartition,
+        topic: StoredTopicId,
+        location: LogLocation<I>,
+        replica: Replica,
+        node_id: i32,
+    ) -> Self {
+        let (this, partition, queue) = (
+            Weak::clone(this),
+            name.clone(),
+            location.verifications.clone(),
+        );
+        let verify = move |verification| {
+            let this = Weak::clone(&this);
+            queue.start(&partition, verification, move |verification, result| {
+                let input =
+                    Input::Transaction(Box::new(TransactionInput::Verified(verification, result)));
+                if let Some(this) = this.upgrade() {
+                    this.send(input);
+                }
+            });
+        };
         let state = ReplicaState {
+            verify: Box::new(verify),
             anchor: replica.partition().and_then(Partition::recovery_anchor),
             replica,
             effects: VecDeque::new(),
@@ -151,7 +181,7 @@ impl<I: Io> HostedPartition<I> {
             waiting: BTreeMap::new(),
             next_ticket: 1,
         };
-        Arc::new(Self {
+        Self {
             name,
             topic,
             io: location.io.clone(),
@@ -159,7 +189,7 @@ impl<I: Io> HostedPartition<I> {
             node_id,
             state: Mutex::new(state),
             wakeup: Notify::new(),
-        })
+        }
     }
 
     /// Whether the partition belongs to that topic. Always true for the metadata log, whose
@@ -273,6 +303,7 @@ impl ReplicaState {
                         let _ = waiting.send(answer);
                     }
                 }
+                Output::Verify(verification) => (self.verify)(verification),
                 Output::Fetch(_) => self.outbox.copying.mark_dirty(&self.name),
                 Output::AlterIsr(change) => {
                     self.pending_isr = Some(change);

@@ -33,6 +33,7 @@ mod reserve;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod verifications;
 
 use std::{
     collections::BTreeMap,
@@ -52,6 +53,7 @@ use ottla_core::{
 };
 use ottla_io::{Io, Task};
 
+pub(crate) use self::verifications::{VerificationJob, Verifications};
 pub use self::{
     hosted_partition::Leadership,
     outbox::{PendingRequests, ReplicaFault, ReplicaOutbox},
@@ -134,6 +136,7 @@ struct Shared<I: Io> {
     /// Numbers partitions in the order in which they were opened.
     next_number: AtomicU64,
     outbox: Arc<ReplicaOutbox>,
+    verifications: Verifications,
     me: Weak<Self>,
     /// Set at shutdown, so that the final checkpoints are not overwritten.
     closed: AtomicBool,
@@ -422,6 +425,10 @@ impl<I: Io> Storage<I> {
         &self.shared.outbox
     }
 
+    pub(crate) fn verifications(&self) -> &Verifications {
+        &self.shared.verifications
+    }
+
     /// When this broker last stopped leading a replicated partition. The grace period of a
     /// controlled shutdown starts then.
     pub(crate) fn last_resignation(&self) -> Option<Instant> {
@@ -547,6 +554,7 @@ impl<I: Io> Shared<I> {
             delete_delay: Arc::new(AtomicU64::new(as_millis(self.settings.delete_delay))),
             anchor_advanced: Arc::clone(&directory.anchor_advanced),
             outbox: Arc::clone(&self.outbox),
+            verifications: self.verifications.clone(),
             reserves: Arc::clone(&self.reserves),
             directory: index,
             is_metadata: name.topic.as_ref() == partition_dirs::METADATA_TOPIC,

@@ -73,6 +73,7 @@ impl<I: Io> Storage<I> {
             topics: Default::default(),
             next_number: AtomicU64::new(0),
             outbox: Arc::default(),
+            verifications: Default::default(),
             me: Weak::clone(me),
             closed: AtomicBool::new(false),
             partition_locks: PartitionLocks::default(),

@@ -1,7 +1,7 @@
-//! FindCoordinator (10): which broker coordinates a group.
+//! FindCoordinator (10): which broker coordinates a group or a transactional id.
 //!
-//! The first request creates `__consumer_offsets`. Until `offsets.topic.replication.factor` brokers
-//! are unfenced, clients get `COORDINATOR_NOT_AVAILABLE` and retry.
+//! The first request creates the coordinator's topic. Until there are as many unfenced brokers as
+//! its replication factor, clients get `COORDINATOR_NOT_AVAILABLE` and retry.
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use ottla_core::{
     config::Source,
     group::{OFFSETS_TOPIC, partition_for},
     metadata::{BrokerRegistration, MetadataImage},
+    transaction::TRANSACTION_STATE_TOPIC,
 };
 use ottla_io::Io;
 use ottla_wire::{
@@ -21,7 +22,10 @@ use ottla_wire::{
 use crate::{
     broker::Broker,
     context::RequestContext,
-    handlers::topics::{auto_topic_creation, internal_topics::new_topic},
+    handlers::topics::{
+        auto_topic_creation,
+        internal_topics::{new_topic, replication_key},
+    },
     quorum::Quorum,
 };
 
@@ -42,19 +46,17 @@ pub async fn handle<I: Io>(
     } else {
         vec![request.key]
     };
-    if request.key_type == KEY_TYPE_GROUP {
-        ensure_offsets_topic(broker).await;
+    let topic = match request.key_type {
+        KEY_TYPE_GROUP => Some(OFFSETS_TOPIC),
+        KEY_TYPE_TRANSACTION => Some(TRANSACTION_STATE_TOPIC),
+        _ => None,
+    };
+    if let Some(topic) = topic.filter(|_| !keys.is_empty()) {
+        ensure_topic(broker, topic).await;
     }
-    let find = |key| match request.key_type {
-        KEY_TYPE_GROUP => find(broker, context, key),
-        // Producers fail immediately with this error and message. Given a coordinator, they would
-        // retry InitProducerId until they time out.
-        KEY_TYPE_TRANSACTION => reject(
-            key,
-            ErrorCode::TransactionalIdNotFound,
-            "This version does not support transactions.",
-        ),
-        _ => reject(
+    let find = |key| match topic {
+        Some(topic) => find(broker, context, (topic, key)),
+        None => reject(
             key,
             ErrorCode::InvalidRequest,
             "No coordinator of this type is available.",
@@ -78,8 +80,12 @@ pub async fn handle<I: Io>(
     }
 }
 
-fn find<I: Io>(broker: &Arc<Broker<I>>, context: &RequestContext, key: Str) -> Coordinator {
-    look_up(broker, context, &key).unwrap_or_else(|| {
+fn find<I: Io>(
+    broker: &Arc<Broker<I>>,
+    context: &RequestContext,
+    (topic, key): (&str, Str),
+) -> Coordinator {
+    look_up(broker, context, (topic, &key)).unwrap_or_else(|| {
         reject(
             key,
             ErrorCode::CoordinatorNotAvailable,
@@ -88,11 +94,11 @@ fn find<I: Io>(broker: &Arc<Broker<I>>, context: &RequestContext, key: Str) -> C
     })
 }
 
-/// The leader of the group's offsets partition, with its endpoint on the client's listener.
+/// The leader of the key's partition, with its endpoint on the client's listener.
 fn look_up<I: Io>(
     broker: &Arc<Broker<I>>,
     context: &RequestContext,
-    key: &Str,
+    key: (&str, &Str),
 ) -> Option<Coordinator> {
     let now = broker.io.now().monotonic;
     let is_suspected = |other: &BrokerRegistration| {
@@ -110,10 +116,10 @@ fn look_up<I: Io>(
 fn coordinator(
     image: &MetadataImage,
     listener: &str,
-    key: &Str,
+    (topic, key): (&str, &Str),
     is_suspected: impl Fn(&BrokerRegistration) -> bool,
 ) -> Option<Coordinator> {
-    let topic = image.topic(OFFSETS_TOPIC)?;
+    let topic = image.topic(topic)?;
     let leader = topic
         .partition(partition_for(key, topic.partition_count()))?
         .leader()?;
@@ -131,17 +137,17 @@ fn coordinator(
     })
 }
 
-/// Creates the offsets topic if it is missing. If that takes long, the client retries.
-async fn ensure_offsets_topic<I: Io>(broker: &Arc<Broker<I>>) {
-    let exists = broker.metadata.cache.image().topic(OFFSETS_TOPIC).is_some();
+/// Creates a coordinator's topic if it is missing. If that takes long, the client retries.
+pub(crate) async fn ensure_topic<I: Io>(broker: &Arc<Broker<I>>, name: &'static str) {
+    let exists = broker.metadata.cache.image().topic(name).is_some();
     if exists {
         return;
     }
-    let mut topic = new_topic(&broker.metadata, &Str::from_static(OFFSETS_TOPIC));
+    let mut topic = new_topic(&broker.metadata, &Str::from_static(name));
     // The default of 3 is lowered for a cluster that may never grow. A configured value is not, and
     // neither is the default where other nodes vote: their brokers may still be starting.
     let is_default = broker.metadata.cache.with_broker_layers(|_, layers| {
-        let found = layers.broker("offsets.topic.replication.factor");
+        let found = layers.broker(replication_key(name).unwrap_or_default());
         found.iter().all(|found| found.source == Source::Default)
     });
     let voters = broker.metadata.raft.quorum().map(Quorum::voters);
@@ -214,7 +220,9 @@ mod tests {
             let mut ignored = MetadataDelta::default();
             image.replay(&record, &mut ignored).unwrap();
             [false, true].map(|is_suspected| {
-                let found = coordinator(&image, "CLIENTS", &"g".into(), |_| is_suspected);
+                let found = coordinator(&image, "CLIENTS", (OFFSETS_TOPIC, &"g".into()), |_| {
+                    is_suspected
+                });
                 found.map(|found| found.node_id)
             })
         };

@@ -12,3 +12,4 @@ pub mod offset_delete;
 pub mod offset_fetch;
 mod shared;
 pub mod sync_group;
+pub(crate) mod txn_offset_commit;

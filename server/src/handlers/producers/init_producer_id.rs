@@ -1,20 +1,22 @@
 //! InitProducerId (22): assigns a producer id (KIP-98).
 //!
 //! The controller allocates ids in blocks. A block is durable before its first id is used, so no id
-//! is assigned twice. Transactional producers are rejected, because there is no transaction
-//! coordinator.
+//! is assigned twice. The coordinator of a transactional id keeps its producer id, and bumps the
+//! epoch.
 
 use std::sync::Arc;
 
+use ottla_core::{partition::ProducerIdAndEpoch, transaction::Command};
 use ottla_io::Io;
 use ottla_wire::{
     ErrorCode,
     messages::{InitProducerIdRequest, InitProducerIdResponse},
 };
 
+use super::{change, compatible};
 use crate::{broker::Broker, context::RequestContext};
 
-/// Returns a new producer id with epoch 0.
+/// Returns the producer's id and epoch.
 pub async fn handle<I: Io>(
     broker: &Arc<Broker<I>>,
     context: &RequestContext,
@@ -26,12 +28,30 @@ pub async fn handle<I: Io>(
         producer_epoch: -1,
         ..Default::default()
     };
+    let current = match (request.producer_id, request.producer_epoch) {
+        (-1, -1) => None,
+        (-1, _) | (_, -1) => return rejected(ErrorCode::InvalidRequest),
+        (id, epoch) => Some(ProducerIdAndEpoch { id, epoch }),
+    };
     if let Some(id) = &request.transactional_id {
-        return rejected(match id.is_empty() {
-            true => ErrorCode::InvalidRequest,
-            // Kafka's clients retry this error, and it is accurate: no coordinator exists.
-            false => ErrorCode::CoordinatorNotAvailable,
-        });
+        let timeout_ms = request.transaction_timeout_ms;
+        return match change(
+            broker,
+            id,
+            Command::Init {
+                timeout_ms,
+                current,
+            },
+        )
+        .await
+        {
+            Ok(next) => InitProducerIdResponse {
+                producer_id: next.id,
+                producer_epoch: next.epoch,
+                ..Default::default()
+            },
+            Err(code) => rejected(compatible(code, context.api_version >= 4).into()),
+        };
     }
     // An idempotent producer has no epoch to bump at the broker: it gets a new id instead.
     match broker.metadata.controller.next_producer_id().await {

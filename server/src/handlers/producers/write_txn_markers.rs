@@ -1,17 +1,14 @@
 //! WriteTxnMarkers (27): ends transactions in partitions that this broker leads (KIP-98).
 //!
-//! Ottla has no transaction coordinator. A log from Apache Kafka may still have an open
-//! transaction, which blocks `read_committed` consumers. `kafka-transactions.sh abort` ends it with
-//! this API (KIP-664).
+//! Coordinators send it, and so does an operator who aborts a hanging transaction (KIP-664).
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
-use ottla_core::group::OFFSETS_TOPIC;
+use ottla_core::partition::{Marker, ProducerIdAndEpoch};
 use ottla_io::Io;
 use ottla_wire::{
-    ErrorCode, Str,
+    ErrorCode,
     messages::{
         WriteTxnMarkersRequest, WriteTxnMarkersResponse,
         write_txn_markers_request::WritableTxnMarker,
@@ -19,19 +16,11 @@ use ottla_wire::{
             WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
         },
     },
-    records::{BatchBuilder, ControlBuildError, ControlRecord},
-    transaction::EndTxnMarker,
 };
 
 use crate::{
-    broker::Broker,
-    context::RequestContext,
-    handlers::{errors, partition_lookup},
-    storage::{Acks, Origin},
+    broker::Broker, context::RequestContext, storage::TopicPartition, transactions::markers,
 };
-
-/// How long to wait for the ISR to replicate a marker: Kafka's `request.timeout.ms`.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Writes all markers concurrently, and returns an error code for each partition.
 pub async fn handle<I: Io>(
@@ -43,7 +32,11 @@ pub async fn handle<I: Io>(
     for marker in &request.markers {
         for topic in &marker.topics {
             for &partition in &topic.partition_indexes {
-                writing.push(write(broker, marker, &topic.name, partition));
+                writing.push(write(
+                    broker,
+                    marker,
+                    TopicPartition::new(&*topic.name, partition),
+                ));
             }
         }
     }
@@ -73,47 +66,19 @@ pub async fn handle<I: Io>(
     response
 }
 
-/// Writes a marker to one partition, and waits until it is committed.
 async fn write<I: Io>(
-    broker: &Arc<Broker<I>>,
+    broker: &Broker<I>,
     marker: &WritableTxnMarker,
-    topic: &Str,
-    index: i32,
+    partition: TopicPartition,
 ) -> ErrorCode {
-    let partition = match partition_lookup::find(broker, topic, index) {
-        Ok(partition) => partition,
-        Err(code) => return code,
-    };
-    let Ok(batch) = batch_of(marker, broker.io.now().wall.0) else {
-        return ErrorCode::UnknownServerError;
-    };
-    let written = async {
-        if *topic == *OFFSETS_TOPIC {
-            // The coordinator must also resolve the transaction's pending offset commits.
-            let ended = (marker.producer_id, marker.transaction_result);
-            return broker.groups.end_transaction(index, batch, ended).await;
-        }
-        let written = partition.append(batch, Acks::All, Origin::Coordinator);
-        written.await.map(drop)
-    };
-    match broker.io.timeout(COMMIT_TIMEOUT, written).await {
-        Some(Ok(())) => ErrorCode::None,
-        Some(Err(error)) => errors::of_append(&error),
-        None => ErrorCode::RequestTimedOut,
-    }
-}
-
-fn batch_of(marker: &WritableTxnMarker, now: i64) -> Result<Bytes, ControlBuildError> {
-    let end = EndTxnMarker {
+    let marker = Marker {
+        producer: ProducerIdAndEpoch {
+            id: marker.producer_id,
+            epoch: marker.producer_epoch,
+        },
+        commit: marker.transaction_result,
         coordinator_epoch: marker.coordinator_epoch,
+        bumps_epoch: marker.transaction_version >= 2,
     };
-    let record = match marker.transaction_result {
-        true => ControlRecord::Commit(end),
-        false => ControlRecord::Abort(end),
-    };
-    let mut batch = BatchBuilder::new()
-        .producer(marker.producer_id, marker.producer_epoch, -1)
-        .transactional(true);
-    batch.push_control(now, &record)?;
-    Ok(batch.build())
+    markers::write(broker, &partition, marker).await
 }

@@ -10,6 +10,7 @@ use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 use futures_util::future::{BoxFuture, Either, FutureExt, select};
 use ottla_core::{
     batch::{RecordViolation, Rules, ValidationError},
+    partition::{Input, TransactionInput},
     security::acl::Operation,
     time::{Instant, Timestamp},
 };
@@ -29,13 +30,19 @@ use super::leader_hints;
 use crate::{
     broker::Broker,
     context::RequestContext,
-    handlers::{errors, partition_lookup},
+    handlers::{partition_lookup, topics::internal_topics::is_internal},
     storage::{Acks, AppendError, Appended, PartitionHandle, TopicCompression, TopicPartition},
+    transactions::verification,
     validation::{Job, REQUEST_GROWTH_BYTES_MAX, Verdict},
 };
 
 /// The first version that identifies topics by id.
 const TOPIC_IDS: i16 = 13;
+
+/// The first versions that know TRANSACTION_ABORTABLE, and that add their partitions to the
+/// transaction (KIP-890).
+const KNOWS_ABORTABLE: i16 = 11;
+const ADDS_PARTITIONS: i16 = 12;
 
 /// The minimum wait for an acks=all append to a partition with one replica. The request's timeout
 /// bounds the wait for followers; such a partition only waits for the local sync.
@@ -64,6 +71,8 @@ struct Target<I: Io> {
     acks: Acks,
     /// The size of the records as the producer sent them.
     bytes: usize,
+    /// The transactional id, and whether the write adds its partition, if it must be verified.
+    transaction: Option<(Str, bool)>,
 }
 
 /// A partition's index, and its target or the reason why there is none.
@@ -154,7 +163,7 @@ pub async fn handle<I: Io>(
                         }
                     };
                     record_metrics(broker, since, bytes, result.as_ref());
-                    respond(index, result, timestamp_violations)
+                    respond((index, context.api_version), result, timestamp_violations)
                 }
             });
         }
@@ -211,8 +220,13 @@ fn resolve<I: Io>(
                 .map_err(|code| Rejection::new(code, ""))?;
             let records = data.records.unwrap_or_default();
             let (bytes, rules) = (records.len(), rules(&partition, context, now));
+            let transaction = match is_transactional(&records) {
+                true => claim(broker, context, request.transactional_id.as_ref())?,
+                false => None,
+            };
             jobs.push(Job { records, rules });
             Ok(Target {
+                transaction,
                 partition,
                 acks,
                 bytes,
@@ -223,6 +237,33 @@ fn resolve<I: Io>(
         resolved.push((topic.name.detach(), topic.topic_id, partitions));
     }
     (resolved, jobs)
+}
+
+/// Whether the first batch has the transactional flag.
+pub(crate) fn is_transactional(records: &[u8]) -> bool {
+    const ATTRIBUTES_LOW_BYTE: usize = 22;
+    records
+        .get(ATTRIBUTES_LOW_BYTE)
+        .is_some_and(|attributes| attributes & 0x10 != 0)
+}
+
+/// See [`Target::transaction`].
+fn claim<I: Io>(
+    broker: &Broker<I>,
+    context: &RequestContext,
+    id: Option<&Str>,
+) -> Result<Option<(Str, bool)>, Rejection> {
+    let missing = || {
+        Rejection::new(
+            ErrorCode::TransactionalIdAuthorizationFailed,
+            "a transactional batch needs a transactional id",
+        )
+    };
+    let (id, adds_partition) = (
+        id.ok_or_else(missing)?,
+        context.api_version >= ADDS_PARTITIONS,
+    );
+    Ok(verification::is_required(broker, adds_partition).then(|| (id.detach(), adds_partition)))
 }
 
 fn rules<I: Io>(partition: &PartitionHandle<I>, context: &RequestContext, now: Timestamp) -> Rules {
@@ -255,10 +296,25 @@ fn append_all<I: Io>(
             index,
             bytes: target.bytes,
             timestamp_violations: validated.timestamp_violations,
-            appended: target
-                .partition
-                .produce(validated.batch, target.acks)
-                .boxed(),
+            appended: match target.transaction {
+                None => target
+                    .partition
+                    .produce(validated.batch, target.acks)
+                    .boxed(),
+                Some((transactional_id, adds_partition)) => {
+                    let (batch, acks) = (validated.batch, target.acks);
+                    let input = move |from| {
+                        Input::Transaction(Box::new(TransactionInput::Produce {
+                            from,
+                            batch,
+                            acks,
+                            transactional_id,
+                            adds_partition,
+                        }))
+                    };
+                    target.partition.client_append(input).boxed()
+                }
+            },
         })
     };
     let mut entry = |(index, target): Resolved<I>| {
@@ -301,11 +357,7 @@ fn extra_sync_timeout<I: Io>(
 
 /// Rejects writes to internal topics, except from [`ADMIN_CLIENT`].
 fn check_topic(context: &RequestContext, name: Arc<str>) -> Result<Arc<str>, ErrorCode> {
-    let is_internal = matches!(
-        name.as_ref(),
-        "__consumer_offsets" | "__transaction_state" | "__share_group_state"
-    );
-    if is_internal && context.client_id() != ADMIN_CLIENT {
+    if is_internal(&name) && context.client_id() != ADMIN_CLIENT {
         return Err(ErrorCode::InvalidTopicException);
     }
     Ok(name)
@@ -331,7 +383,7 @@ fn record_metrics<I: Io>(
 }
 
 fn respond(
-    index: i32,
+    (index, version): (i32, i16),
     result: Option<Result<Appended, AppendError>>,
     timestamp_violations: Vec<RecordViolation>,
 ) -> PartitionProduceResponse {
@@ -346,7 +398,16 @@ fn respond(
             ..Default::default()
         },
         Some(Err(error)) => {
-            let mut rejection = Rejection::new(errors::of_append(&error), error.to_string());
+            let code = match error.code() {
+                ErrorCode::TransactionAbortable if version < KNOWS_ABORTABLE => {
+                    ErrorCode::InvalidTxnState
+                }
+                ErrorCode::ConcurrentTransactions if version < ADDS_PARTITIONS => {
+                    ErrorCode::NotEnoughReplicas
+                }
+                code => code,
+            };
+            let mut rejection = Rejection::new(code, error.to_string());
             if rejection.code == ErrorCode::InvalidTimestamp {
                 rejection.records = timestamp_violations;
             }

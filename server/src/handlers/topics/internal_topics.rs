@@ -68,6 +68,19 @@ static INTERNAL: [Internal; 3] = [
     },
 ];
 
+/// Whether only coordinators write to the topic.
+pub(crate) fn is_internal(name: &str) -> bool {
+    INTERNAL.iter().any(|internal| internal.name == name)
+}
+
+/// The broker key that sets an internal topic's replication factor.
+pub(crate) fn replication_key(name: &str) -> Option<&'static str> {
+    INTERNAL
+        .iter()
+        .find(|internal| internal.name == name)
+        .map(|internal| internal.replication)
+}
+
 /// The CreateTopics entry for the automatic creation of `name`.
 pub(crate) fn new_topic<I: Io>(metadata: &Metadata<I>, name: &Str) -> CreatableTopic {
     let number = |key: &str| match metadata.cache.broker_value(key) {

@@ -1,0 +1,243 @@
+//! The group coordinator: hosts `ottla_core::group` on `__consumer_offsets`.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use ottla_core::{
+    group::{
+        Client, GroupError, GroupShard, Input, ListGroups, OFFSETS_TOPIC, Request, Response,
+        request::GroupListing,
+    },
+    metadata::{MetadataDelta, MetadataImage},
+    partition::{Marker, Verification},
+};
+use ottla_io::Io;
+use ottla_wire::{Str, Uuid};
+
+use super::{
+    GroupSettings,
+    shard::{Host, Report, Shard, ShardSettings, Unanswered},
+    shards::Shards,
+};
+use crate::storage::{Storage, TopicPartition, Verifications};
+
+pub(super) struct GroupHost {
+    pub(super) settings: GroupSettings,
+    pub(super) verifications: Verifications,
+}
+
+impl Host for GroupHost {
+    type Machine = GroupShard;
+    const TOPIC: &'static str = OFFSETS_TOPIC;
+
+    fn settings(&self) -> ShardSettings {
+        let GroupSettings {
+            node_id,
+            commit_timeout,
+            load_read_bytes,
+            ..
+        } = self.settings;
+        ShardSettings {
+            node_id,
+            commit_timeout,
+            load_read_bytes,
+        }
+    }
+
+    fn new_machine(&self, _: i32) -> GroupShard {
+        GroupShard::new(self.settings.groups.clone())
+    }
+
+    fn perform(
+        &self,
+        partition: &TopicPartition,
+        verification: Verification,
+        report: Report<Input>,
+    ) {
+        self.verifications
+            .start(partition, verification, move |verification, result| {
+                report(Input::Verified(verification, result))
+            });
+    }
+}
+
+/// A handle to this node's group coordinator. Clones share the state.
+pub struct Groups<I: Io> {
+    shards: Arc<Shards<I, GroupHost>>,
+}
+
+impl<I: Io> Clone for Groups<I> {
+    fn clone(&self) -> Self {
+        Self {
+            shards: Arc::clone(&self.shards),
+        }
+    }
+}
+
+impl<I: Io> Groups<I> {
+    /// Creates a coordinator without shards. [`Groups::publish`] starts them.
+    pub fn new(io: I, storage: Storage<I>, settings: GroupSettings) -> Self {
+        let host = GroupHost {
+            settings,
+            verifications: storage.verifications().clone(),
+        };
+        Self {
+            shards: Arc::new(Shards::new(io, storage, host)),
+        }
+    }
+
+    /// The settings that were passed to [`Groups::new`].
+    #[must_use]
+    pub fn settings(&self) -> &GroupSettings {
+        &self.shards.host.settings
+    }
+
+    /// The `__consumer_offsets` partition of a group; `None` until that topic exists.
+    #[must_use]
+    pub fn partition_of(&self, group_id: &str) -> Option<i32> {
+        self.shards.partition_of(group_id)
+    }
+
+    /// Applies a metadata change: loads the partitions that this node now leads, unloads those it
+    /// has lost, and deletes the offsets of deleted topics. Storage must have applied the change
+    /// first.
+    pub fn publish(&self, image: &MetadataImage, delta: &MetadataDelta) {
+        let mut topics: Option<Arc<BTreeSet<Uuid>>> = None;
+        // Only the first load gets these: a reload may find commits for topics created since.
+        self.shards.update(image, || {
+            let topics =
+                topics.get_or_insert_with(|| Arc::new(image.topics().map(|t| t.id).collect()));
+            Some(Input::KnownTopics(Arc::clone(topics)))
+        });
+        let deleted: Vec<(Str, Uuid)> = delta
+            .deleted_topics()
+            .map(|(id, change)| (change.name.clone(), id))
+            .collect();
+        if !deleted.is_empty() {
+            for shard in self.shards.all() {
+                shard.send(Input::TopicsDeleted(deleted.clone()));
+            }
+        }
+    }
+
+    /// Handles a request on the shard that owns `group_id`.
+    pub async fn handle(&self, group_id: &str, client: Client, request: Request) -> Response {
+        match self.shards.of(group_id) {
+            Some(shard) => {
+                // The response comes from memory, and is stale if leadership has moved meanwhile.
+                let reads = matches!(request, Request::OffsetFetch(_));
+                let not_coordinator =
+                    reads.then(|| request.error_response(GroupError::NotCoordinator));
+                let response = shard.handle_request(client, request).await;
+                not_coordinator
+                    .filter(|_| !shard.is_leader())
+                    .unwrap_or(response)
+            }
+            None => request.error_response(GroupError::NotCoordinator),
+        }
+    }
+
+    /// Whether this node was still the group's coordinator at the time of the call. The check is
+    /// cheap while the broker's lease is valid (`is_leased`).
+    pub async fn is_confirmed(&self, group_id: &str, is_leased: bool) -> bool {
+        match self.shards.of(group_id) {
+            Some(shard) => shard.is_confirmed(is_leased).await,
+            None => false,
+        }
+    }
+
+    /// Appends a transaction marker to a `__consumer_offsets` partition. The producer's pending
+    /// offset commits then become visible, or are discarded.
+    pub(crate) async fn write_marker(
+        &self,
+        partition: i32,
+        marker: Marker,
+    ) -> Result<(), GroupError> {
+        let shard = self
+            .shards
+            .get(partition)
+            .ok_or(GroupError::NotCoordinator)?;
+        match shard
+            .handle_request(Client::default(), Request::Marker(marker))
+            .await
+        {
+            Response::Marker(result) => result,
+            _ => Err(GroupError::NotCoordinator),
+        }
+    }
+
+    /// Lists this node's groups that match the filter. Partitions whose load is stalled are
+    /// skipped.
+    ///
+    /// # Errors
+    /// While a partition is being loaded.
+    pub async fn list(&self, filter: &ListGroups) -> Result<Vec<GroupListing>, GroupError> {
+        let mut groups = Vec::new();
+        for shard in self.shards.all() {
+            match shard
+                .handle_request(Client::default(), Request::List(filter.clone()))
+                .await
+            {
+                Response::List(Ok(part)) => groups.extend(part),
+                Response::List(Err(GroupError::CoordinatorLoadInProgress))
+                    if !shard.is_load_stalled() =>
+                {
+                    return Err(GroupError::CoordinatorLoadInProgress);
+                }
+                // The shard was just unloaded, or its load is stalled. A new coordinator lists its
+                // own groups.
+                _ => {}
+            }
+        }
+        Ok(groups)
+    }
+
+    /// Stops all shards. Pending requests get NOT_COORDINATOR.
+    pub fn shutdown(&self) {
+        self.shards.shutdown();
+    }
+}
+
+impl<I: Io> Shard<I, GroupHost> {
+    /// Passes a request to the machine and waits for the response.
+    ///
+    /// A write that is not committed within `offsets.commit.timeout.ms` gets
+    /// COORDINATOR_NOT_AVAILABLE, although it may be committed later. An OffsetFetch that waits for
+    /// such a write gets COORDINATOR_LOAD_IN_PROGRESS, the only error on which consumers retry it
+    /// (KAFKA-17267).
+    pub(super) async fn handle_request(&self, client: Client, request: Request) -> Response {
+        let not_coordinator = request.error_response(GroupError::NotCoordinator);
+        let timeout_error = match request {
+            Request::OffsetFetch(_) => GroupError::CoordinatorLoadInProgress,
+            _ => GroupError::CoordinatorNotAvailable,
+        };
+        let timeout_response =
+            waits_for_the_log(&request).then(|| request.error_response(timeout_error));
+        let assignment = match &request {
+            Request::Sync(sync) => Some((sync.group_id.detach(), sync.generation_id)),
+            _ => None,
+        };
+        match self
+            .request((client, request), timeout_response.is_some())
+            .await
+        {
+            Ok(response) => response,
+            Err(Unanswered::Dropped) => not_coordinator,
+            Err(Unanswered::TimedOut) => {
+                if let Some((group, generation)) = assignment {
+                    self.send(Input::AssignmentLate { group, generation });
+                }
+                timeout_response.unwrap_or(not_coordinator)
+            }
+        }
+    }
+}
+
+/// Whether a request can only be waiting for the log. A JoinGroup waits for other members, and so
+/// does a SyncGroup without assignments.
+fn waits_for_the_log(request: &Request) -> bool {
+    match request {
+        Request::Join(_) => false,
+        Request::Sync(request) => !request.assignments.is_empty(),
+        _ => true,
+    }
+}

@@ -1,0 +1,178 @@
+//! The transaction coordinator: hosts `ottla_core::transaction` on `__transaction_state`.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicI16, Ordering},
+    },
+    time::Duration,
+};
+
+use ottla_core::{
+    config::{Layers, Value},
+    limits::GROUP_LOAD_READ_BYTES,
+    metadata::{MetadataImage, features::TRANSACTION_VERSION},
+    time::Timestamp,
+    transaction::{
+        Action, Event, ListFilter, Reply, Request, Response, Status, TRANSACTION_STATE_TOPIC,
+        TransactionConfig, TransactionShard,
+    },
+};
+use ottla_io::Io;
+use ottla_wire::{ErrorCode, Str};
+use tokio::sync::mpsc;
+
+use super::{
+    shard::{Host, Report, ShardSettings, Unanswered},
+    shards::Shards,
+};
+use crate::storage::{Storage, TopicPartition};
+
+/// How long a request waits for its record. Clients retry the error.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// An action of a shard, and where its result goes. Each transactional id has at most one.
+pub(crate) type TransactionJob = (Action, Report<Event>);
+
+struct TransactionHost {
+    settings: ShardSettings,
+    config: TransactionConfig,
+    feature_level: AtomicI16,
+    jobs: mpsc::UnboundedSender<TransactionJob>,
+}
+
+impl Host for TransactionHost {
+    type Machine = TransactionShard;
+    const TOPIC: &'static str = TRANSACTION_STATE_TOPIC;
+
+    fn settings(&self) -> ShardSettings {
+        self.settings
+    }
+
+    fn new_machine(&self, leader_epoch: i32) -> TransactionShard {
+        TransactionShard::new(
+            self.config,
+            leader_epoch,
+            self.feature_level.load(Ordering::Relaxed),
+        )
+    }
+
+    fn perform(&self, _: &TopicPartition, action: Action, report: Report<Event>) {
+        // The receiver is gone only when the broker has stopped.
+        let _ = self.jobs.send((action, report));
+    }
+}
+
+/// A handle to this node's transaction coordinator. Clones share the state.
+#[derive(Clone)]
+pub(crate) struct Transactions<I: Io> {
+    shards: Arc<Shards<I, TransactionHost>>,
+}
+
+impl<I: Io> Transactions<I> {
+    /// Creates a coordinator without shards. The caller must perform the jobs.
+    pub(crate) fn new(
+        io: I,
+        storage: Storage<I>,
+        node_id: i32,
+        layers: &Layers<'_>,
+    ) -> (Self, mpsc::UnboundedReceiver<TransactionJob>) {
+        let load_read_bytes = match layers.broker_value("transaction.state.log.load.buffer.size") {
+            Some(Value::Integer(bytes)) => GROUP_LOAD_READ_BYTES.min(bytes as usize),
+            _ => GROUP_LOAD_READ_BYTES,
+        };
+        let (jobs, receiver) = mpsc::unbounded_channel();
+        let host = TransactionHost {
+            settings: ShardSettings {
+                node_id,
+                commit_timeout: COMMIT_TIMEOUT,
+                load_read_bytes,
+            },
+            config: TransactionConfig::from_layers(layers),
+            feature_level: AtomicI16::new(0),
+            jobs,
+        };
+        (
+            Self {
+                shards: Arc::new(Shards::new(io, storage, host)),
+            },
+            receiver,
+        )
+    }
+
+    /// Applies a metadata change, after storage has.
+    pub(crate) fn publish(&self, image: &MetadataImage) {
+        let level = image.feature(TRANSACTION_VERSION);
+        if self
+            .shards
+            .host
+            .feature_level
+            .swap(level, Ordering::Relaxed)
+            != level
+        {
+            self.shards
+                .all()
+                .iter()
+                .for_each(|shard| shard.send(Event::FeatureLevel(level)));
+        }
+        self.shards.update(image, || None);
+    }
+
+    /// Handles a request for one transactional id. A deposed coordinator could confirm a write or
+    /// fence a producer by stale state, so each response needs this node's leadership confirmed.
+    pub(crate) async fn handle(
+        &self,
+        id: &str,
+        request: Request,
+        is_leased: impl FnOnce() -> bool,
+    ) -> Response {
+        if id.is_empty() {
+            return Err(ErrorCode::InvalidRequest);
+        }
+        let shard = self.shards.of(id).ok_or(ErrorCode::NotCoordinator)?;
+        match shard.request(request, true).await {
+            Err(Unanswered::TimedOut) => Err(ErrorCode::CoordinatorNotAvailable),
+            Ok(response) if shard.is_confirmed(is_leased()).await => response,
+            _ => Err(ErrorCode::NotCoordinator),
+        }
+    }
+
+    /// Lists this node's transactional ids. Partitions whose load is stalled are skipped.
+    pub(crate) async fn list(
+        &self,
+        filter: &ListFilter,
+    ) -> Result<Vec<(Str, i64, Status)>, ErrorCode> {
+        let mut listed = Vec::new();
+        for shard in self.shards.all() {
+            match shard.request(Request::List(filter.clone()), false).await {
+                Ok(Ok(Reply::Listed(part))) => listed.extend(part),
+                Ok(Err(code @ ErrorCode::CoordinatorLoadInProgress))
+                    if !shard.is_load_stalled() =>
+                {
+                    return Err(code);
+                }
+                _ => {}
+            }
+        }
+        Ok(listed)
+    }
+
+    /// The start time of each transaction that is ongoing or prepared.
+    pub(crate) fn open_since(&self) -> Vec<Timestamp> {
+        let started = |machine: &TransactionShard| {
+            machine
+                .open_transactions()
+                .map(|it| it.started)
+                .collect::<Vec<_>>()
+        };
+        self.shards
+            .all()
+            .iter()
+            .flat_map(|shard| shard.inspect(started))
+            .collect()
+    }
+
+    pub(crate) fn shutdown(&self) {
+        self.shards.shutdown();
+    }
+}

@@ -1,0 +1,43 @@
+//! AddOffsetsToTxn (25): adds a group's `__consumer_offsets` partition to a transaction.
+
+use std::sync::Arc;
+
+use ottla_core::{group::OFFSETS_TOPIC, partition::ProducerIdAndEpoch, transaction::Command};
+use ottla_io::Io;
+use ottla_wire::{
+    ErrorCode,
+    messages::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse},
+};
+
+use super::{change, compatible};
+use crate::{
+    broker::Broker, context::RequestContext, handlers::groups::find_coordinator::ensure_topic,
+    storage::TopicPartition,
+};
+
+pub(crate) async fn handle<I: Io>(
+    broker: &Arc<Broker<I>>,
+    context: &RequestContext,
+    request: AddOffsetsToTxnRequest,
+) -> AddOffsetsToTxnResponse {
+    // A producer sends this before it looks for the group's coordinator.
+    ensure_topic(broker, OFFSETS_TOPIC).await;
+    let added = async {
+        let index = broker.groups.partition_of(&request.group_id);
+        let index = index.ok_or(ErrorCode::CoordinatorLoadInProgress)?;
+        let command = Command::Add {
+            producer: ProducerIdAndEpoch {
+                id: request.producer_id,
+                epoch: request.producer_epoch,
+            },
+            partitions: vec![TopicPartition::new(OFFSETS_TOPIC, index)],
+            bumps_epoch: false,
+        };
+        change(broker, &request.transactional_id, command).await
+    };
+    let code = added.await.err().unwrap_or(ErrorCode::None);
+    AddOffsetsToTxnResponse {
+        error_code: compatible(code, context.api_version >= 2),
+        ..Default::default()
+    }
+}

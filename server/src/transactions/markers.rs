@@ -1,0 +1,160 @@
+//! Writes transaction markers, on this broker or with WriteTxnMarkers.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::future::{join, join_all};
+use ottla_core::{
+    group::{GroupError, OFFSETS_TOPIC},
+    partition::Marker,
+    transaction::MarkerResult,
+};
+use ottla_io::Io;
+use ottla_wire::{
+    ErrorCode,
+    messages::{
+        WriteTxnMarkersRequest, WriteTxnMarkersResponse,
+        write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic},
+    },
+};
+
+use super::{
+    by_topic,
+    channel::{Channel, Codes, Entry},
+};
+use crate::{broker::Broker, storage::TopicPartition};
+
+/// How long to wait for the ISR to replicate a marker. The coordinator retries.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// One transaction's marker for the partitions of one leader.
+pub(super) struct Markers(Marker, Vec<TopicPartition>);
+
+/// Makes one attempt to write the marker to each partition.
+pub(super) async fn send<I: Io>(
+    broker: &Broker<I>,
+    channel: &Arc<Channel<I, Markers>>,
+    marker: Marker,
+    partitions: Vec<TopicPartition>,
+) -> Vec<(TopicPartition, MarkerResult)> {
+    let (mut results, mut by_leader) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+    {
+        let image = broker.metadata.cache.image();
+        for name in partitions {
+            match image
+                .partition(&name.topic, name.partition)
+                .map(|it| it.leader())
+            {
+                None => results.push((name, MarkerResult::UnknownPartition)),
+                Some(Some(leader)) => by_leader.entry(leader).or_default().push(name),
+                Some(None) => {}
+            }
+        }
+    }
+    let local = by_leader
+        .remove(&broker.settings.node_id)
+        .unwrap_or_default();
+    let written = join_all(local.iter().map(|name| write(broker, name, marker)));
+    let sent = by_leader
+        .into_iter()
+        .map(|(leader, names)| channel.call(leader, Markers(marker, names)));
+    let (written, sent) = join(written, join_all(sent)).await;
+    let codes = local
+        .into_iter()
+        .zip(written)
+        .chain(sent.into_iter().flatten());
+    results.extend(codes.map(|(name, code)| (name, MarkerResult::Response(code))));
+    results
+}
+
+/// Appends a marker to a partition of this broker, and waits until it is committed. Kafka's
+/// coordinator crashes on a code that it does not expect.
+pub(crate) async fn write<I: Io>(
+    broker: &Broker<I>,
+    name: &TopicPartition,
+    marker: Marker,
+) -> ErrorCode {
+    let topic_id = broker.metadata.cache.image().topic_id(&name.topic);
+    let Some(partition) = broker
+        .storage
+        .get(name)
+        .filter(|it| topic_id.is_none_or(|id| id == it.topic_id()))
+    else {
+        return if topic_id.is_some() {
+            ErrorCode::NotLeaderOrFollower
+        } else {
+            ErrorCode::UnknownTopicOrPartition
+        };
+    };
+    if *name.topic == *OFFSETS_TOPIC {
+        // The group coordinator must also resolve the transaction's offsets.
+        return match broker.groups.write_marker(name.partition, marker).await {
+            Ok(()) => ErrorCode::None,
+            Err(GroupError::InvalidProducerEpoch) => ErrorCode::InvalidProducerEpoch,
+            Err(GroupError::TransactionCoordinatorFenced) => {
+                ErrorCode::TransactionCoordinatorFenced
+            }
+            Err(_) => ErrorCode::NotLeaderOrFollower,
+        };
+    }
+    match broker
+        .io
+        .timeout(COMMIT_TIMEOUT, partition.append_marker(marker, None))
+        .await
+    {
+        Some(Ok(_)) => ErrorCode::None,
+        Some(Err(error)) => error.code(),
+        None => ErrorCode::RequestTimedOut,
+    }
+}
+
+impl Entry for Markers {
+    type Request = WriteTxnMarkersRequest;
+    type Key = i64;
+
+    fn key(&self) -> i64 {
+        self.0.producer.id
+    }
+
+    fn partitions(&self) -> usize {
+        self.1.len()
+    }
+
+    fn request(entries: Vec<Self>) -> WriteTxnMarkersRequest {
+        let topic = |(name, partition_indexes)| WritableTxnMarkerTopic {
+            name,
+            partition_indexes,
+            ..Default::default()
+        };
+        let markers = entries
+            .into_iter()
+            .map(|Self(marker, partitions)| WritableTxnMarker {
+                producer_id: marker.producer.id,
+                producer_epoch: marker.producer.epoch,
+                transaction_result: marker.commit,
+                topics: by_topic(&partitions).into_iter().map(topic).collect(),
+                coordinator_epoch: marker.coordinator_epoch,
+                transaction_version: if marker.bumps_epoch { 2 } else { 0 },
+                ..Default::default()
+            });
+        WriteTxnMarkersRequest {
+            markers: markers.collect(),
+            ..Default::default()
+        }
+    }
+
+    fn results(response: WriteTxnMarkersResponse) -> BTreeMap<i64, Codes> {
+        let markers = response.markers.into_iter().map(|marker| {
+            let codes = marker.topics.iter().flat_map(|topic| {
+                let partitions = topic.partitions.iter();
+                partitions.map(|it| {
+                    (
+                        TopicPartition::new(&*topic.name, it.partition_index),
+                        it.error_code.into(),
+                    )
+                })
+            });
+            (marker.producer_id, codes.collect())
+        });
+        markers.collect()
+    }
+}

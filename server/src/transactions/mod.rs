@@ -1,0 +1,92 @@
+//! The transaction protocol between brokers: a partition's leader verifies writes with the
+//! coordinator, and the coordinator sends markers to the leaders. Within one broker, both are
+//! function calls.
+
+mod channel;
+pub(crate) mod markers;
+pub(crate) mod verification;
+
+use std::sync::Arc;
+
+use ottla_core::{
+    partition::ProducerIdAndEpoch,
+    transaction::{Action, Event, Request, Response},
+};
+use ottla_io::Io;
+use tokio::sync::mpsc;
+
+use self::channel::Channel;
+use crate::{broker::Broker, buggify, coordinator::TransactionJob};
+
+/// Starts the tasks that perform the jobs. They end when the broker is dropped.
+pub(crate) fn start<I: Io>(
+    broker: &Arc<Broker<I>>,
+    mut jobs: mpsc::UnboundedReceiver<TransactionJob>,
+) {
+    verification::start(broker);
+    let (weak, channel) = (Arc::downgrade(broker), Channel::new(broker));
+    let dispatch = async move {
+        while let Some(((action, report), broker)) = jobs.recv().await.zip(weak.upgrade()) {
+            let (io, channel) = (broker.io.clone(), Arc::clone(&channel));
+            let job = async move { report(perform(&broker, &channel, action).await) };
+            io.spawn_detached("transaction-job", Box::pin(job));
+        }
+    };
+    broker
+        .io
+        .spawn_detached("transaction-jobs", Box::pin(dispatch));
+}
+
+async fn perform<I: Io>(
+    broker: &Broker<I>,
+    channel: &Arc<Channel<I, markers::Markers>>,
+    action: Action,
+) -> Event {
+    match action {
+        Action::AllocateProducerId(transactional_id) => {
+            let allocated = broker.metadata.controller.next_producer_id().await;
+            let allocated = allocated
+                .inspect_err(|error| tracing::warn!(%error, "cannot allocate a producer id"));
+            let epoch = buggify::HIGH_PRODUCER_EPOCH.choose(0, i16::MAX - 4);
+            Event::ProducerId(
+                transactional_id,
+                allocated.ok().map(|id| ProducerIdAndEpoch { id, epoch }),
+            )
+        }
+        Action::WriteMarkers(transactional_id, marker, partitions) => {
+            buggify::pause!(broker.io, LATE_MARKERS);
+            let results = markers::send(broker, channel, marker, partitions).await;
+            Event::MarkersWritten(
+                transactional_id,
+                buggify::REPEATED_MARKERS.choose(results, Vec::new()),
+            )
+        }
+    }
+}
+
+/// Sends a request to this node's coordinator of a transactional id.
+pub(crate) async fn call_coordinator<I: Io>(
+    broker: &Broker<I>,
+    id: &str,
+    request: Request,
+) -> Response {
+    let is_leased = || broker.metadata.status.is_leased(broker.io.now().monotonic);
+    broker.transactions.handle(id, request, is_leased).await
+}
+
+/// Groups partitions that are sorted by topic.
+pub(crate) fn by_topic<'a>(
+    partitions: impl IntoIterator<Item = &'a crate::storage::TopicPartition>,
+) -> Vec<(ottla_wire::Str, Vec<i32>)> {
+    let mut topics: Vec<(ottla_wire::Str, Vec<i32>)> = Vec::new();
+    for name in partitions {
+        match topics
+            .last_mut()
+            .filter(|(topic, _)| **topic == *name.topic)
+        {
+            Some((_, indexes)) => indexes.push(name.partition),
+            None => topics.push(((&*name.topic).into(), vec![name.partition])),
+        }
+    }
+    topics
+}
