@@ -1,15 +1,19 @@
-//! Group coordinator discovery.
+//! Discovery of group and transaction coordinators.
 
 use ottla_io::Io;
 use ottla_wire::{
-    Str,
+    ApiRequest, ErrorCode, Str,
     messages::{FindCoordinatorRequest, FindCoordinatorResponse},
 };
 
 use crate::{
-    client::{Client, Retry},
+    client::{Client, ConnectionKind, Retry},
     error::{BrokerError, RequestError},
 };
+
+/// FindCoordinator's key types.
+const GROUP: i8 = 0;
+const TRANSACTION: i8 = 1;
 
 /// Why a request to a group coordinator failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -34,17 +38,22 @@ impl GroupError {
 impl<I: Io> Client<I> {
     /// Sends one FindCoordinator request and returns the coordinator's broker ID.
     pub(crate) async fn find_coordinator(&self, group: &Str) -> Result<i32, GroupError> {
+        self.find_coordinator_of(GROUP, group).await
+    }
+
+    async fn find_coordinator_of(&self, key_type: i8, key: &Str) -> Result<i32, GroupError> {
         let build = |version: i16| {
             if version >= 4 {
-                let coordinator_keys = vec![group.clone()];
+                let coordinator_keys = vec![key.clone()];
                 FindCoordinatorRequest {
-                    key_type: 0,
+                    key_type,
                     coordinator_keys,
                     ..Default::default()
                 }
             } else {
                 FindCoordinatorRequest {
-                    key: group.clone(),
+                    key: key.clone(),
+                    key_type,
                     ..Default::default()
                 }
             }
@@ -60,6 +69,71 @@ impl<I: Io> Client<I> {
         let mut retry = Retry::new(self);
         loop {
             match self.find_coordinator(group).await {
+                Err(error) if error.is_retriable() && retry.backoff().await => {}
+                done => return done,
+            }
+        }
+    }
+}
+
+/// The coordinator of one group or transactional id, once it is known.
+#[derive(Debug)]
+pub(crate) struct Coordinator {
+    key_type: i8,
+    key: Str,
+    node: Option<i32>,
+}
+
+impl Coordinator {
+    pub(crate) fn of_group(key: Str) -> Self {
+        Self {
+            key_type: GROUP,
+            key,
+            node: None,
+        }
+    }
+
+    pub(crate) fn of_transaction(key: Str) -> Self {
+        Self {
+            key_type: TRANSACTION,
+            key,
+            node: None,
+        }
+    }
+
+    pub(crate) fn key(&self) -> &Str {
+        &self.key
+    }
+
+    /// Sends a request that is safe to repeat, and retries until the API timeout. `code` finds the
+    /// error code in a response.
+    pub(crate) async fn call<I: Io, R: ApiRequest + Clone + Sync>(
+        &mut self,
+        client: &Client<I>,
+        cap: i16,
+        request: &R,
+        code: impl Fn(&R::Response) -> i16,
+    ) -> Result<R::Response, GroupError> {
+        let mut retry = Retry::new(client);
+        loop {
+            let attempt = async {
+                let node = match self.node.take() {
+                    Some(node) => node,
+                    None => client.find_coordinator_of(self.key_type, &self.key).await?,
+                };
+                let (_, response) = client
+                    .call(node, ConnectionKind::Coordinator, cap, |_| request.clone())
+                    .await?;
+                let code = code(&response);
+                let has_moved = matches!(
+                    code.into(),
+                    ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable
+                );
+                self.node = (!has_moved).then_some(node);
+                BrokerError::check(code, None)?;
+                Ok::<_, GroupError>(response)
+            };
+            match attempt.await {
                 Err(error) if error.is_retriable() && retry.backoff().await => {}
                 done => return done,
             }

@@ -26,6 +26,7 @@ mod security;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod transactions;
 
 pub use cluster::{ClusterDescription, LogDir, LogDirReplica, QuorumDescription, QuorumReplica};
 pub use configs::{
@@ -35,6 +36,7 @@ pub use groups::{GroupDescription, GroupListing, MemberDescription};
 pub use partitions::{ElectionType, PerPartition, Reassignment};
 pub use security::QuotaEntity;
 pub use topics::{CreatedTopic, NewTopic};
+pub use transactions::{TransactionDescription, TransactionListing};
 
 use std::collections::BTreeMap;
 

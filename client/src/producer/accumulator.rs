@@ -74,6 +74,8 @@ pub(crate) struct Accumulator {
     /// The partitions that have batches.
     active: BTreeSet<TopicPartition>,
     identity: SharedIdentity,
+    /// Whether only the transaction coordinator may change the identity.
+    is_transactional: bool,
     in_flight: BTreeMap<i32, usize>,
     flushing: usize,
     /// A caller is waiting for buffer memory, so all batches are ready.
@@ -98,6 +100,7 @@ impl Accumulator {
             partitions: BTreeMap::new(),
             active: BTreeSet::new(),
             identity: SharedIdentity::default(),
+            is_transactional: false,
             in_flight: BTreeMap::new(),
             flushing: 0,
             memory_exhausted: false,
@@ -168,6 +171,14 @@ impl Accumulator {
         self.identity.current = Some(identity);
     }
 
+    /// Continues in transactions with a new producer epoch. No batch may be queued.
+    pub(crate) fn restart(&mut self, identity: ProducerIdentity) {
+        (self.identity.current, self.is_transactional) = (Some(identity), true);
+        self.partitions
+            .values_mut()
+            .for_each(PartitionQueue::restart);
+    }
+
     /// Makes all batches ready for the next drain, because a caller is waiting for memory.
     pub(crate) fn on_memory_exhausted(&mut self) {
         self.memory_exhausted = true;
@@ -220,6 +231,14 @@ impl Accumulator {
     ) -> Work {
         let mut work = Work::default();
         self.expire(now, &mut work);
+        if self.is_transactional {
+            let failed = self
+                .partitions
+                .values_mut()
+                .flat_map(PartitionQueue::fail_after_gap);
+            work.freed += failed.map(|batch| batch.memory).sum::<usize>();
+            self.deactivate_empty();
+        }
         let sendable = self.sendable(now, leader, &mut work);
         let mut requests: BTreeMap<i32, (usize, Vec<DrainedBatch>)> = BTreeMap::new();
         for (partition, at, node) in sendable {
@@ -238,7 +257,7 @@ impl Accumulator {
             let Some(batch) = queue.send(at, self.config.queue_config) else {
                 continue;
             };
-            match batch.bytes(self.config.compression) {
+            match batch.bytes(self.config.compression, self.is_transactional) {
                 Ok(bytes) => {
                     *size += bytes.len();
                     let number = batch.number;

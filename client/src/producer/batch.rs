@@ -158,7 +158,11 @@ impl Batch {
     }
 
     /// Closes the batch to new records and returns its bytes, with the current sequence.
-    pub(crate) fn bytes(&mut self, compression: Compression) -> Result<Bytes, SendError> {
+    pub(crate) fn bytes(
+        &mut self,
+        compression: Compression,
+        is_transactional: bool,
+    ) -> Result<Bytes, SendError> {
         let bytes = match std::mem::replace(&mut self.records, Records::Broken) {
             Records::Open(builder) => {
                 let builder = match self.sequence {
@@ -166,6 +170,7 @@ impl Batch {
                     None => builder,
                 };
                 builder
+                    .transactional(is_transactional)
                     .build_compressed(compression, None)
                     .map_err(|error| {
                         let detail = error.to_string();
@@ -234,12 +239,12 @@ mod tests {
         let base = i32::MAX;
         batch.sequence = Some(Sequence { identity, base });
         assert!(batch.split().is_none(), "it was not sent yet");
-        batch.bytes(Compression::Gzip).unwrap();
+        batch.bytes(Compression::Gzip, false).unwrap();
         let mut halves = batch.split().unwrap();
         assert_eq!(halves[0].memory + halves[1].memory, 101);
         let mut keys = Vec::new();
         for (half, base) in halves.iter_mut().zip([i32::MAX, 1]) {
-            let bytes = half.bytes(Compression::Gzip).unwrap();
+            let bytes = half.bytes(Compression::Gzip, false).unwrap();
             let view = BatchView::new(&bytes).unwrap();
             view.validate_produced().unwrap();
             assert_eq!(view.header().base_sequence, base);
@@ -263,11 +268,11 @@ mod tests {
         }
         let identity = ProducerIdentity { id: 7, epoch: 0 };
         batch.sequence = Some(Sequence { identity, base: 40 });
-        let first = batch.bytes(Compression::None).unwrap();
-        assert_eq!(batch.bytes(Compression::None).unwrap(), first);
+        let first = batch.bytes(Compression::None, false).unwrap();
+        assert_eq!(batch.bytes(Compression::None, false).unwrap(), first);
         let identity = ProducerIdentity { id: 7, epoch: 1 };
         batch.sequence = Some(Sequence { identity, base: 0 });
-        let second = BatchView::new(&batch.bytes(Compression::None).unwrap()).unwrap();
+        let second = BatchView::new(&batch.bytes(Compression::None, false).unwrap()).unwrap();
         second.validate_produced().unwrap();
         assert_eq!(
             (

@@ -90,13 +90,24 @@ impl Completion {
 
     /// Waits until every record of the batch has a result.
     pub(crate) async fn wait(self: &Arc<Self>) {
-        let mut pending = vec![Arc::clone(self)];
+        // Errors are reported through each record's `Delivery`, not here.
+        let _ = self.result().await;
+    }
+
+    /// Like [`Completion::wait`]. Fails if any record of the batch has.
+    pub(crate) async fn result(self: &Arc<Self>) -> Result<(), SendError> {
+        let (mut pending, mut result) = (vec![Arc::clone(self)], Ok(()));
         while let Some(completion) = pending.pop() {
-            // Errors are reported through each record's `Delivery`, not here.
-            if let Resolution::Split(split) = std::future::poll_fn(|cx| completion.poll(cx)).await {
-                pending.extend(split.halves);
+            match std::future::poll_fn(|cx| completion.poll(cx)).await {
+                Resolution::Split(split) => pending.extend(split.halves),
+                Resolution::Done(done) => result = result.and(done.map(drop)),
             }
         }
+        result
+    }
+
+    pub(crate) fn has_succeeded(&self) -> bool {
+        matches!(*lock(&self.state), State::Done(Ok(_)))
     }
 }
 
@@ -129,6 +140,10 @@ impl Delivery {
     #[must_use]
     pub fn partition(&self) -> &TopicPartition {
         &self.partition
+    }
+
+    pub(crate) fn batch(&self) -> &Arc<Completion> {
+        &self.completion
     }
 }
 

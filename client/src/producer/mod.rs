@@ -41,23 +41,25 @@ mod sender;
 mod stale_leaders;
 #[cfg(test)]
 mod tests;
+mod transactional;
 
 pub use config::{Acks, ProducerConfig};
 pub use delivery::Delivery;
 pub use murmur2::{murmur2, partition_for_key};
 pub use ottla_wire::records::Compression;
 pub use record::{Record, RecordMetadata, SendError, SendFailure};
+pub use transactional::{TransactionError, TransactionalProducer};
 
 use std::{
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicI16, Ordering},
     },
     time::Duration,
 };
 
 use ottla_io::Io;
-use ottla_wire::records::RecordHeader;
+use ottla_wire::{Str, records::RecordHeader};
 use tokio::sync::{Notify, Semaphore};
 
 use self::{
@@ -108,6 +110,8 @@ impl Drop for Handle {
 #[derive(Debug)]
 struct Inner {
     config: ProducerConfig,
+    transactional_id: Option<Str>,
+    produce_version_max: AtomicI16,
     accumulator: Mutex<Accumulator>,
     memory: Semaphore,
     wake: Notify,
@@ -117,6 +121,21 @@ struct Inner {
 }
 
 impl Inner {
+    fn set_transaction_version(&self, bumps_epoch: bool) {
+        let version = if bumps_epoch {
+            i16::MAX
+        } else {
+            transactional::PRODUCE_V1
+        };
+        self.produce_version_max.store(version, Ordering::Relaxed);
+    }
+
+    /// Fails all records that are queued or in flight.
+    fn discard_records(&self) {
+        self.memory
+            .add_permits(lock(&self.accumulator).fail_all(&SendFailure::Closed));
+    }
+
     fn is_closing(&self) -> bool {
         self.closing.load(Ordering::Acquire)
     }
@@ -190,6 +209,10 @@ impl<I: Io> ProducerBuilder<I> {
 
     /// Creates the producer. It connects when the first record is sent.
     pub fn build(self) -> Result<Producer<I>, ConnectError> {
+        self.start(None)
+    }
+
+    fn start(self, transactional_id: Option<Str>) -> Result<Producer<I>, ConnectError> {
         let Self {
             io,
             bootstrap,
@@ -205,6 +228,8 @@ impl<I: Io> ProducerBuilder<I> {
             closing: AtomicBool::new(false),
             aborted: AtomicBool::new(false),
             stopped: Flag::default(),
+            transactional_id,
+            produce_version_max: AtomicI16::new(i16::MAX),
             config,
         });
         let task = sender::run(client.clone(), Arc::clone(&inner));
@@ -263,6 +288,18 @@ impl<I: Io> Producer<I> {
             inner.memory.add_permits(size);
             failed(reason)
         })
+    }
+
+    /// Chooses the record's partition now.
+    async fn assign_partition(
+        &self,
+        record: Record,
+    ) -> Result<(Record, TopicPartition), SendError> {
+        let metadata = self.metadata_of(&record).await;
+        let partition =
+            metadata.and_then(|it| self.partition_of(&it, &record, size_of_record(&record)));
+        let partition = partition.map_err(SendError::not_written)?;
+        Ok((record.partition(partition.partition), partition))
     }
 
     async fn metadata_of(&self, record: &Record) -> Result<Arc<Metadata>, SendFailure> {

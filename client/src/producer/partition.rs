@@ -288,6 +288,25 @@ impl PartitionQueue {
         self.acked_at = None;
     }
 
+    /// Starts again at sequence 0, with the shared identity.
+    pub(crate) fn restart(&mut self) {
+        self.gaps.clear();
+        (self.state_lost, self.identity) = (false, None);
+    }
+
+    /// Fails the batches that would be resequenced. A transaction cannot continue after a gap.
+    pub(crate) fn fail_after_gap(&mut self) -> Vec<Batch> {
+        if !self.state_lost && self.gaps.is_empty() || self.in_flight() > 0 {
+            return Vec::new();
+        }
+        let detail = "an earlier batch of the transaction has failed".to_owned();
+        let last = self
+            .batches
+            .front_mut()
+            .and_then(|batch| batch.last_failure.take());
+        self.fail_all(&last.unwrap_or(SendFailure::Batch { detail }))
+    }
+
     /// Marks the batch at index `at` as in flight, and assigns its sequence if it has none.
     pub(crate) fn send(&mut self, at: usize, queue_config: QueueConfig) -> Option<&mut Batch> {
         let identity = self.identity;

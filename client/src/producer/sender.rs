@@ -247,11 +247,16 @@ async fn produce<I: Io>(
     // Version 13 and later identify topics by ID.
     let all_have_ids = topics.keys().all(|topic| !id_of(topic).is_zero());
     let cap = if all_have_ids { i16::MAX } else { 12 };
+    let cap = cap.min(
+        inner
+            .produce_version_max
+            .load(std::sync::atomic::Ordering::Relaxed),
+    );
     let acks = inner.config.acks;
     let timeout_ms =
         i32::try_from(inner.config.client.request_timeout.as_millis()).unwrap_or(i32::MAX);
     let build = |_| ProduceRequest {
-        transactional_id: None,
+        transactional_id: inner.transactional_id.clone(),
         acks: acks.code(),
         timeout_ms,
         topic_data: topics

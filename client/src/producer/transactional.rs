@@ -1,0 +1,460 @@
+//! The transactional producer (KIP-98, KIP-447, KIP-890).
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use ottla_io::Io;
+use ottla_wire::{
+    ErrorCode, Str,
+    messages::{
+        AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, ApiVersionsRequest, EndTxnRequest,
+        InitProducerIdRequest, TxnOffsetCommitRequest,
+        add_partitions_to_txn_request::AddPartitionsToTxnTopic,
+        txn_offset_commit_request::{TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic},
+    },
+};
+
+use super::{
+    Acks, Delivery, Producer, ProducerBuilder, Record, RecordMetadata, SendError,
+    batch::ProducerIdentity, delivery::Completion,
+};
+use crate::{
+    OffsetAndMetadata,
+    client::Retry,
+    consumer::GroupMetadata,
+    coordinator::{Coordinator, GroupError},
+    error::{BrokerError, RequestError},
+    sync::lock,
+    types::TopicPartition,
+};
+
+/// The last versions that keep the epoch, and in which a producer adds its partitions itself.
+const ADD_PARTITIONS_V1: i16 = 3;
+const END_TXN_V1: i16 = 4;
+const OFFSET_COMMIT_V1: i16 = 4;
+pub(super) const PRODUCE_V1: i16 = 11;
+
+/// Why a call of a [`TransactionalProducer`] failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TransactionError {
+    /// Another producer has taken over the transactional id, or the transaction timed out. Create
+    /// a new producer.
+    #[error("the producer was fenced")]
+    Fenced,
+    /// A record was not written. Abort the transaction.
+    #[error(transparent)]
+    Send(#[from] SendError),
+    /// An earlier call has failed. Abort the transaction.
+    #[error("the transaction must be aborted because of an earlier error")]
+    MustAbort,
+    /// A commit or abort has failed, and its outcome is unknown. Repeat the same call.
+    #[error("the transaction is ending; repeat the commit or abort that failed")]
+    Ending,
+    /// A coordinator returned an error.
+    #[error(transparent)]
+    Broker(BrokerError),
+    /// A request got no usable response.
+    #[error(transparent)]
+    Request(#[from] RequestError),
+}
+
+impl From<GroupError> for TransactionError {
+    fn from(error: GroupError) -> Self {
+        use ErrorCode::{InvalidProducerEpoch, InvalidProducerIdMapping, ProducerFenced};
+        match error {
+            GroupError::Broker(error)
+                if matches!(
+                    error.code,
+                    ProducerFenced | InvalidProducerEpoch | InvalidProducerIdMapping
+                ) =>
+            {
+                Self::Fenced
+            }
+            GroupError::Broker(error) => Self::Broker(error),
+            GroupError::Request(error) => Self::Request(error),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Phase {
+    /// Nothing was sent since the last transaction ended.
+    #[default]
+    Idle,
+    Open,
+    /// A call has failed or was cancelled.
+    Failed,
+    /// EndTxn may have been sent with this outcome.
+    Ending {
+        commit: bool,
+    },
+}
+
+#[derive(Debug, Default)]
+struct Transaction {
+    phase: Phase,
+    /// What the coordinator knows, in version 1.
+    partitions: BTreeSet<TopicPartition>,
+    /// Each partition's last batch, and earlier ones that may still fail.
+    batches: BTreeMap<TopicPartition, Vec<Arc<Completion>>>,
+}
+
+/// A producer whose records and consumer offsets take effect together, or not at all.
+///
+/// A transaction starts with the first [`queue`](Self::queue) or
+/// [`send_offsets`](Self::send_offsets), and ends with [`commit`](Self::commit) or
+/// [`abort`](Self::abort). Consumers must use `read_committed`. `client/examples/exactly_once.rs`
+/// shows a whole program.
+#[derive(Debug)]
+pub struct TransactionalProducer<I: Io> {
+    producer: Producer<I>,
+    coordinator: Coordinator,
+    groups: BTreeMap<Str, Coordinator>,
+    timeout: Duration,
+    identity: ProducerIdentity,
+    /// Whether the cluster has `transaction.version` 2.
+    bumps_epoch: bool,
+    transaction: Transaction,
+}
+
+impl<I: Io> ProducerBuilder<I> {
+    /// Creates a transactional producer. This fences all earlier producers with the same id, and
+    /// completes or aborts their transaction. The coordinator aborts a transaction that is open
+    /// for longer than `timeout`.
+    ///
+    /// # Errors
+    /// If the coordinator cannot be reached within the API timeout, or rejects the id or timeout.
+    pub async fn transactional(
+        self,
+        id: impl Into<Str>,
+        timeout: Duration,
+    ) -> Result<TransactionalProducer<I>, TransactionError> {
+        let id = id.into();
+        let producer = self
+            .acks(Acks::All)
+            .idempotent(true)
+            .start(Some(id.clone()));
+        let mut producer = TransactionalProducer {
+            producer: producer.map_err(RequestError::from)?,
+            coordinator: Coordinator::of_transaction(id),
+            groups: BTreeMap::new(),
+            timeout,
+            identity: ProducerIdentity { id: -1, epoch: -1 },
+            bumps_epoch: false,
+            transaction: Transaction::default(),
+        };
+        producer.bumps_epoch = producer.transaction_version().await? >= 2;
+        producer
+            .producer
+            .handle
+            .inner
+            .set_transaction_version(producer.bumps_epoch);
+        producer.bump_epoch().await?;
+        Ok(producer)
+    }
+}
+
+impl<I: Io> TransactionalProducer<I> {
+    /// Adds a record to the transaction. [`commit`](Self::commit) checks its delivery.
+    ///
+    /// # Errors
+    /// As [`Producer::queue`]. The transaction must then be aborted.
+    pub async fn queue(&mut self, record: Record) -> Result<(), TransactionError> {
+        self.enqueue(record).await.map(drop)
+    }
+
+    /// Like [`queue`](Self::queue), but waits for the record's offset.
+    ///
+    /// # Errors
+    /// As [`Producer::send`]. The transaction must then be aborted.
+    pub async fn send(&mut self, record: Record) -> Result<RecordMetadata, TransactionError> {
+        Ok(self.enqueue(record).await?.await?)
+    }
+
+    async fn enqueue(&mut self, record: Record) -> Result<Delivery, TransactionError> {
+        self.begin_call()?;
+        let (record, partition) = self.producer.assign_partition(record).await?;
+        if !self.bumps_epoch && !self.transaction.partitions.contains(&partition) {
+            self.add_partition(&partition).await?;
+            self.transaction.partitions.insert(partition.clone());
+        }
+        let delivery = self.producer.queue(record).await?;
+        let batches = self.transaction.batches.entry(partition).or_default();
+        if !batches
+            .last()
+            .is_some_and(|last| Arc::ptr_eq(last, delivery.batch()))
+        {
+            batches.retain(|batch| !batch.has_succeeded());
+            batches.push(Arc::clone(delivery.batch()));
+        }
+        self.transaction.phase = Phase::Open;
+        Ok(delivery)
+    }
+
+    /// Adds a consumer's offsets to the transaction. Each is the offset of the next record to read.
+    ///
+    /// # Errors
+    /// If the group has rebalanced, for example. The transaction must then be aborted.
+    pub async fn send_offsets(
+        &mut self,
+        group: &GroupMetadata,
+        offsets: &BTreeMap<TopicPartition, OffsetAndMetadata>,
+    ) -> Result<(), TransactionError> {
+        self.begin_call()?;
+        let (client, ProducerIdentity { id, epoch }) = (&self.producer.client, self.identity);
+        let transactional_id = self.coordinator.key().clone();
+        if !self.bumps_epoch {
+            let request = AddOffsetsToTxnRequest {
+                transactional_id: transactional_id.clone(),
+                producer_id: id,
+                producer_epoch: epoch,
+                group_id: group.group.clone(),
+                ..Default::default()
+            };
+            self.coordinator
+                .call(client, i16::MAX, &request, |it| it.error_code)
+                .await?;
+        }
+        let request = TxnOffsetCommitRequest {
+            transactional_id,
+            group_id: group.group.clone(),
+            producer_id: id,
+            producer_epoch: epoch,
+            generation_id: group.generation,
+            member_id: group.member_id.clone(),
+            group_instance_id: group.instance_id.clone(),
+            topics: commit_topics(offsets),
+            ..Default::default()
+        };
+        let coordinator = self
+            .groups
+            .entry(group.group.clone())
+            .or_insert_with(|| Coordinator::of_group(group.group.clone()));
+        let cap = if self.bumps_epoch {
+            i16::MAX
+        } else {
+            OFFSET_COMMIT_V1
+        };
+        coordinator
+            .call(client, cap, &request, |it| {
+                first_error(
+                    it.topics
+                        .iter()
+                        .flat_map(|topic| &topic.partitions)
+                        .map(|it| it.error_code),
+                )
+            })
+            .await?;
+        self.transaction.phase = Phase::Open;
+        Ok(())
+    }
+
+    /// Waits for all records of the transaction, and commits it.
+    ///
+    /// # Errors
+    /// After [`TransactionError::Send`] or [`TransactionError::MustAbort`] nothing is committed,
+    /// and the transaction must be aborted. After any other error the outcome is unknown: repeat
+    /// the call, or create a new producer.
+    pub async fn commit(&mut self) -> Result<(), TransactionError> {
+        match self.transaction.phase {
+            Phase::Idle => return Ok(()),
+            Phase::Ending { commit: true } => {}
+            _ => {
+                self.begin_call()?;
+                self.producer.flush().await;
+                for batch in self.transaction.batches.values().flatten() {
+                    batch.result().await?;
+                }
+            }
+        }
+        self.end(true).await
+    }
+
+    /// Aborts the transaction. Records that are still queued fail.
+    ///
+    /// # Errors
+    /// Repeat the call, or create a new producer.
+    pub async fn abort(&mut self) -> Result<(), TransactionError> {
+        match self.transaction.phase {
+            Phase::Idle => return Ok(()),
+            Phase::Ending { commit: true } => return Err(TransactionError::Ending),
+            _ => self.producer.handle.inner.discard_records(),
+        }
+        if self.bumps_epoch {
+            return self.end(false).await;
+        }
+        // In version 1 only a new epoch fences the writes that are still in flight.
+        self.transaction.phase = Phase::Ending { commit: false };
+        let request = self.end_request(false);
+        match self
+            .coordinator
+            .call(&self.producer.client, END_TXN_V1, &request, |it| {
+                it.error_code
+            })
+            .await
+        {
+            // The transaction has not started, or an earlier attempt has bumped the epoch.
+            Ok(_) | Err(GroupError::Broker(_)) => self.bump_epoch().await,
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Closes the connections. An open transaction is left to its timeout or to the next producer.
+    pub async fn close(self) {
+        self.producer.handle.inner.discard_records();
+        self.producer.close().await;
+    }
+
+    /// The transaction counts as failed until the call succeeds, so that cancelling it is safe.
+    fn begin_call(&mut self) -> Result<(), TransactionError> {
+        match self.transaction.phase {
+            Phase::Idle | Phase::Open => self.transaction.phase = Phase::Failed,
+            Phase::Failed => return Err(TransactionError::MustAbort),
+            Phase::Ending { .. } => return Err(TransactionError::Ending),
+        }
+        Ok(())
+    }
+
+    fn end_request(&self, committed: bool) -> EndTxnRequest {
+        EndTxnRequest {
+            transactional_id: self.coordinator.key().clone(),
+            producer_id: self.identity.id,
+            producer_epoch: self.identity.epoch,
+            committed,
+            ..Default::default()
+        }
+    }
+
+    async fn end(&mut self, commit: bool) -> Result<(), TransactionError> {
+        self.transaction.phase = Phase::Ending { commit };
+        let (request, cap) = (
+            self.end_request(commit),
+            if self.bumps_epoch {
+                i16::MAX
+            } else {
+                END_TXN_V1
+            },
+        );
+        let response = match self
+            .coordinator
+            .call(&self.producer.client, cap, &request, |it| it.error_code)
+            .await
+        {
+            // The coordinator has aborted the transaction.
+            Err(GroupError::Broker(error))
+                if commit && error.code == ErrorCode::InvalidTxnState =>
+            {
+                self.transaction.phase = Phase::Failed;
+                return Err(TransactionError::MustAbort);
+            }
+            response => response?,
+        };
+        self.transaction = Transaction::default();
+        if response.producer_id >= 0 {
+            self.adopt(response.producer_id, response.producer_epoch);
+        }
+        Ok(())
+    }
+
+    async fn bump_epoch(&mut self) -> Result<(), TransactionError> {
+        let request = InitProducerIdRequest {
+            transactional_id: Some(self.coordinator.key().clone()),
+            transaction_timeout_ms: i32::try_from(self.timeout.as_millis()).unwrap_or(i32::MAX),
+            producer_id: self.identity.id,
+            producer_epoch: self.identity.epoch,
+            ..Default::default()
+        };
+        let response = self
+            .coordinator
+            .call(&self.producer.client, i16::MAX, &request, |it| {
+                it.error_code
+            })
+            .await?;
+        self.transaction = Transaction::default();
+        self.adopt(response.producer_id, response.producer_epoch);
+        Ok(())
+    }
+
+    fn adopt(&mut self, id: i64, epoch: i16) {
+        self.identity = ProducerIdentity { id, epoch };
+        lock(&self.producer.handle.inner.accumulator).restart(self.identity);
+    }
+
+    async fn add_partition(&mut self, partition: &TopicPartition) -> Result<(), GroupError> {
+        let topic = AddPartitionsToTxnTopic {
+            name: partition.topic.clone(),
+            partitions: vec![partition.partition],
+            ..Default::default()
+        };
+        let request = AddPartitionsToTxnRequest {
+            v3_and_below_transactional_id: self.coordinator.key().clone(),
+            v3_and_below_producer_id: self.identity.id,
+            v3_and_below_producer_epoch: self.identity.epoch,
+            v3_and_below_topics: vec![topic],
+            ..Default::default()
+        };
+        let added =
+            self.coordinator
+                .call(&self.producer.client, ADD_PARTITIONS_V1, &request, |it| {
+                    let partitions = it
+                        .results_by_topic_v3_and_below
+                        .iter()
+                        .flat_map(|topic| &topic.results_by_partition);
+                    first_error(partitions.map(|it| it.partition_error_code))
+                });
+        added.await.map(drop)
+    }
+
+    /// The finalized level of `transaction.version`.
+    async fn transaction_version(&self) -> Result<i16, RequestError> {
+        let request = |_| ApiVersionsRequest {
+            client_software_name: Str::from_static("ottla-client"),
+            client_software_version: Str::from_static(env!("CARGO_PKG_VERSION")),
+            ..Default::default()
+        };
+        let mut retry = Retry::new(&self.producer.client);
+        loop {
+            match self.producer.client.call_any(i16::MAX, request).await {
+                Ok((_, response)) => {
+                    let mut features = response.finalized_features.iter();
+                    let feature = features.find(|it| it.name == "transaction.version");
+                    return Ok(feature.map_or(0, |it| it.max_version_level));
+                }
+                Err(error) if error.is_retriable() && retry.backoff().await => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}
+
+fn first_error(mut codes: impl Iterator<Item = i16>) -> i16 {
+    codes.find(|code| *code != 0).unwrap_or(0)
+}
+
+fn commit_topics(
+    offsets: &BTreeMap<TopicPartition, OffsetAndMetadata>,
+) -> Vec<TxnOffsetCommitRequestTopic> {
+    let mut topics = BTreeMap::<_, Vec<_>>::new();
+    for (partition, commit) in offsets {
+        topics
+            .entry(partition.topic.clone())
+            .or_default()
+            .push(TxnOffsetCommitRequestPartition {
+                partition_index: partition.partition,
+                committed_offset: commit.offset,
+                committed_leader_epoch: commit.leader_epoch.unwrap_or(-1),
+                committed_metadata: Some(commit.metadata.as_str().into()),
+                ..Default::default()
+            });
+    }
+    let topic = |(name, partitions)| TxnOffsetCommitRequestTopic {
+        name,
+        partitions,
+        ..Default::default()
+    };
+    topics.into_iter().map(topic).collect()
+}
