@@ -17,6 +17,7 @@ mod final_read;
 mod harness;
 mod liveness;
 mod orphaned_dirs;
+mod transactions;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -48,6 +48,11 @@ fn settings(address: &str) -> BTreeMap<String, String> {
         ("log.dirs", "/data"),
         ("num.partitions", "1"),
         ("offsets.topic.num.partitions", "3"),
+        ("transaction.state.log.num.partitions", "2"),
+        (
+            "transaction.abort.timed.out.transaction.cleanup.interval.ms",
+            "500",
+        ),
         ("group.initial.rebalance.delay.ms", "100"),
         ("group.min.session.timeout.ms", "1000"),
     ];
@@ -110,6 +115,14 @@ impl ClusterNode {
             ("controller.listener.names", "CONTROLLER".to_owned()),
             ("default.replication.factor", replicas.to_string()),
             ("offsets.topic.replication.factor", replicas.to_string()),
+            (
+                "transaction.state.log.replication.factor",
+                replicas.to_string(),
+            ),
+            (
+                "transaction.state.log.min.isr",
+                (replicas / 2 + 1).to_string(),
+            ),
             ("min.insync.replicas", (replicas / 2 + 1).to_string()),
         ];
         let rack = member.rack.clone().into_iter().flat_map(|rack| {

@@ -49,7 +49,10 @@ use std::{
 };
 
 pub use self::finding::Finding;
-use crate::event::{Contents, DeliveryGuarantee, TopicPartition, WorkloadEvent};
+use crate::{
+    event::{Contents, DeliveryGuarantee, TopicPartition, WorkloadEvent},
+    workload::{keyed, model_reader, transactional},
+};
 
 /// A violated invariant, with its evidence.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,7 +91,12 @@ impl Violation {
         let mut while_running = crate::ground_truth::INVARIANTS
             .iter()
             .chain(&crate::workload::tenant::INVARIANTS)
-            .chain(&crate::workload::keyed::INVARIANTS);
+            .chain(&crate::ground_truth::TRANSACTION_INVARIANTS)
+            .chain([
+                &keyed::INVARIANT,
+                &model_reader::INVARIANT,
+                &transactional::INVARIANT,
+            ]);
         let while_running = while_running.find(|(known, _)| *known == name);
         let promise = known.map(|it| it.promise).or(while_running.map(|it| it.1));
         match (promise, self.invariant) {

@@ -9,6 +9,7 @@ mod incomplete_replica;
 mod invalid_metadata;
 mod minority_leader;
 mod premature_claim;
+mod transactions;
 mod wrong_assignment;
 mod wrong_compaction;
 
@@ -25,7 +26,10 @@ use ottla_core::{
 };
 use ottla_wire::Uuid;
 
-pub(crate) use self::wrong_compaction::Model;
+pub(crate) use self::{
+    transactions::{HANGING, INPUT, INVARIANTS as TRANSACTION_INVARIANTS, Intent, OUTPUT, TABLE},
+    wrong_compaction::Model,
+};
 use crate::{
     event::{NodeId, Recorder},
     io::SimIo,
@@ -143,6 +147,7 @@ pub(crate) struct GroundTruth {
     votes: minority_leader::Votes,
     assignments: wrong_assignment::Assignments,
     models: wrong_compaction::Models,
+    pub(crate) ledger: transactions::Ledger,
 }
 
 impl GroundTruth {
@@ -160,6 +165,7 @@ impl GroundTruth {
             },
             expects_durability: scenario.expects_durability(),
             models: wrong_compaction::Models::new(scenario.has_clock_faults()),
+            ledger: transactions::Ledger::default(),
             applied: -1,
             controller: (-1, -1),
             may_miss_metadata: false,
@@ -182,6 +188,10 @@ impl GroundTruth {
     pub(crate) fn on_started(&mut self, node: NodeId, broker: &Arc<Broker<SimIo>>) {
         if let Some(server) = self.server_mut(node) {
             server.broker = Arc::downgrade(broker);
+        }
+        // Recovery may have advanced a high watermark.
+        if let Some(id) = self.cluster.id_of(node).filter(|_| self.expects_durability) {
+            self.check_compaction(id, broker);
         }
     }
 
@@ -221,6 +231,19 @@ impl GroundTruth {
             .by_dir
             .get(dir)
             .filter(|_| self.expects_durability)
+    }
+
+    /// A record whose transaction is open.
+    pub(crate) fn first_pending_record(&self) -> Option<String> {
+        transactions::first_pending(&self.models).filter(|_| self.expects_durability)
+    }
+
+    /// The violated invariants of transactions, each with its evidence.
+    pub(crate) fn check_transactions(&self) -> Vec<(&'static str, String)> {
+        match self.expects_durability {
+            true => self.ledger.check(&self.models),
+            false => Vec::new(),
+        }
     }
 
     /// The node that leads the metadata quorum in the highest epoch, if one is running.

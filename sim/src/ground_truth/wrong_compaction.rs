@@ -9,6 +9,7 @@ use ottla::broker::Broker;
 use ottla_core::metadata::MetadataImage;
 use ottla_wire::Uuid;
 
+use super::{INPUT, OUTPUT};
 use crate::{
     disk::DiskDevice,
     event::{RecordLog, StoredRecord, Visibility, batches},
@@ -52,8 +53,32 @@ impl Model {
         }
     }
 
-    /// Checks a record that follows `from` in a replica or a read.
-    pub(crate) fn check_next(
+    /// Checks a record that a `read_committed` consumer gets after its position `from`.
+    pub(crate) fn check_read(
+        &self,
+        from: i64,
+        (offset, record): (i64, &StoredRecord),
+        now: u64,
+    ) -> Result<(), String> {
+        let is_marker = |offset: &i64| {
+            self.log
+                .records
+                .get(offset)
+                .is_some_and(|it| it.visibility == Visibility::Marker)
+        };
+        self.check_absent(
+            (from.max(self.start)..offset).filter(|offset| !is_marker(offset)),
+            now,
+        )?;
+        self.check_next(offset, (offset, record), now)?;
+        match self.log.records[&offset].visibility {
+            Visibility::Visible => Ok(()),
+            other => Err(format!("offset {offset} was read, but is {other:?}")),
+        }
+    }
+
+    /// Checks a record that follows `from` in a replica.
+    fn check_next(
         &self,
         from: i64,
         (offset, record): (i64, &StoredRecord),
@@ -68,11 +93,8 @@ impl Model {
         }
     }
 
-    fn check_absent(&self, offsets: std::ops::Range<i64>, now: u64) -> Result<(), String> {
-        match offsets
-            .into_iter()
-            .find(|offset| !self.may_be_absent(*offset, now))
-        {
+    fn check_absent(&self, mut offsets: impl Iterator<Item = i64>, now: u64) -> Result<(), String> {
+        match offsets.find(|offset| !self.may_be_absent(*offset, now)) {
             Some(offset) => Err(format!(
                 "offset {offset} is missing: {:?}",
                 self.log.records[&offset]
@@ -181,7 +203,7 @@ impl Model {
     }
 }
 
-/// The models of the compacted partitions.
+/// The models of the partitions that are compacted or have transactions.
 #[derive(Default)]
 pub(super) struct Models {
     /// By the name of the partition's directory. A topic with such a name is never deleted.
@@ -202,7 +224,9 @@ impl Models {
     pub(super) fn on_image(&mut self, image: &MetadataImage) {
         for topic in image.topics() {
             let config = |key: &str| image.topic_configs(&topic.name).get(key);
-            if !config("cleanup.policy").is_some_and(|policy| policy.contains("compact")) {
+            if !config("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
+                && ![INPUT, OUTPUT].contains(&&*topic.name)
+            {
                 continue;
             }
             let millis = config("delete.retention.ms").and_then(|it| it.parse::<u64>().ok());

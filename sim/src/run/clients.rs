@@ -21,12 +21,13 @@ use crate::{
         auditor::{self, AuditorPlan},
         consumer::{self, ConsumerPlan, Start},
         faulty_producer::FaultyProducerPlan,
-        keyed::{self, KeyedPlan},
-        list_offsets, malformed_client,
+        keyed, list_offsets, malformed_client,
         member::{self, GroupProgress, MemberPlan, Signals},
+        model_reader::ModelClient,
         producer::{self, ProducerPlan},
         session::{self, SessionPlan},
         tenant::{self, TenantPlan},
+        transactional::{copier, transactor},
     },
     world::Node,
 };
@@ -69,6 +70,10 @@ pub(super) enum Role {
     Tenant,
     /// Writes and reads the compacted topics.
     Keyed,
+    /// Runs transactions with its own requests.
+    Transactor,
+    /// Consumes, transforms and produces in transactions.
+    Copier,
     /// A process of an application under test.
     Application,
 }
@@ -86,6 +91,8 @@ impl Role {
             "auditor" => Self::Auditor,
             "tenant" => Self::Tenant,
             "keyed" => Self::Keyed,
+            "transactor" => Self::Transactor,
+            "copier" => Self::Copier,
             _ => Self::Consumer,
         }
     }
@@ -253,14 +260,8 @@ impl Harness {
             Role::Tenant => {
                 tenant::run(io, recorder, self.tenant_plan(client, number), random, stop).boxed()
             }
-            Role::Keyed => {
-                let partitions = self.keyed_partitions();
-                let plan = KeyedPlan {
-                    number,
-                    bootstrap,
-                    partitions,
-                };
-                keyed::run(io, recorder, plan, random, stop).boxed()
+            Role::Keyed | Role::Transactor | Role::Copier => {
+                self.model_task(client, number, io, random, stop)
             }
             Role::Malformed => {
                 let plan = FaultyProducerPlan {
@@ -286,6 +287,31 @@ impl Harness {
                 }
                 .boxed()
             }
+        }
+    }
+
+    /// The task of a client whose partitions have a model in the ground truth.
+    fn model_task(
+        &self,
+        client: &Client,
+        number: u32,
+        io: SimIo,
+        random: SimRandom,
+        stop: watch::Receiver<bool>,
+    ) -> BoxFuture<'static, ()> {
+        let own = ModelClient {
+            io,
+            recorder: self.world().recorder().clone(),
+            number,
+            bootstrap: self.bootstrap(),
+            partitions: self.keyed_partitions(),
+            rack: self.rack(client.index),
+        };
+        let plan = |own| self.transaction_plan(client.node.name(), own);
+        match client.role {
+            Role::Transactor => transactor::run(plan(own), random, stop).boxed(),
+            Role::Copier => copier::run(plan(own), random, stop).boxed(),
+            _ => keyed::run(own, random, stop).boxed(),
         }
     }
 

@@ -114,8 +114,9 @@ impl Harness {
     fn replicas_of(&self, topic: &Topic) -> Vec<PartitionReplicas> {
         let name: Arc<str> = Arc::from(&*topic.name);
         let mut listed = self.scenario().topics.iter();
-        let is_compacted =
-            topic.is_internal || listed.any(|it| it.name == *name && it.is_compacted());
+        let is_compacted = topic.is_internal
+            || *name == *crate::ground_truth::TABLE
+            || listed.any(|it| it.name == *name && it.is_compacted());
         let partitions = topic.partitions.iter().map(|one| {
             let partition = TopicPartition {
                 topic: Arc::clone(&name),

@@ -158,7 +158,10 @@ impl Scenario {
         // Producing and fetching send a hundred times as many messages as the other APIs.
         let is_frequent = matches!(api, ApiKey::Produce | ApiKey::Fetch);
         // Only the servers' messages are intercepted, and servers send no clients' requests.
-        let is_between_servers = matches!(api, ApiKey::Fetch) || api as i16 >= ApiKey::Vote as i16;
+        let is_between_servers = matches!(
+            api,
+            ApiKey::Fetch | ApiKey::WriteTxnMarkers | ApiKey::AddPartitionsToTxn
+        ) || api as i16 >= ApiKey::Vote as i16;
         let message = match is_between_servers && random.chance(1, 3) {
             true => ProtocolEvent::Request(api),
             false => ProtocolEvent::Response(api),

@@ -46,7 +46,10 @@ impl Scenario {
 }
 
 /// Each key gets one of its values. An empty value leaves the default.
-fn choose(choices: &[(&str, &[&str])], random: &mut SimRandom) -> BTreeMap<String, String> {
+pub(super) fn choose(
+    choices: &[(&str, &[&str])],
+    random: &mut SimRandom,
+) -> BTreeMap<String, String> {
     let chosen = choices
         .iter()
         .map(|(key, values)| ((*key).to_owned(), random.pick(values).to_owned()));

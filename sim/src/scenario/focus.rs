@@ -224,7 +224,45 @@ pub(super) static SESSIONS: Focus = Focus {
     points: &[&buggify::LATE_HEARTBEAT, &buggify::LATE_PARTITION_UPDATE],
 };
 
-pub(super) static OF_A_BROKER: &[&Focus] = &[&STORAGE, &STORAGE, &STORAGE, &GROUPS, &PRODUCERS];
+pub(super) static TRANSACTIONS: Focus = Focus {
+    faults: &[
+        Kill, Kill, PowerLoss, PowerLoss, Stop, Pause, Cut, Reset, SyncErrors, DiskFull, StallDisk,
+    ],
+    actors: &[
+        Actor::Server(0),
+        Actor::Server(0),
+        Actor::Server(1),
+        Actor::AllServers,
+        Actor::Client("transactor"),
+        Actor::Client("copier"),
+    ],
+    conditions: &[SlowDisk, SlowNetwork, LateReads],
+    events: "transaction:prepared transaction:prepared transaction:uncommitted transaction:loading \
+             transaction:MarkersWritten transaction:End transaction:Add group:Marker \
+             group:TxnOffsetCommit response:EndTxn request:WriteTxnMarkers",
+    messages: &[
+        (ApiKey::WriteTxnMarkers, "transaction:Add"),
+        (ApiKey::AddPartitionsToTxn, "transaction:MarkersWritten"),
+        (ApiKey::EndTxn, "transaction:Add"),
+        (ApiKey::InitProducerId, "transaction:Add"),
+    ],
+    points: &[
+        &buggify::LATE_VERIFICATION,
+        &buggify::LATE_MARKERS,
+        &buggify::REPEATED_MARKERS,
+        &buggify::HIGH_PRODUCER_EPOCH,
+        &buggify::LATE_COORDINATOR_COMMIT,
+    ],
+};
+
+pub(super) static OF_A_BROKER: &[&Focus] = &[
+    &STORAGE,
+    &STORAGE,
+    &STORAGE,
+    &GROUPS,
+    &PRODUCERS,
+    &TRANSACTIONS,
+];
 
 pub(super) static OF_A_CLUSTER: &[&Focus] = &[
     &REPLICATION,
@@ -236,6 +274,8 @@ pub(super) static OF_A_CLUSTER: &[&Focus] = &[
     &SESSIONS,
     &STORAGE,
     &GROUPS,
+    &TRANSACTIONS,
+    &TRANSACTIONS,
 ];
 
 #[cfg(test)]

@@ -94,6 +94,10 @@ impl Scenario {
             let config = &mut self.topics[0].config;
             config.insert("max.message.bytes".to_owned(), "400".to_owned());
         }
+        if is(&focus::TRANSACTIONS) {
+            self.add_transactions(random);
+            batches_max = DENSE_BATCHES_MAX / 5;
+        }
         if self.is_cluster() {
             self.vary_replication(random);
         }
@@ -178,7 +182,7 @@ impl Scenario {
     /// - two log directories, or a disk space reserve, as in production;
     /// - an idle metadata log, or a coordinator that loads one batch at a time;
     /// - record timestamps up to 25 hours old, which is longer than the producer id expiration;
-    /// - static group membership.
+    /// - static group membership, or transactions.
     fn add_random_features(&mut self, random: &mut SimRandom) {
         let mut set = |key: &str, value: &str| {
             let config = &mut self.cluster.config;
@@ -202,6 +206,9 @@ impl Scenario {
         }
         if random.chance(1, 3) {
             self.workload.instances = self.workload.members;
+        }
+        if random.chance(1, 10) {
+            self.add_transactions(random);
         }
     }
 
@@ -363,6 +370,8 @@ fn random_workload(random: &mut SimRandom) -> Workload {
         auditors: 0,
         tenants: 0,
         keyed_clients: 0,
+        transactors: 0,
+        copiers: 0,
         duration: Span(Duration::from_secs(random.within(6..=20))),
         payload_bytes_max: random.pick(&[40, 300, 3000]),
         pause_max: millis(random.pick(&[10, 40, 40, 40, 100, 100, 100, 100, 100, 100, 400, 400])),

@@ -15,6 +15,7 @@ mod parameters;
 mod serialize;
 mod single_fault;
 mod span;
+mod transactions;
 pub mod tree;
 mod trigger;
 mod workload;
@@ -250,13 +251,12 @@ impl Scenario {
 
     /// Whether a fault changes the speed or the time of a wall clock.
     pub(crate) fn has_clock_faults(&self) -> bool {
-        let generated = self.chaos.iter().flat_map(|chaos| &chaos.kinds);
-        let mut kinds = self
-            .faults
-            .iter()
-            .map(|fault| &fault.fault)
-            .chain(generated);
-        kinds.any(|kind| kind.is_clock_fault())
+        self.fault_kinds().any(FaultKind::is_clock_fault)
+    }
+
+    fn fault_kinds(&self) -> impl Iterator<Item = FaultKind> {
+        let generated = self.chaos.iter().flat_map(|chaos| &chaos.kinds).copied();
+        self.faults.iter().map(|fault| fault.fault).chain(generated)
     }
 
     fn check_fault(&self, fault: &Fault) -> Result<(), ScenarioError> {
@@ -358,6 +358,8 @@ impl Scenario {
                 ("auditor", self.workload.auditors),
                 ("tenant", self.workload.tenants),
                 ("keyed", self.workload.keyed_clients),
+                ("transactor", self.workload.transactors),
+                ("copier", self.workload.copiers),
             ])
             .flat_map(|(kind, count)| (1..=count).map(move |number| format!("{kind}{number}")));
         let brokers = self.cluster.names().into_iter();

@@ -65,6 +65,14 @@ pub struct Workload {
     /// other clients use only the other topics.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub keyed_clients: u32,
+    /// The number of clients that commit, abort and abandon transactions, and send delayed
+    /// requests.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub transactors: u32,
+    /// The number of clients that copy the transactors' records exactly once, as members of a
+    /// group.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub copiers: u32,
     /// The maximum age of a record's timestamp when it is produced. The key is `timestamp_lag_max`.
     #[serde(default, skip_serializing_if = "is_zero_span")]
     #[serde(rename = "timestamp_lag_max", alias = "late_max")]
@@ -133,6 +141,8 @@ impl Workload {
             auditors: 0,
             tenants: 0,
             keyed_clients: 0,
+            transactors: 0,
+            copiers: 0,
             assignor: AssignorKind::default(),
             instances: 0,
             late_max: Span::default(),

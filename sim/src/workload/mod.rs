@@ -10,11 +10,13 @@ pub(crate) mod keyed;
 pub mod list_offsets;
 pub mod malformed_client;
 pub mod member;
+pub(crate) mod model_reader;
 pub mod payload;
 pub mod producer;
 pub mod raw;
 pub mod session;
 pub(crate) mod tenant;
+pub(crate) mod transactional;
 pub(crate) mod writer;
 
 #[allow(deprecated, reason = "aliases of released names")]

@@ -107,6 +107,7 @@ impl Harness {
         }
         self.wait_for_reassignments().await;
         self.wait_for_idle_network().await;
+        self.check_transactions().await;
         self.wait_for_compaction().await;
         self.check_rack_locality();
         if !self.is_single_node() {

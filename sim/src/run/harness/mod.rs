@@ -334,7 +334,8 @@ impl Harness {
             return false;
         };
         let default_replicas = self.default_replication_factor();
-        for topic in &self.inner.scenario.topics {
+        let scenario = self.scenario();
+        for topic in scenario.topics.iter().chain(&scenario.transaction_topics()) {
             let replicas = topic.replicas.unwrap_or(default_replicas);
             let mut new_topic = NewTopic::new(topic.name.as_str(), topic.partitions, replicas);
             for (key, value) in &topic.config {

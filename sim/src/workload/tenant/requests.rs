@@ -120,7 +120,6 @@ pub(super) async fn log_in(
 ) -> Result<bool, RawError> {
     let handshake = SaslHandshakeRequest {
         mechanism: MECHANISM.name().into(),
-        ..Default::default()
     };
     client.call(&handshake, 1).await?;
     let mut exchange =

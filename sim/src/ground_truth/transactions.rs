@@ -1,0 +1,158 @@
+//! Invariants of transactions. They compare what the clients did with the models of the logs.
+//!
+//! Each record and each offset commit of a transaction holds the transaction's name in brackets.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::wrong_compaction::Models;
+use crate::event::Visibility;
+
+const TORN: &str = "torn_transaction";
+pub(crate) const HANGING: &str = "hanging_transaction";
+const NOT_ONCE: &str = "not_exactly_once";
+
+pub(crate) const INVARIANTS: [(&str, &str); 3] = [
+    (
+        TORN,
+        "All records and offsets of a transaction are visible or none are, as its producer was told.",
+    ),
+    (
+        HANGING,
+        "After the faults end, every transaction gets its markers within a bounded time.",
+    ),
+    (
+        NOT_ONCE,
+        "Consume-transform-produce yields each committed input's output once, in order.",
+    ),
+];
+
+/// The topic that copiers read, the one that they write, and a compacted one.
+pub(crate) const INPUT: &str = "txn-input";
+pub(crate) const OUTPUT: &str = "txn-output";
+pub(crate) const TABLE: &str = "txn-table";
+
+/// What a producer knows of its transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Intent {
+    /// It has not asked for a commit, or only after a successful abort.
+    NoCommit,
+    /// It has asked for a commit after this many acknowledged writes.
+    CommitSent(usize),
+    Committed(usize),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    intents: BTreeMap<String, Intent>,
+    /// Transactions of the old protocol that a delayed request of an earlier one may end.
+    exposed: BTreeSet<String>,
+    has_exposed_copier: bool,
+}
+
+impl Ledger {
+    pub(crate) fn record(&mut self, name: &str, intent: Intent) {
+        self.intents.insert(name.to_owned(), intent);
+    }
+
+    pub(crate) fn expose(&mut self, name: &str, is_copier: bool) {
+        self.exposed.insert(name.to_owned());
+        self.has_exposed_copier |= is_copier;
+    }
+
+    /// The violations, once no transaction is open.
+    pub(super) fn check(&self, models: &Models) -> Vec<(&'static str, String)> {
+        let copies = (!self.has_exposed_copier)
+            .then(|| wrong_copy(models))
+            .flatten();
+        let torn = self.torn(models).map(|detail| (TORN, detail));
+        torn.into_iter()
+            .chain(copies.map(|detail| (NOT_ONCE, detail)))
+            .collect()
+    }
+
+    fn torn(&self, models: &Models) -> Option<String> {
+        let mut visible = BTreeMap::<String, Vec<String>>::new();
+        for (dir, offset, value) in visible_values(models, "") {
+            let name = value
+                .split_once("[txn ")
+                .and_then(|(_, rest)| rest.split_once(']'));
+            if let Some((name, _)) = name {
+                visible
+                    .entry(name.to_owned())
+                    .or_default()
+                    .push(format!("{dir}@{offset}"));
+            }
+        }
+        let mut checked = self
+            .intents
+            .iter()
+            .filter(|(name, _)| !self.exposed.contains(*name));
+        checked.find_map(|(name, intent)| {
+            let found = visible.get(name).map_or(&[][..], Vec::as_slice);
+            // The group coordinator stores a retried offset commit again.
+            let (offsets, records): (Vec<_>, Vec<_>) =
+                found.iter().partition(|it| it.starts_with("__"));
+            let count = records.len() + offsets.len().min(1);
+            let is_whole = match *intent {
+                Intent::NoCommit => count == 0,
+                Intent::CommitSent(writes) => count == 0 || count == writes,
+                Intent::Committed(writes) => count == writes,
+            };
+            (!is_whole)
+                .then(|| format!("transaction {name} is {intent:?}, and visible at {found:?}"))
+        })
+    }
+}
+
+/// The visible values of the partitions whose directory name starts with `prefix`.
+fn visible_values<'a>(
+    models: &'a Models,
+    prefix: &'a str,
+) -> impl Iterator<Item = (&'a str, i64, String)> {
+    let models = models
+        .by_dir
+        .iter()
+        .filter(move |(dir, _)| dir.starts_with(prefix));
+    models.flat_map(|(dir, model)| {
+        let visible = model
+            .log
+            .records
+            .iter()
+            .filter(|(_, it)| it.visibility == Visibility::Visible);
+        visible.map(|(offset, it)| {
+            (
+                dir.as_str(),
+                *offset,
+                String::from_utf8_lossy(it.record.value.as_deref().unwrap_or_default())
+                    .into_owned(),
+            )
+        })
+    })
+}
+
+/// Each output partition must name a prefix of the input partition with the same index.
+fn wrong_copy(models: &Models) -> Option<String> {
+    let mut outputs = models.by_dir.keys().filter(|dir| dir.starts_with(OUTPUT));
+    outputs.find_map(|output| {
+        let input = output.replace(OUTPUT, INPUT);
+        let mut inputs = visible_values(models, &input).map(|(_, offset, _)| offset);
+        visible_values(models, output).find_map(|(_, at, value)| {
+            let (copied, next) = (value.rsplit(' ').next()?.parse().ok(), inputs.next());
+            (copied != next).then(|| {
+                format!(
+                    "{output}@{at} is the copy of offset {copied:?}, but the next input is {next:?}"
+                )
+            })
+        })
+    })
+}
+
+/// A record whose transaction has no marker.
+pub(super) fn first_pending(models: &Models) -> Option<String> {
+    models.by_dir.iter().find_map(|(dir, model)| {
+        let mut records = model.log.records.iter();
+        records
+            .find(|(_, it)| it.visibility == Visibility::Pending)
+            .map(|(offset, _)| format!("{dir}@{offset}"))
+    })
+}

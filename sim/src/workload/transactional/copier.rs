@@ -1,0 +1,137 @@
+//! Consume-transform-produce with `ottla-client`. A copier that a fault pauses becomes a zombie of
+//! its group.
+
+use std::{collections::BTreeMap, error::Error, time::Duration};
+
+use futures_util::future::select;
+use ottla_client::{
+    ClientConfig, IsolationLevel, OffsetAndMetadata, TopicPartition,
+    consumer::{AutoOffsetReset, Consumer, ConsumerConfig},
+    producer::{Producer, Record, TransactionError, TransactionalProducer},
+};
+use ottla_io::Clock as _;
+use tokio::sync::watch;
+
+use super::{TIMEOUT, TransactionPlan, record};
+use crate::{
+    ground_truth::{INPUT, Intent, OUTPUT},
+    io::SimIo,
+    probes,
+    random::SimRandom,
+    workload::producer::short_timeouts,
+};
+
+struct Copier {
+    plan: TransactionPlan,
+    random: SimRandom,
+    transactions: u32,
+}
+
+/// Runs until `stop` is set.
+pub(crate) async fn run(plan: TransactionPlan, random: SimRandom, mut stop: watch::Receiver<bool>) {
+    let mut copier = Copier {
+        plan,
+        random,
+        transactions: 0,
+    };
+    let copies = async {
+        loop {
+            drop(copier.session().await);
+            copier
+                .plan
+                .client
+                .io
+                .sleep(Duration::from_millis(100))
+                .await;
+        }
+    };
+    select(Box::pin(copies), Box::pin(stop.wait_for(|stop| *stop))).await;
+}
+
+impl Copier {
+    /// Copies until the producer is unusable.
+    async fn session(&mut self) -> Result<(), Box<dyn Error + Send + Sync>> {
+        let (io, bootstrap) = (
+            self.plan.client.io.clone(),
+            self.plan.client.bootstrap.clone(),
+        );
+        let client = ClientConfig {
+            api_timeout: Duration::from_secs(10),
+            ..short_timeouts("copier")
+        };
+        let builder = Producer::builder(io.clone(), [&bootstrap])
+            .client(client.clone())
+            .delivery_timeout(Duration::from_secs(10));
+        let mut producer = builder
+            .transactional(self.plan.transactional_id.as_str(), TIMEOUT)
+            .await?;
+        loop {
+            // A new consumer starts at the committed offsets.
+            let config = ConsumerConfig {
+                client: client.clone(),
+                group_id: Some("copiers".into()),
+                session_timeout: Duration::from_secs(2),
+                heartbeat_interval: Duration::from_millis(300),
+                max_poll_interval: Duration::from_secs(4),
+                max_poll_records: self.random.pick(&[2, 20]),
+                isolation_level: IsolationLevel::ReadCommitted,
+                auto_offset_reset: AutoOffsetReset::Earliest,
+                auto_commit: false,
+                ..ConsumerConfig::default()
+            };
+            let mut consumer = Consumer::new(io.clone(), [&bootstrap], config)?;
+            consumer.subscribe([INPUT])?;
+            while self.copy(&mut consumer, &mut producer).await == Ok(true) {}
+            let aborted = producer.abort().await;
+            drop(consumer.close().await);
+            aborted?;
+        }
+    }
+
+    /// Copies the records of one poll. Returns false if the transaction is to be aborted.
+    async fn copy(
+        &mut self,
+        consumer: &mut Consumer<SimIo>,
+        producer: &mut TransactionalProducer<SimIo>,
+    ) -> Result<bool, TransactionError> {
+        let records = consumer
+            .poll(Duration::from_millis(200))
+            .await
+            .unwrap_or_default();
+        if records.is_empty() {
+            return Ok(true);
+        }
+        let Some(group) = consumer.group_metadata() else {
+            return Ok(false);
+        };
+        self.transactions += 1;
+        let (name, writes) = (
+            format!("c{}-{}", self.plan.client.number, self.transactions),
+            records.len() + 1,
+        );
+        record(&name, Intent::NoCommit);
+        if self.plan.may_delay_requests && !self.plan.has_version_2 {
+            probes::ground_truth(|it| it.ledger.expose(&name, true));
+        }
+        let mut offsets = BTreeMap::new();
+        for input in records {
+            let value = format!("[txn {name}] {}", input.offset);
+            producer
+                .queue(Record::to(OUTPUT).partition(input.partition).value(value))
+                .await?;
+            let offset = OffsetAndMetadata {
+                metadata: format!("[txn {name}]"),
+                ..OffsetAndMetadata::new(input.offset + 1)
+            };
+            offsets.insert(TopicPartition::new(input.topic, input.partition), offset);
+        }
+        producer.send_offsets(&group, &offsets).await?;
+        if self.random.chance(1, 15) {
+            return Ok(false);
+        }
+        record(&name, Intent::CommitSent(writes));
+        producer.commit().await?;
+        record(&name, Intent::Committed(writes));
+        Ok(true)
+    }
+}

@@ -1,0 +1,303 @@
+//! The requests of a transactor, in both versions of the protocol.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bytes::Bytes;
+use ottla_core::partition::ProducerIdAndEpoch;
+use ottla_io::Clock as _;
+use ottla_wire::{
+    ErrorCode, Str,
+    messages::{
+        add_partitions_to_txn_request::AddPartitionsToTxnTopic,
+        describe_producers_request::TopicRequest,
+        produce_request::{PartitionProduceData, TopicProduceData},
+        txn_offset_commit_request::{TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic},
+        write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic},
+        *,
+    },
+};
+
+use super::TIMEOUT;
+use crate::{
+    event::TopicPartition,
+    ground_truth::INPUT,
+    workload::{
+        model_reader::ModelClient,
+        raw::{RawClient, RawError},
+    },
+};
+
+const GROUP: &str = "transactors";
+/// Enough to try every broker while a coordinator loads.
+const ATTEMPTS_MAX: u32 = 60;
+
+/// What a request does.
+#[derive(Clone, Debug)]
+pub(super) enum Step {
+    /// Creates the topic of a coordinator, by key type.
+    FindCoordinator(i8),
+    /// With `true` the producer names its current epoch.
+    Init(bool),
+    AddPartition(TopicPartition),
+    Produce(TopicPartition, Bytes),
+    AddOffsets,
+    /// Commits an offset with this metadata.
+    CommitOffset(String),
+    /// With `true` it commits.
+    End(bool),
+    /// Repeats a marker that the coordinator has already written.
+    Marker(TopicPartition, bool),
+}
+
+/// A request, which can be sent again at any time.
+#[derive(Clone, Debug)]
+pub(super) struct Message {
+    pub(super) id: Str,
+    pub(super) producer: ProducerIdAndEpoch,
+    pub(super) is_version_2: bool,
+    pub(super) step: Step,
+}
+
+/// A connection for each destination, so that each finds its broker once.
+pub(super) struct Connections {
+    client: ModelClient,
+    open: BTreeMap<String, RawClient>,
+}
+
+impl Connections {
+    pub(super) fn new(client: &ModelClient) -> Self {
+        Self {
+            client: client.clone(),
+            open: BTreeMap::new(),
+        }
+    }
+
+    /// Sends a request, with retries. Returns the producer id and epoch to use from now on.
+    pub(super) async fn send(&mut self, message: &Message) -> Result<ProducerIdAndEpoch, RawError> {
+        let destination = match &message.step {
+            Step::Produce(partition, _) | Step::Marker(partition, _) => partition.to_string(),
+            Step::CommitOffset(_) => GROUP.to_owned(),
+            _ => message.id.to_string(),
+        };
+        let ModelClient { io, bootstrap, .. } = &self.client;
+        let raw = self
+            .open
+            .entry(destination)
+            .or_insert_with(|| RawClient::new(io.clone(), bootstrap.clone()));
+        for attempt in 0..ATTEMPTS_MAX {
+            match message
+                .send_once(raw)
+                .await
+                .and_then(|(code, next)| raw.checked(code).map(|()| next))
+            {
+                Err(RawError::Answered(code)) if !code.is_retriable() => {
+                    return Err(RawError::Answered(code));
+                }
+                Err(_) => {
+                    io.sleep(Duration::from_millis(2 * u64::from(attempt)))
+                        .await
+                }
+                Ok(next) => return Ok(next),
+            }
+        }
+        Err(RawError::Answered(ErrorCode::RequestTimedOut))
+    }
+}
+
+impl Message {
+    async fn send_once(&self, raw: &mut RawClient) -> Result<(i16, ProducerIdAndEpoch), RawError> {
+        let (
+            transactional_id,
+            ProducerIdAndEpoch {
+                id: producer_id,
+                epoch: producer_epoch,
+            },
+        ) = (self.id.clone(), self.producer);
+        let later = i16::from(self.is_version_2);
+        let code = match self.step.clone() {
+            Step::FindCoordinator(key_type) => {
+                let request = FindCoordinatorRequest {
+                    key: transactional_id,
+                    key_type,
+                    ..Default::default()
+                };
+                raw.call(&request, 3).await?.error_code
+            }
+            Step::Init(names_epoch) => {
+                let (producer_id, producer_epoch) = if names_epoch {
+                    (producer_id, producer_epoch)
+                } else {
+                    (-1, -1)
+                };
+                let request = InitProducerIdRequest {
+                    transactional_id: Some(transactional_id),
+                    transaction_timeout_ms: TIMEOUT.as_millis() as i32,
+                    producer_id,
+                    producer_epoch,
+                    ..Default::default()
+                };
+                let response = raw.call(&request, 4).await?;
+                return Ok((
+                    response.error_code,
+                    ProducerIdAndEpoch {
+                        id: response.producer_id,
+                        epoch: response.producer_epoch,
+                    },
+                ));
+            }
+            Step::End(committed) => {
+                let request = EndTxnRequest {
+                    transactional_id,
+                    producer_id,
+                    producer_epoch,
+                    committed,
+                    ..Default::default()
+                };
+                let response = raw.call(&request, 4 + later).await?;
+                let next = ProducerIdAndEpoch {
+                    id: response.producer_id,
+                    epoch: response.producer_epoch,
+                };
+                return Ok((
+                    response.error_code,
+                    if self.is_version_2 {
+                        next
+                    } else {
+                        self.producer
+                    },
+                ));
+            }
+            Step::AddOffsets => {
+                let request = AddOffsetsToTxnRequest {
+                    transactional_id,
+                    producer_id,
+                    producer_epoch,
+                    group_id: GROUP.into(),
+                    ..Default::default()
+                };
+                raw.call(&request, 3).await?.error_code
+            }
+            Step::AddPartition(partition) => {
+                let response = raw.call(&self.add_partition(&partition), 3).await?;
+                response.results_by_topic_v3_and_below[0].results_by_partition[0]
+                    .partition_error_code
+            }
+            Step::Produce(partition, batch) => {
+                raw.call(&self.produce(&partition, batch), 11 + later)
+                    .await?
+                    .responses[0]
+                    .partition_responses[0]
+                    .error_code
+            }
+            Step::CommitOffset(metadata) => {
+                raw.call(&self.commit_offset(&metadata), 4 + later)
+                    .await?
+                    .topics[0]
+                    .partitions[0]
+                    .error_code
+            }
+            Step::Marker(partition, commit) => self.repeat_marker(raw, &partition, commit).await?,
+        };
+        Ok((code, self.producer))
+    }
+
+    fn add_partition(&self, partition: &TopicPartition) -> AddPartitionsToTxnRequest {
+        AddPartitionsToTxnRequest {
+            v3_and_below_transactional_id: self.id.clone(),
+            v3_and_below_producer_id: self.producer.id,
+            v3_and_below_producer_epoch: self.producer.epoch,
+            v3_and_below_topics: vec![AddPartitionsToTxnTopic {
+                name: partition.name().into(),
+                partitions: vec![partition.partition],
+                ..Default::default()
+            }],
+            ..Default::default()
+        }
+    }
+
+    fn produce(&self, partition: &TopicPartition, batch: Bytes) -> ProduceRequest {
+        let data = PartitionProduceData {
+            index: partition.partition,
+            records: Some(batch),
+            ..Default::default()
+        };
+        ProduceRequest {
+            transactional_id: Some(self.id.clone()),
+            acks: -1,
+            timeout_ms: 5000,
+            topic_data: vec![TopicProduceData {
+                name: partition.name().into(),
+                partition_data: vec![data],
+                ..Default::default()
+            }],
+            ..Default::default()
+        }
+    }
+
+    fn commit_offset(&self, metadata: &str) -> TxnOffsetCommitRequest {
+        let partition = TxnOffsetCommitRequestPartition {
+            committed_metadata: Some(metadata.into()),
+            ..Default::default()
+        };
+        TxnOffsetCommitRequest {
+            transactional_id: self.id.clone(),
+            group_id: GROUP.into(),
+            producer_id: self.producer.id,
+            producer_epoch: self.producer.epoch,
+            topics: vec![TxnOffsetCommitRequestTopic {
+                name: INPUT.into(),
+                partitions: vec![partition],
+                ..Default::default()
+            }],
+            ..Default::default()
+        }
+    }
+
+    async fn repeat_marker(
+        &self,
+        raw: &mut RawClient,
+        partition: &TopicPartition,
+        commit: bool,
+    ) -> Result<i16, RawError> {
+        let (name, partition_indexes) = (Str::from(partition.name()), vec![partition.partition]);
+        let topics = vec![TopicRequest {
+            name: name.clone(),
+            partition_indexes: partition_indexes.clone(),
+            ..Default::default()
+        }];
+        let described = raw
+            .call(
+                &DescribeProducersRequest {
+                    topics,
+                    ..Default::default()
+                },
+                0,
+            )
+            .await?;
+        let described = &described.topics[0].partitions[0];
+        let mut producers = described.active_producers.iter();
+        let Some(state) = producers.find(|it| {
+            it.producer_id == self.producer.id && it.producer_epoch >= self.producer.epoch.into()
+        }) else {
+            return Ok(described.error_code);
+        };
+        let marker = WritableTxnMarker {
+            producer_id: self.producer.id,
+            producer_epoch: self.producer.epoch,
+            transaction_result: commit,
+            topics: vec![WritableTxnMarkerTopic {
+                name,
+                partition_indexes,
+                ..Default::default()
+            }],
+            coordinator_epoch: state.coordinator_epoch,
+            transaction_version: 2,
+            ..Default::default()
+        };
+        let request = WriteTxnMarkersRequest {
+            markers: vec![marker],
+            ..Default::default()
+        };
+        Ok(raw.call(&request, 2).await?.markers[0].topics[0].partitions[0].error_code)
+    }
+}

@@ -1,0 +1,294 @@
+//! A producer that commits, aborts and abandons transactions, in both versions of the protocol. It
+//! also plays the network and its own zombies: requests of ended transactions arrive again, or for
+//! the first time, during later ones.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::{join, select};
+use ottla_core::partition::ProducerIdAndEpoch;
+use ottla_io::{Clock as _, Spawn as _};
+use ottla_wire::records::BatchBuilder;
+use tokio::sync::watch;
+
+use super::{
+    FAILED, TIMEOUT, TransactionPlan,
+    messages::{Connections, Message, Step},
+    record,
+};
+use crate::{
+    event::TopicPartition,
+    ground_truth::{Intent, OUTPUT, TABLE},
+    probes,
+    random::SimRandom,
+    workload::raw::RawError,
+};
+
+/// How many requests of ended transactions are kept.
+const DELAYED_MAX: usize = 8;
+
+struct Transactor<'a> {
+    plan: &'a TransactionPlan,
+    random: SimRandom,
+    connections: Connections,
+    /// The current id, producer and version. Its step is unused.
+    sender: Message,
+    sequences: BTreeMap<TopicPartition, i32>,
+    transactions: u32,
+    /// Whether an earlier transaction had the current epoch.
+    shares_epoch: bool,
+    /// The requests of the current transaction.
+    sent: Vec<Message>,
+    /// Requests that must have no effect any more.
+    delayed: Vec<Message>,
+}
+
+/// Runs until `stop` is set.
+pub(crate) async fn run(plan: TransactionPlan, random: SimRandom, mut stop: watch::Receiver<bool>) {
+    let reads = plan.client.read(random.branch("reads"));
+    let mut transactor = Transactor {
+        connections: Connections::new(&plan.client),
+        plan: &plan,
+        random,
+        sender: Message {
+            id: Default::default(),
+            producer: ProducerIdAndEpoch { id: -1, epoch: -1 },
+            is_version_2: false,
+            step: Step::AddOffsets,
+        },
+        sequences: BTreeMap::new(),
+        transactions: 0,
+        shares_epoch: false,
+        sent: Vec::new(),
+        delayed: Vec::new(),
+    };
+    let writes = async {
+        loop {
+            if let Err(error) = transactor.session().await {
+                if plan.is_fault_free {
+                    plan.client
+                        .report(FAILED, format!("{:?}: {error}", transactor.sent.last()));
+                }
+                transactor.pause().await;
+            }
+        }
+    };
+    select(
+        Box::pin(join(reads, writes)),
+        Box::pin(stop.wait_for(|stop| *stop)),
+    )
+    .await;
+}
+
+impl Transactor<'_> {
+    async fn pause(&mut self) {
+        self.plan
+            .client
+            .io
+            .sleep(self.random.micros(0..=120_000))
+            .await;
+    }
+
+    fn message(&self, step: Step) -> Message {
+        Message {
+            step,
+            ..self.sender.clone()
+        }
+    }
+
+    async fn send(&mut self, step: Step) -> Result<(), RawError> {
+        let message = self.message(step);
+        self.sent.push(message.clone());
+        let next = self.connections.send(&message).await?;
+        if std::mem::replace(&mut self.sender.producer, next) != next {
+            self.sequences.clear();
+            self.shares_epoch = false;
+        }
+        Ok(())
+    }
+
+    /// Sends a request on a new connection, without waiting for it.
+    fn send_in_background(&self, message: Message) {
+        let mut connections = Connections::new(&self.plan.client);
+        let send = async move { drop(connections.send(&message).await) };
+        self.plan
+            .client
+            .io
+            .spawn_detached("delayed-request", Box::pin(send));
+    }
+
+    /// Starts a new producer, and runs transactions until one leaves the producer unusable.
+    async fn session(&mut self) -> Result<(), RawError> {
+        // The old id's last transaction is then left to its timeout.
+        let id = format!(
+            "{}-{}",
+            self.plan.transactional_id,
+            self.random.pick(&[0, 0, 0, 1, 2])
+        );
+        self.sender.id = id.into();
+        self.sender.is_version_2 = self.plan.has_version_2 && self.random.chance(2, 3);
+        self.send(Step::FindCoordinator(0)).await?;
+        self.send(Step::FindCoordinator(1)).await?;
+        self.send(Step::Init(false)).await?;
+        self.retire_requests();
+        while self.transaction().await? {
+            self.pause().await;
+        }
+        Ok(())
+    }
+
+    /// The epoch of the requests so far has ended.
+    fn retire_requests(&mut self) {
+        let is_delayable =
+            |it: &Message| !matches!(it.step, Step::Init(false) | Step::FindCoordinator(_));
+        let id = &self.sender.id;
+        self.delayed.extend(
+            self.sent
+                .drain(..)
+                .filter(|it| is_delayable(it) && it.id == *id),
+        );
+        self.delayed
+            .drain(..self.delayed.len().saturating_sub(DELAYED_MAX));
+    }
+
+    /// Returns whether the producer can continue.
+    async fn transaction(&mut self) -> Result<bool, RawError> {
+        self.transactions += 1;
+        let name = format!("t{}-{}", self.plan.client.number, self.transactions);
+        record(&name, Intent::NoCommit);
+        if std::mem::replace(&mut self.shares_epoch, true)
+            && self.plan.may_delay_requests
+            && !self.sender.is_version_2
+        {
+            probes::ground_truth(|it| it.ledger.expose(&name, false));
+        }
+        let mut writes = self.random.within(1..=3) as usize;
+        for _ in 0..writes {
+            let produce = self.next_write(&name).await?;
+            self.send(produce).await?;
+            if !self.delayed.is_empty() && self.random.chance(1, 3) {
+                let at = self.random.index(self.delayed.len());
+                let message = self.delayed.remove(at);
+                self.send_in_background(message);
+                self.plan
+                    .client
+                    .io
+                    .sleep(self.random.micros(0..=20_000))
+                    .await;
+            }
+        }
+        if self.random.chance(1, 3) {
+            if !self.sender.is_version_2 {
+                self.send(Step::AddOffsets).await?;
+            }
+            self.send(Step::CommitOffset(format!("[txn {name}]")))
+                .await?;
+            writes += 1;
+        }
+        match self.random.index(20) {
+            0..=10 => self.end(&name, Some(writes)).await,
+            11..=13 => self.end(&name, None).await,
+            14..=17 => self.abort_during_write(&name).await,
+            18 => {
+                // The next producer fences this one, whose commit comes too late.
+                record(&name, Intent::CommitSent(writes));
+                self.sent.push(self.message(Step::End(true)));
+                Ok(false)
+            }
+            _ => {
+                self.plan
+                    .client
+                    .io
+                    .sleep(TIMEOUT.mul_f64(self.random.pick(&[0.4, 1.3])))
+                    .await;
+                Ok(self.end(&name, Some(writes)).await.unwrap_or(false))
+            }
+        }
+    }
+
+    /// Builds the next Produce request, and adds its partition if the producer has to.
+    async fn next_write(&mut self, name: &str) -> Result<Step, RawError> {
+        let partitions = self
+            .plan
+            .client
+            .partitions
+            .iter()
+            .filter(|it| it.name() != OUTPUT);
+        let partition = self.random.pick(&partitions.collect::<Vec<_>>()).clone();
+        if !self.sender.is_version_2 {
+            self.send(Step::AddPartition(partition.clone())).await?;
+        }
+        let (producer, sequence) = (
+            self.sender.producer,
+            self.sequences.entry(partition.clone()).or_default(),
+        );
+        let mut batch = BatchBuilder::new()
+            .producer(producer.id, producer.epoch, *sequence)
+            .transactional(true);
+        *sequence += 1;
+        let key = (partition.name() == TABLE)
+            .then(|| format!("key{}", self.transactions / 8 + self.random.index(4) as u32));
+        let pushed = batch.push(
+            self.plan.client.io.now().wall.0,
+            key.as_deref().map(str::as_bytes),
+            Some(format!("[txn {name}]").as_bytes()),
+        );
+        pushed.map_err(|error| RawError::Unanswered(error.to_string()))?;
+        Ok(Step::Produce(partition, batch.build()))
+    }
+
+    /// Commits after this many writes, or else aborts.
+    async fn end(&mut self, name: &str, writes: Option<usize>) -> Result<bool, RawError> {
+        let (commit, late_commit) = (writes.is_some(), self.message(Step::End(true)));
+        writes
+            .into_iter()
+            .for_each(|writes| record(name, Intent::CommitSent(writes)));
+        self.send(Step::End(commit)).await?;
+        writes
+            .into_iter()
+            .for_each(|writes| record(name, Intent::Committed(writes)));
+        if !self.sender.is_version_2 {
+            // In the old protocol, a delayed request would apply to the next transaction.
+            self.sent.clear();
+            return Ok(true);
+        }
+        let written = self.sent.iter().find_map(|it| match &it.step {
+            Step::Produce(partition, _) if it.producer.id == self.sender.producer.id => {
+                Some(partition.clone())
+            }
+            _ => None,
+        });
+        self.sent.extend(written.map(|partition| Message {
+            step: Step::Marker(partition, commit),
+            ..self.sender.clone()
+        }));
+        // KAFKA-17754: this commit timed out before the abort.
+        self.sent.push(late_commit);
+        self.retire_requests();
+        Ok(true)
+    }
+
+    /// KIP-890: a write reaches its leader just before or after the abort marker.
+    async fn abort_during_write(&mut self, name: &str) -> Result<bool, RawError> {
+        let write = self.next_write(name).await?;
+        let (write, races) = (self.message(write), self.random.chance(2, 3));
+        if races {
+            self.send_in_background(write.clone());
+        }
+        self.end(name, None).await?;
+        if !races {
+            self.plan
+                .client
+                .io
+                .sleep(self.random.micros(0..=30_000))
+                .await;
+            drop(self.connections.send(&write).await);
+        }
+        if !self.sender.is_version_2 {
+            self.pause().await;
+            // The sequence numbers have a gap.
+            self.send(Step::Init(true)).await?;
+            self.retire_requests();
+        }
+        Ok(true)
+    }
+}
