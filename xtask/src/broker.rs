@@ -109,7 +109,8 @@ impl Broker {
             "process.roles=broker,controller\nnode.id=1\ncontroller.listener.names=CONTROLLER\n\
              listeners=PLAINTEXT://{address},CONTROLLER://{controller}\n\
              controller.quorum.bootstrap.servers={controller}\n\
-             log.dirs={}\noffsets.topic.replication.factor=1\n",
+             log.dirs={}\noffsets.topic.replication.factor=1\n\
+             transaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n",
             data.display()
         );
         fs::write(&file, properties).map_err(failed)?;

@@ -34,9 +34,9 @@ use crate::{
 use clocks::Clocks;
 
 const USAGE: &str = "usage: cargo xtask interop [--against ADDRESS | --install] [--full | SUITE...]
-suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, takeover, security, authorization, secure-takeover, compaction, kills, picture, loader, hadoop";
+suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, takeover, security, authorization, secure-takeover, compaction, transactions, kills, picture, loader, hadoop";
 
-const SUITES: [&str; 20] = [
+const SUITES: [&str; 21] = [
     "python",
     "franz",
     "sarama",
@@ -54,13 +54,15 @@ const SUITES: [&str; 20] = [
     AUTHORIZATION,
     SECURE_TAKEOVER,
     COMPACTION,
+    TRANSACTIONS,
     KILLS,
     PICTURE,
     LOADER,
 ];
 
 /// The suites that run only with `--full` or by name. CI has no time for them.
-const SLOW: [&str; 8] = [
+const SLOW: [&str; 9] = [
+    TRANSACTIONS,
     HADOOP,
     QUICKSTART,
     TAKEOVER,
@@ -101,8 +103,11 @@ const AUTHORIZATION: &str = "authorization";
 const SECURE_TAKEOVER: &str = "secure-takeover";
 /// Compacts the same input on Ottla and on Apache Kafka, and restores a Kafka Streams store.
 const COMPACTION: &str = "compaction";
+/// Kills exactly-once applications inside transactions, and exchanges transactions with Kafka.
+const TRANSACTIONS: &str = "transactions";
 /// The suites that start their own nodes. They take the binary and a directory.
-const WITH_OWN_NODES: [&str; 8] = [
+const WITH_OWN_NODES: [&str; 9] = [
+    TRANSACTIONS,
     COMPACTION,
     KAFKA_DIR,
     CONFIGS,
@@ -113,7 +118,8 @@ const WITH_OWN_NODES: [&str; 8] = [
     SECURE_TAKEOVER,
 ];
 /// The suites that need Python packages.
-const WITH_PACKAGES: [&str; 7] = [
+const WITH_PACKAGES: [&str; 8] = [
+    TRANSACTIONS,
     COMPACTION,
     "python",
     CLUSTER,
@@ -403,13 +409,16 @@ impl InteropPaths {
                 }
             }
         }
-        if includes("franz") || includes("sarama") || includes(SECURITY) {
+        if ["franz", "sarama", SECURITY, TRANSACTIONS]
+            .into_iter()
+            .any(includes)
+        {
             let go = self.sources.join("go");
             run(Command::new("go")
                 .current_dir(go)
                 .args(["build", "-o"])
                 .arg(&self.installed)
-                .args(["./franz", "./sarama", "./secured"]))?;
+                .args(["./franz", "./sarama", "./secured", "./copier", "./commits"]))?;
         }
         if includes("js") || includes(QUICKSTART) {
             let js = self.sources.join("js");

@@ -48,6 +48,8 @@ BROKER_CONFIG = {"ResourceType": 4, "ResourceName": "1", "ConfigurationKeys": ["
 # An allowed request with these values is rejected before it affects the quorum.
 FOREIGN = {"ClusterId": "AAAAAAAAAAAAAAAAAAAAAQ", "Name": "__cluster_metadata", "TopicName": "__cluster_metadata"}
 ENDPOINT = {"Listeners": [{"Name": "CONTROLLER", "Host": "localhost", "Port": 1}], "VoterDirectoryId": b"d" * 16}
+# The transactional id has no producer.
+TRANSACTION = {"TransactionalId": "tx", "V3AndBelowTransactionalId": "tx", "ProducerId": 77, "V3AndBelowProducerId": 77}
 FETCH = {"MaxBytes": 1000, "PartitionMaxBytes": 1000}
 
 # An API, the rights that the request needs, and its values. `None` as rights: no ACL affects the result.
@@ -73,6 +75,13 @@ ROWS = [
     ("DeleteTopics", "Delete:Topic", {"Topics": [{"Name": "absent", "TopicId": None}], "TopicNames": ["absent"]}),
     ("DeleteRecords", "Delete:Topic", {}),
     ("InitProducerId", "Write:Topic", {}),
+    ("InitProducerId", "Write:TransactionalId", {"TransactionalId": "tx", "TransactionTimeoutMs": 10**9}),
+    ("FindCoordinator", "Describe:TransactionalId", {"Key": "tx", "CoordinatorKeys": ["tx"], "KeyType": 1}),
+    ("AddPartitionsToTxn", "ClusterAction:Cluster", TRANSACTION),
+    ("AddPartitionsToTxn", "Write:TransactionalId Write:Topic", TRANSACTION),
+    ("AddOffsetsToTxn", "Write:TransactionalId Read:Group", TRANSACTION),
+    ("EndTxn", "Write:TransactionalId", TRANSACTION),
+    ("TxnOffsetCommit", "Write:TransactionalId Read:Group Read:Topic", TRANSACTION),
     ("OffsetForLeaderEpoch", "Describe:Topic", {}),
     ("WriteTxnMarkers", "ClusterAction:Cluster", {"Name": "absent"}),
     ("DescribeAcls", "Describe:Cluster", ACL_FILTER),
@@ -154,7 +163,8 @@ class Peer:
             "sasl.enabled.mechanisms": "PLAIN", "sasl.mechanism.inter.broker.protocol": "PLAIN", "sasl.mechanism.controller.protocol": "PLAIN",
             "listener.name.broker.plain.sasl.jaas.config": login, "listener.name.controller.plain.sasl.jaas.config": login,
             "authorizer.class.name": AUTHORIZER, "super.users": "User:admin", "delegation.token.secret.key": PASSWORD,
-            "offsets.topic.replication.factor": 1, "offsets.topic.num.partitions": 1, "auto.create.topics.enable": "false"})
+            "offsets.topic.replication.factor": 1, "offsets.topic.num.partitions": 1, "transaction.state.log.num.partitions": 1,
+            "transaction.state.log.replication.factor": 1, "transaction.state.log.min.isr": 1, "auto.create.topics.enable": "false"})
         kafka("storage", "format", "--standalone", "-t", CLUSTER_ID, "-c", self.node.properties)
 
     def connect(self, user, listener="broker"):
@@ -180,6 +190,8 @@ class Peer:
         self.topic_id = created["Topics"][0]["TopicId"]
         succeed("FindCoordinator", 3, {"Key": "readers"})
         succeed("InitProducerId", 4, {})
+        succeed("FindCoordinator", 3, {"Key": "other", "KeyType": 1})
+        succeed("InitProducerId", 2, {"TransactionalId": "other", "TransactionTimeoutMs": 1000})
         succeed("OffsetCommit", 8, {"MemberId": ""})
 
     def outcome(self, listener, user, api, version, values):
@@ -221,15 +233,16 @@ def requests():
             if api == "Fetch" and listener == "controller":
                 rights, values = "ClusterAction:Cluster", values | FOREIGN
             if api in served and not (listener == "controller" and api in BROKEN_ON_KAFKA_CONTROLLER):
-                yield listener, api, rights, values, served[api]
+                # Clients send versions 0 to 3, and brokers the later ones.
+                is_clients = api == "AddPartitionsToTxn" and "Cluster" not in rights
+                yield listener, api, rights, values, served[api][:4] if is_clients else served[api]
 
 
 def compare(cases):
     differences, count = [], 0
     for count, case in enumerate(cases, 1):
         ours, theirs = OURS.outcome(*case), THEIRS.outcome(*case)
-        # Ottla has no transaction coordinator: TRANSACTIONAL_ID_NOT_FOUND, not NOT_COORDINATOR.
-        if ours != theirs and (case[2], ours, theirs) != ("DescribeTransactions", [105], [16]):
+        if ours != theirs:
             differences.append(f"{case[2]} v{case[3]} on the {case[0]} as {case[1]}: Ottla {ours}, Kafka {theirs}")
     print(f"  {count} requests compared", flush=True)
     assert count and not differences, f"{len(differences)} differ:\n  " + "\n  ".join(differences)

@@ -188,16 +188,16 @@ def a_transaction_is_left_open():
 
 
 def the_open_transaction_is_found_and_aborted():
-    """Nobody coordinates it here, and who reads committed records alone stops before it."""
+    """The coordinator has loaded it, so it is not hanging. A read_committed consumer stops before it."""
     committed = lambda: kcat("-C", "-e", "-o", "beginning", "-t", OPEN, "-X", "isolation.level=read_committed", "-f", "%s\n")
     transactions = lambda *words: kafka("transactions", *SERVER, *words, "--topic", OPEN, "--partition", 0)
     # The columns are topic, partition, producer's id and epoch, coordinator's epoch, and where it starts.
     hanging = lambda: [line.split()[5] for line in transactions("find-hanging", "--max-transaction-timeout", 0).splitlines()
                        if line.startswith(OPEN)]
     assert committed() == "before\n", committed()
-    assert hanging() == ["1"], hanging()
-    transactions("abort", "--start-offset", 1)
     assert hanging() == [], hanging()
+    assert "Ongoing" in kafka("transactions", *SERVER, "describe", "--transactional-id", "payments")
+    kafka("transactions", *SERVER, "forceTerminateTransaction", "--transactionalId", "payments")
     kcat("-P", "-t", OPEN, stdin=b"after\n")
     assert committed() == "before\nafter\n", committed()
 

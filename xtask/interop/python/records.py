@@ -2,14 +2,19 @@
 
 import pathlib
 import subprocess
+import sys
 import uuid
 
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
-from suite import run
+from suite import KAFKA, run
 
 SOURCES = pathlib.Path(__file__).parent.parent
 INSTALLED = SOURCES.parent.parent / "target/interop"
+# Programs that copy a topic exactly once. Their arguments are ADDRESS INPUT OUTPUT ID.
+COPIERS = {
+    "librdkafka": [sys.executable, SOURCES / "python/copier.py"], "franz-go": [INSTALLED / "copier"],
+    "java": [KAFKA, "java", SOURCES / "java/Copier.java"]}
 
 
 def single_node(port, controller_port):
@@ -27,9 +32,9 @@ def client(address, **settings):
     return {"bootstrap.servers": address, "log_level": 0} | {key.replace("_", "."): value for key, value in settings.items()}
 
 
-def create(address, topics, partitions=1, config=None):
+def create(address, topics, partitions=1, config=None, replicas=-1):
     admin = AdminClient(client(address))
-    for created in admin.create_topics([NewTopic(topic, partitions, config=config or {}) for topic in topics]).values():
+    for created in admin.create_topics([NewTopic(topic, partitions, replicas, config=config or {}) for topic in topics]).values():
         created.result(60)
 
 
@@ -80,6 +85,10 @@ def start_java(project, source, log, *words):
         part = libs.with_suffix(f".{uuid.uuid4().hex}")
         run(["mvn", "-q", "-B", "-f", SOURCES / project / "pom.xml", "dependency:copy-dependencies", f"-DoutputDirectory={part}"], within=900)
         part.rename(libs)
-    java = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx700m", "-cp", f"{libs}/*", SOURCES / project / source]
+    # Flink cannot load the classes of a program that is launched as source.
+    classes = log.with_suffix(".classes")
+    if not classes.exists():
+        run(["javac", "-proc:none", "-cp", f"{libs}/*", "-d", classes, SOURCES / project / source])
+    java = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx700m", "-cp", f"{classes}:{libs}/*", source.removesuffix(".java")]
     with log.open("ab") as output:
         return subprocess.Popen([*java, *map(str, words)], stdout=output, stderr=output)

@@ -105,12 +105,13 @@ def all_features_of_a_release_are_taken_up():
     expect(r"kraft\.version was upgraded to 1", out)
 
 
-def quotas_and_users_are_described_and_a_change_says_what_is_missing():
+def quotas_and_users_are_described_and_changed():
     kafka("configs", *SERVER, "--entity-type", "users", "--describe")
     kafka("configs", *SERVER, "--entity-type", "clients", "--describe")
     alter = [*SERVER, "--alter", "--entity-type", "users", "--entity-name", "ann", "--add-config"]
-    expect("does not enforce client quotas", kafka("configs", *alter, "producer_byte_rate=1024", status=1))
-    expect("has no SASL", kafka("configs", *alter, "SCRAM-SHA-256=[password=secret]", status=1))
+    kafka("configs", *alter, "producer_byte_rate=1024")
+    kafka("configs", *alter, "SCRAM-SHA-256=[password=secret]")
+    expect("(?s)producer_byte_rate=1024.*SCRAM-SHA-256=iterations", kafka("configs", *SERVER, "--entity-type", "users", "--describe"))
 
 
 def no_transaction_is_open_or_hangs():
@@ -196,7 +197,7 @@ CHECKS = [
     loggers_are_described_and_their_levels_change,
     console_producer_and_consumer_with_a_group, offsets_are_listed_and_records_deleted,
     log_dirs_versions_quorum_and_features_are_described, all_features_of_a_release_are_taken_up,
-    quotas_and_users_are_described_and_a_change_says_what_is_missing, no_transaction_is_open_or_hangs,
+    quotas_and_users_are_described_and_changed, no_transaction_is_open_or_hangs,
     performance_tools_run, kcat_brings_a_million_lines_back,
 ] + ([
     dump_log_finds_no_fault_in_any_file, every_offset_index_entry_points_at_its_batch, dump_log_decodes_offsets_and_metadata,

@@ -27,6 +27,7 @@ mod report;
 mod rows;
 mod run;
 mod stored;
+mod transactions;
 mod usage;
 
 use std::{fs, path::PathBuf};

@@ -55,6 +55,8 @@ pub(super) enum Workload {
     ToHadoop(Load),
     /// Time of one pass of the log cleaner over records with this codec.
     Compaction(&'static str),
+    /// Throughput of producers that commit one record per transaction.
+    Commits { nodes: u32, producers: u32 },
     /// Time from process start to the first response, on an empty directory.
     Start,
     /// Start-up time after SIGKILL. The partition holds `stored` GiB before `load` is produced.
@@ -126,6 +128,7 @@ pub(super) enum Reading {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unit {
     RecordsPerSecond,
+    CommitsPerSecond,
     Milliseconds,
     Mebibytes,
     Records,
@@ -136,6 +139,7 @@ impl Unit {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::RecordsPerSecond => "records/s",
+            Self::CommitsPerSecond => "commits/s",
             Self::Milliseconds => "ms",
             Self::Mebibytes => "MiB",
             Self::Records => "records",
@@ -147,7 +151,7 @@ impl Unit {
     pub(super) fn times_better(self, own: f64, other: f64) -> f64 {
         match self {
             _ if own == other => 1.0,
-            Self::RecordsPerSecond => own / other,
+            Self::RecordsPerSecond | Self::CommitsPerSecond => own / other,
             Self::Milliseconds | Self::Mebibytes | Self::Records => other / own,
         }
     }
@@ -172,6 +176,7 @@ impl Row {
             | Workload::Start
             | Workload::Crash { .. }
             | Workload::Stored(_) => Unit::Milliseconds,
+            Workload::Commits { .. } => Unit::CommitsPerSecond,
             Workload::PowerLoss => Unit::Records,
             Workload::Idle | Workload::Connections(_) => Unit::Mebibytes,
         }
@@ -188,6 +193,7 @@ impl Row {
             | Workload::CatchUp(load)
             | Workload::Crash { load, .. } => load.partitions,
             Workload::Synced { partitions, .. } => *partitions,
+            Workload::Commits { .. } => super::transactions::PARTITIONS,
             Workload::FailOver(..) | Workload::PowerLoss => 12,
             Workload::ManyPartitions(partitions) | Workload::Metadata(partitions) => *partitions,
             Workload::EndToEnd { .. }
@@ -258,7 +264,7 @@ const MANY: Load = Load {
 };
 
 /// All rows, in the order in which they run.
-pub(super) const ROWS: [Row; 44] = [
+pub(super) const ROWS: [Row; 48] = [
     Row {
         id: "produce-100",
         name: "write 100 B, acks=1, 1 partition",
@@ -562,6 +568,42 @@ pub(super) const ROWS: [Row; 44] = [
         name: "the same with lz4",
         work: Workload::Compaction("lz4"),
         target: "2x Kafka; CPU 1/2",
+    },
+    Row {
+        id: "commit-1",
+        name: "transactions, 1 producer, one node",
+        work: Workload::Commits {
+            nodes: 1,
+            producers: 1,
+        },
+        target: "none",
+    },
+    Row {
+        id: "commit-64",
+        name: "transactions, 64 producers, one node",
+        work: Workload::Commits {
+            nodes: 1,
+            producers: 64,
+        },
+        target: "2x Kafka",
+    },
+    Row {
+        id: "commit-1-replicated",
+        name: "transactions, 1 producer, three nodes",
+        work: Workload::Commits {
+            nodes: 3,
+            producers: 1,
+        },
+        target: "none",
+    },
+    Row {
+        id: "commit-64-replicated",
+        name: "transactions, 64 producers, three nodes",
+        work: Workload::Commits {
+            nodes: 3,
+            producers: 64,
+        },
+        target: "2x Kafka",
     },
     Row {
         id: "client-produce-100",

@@ -203,6 +203,7 @@ impl Bench {
             Workload::FailOver(end, client) => {
                 self.fail_over(contender, row.partitions(), *end, *client)
             }
+            Workload::Commits { nodes, producers } => self.commits(contender, *nodes, *producers),
             Workload::CatchUp(load) => self.catch_up(contender, load),
             Workload::PowerLoss => self.lose_power(contender, row.partitions()),
             Workload::ManyPartitions(partitions) => self.many_partitions(contender, *partitions),
@@ -223,6 +224,7 @@ impl Bench {
             | Workload::PowerLoss
             | Workload::ManyPartitions(_)
             | Workload::Metadata(_)
+            | Workload::Commits { .. }
             | Workload::ToHadoop(_) => Err(Failure::Found(
                 "this row needs more than one process".into(),
             )),

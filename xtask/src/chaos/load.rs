@@ -19,6 +19,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(300);
 pub(crate) enum Client {
     Librdkafka,
     Java,
+    /// Both, with transactions. The program checks its own result.
+    Transactional,
 }
 
 /// Starts clients on a host that can reach the cluster.
@@ -57,6 +59,11 @@ impl Clients<'_> {
             Client::Librdkafka => {
                 let mut command = on(self.paths.installed().join("venv/bin/python"));
                 command.arg(sources.join("load.py"));
+                command
+            }
+            Client::Transactional => {
+                let mut command = on(self.paths.installed().join("venv/bin/python"));
+                command.arg(self.paths.sources().join("python/transactions_chaos.py"));
                 command
             }
             Client::Java => {

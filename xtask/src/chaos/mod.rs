@@ -1,5 +1,5 @@
 //! `cargo xtask chaos`: injects faults into a three-node cluster, one at a time, under load from
-//! librdkafka and Kafka's Java client.
+//! librdkafka and Kafka's Java client, with and without transactions.
 //!
 //! The simulator's checkers (`cargo sim check`) verify the clients' combined history. Each node
 //! runs in its own namespaces on this machine. If namespaces are unavailable, the nodes share the
@@ -48,6 +48,8 @@ const USAGE: &str = "usage: cargo xtask chaos [--time SECONDS] [--records N] [--
 const NODES: usize = 3;
 const PARTITIONS: &str = "12";
 const TOPIC: &str = "chaos";
+/// The name of the transactional load's files.
+const TRANSACTIONS: &str = "transactions";
 
 /// The number of the fault that replaces a disk. It happens once per run, because records with two
 /// replicas do not survive two disk losses.
@@ -253,6 +255,7 @@ fn wait_for_voters(lan: Option<&Lan>, bootstrap: &str) -> Result<(), Failure> {
 struct Load {
     producers: Vec<ClientProcess>,
     members: Vec<ClientProcess>,
+    transactions: ClientProcess,
     names: Vec<&'static str>,
 }
 
@@ -274,6 +277,7 @@ impl Load {
         let mut load = Self {
             producers: Vec::new(),
             members: Vec::new(),
+            transactions: clients.start(Client::Transactional, TRANSACTIONS, &[bootstrap], &[])?,
             names: Vec::new(),
         };
         for (client, name, group, number) in CONSUMERS {
@@ -294,6 +298,7 @@ impl Load {
     /// Stops the clients after their in-flight requests, reads the whole topic, and returns the
     /// history files.
     fn end(mut self, clients: &Clients<'_>, bootstrap: &str) -> Result<Vec<PathBuf>, Failure> {
+        self.transactions.request_stop();
         for group in [&mut self.producers, &mut self.members] {
             group.iter_mut().for_each(ClientProcess::request_stop);
             group.drain(..).try_for_each(ClientProcess::end)?;
@@ -302,6 +307,11 @@ impl Load {
         let groups = ["librdkafka", "java"];
         let last = clients.start(Client::Librdkafka, "final", &args, &groups)?;
         last.end()?;
+        self.transactions.end()?;
+        print!(
+            "{}",
+            fs::read_to_string(clients.history(TRANSACTIONS)).unwrap_or_default()
+        );
         self.names.push("final");
         let histories = self.names.iter().map(|name| clients.history(name));
         Ok(histories.collect())

@@ -19,7 +19,9 @@ use crate::{
 };
 
 const TOPIC: &str = "counted";
-const REQUESTS: usize = 2000;
+/// Timers and idle threads add instructions to a round, so the cheapest round counts.
+const ROUNDS: usize = 20;
+const REQUESTS: usize = 100;
 const ACLS: usize = 10_000;
 const CONNECTIONS: usize = 500;
 
@@ -87,7 +89,11 @@ fn failed(error: io::Error) -> Failure {
 
 fn instructions(paths: &InteropPaths, has_authorizer: bool) -> Result<f64, Failure> {
     let profile = paths.installed().join("callgrind.out");
+    // On one processor the broker has one worker thread, which never looks for work to steal.
     let wrapper = [
+        "taskset".to_owned(),
+        "--cpu-list".to_owned(),
+        first_processor()?,
         "valgrind".to_owned(),
         "--tool=callgrind".to_owned(),
         "--instr-atstart=no".to_owned(),
@@ -131,13 +137,26 @@ fn instructions(paths: &InteropPaths, has_authorizer: bool) -> Result<f64, Failu
         )
     };
     control(&["instrumentation", "on"])?;
-    produce(&mut stream, REQUESTS / 10).map_err(failed)?;
-    control(&["zero"])?;
-    produce(&mut stream, REQUESTS).map_err(failed)?;
-    control(&["dump"])?;
+    for _ in 0..ROUNDS {
+        control(&["zero"])?;
+        produce(&mut stream, REQUESTS).map_err(failed)?;
+        control(&["dump"])?;
+    }
     broker.stop().map_err(Failure::Found)?;
-    let dump = profile.with_extension("out.1");
-    Ok(field(&dump, "totals:")? / REQUESTS as f64)
+    (1..=ROUNDS).try_fold(f64::MAX, |least, round| {
+        let total = field(&profile.with_extension(format!("out.{round}")), "totals:")?;
+        Ok(least.min(total / REQUESTS as f64))
+    })
+}
+
+/// The lowest processor that this process may use.
+fn first_processor() -> Result<String, Failure> {
+    let status = fs::read_to_string("/proc/self/status").map_err(failed)?;
+    let list = status
+        .lines()
+        .find_map(|line| line.strip_prefix("Cpus_allowed_list:"));
+    let first = list.and_then(|list| list.trim().split([',', '-']).next());
+    Ok(first.unwrap_or("0").to_owned())
 }
 
 /// The number after `name` in a file.

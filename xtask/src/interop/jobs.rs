@@ -11,7 +11,8 @@ use std::{
 
 use super::{
     AUTHORIZATION, CLUSTER, COMPACTION, CONFIGS, HADOOP, InteropPaths, KAFKA_DIR, KILLS, LOADER,
-    PICTURE, SECURE_TAKEOVER, SECURITY, TAKEOVER, Tally, WIRE, WITH_OWN_NODES, kills, loader,
+    PICTURE, SECURE_TAKEOVER, SECURITY, TAKEOVER, TRANSACTIONS, Tally, WIRE, WITH_OWN_NODES, kills,
+    loader,
 };
 use crate::{
     broker::Broker,
@@ -19,8 +20,9 @@ use crate::{
 };
 
 /// Suites that do not share a broker with others, in start order: the longest first.
-const ISOLATED: [&str; 11] = [
+const ISOLATED: [&str; 12] = [
     HADOOP,
+    TRANSACTIONS,
     LOADER,
     KAFKA_DIR,
     TAKEOVER,

@@ -1,0 +1,54 @@
+"""Copies a topic exactly once with librdkafka, partition by partition. It aborts every fifth transaction.
+
+usage: copier.py ADDRESS INPUT OUTPUT ID. It exits on a fatal error, and resumes when started again."""
+
+import itertools
+import sys
+import time
+
+from confluent_kafka import OFFSET_STORED, Consumer, KafkaException, Producer, TopicPartition
+
+ADDRESS, INPUT, OUTPUT, ID = sys.argv[1:]
+
+
+def retry(call):
+    while True:
+        try:
+            return call()
+        except KafkaException as error:
+            if not error.args[0].retriable():
+                raise
+
+
+def copy(messages, commit):
+    """Returns whether the transaction was committed."""
+    producer.begin_transaction()
+    try:
+        for message in messages:
+            producer.produce(OUTPUT, message.value(), message.key(), message.partition())
+        offsets = [TopicPartition(INPUT, *it) for it in {message.partition(): message.offset() + 1 for message in messages}.items()]
+        retry(lambda: producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata()))
+        producer.flush()
+        time.sleep(0.02)
+        if commit:
+            retry(producer.commit_transaction)
+            return True
+    except KafkaException as error:
+        if error.args[0].fatal():
+            raise
+    retry(producer.abort_transaction)
+    return False
+
+
+producer = Producer({"bootstrap.servers": ADDRESS, "transactional.id": ID, "transaction.timeout.ms": 30_000})
+retry(producer.init_transactions)
+consumer = Consumer({
+    "bootstrap.servers": ADDRESS, "group.id": OUTPUT, "group.instance.id": ID, "enable.auto.commit": False, "auto.offset.reset": "earliest",
+    "isolation.level": "read_committed", "session.timeout.ms": 10_000, "fetch.wait.max.ms": 50})
+consumer.subscribe([INPUT])
+for number in itertools.count(1):
+    batch = []
+    while not batch:
+        batch = [message for message in consumer.consume(100, 0.1) if message.error() is None]
+    if not copy(batch, commit=number % 5 != 0):
+        consumer.assign([TopicPartition(INPUT, it.partition, OFFSET_STORED) for it in consumer.assignment()])
