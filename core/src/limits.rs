@@ -208,11 +208,9 @@ const _: () = {
 pub const GROUP_SUBSCRIBED_TOPICS_MAX: usize = 100_000;
 
 /// Has no effect: the log cleaner compacts `__consumer_offsets`.
-#[doc(hidden)]
 pub const GROUP_LOG_REWRITE_BYTES_MIN: usize = 8 << 20;
 
 /// Has no effect, like [`GROUP_LOG_REWRITE_BYTES_MIN`].
-#[doc(hidden)]
 pub const GROUP_LOG_REWRITE_RATIO: usize = 4;
 
 /// Bytes of one coordinator append: tombstones, or batched records. A lower

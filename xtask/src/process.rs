@@ -54,6 +54,17 @@ pub(crate) fn root() -> PathBuf {
 pub(crate) fn cargo() -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root());
+    // `cargo run` describes xtask's own package in these. Build scripts watch some of them, so a
+    // build through xtask would invalidate one from the shell.
+    for (name, _) in env::vars_os() {
+        let prefixes = ["CARGO_MANIFEST_", "CARGO_PKG_", "OUT_DIR"];
+        if prefixes
+            .iter()
+            .any(|prefix| name.to_string_lossy().starts_with(prefix))
+        {
+            command.env_remove(name);
+        }
+    }
     command
 }
 

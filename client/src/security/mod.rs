@@ -55,6 +55,11 @@ pub struct Connector {
     warned_at: Arc<Mutex<Option<Instant>>>,
 }
 
+// Released types that hold a connector, such as `ProducerBuilder`, are unwind safe. The TLS
+// configuration is immutable, and each cache is replaced whole under its lock.
+impl std::panic::UnwindSafe for Connector {}
+impl std::panic::RefUnwindSafe for Connector {}
+
 impl Connector {
     /// A connector for SSL, SASL_PLAINTEXT or, with both parts, SASL_SSL.
     #[must_use]

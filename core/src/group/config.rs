@@ -20,7 +20,6 @@ pub struct GroupConfig {
     /// `offsets.retention.check.interval.ms`
     pub offsets_retention_check_interval: Duration,
     /// Has no effect: the log cleaner compacts the log.
-    #[doc(hidden)]
     pub log_rewrite_bytes_min: usize,
 }
 

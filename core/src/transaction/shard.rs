@@ -414,7 +414,13 @@ impl TransactionShard {
         match (result, state) {
             // The log may have the record, so the state is unknown until the next load.
             (Err(AppendFailure::NotLeader), _) => return self.unload(out),
-            (Err(_), _) => work.back_off(now),
+            (Err(_), _) => {
+                // A waiting request may have caused the write, and would repeat it at once.
+                let error = Err(ErrorCode::CoordinatorNotAvailable);
+                let waiting = work.waiting.drain(..);
+                out.extend(waiting.map(|(ticket, ..)| Output::Reply(ticket, error.clone())));
+                work.back_off(now);
+            }
             (Ok(_), None) => drop(self.ids.remove(&id)),
             (Ok(_), Some(state)) => {
                 self.ids.insert(id.clone(), state);

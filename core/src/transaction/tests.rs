@@ -252,6 +252,16 @@ fn commit_is_answered_once_it_is_logged_and_survives_a_failover() {
 }
 
 #[test]
+fn failed_abort_fails_the_request_that_waits_for_it() {
+    let (mut world, _) = World::ongoing(2, 0);
+    let ticket = world.send(init(None));
+    world.commit_append(Err(AppendFailure::NotAvailable));
+    let error = ErrorCode::CoordinatorNotAvailable;
+    assert_eq!(world.outcome(ticket), Some(Err(error)));
+    assert!(world.appends.is_empty());
+}
+
+#[test]
 fn next_transaction_waits_for_the_markers_and_shares_the_completion_record() {
     let (mut world, producer) = World::ongoing(2, 0);
     world.send(end(producer, true, 2));

@@ -91,6 +91,10 @@ pub struct SecuritySettings {
     environment: Option<Arc<dyn Environment + Send + Sync>>,
 }
 
+// `BrokerConfig` was released as unwind safe. The environment is only read.
+impl std::panic::UnwindSafe for SecuritySettings {}
+impl std::panic::RefUnwindSafe for SecuritySettings {}
+
 impl fmt::Debug for SecuritySettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut fields = f.debug_struct("SecuritySettings");

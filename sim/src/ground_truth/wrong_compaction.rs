@@ -257,12 +257,12 @@ impl Models {
             else {
                 continue;
             };
+            model.start = model.start.max(offsets.log_start);
             let state = (offsets.high_watermark, handle.size());
             if std::mem::replace(&mut model.replicas.entry(id).or_default().0, state) == state {
                 continue;
             }
             let fail = |detail| format!("{dir} on broker {id}: {detail}");
-            model.start = model.start.max(offsets.log_start);
             if offsets.high_watermark > model.end {
                 model
                     .extend(disk, dir, offsets.high_watermark, now)
