@@ -72,13 +72,6 @@ impl<I: Io> Broker<I> {
             settings.fetch_session_slots,
             settings.fetch_session_idle_min,
         );
-        let metrics = Metrics::for_apis(dispatch::SERVED);
-        metrics.register_collector(Box::new(Cleaner(storage.clone())));
-        metrics.register_collector(Box::new(OpenTransactions(io.clone(), transactions.clone())));
-        metrics.register_collector(Box::new(Partitions {
-            metadata: metadata.clone(),
-            storage: storage.clone(),
-        }));
         let broker = Arc::new(Self {
             quotas: Quotas::new(&settings.metadata.file),
             listeners,
@@ -95,8 +88,9 @@ impl<I: Io> Broker<I> {
             auto_topic_creation: AutoTopicCreation::default(),
             large_requests: LargeRequests::default(),
             throttle: Mutex::default(),
-            metrics,
+            metrics: Metrics::for_apis(dispatch::SERVED),
         });
+        broker.register_collectors();
         crate::transactions::start(&broker, jobs);
         match broker.listen().await {
             Ok((network, endpoints)) => Ok(RunningBroker {
@@ -114,6 +108,19 @@ impl<I: Io> Broker<I> {
                 Err(error)
             }
         }
+    }
+
+    fn register_collectors(&self) {
+        let (metrics, storage) = (&self.metrics, &self.storage);
+        metrics.register_collector(Box::new(Cleaner(storage.clone())));
+        metrics.register_collector(Box::new(OpenTransactions(
+            self.io.clone(),
+            self.transactions.clone(),
+        )));
+        metrics.register_collector(Box::new(Partitions {
+            metadata: self.metadata.clone(),
+            storage: storage.clone(),
+        }));
     }
 
     /// On a cluster node, starts replication and registers the broker with the controller.

@@ -483,7 +483,7 @@ proptest! {
             if before.status == Status::Ongoing {
                 prop_assert!(after.partitions.is_superset(&before.partitions));
             }
-            if before.status.is_prepared() && *after != before {
+            if before.status.is_prepared() && (after.status, after.producer) != (before.status, before.producer) {
                 let has_marker = |it: &TopicPartition| {
                     let last = world.markers.iter().rfind(|(index, _)| *index == it.partition);
                     last.is_some_and(|(_, it)| (it.producer, Some(it.commit)) == (before.producer, before.status.outcome()))

@@ -111,14 +111,33 @@ fn table<M: Message>() -> Vec<(usize, Vec<String>)> {
         M::NAME
     );
     let text = std::fs::read_to_string(path).unwrap();
-    let field = |line: &str| {
-        let words = line.split_whitespace().map(str::to_owned).collect();
-        (line.len() - line.trim_start().len(), words)
-    };
-    text.lines()
-        .filter(|line| line.starts_with(' '))
-        .map(field)
-        .collect()
+    // The message is followed by the structs that its fields share.
+    let mut structs = text.split("\nstruct ");
+    let message = structs.next().unwrap();
+    let structs: Vec<_> = structs.filter_map(|it| it.split_once('\n')).collect();
+    let mut fields = Vec::new();
+    inline(message, &structs, 0, &mut fields);
+    fields
+}
+
+fn inline(
+    text: &str,
+    structs: &[(&str, &str)],
+    depth: usize,
+    fields: &mut Vec<(usize, Vec<String>)>,
+) {
+    for line in text.lines().filter(|line| line.starts_with(' ')) {
+        let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+        let depth = depth + line.len() - line.trim_start().len();
+        let kind = words[1].trim_start_matches("[]");
+        let shared = structs
+            .iter()
+            .find(|(head, _)| head.split(' ').next() == Some(kind));
+        fields.push((depth, words));
+        if let Some((_, body)) = shared {
+            inline(body, structs, depth, fields);
+        }
+    }
 }
 
 fn has_version(range: &str, version: i16) -> bool {

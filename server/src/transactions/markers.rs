@@ -73,7 +73,11 @@ pub(crate) async fn write<I: Io>(
     name: &TopicPartition,
     marker: Marker,
 ) -> ErrorCode {
-    let topic_id = broker.metadata.cache.image().topic_id(&name.topic);
+    let topic_id = {
+        let image = broker.metadata.cache.image();
+        let exists = image.partition(&name.topic, name.partition).is_some();
+        image.topic_id(&name.topic).filter(|_| exists)
+    };
     let Some(partition) = broker
         .storage
         .get(name)

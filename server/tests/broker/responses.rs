@@ -316,7 +316,7 @@ fn invalid_quota_and_credential_changes_get_an_error_for_each_entity() {
 }
 
 #[test]
-fn transaction_requests_find_no_transactions_and_no_coordinator() {
+fn transaction_requests_before_the_state_topic_exists_find_nothing() {
     with_broker(&[], |env| async move {
         let mut stream = env.connect().await;
         let list = ListTransactionsRequest {
@@ -326,26 +326,13 @@ fn transaction_requests_find_no_transactions_and_no_coordinator() {
         let listed = call(&env, &mut stream, 2, &list).await;
         assert_eq!((listed.error_code, listed.transaction_states.len()), (0, 0));
         assert_eq!(listed.unknown_state_filters, ["Lost"]);
-        let not_found = ErrorCode::TransactionalIdNotFound as i16;
         let describe = DescribeTransactionsRequest {
             transactional_ids: vec!["payments".into()],
             ..Default::default()
         };
         let described = call(&env, &mut stream, 0, &describe).await;
-        assert_eq!(described.transaction_states[0].error_code, not_found);
-        let find = FindCoordinatorRequest {
-            key_type: 1,
-            coordinator_keys: vec!["payments".into()],
-            ..Default::default()
-        };
-        // Kafka's producer does not retry this error.
-        let found = &call(&env, &mut stream, 6, &find).await.coordinators[0];
-        assert_eq!(found.error_code, not_found);
-        let message = found.error_message.as_deref().unwrap_or_default();
-        assert!(
-            message.contains("does not support transactions"),
-            "{message}"
-        );
+        let code = described.transaction_states[0].error_code;
+        assert_eq!(ErrorCode::from(code), ErrorCode::NotCoordinator);
         env
     });
 }

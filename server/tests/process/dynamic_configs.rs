@@ -145,8 +145,8 @@ fn topic_values_are_described_as_by_kafka_and_those_without_effect_get_a_warning
     assert_eq!(topic_command("create plain -c compression.type=GZIP"), "");
     assert!(!broker.errors().contains("no effect"));
     for (command, entry) in [
-        ("create orders", "cleanup.policy=compact"),
-        ("alter plain", "min.cleanable.dirty.ratio=0.0001"),
+        ("create orders", "preallocate=true"),
+        ("alter plain", "local.retention.ms=1"),
     ] {
         let warning = topic_command(&format!("{command} -c {entry}"));
         assert!(
@@ -156,6 +156,10 @@ fn topic_values_are_described_as_by_kafka_and_those_without_effect_get_a_warning
         let logged = format!("{} has no effect", entry.split('=').next().unwrap());
         assert!(broker.errors().contains(&logged), "{}", broker.errors());
     }
+    assert_eq!(
+        topic_command("alter plain -c min.cleanable.dirty.ratio=0.0001"),
+        ""
+    );
     let value = |key| described(broker.port, TOPIC, "plain", key).unwrap();
     assert_eq!(value("compression.type"), "gzip");
     assert_eq!(value("min.cleanable.dirty.ratio"), "1.0E-4");
