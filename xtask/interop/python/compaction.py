@@ -11,7 +11,16 @@ import time
 import urllib.request
 
 from confluent_kafka import Producer
-from records import client, configure, create, fold, read, single_node, start_java, write
+from records import (
+    client,
+    configure,
+    create,
+    fold,
+    read,
+    single_node,
+    start_java,
+    write,
+)
 from secured import CLUSTER_ID, Node, eventually, free_ports
 from suite import expect, kafka, play, run
 

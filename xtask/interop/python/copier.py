@@ -6,7 +6,13 @@ import itertools
 import sys
 import time
 
-from confluent_kafka import OFFSET_STORED, Consumer, KafkaException, Producer, TopicPartition
+from confluent_kafka import (
+    OFFSET_STORED,
+    Consumer,
+    KafkaException,
+    Producer,
+    TopicPartition,
+)
 
 ADDRESS, INPUT, OUTPUT, ID = sys.argv[1:]
 

@@ -10,7 +10,15 @@ import time
 import load
 from confluent_kafka.admin import AdminClient
 from load import Reader, Writer, within
-from secured import AUTHORIZER, CLUSTER_ID, Authority, Node, free_ports, jaas, write_properties
+from secured import (
+    AUTHORIZER,
+    CLUSTER_ID,
+    Authority,
+    Node,
+    free_ports,
+    jaas,
+    write_properties,
+)
 from suite import expect, kafka, play, run
 
 OTTLA, FOLDER = (pathlib.Path(word).absolute() for word in sys.argv[1:3])

@@ -18,7 +18,18 @@ import urllib.request
 from confluent_kafka import Consumer, KafkaException, Producer
 from kerberos import Kdc
 from schema_wire import Connection
-from secured import AUTHORIZER, CLUSTER_ID, STORE_PASSWORD, Authority, IdentityProvider, Node, eventually, free_ports, jaas, write_properties
+from secured import (
+    AUTHORIZER,
+    CLUSTER_ID,
+    STORE_PASSWORD,
+    Authority,
+    IdentityProvider,
+    Node,
+    eventually,
+    free_ports,
+    jaas,
+    write_properties,
+)
 from security_page import run_page
 from suite import KAFKA, expect, kafka, play, run
 

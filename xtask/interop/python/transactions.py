@@ -12,7 +12,13 @@ import subprocess
 import sys
 import time
 
-from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka import (
+    Consumer,
+    KafkaError,
+    KafkaException,
+    Producer,
+    TopicPartition,
+)
 from confluent_kafka.admin import AdminClient, NewTopic
 from records import COPIERS, client, create, fold, read, single_node, start_java, write
 from secured import CLUSTER_ID, Node, eventually, free_ports
