@@ -22,6 +22,7 @@ mod peer;
 pub mod producer;
 mod random;
 pub mod security;
+pub mod share;
 mod sync;
 pub mod text;
 mod types;

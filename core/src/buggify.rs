@@ -64,6 +64,7 @@ points! {
     LATE_SEGMENT_SWAP = "late-segment-swap": "The log cleaner pauses before it replaces segments.",
     LATE_VERIFICATION = "late-verification": "A leader learns late that the coordinator has confirmed a transactional write.",
     LATE_MARKERS = "late-markers": "A transaction coordinator pauses before it sends markers.",
+    LATE_SHARE_STATE_WRITE = "late-share-state-write": "A share partition pauses before it sends a write to its coordinator.",
     REPEATED_MARKERS = "repeated-markers": "A transaction coordinator discards the results of its markers and retries.",
     HIGH_PRODUCER_EPOCH = "high-producer-epoch": "A new transactional id starts with an epoch that is nearly exhausted.",
     TINY_REPLICA_FETCH = "tiny-replica-fetch": "A follower fetches one batch.",

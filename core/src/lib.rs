@@ -33,5 +33,6 @@ pub mod random;
 pub mod replica;
 pub mod replication;
 pub mod security;
+pub mod share;
 pub mod time;
 pub mod transaction;

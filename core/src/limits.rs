@@ -5,8 +5,10 @@
 //! they and their valid ranges are in the tables of [`crate::config`]. Relations between limits are
 //! asserted at compile time.
 
+mod groups;
 mod security;
 
+pub(crate) use self::groups::*;
 pub use self::security::*;
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::limits::*;

@@ -32,6 +32,7 @@ use crate::{
     metrics::Metrics,
     security::{Access, Listeners, Quotas},
     settings::BrokerSettings,
+    share::Shares,
     storage::{OpenError, Storage},
     validation::Validation,
 };
@@ -50,6 +51,8 @@ pub struct Broker<I: Io> {
     pub groups: Groups<I>,
     /// The transactional ids that this node coordinates.
     pub(crate) transactions: Transactions<I>,
+    /// The share partitions that this node leads, its share sessions and its share coordinator.
+    pub(crate) shares: Arc<Shares<I>>,
     /// The cache of incremental fetch sessions (KIP-227).
     pub fetch_sessions: FetchSessions,
     /// The memory budget for fetch responses to consumers.
@@ -85,6 +88,8 @@ impl<I: Io> Broker<I> {
     pub(crate) fn stop_coordinators(&self) {
         self.groups.shutdown();
         self.transactions.shutdown();
+        self.shares.shutdown();
+        self.shares.persister.local.shutdown();
     }
 
     /// Applies changed TLS stores, and this node's dynamic TLS configuration.

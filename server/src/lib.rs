@@ -8,7 +8,7 @@
 //! 4. [`handlers`] serve each API.
 //! 5. [`broker`] holds the state that all requests share, including `security`, [`settings`] and
 //!    [`metrics`].
-//! 6. The drivers run the state machines: `replication` and `broker_lifecycle`, [`metadata`],
+//! 6. The drivers run the state machines: `replication`, `broker_lifecycle` and `share`, [`metadata`],
 //!    [`quorum`] and [`coordinator`], and [`storage`].
 //!
 //! The binary (`main.rs`) adds the command line and the real backend. The simulator runs the same
@@ -19,6 +19,7 @@
 pub mod broker;
 mod broker_lifecycle;
 mod buggify;
+mod channel;
 mod compat;
 pub mod config;
 pub mod context;
@@ -37,6 +38,7 @@ pub mod quorum;
 mod replication;
 mod security;
 pub mod settings;
+mod share;
 pub mod storage;
 mod transactions;
 mod validation;

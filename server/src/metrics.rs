@@ -5,6 +5,7 @@
 //! as log sizes, come from a [`Collector`] added with [`Metrics::register_collector`].
 
 pub(crate) mod cleaner;
+pub(crate) mod groups;
 pub(crate) mod partitions;
 mod transactions;
 

@@ -16,15 +16,17 @@ use ottla_wire::Str;
 use crate::{
     broker::{AutoTopicCreation, Broker, FetchSessions, LargeRequests, ResponseMemory, StartError},
     broker_lifecycle::BrokerLifecycle,
-    coordinator::{Groups, Transactions},
+    coordinator::{Groups, ShareStates, Transactions},
     dispatch,
     metadata::{self, Metadata, MetadataSettings},
     metrics::OpenTransactions,
+    metrics::groups::GroupMetrics,
     metrics::{Metrics, cleaner::Cleaner, partitions::Partitions},
     net::Network,
     replication,
     security::{Listeners, Quotas},
     settings::BrokerSettings,
+    share::Shares,
     storage::Storage,
     validation::Validation,
 };
@@ -62,12 +64,12 @@ impl<I: Io> Broker<I> {
         let (transactions, jobs) = metadata.cache.with_broker_layers(|_, layers| {
             Transactions::new(io.clone(), storage.clone(), node_id, layers)
         });
-        let coordinators = (groups.clone(), transactions.clone());
-        metadata.cache.add_listener(move |image, delta| {
-            coordinators.0.publish(image, delta);
-            coordinators.1.publish(image);
-            metadata::config_warnings::warn_of_configs(node_id, image, delta);
+        let states = metadata.cache.with_broker_layers(|image, layers| {
+            groups.configure(image, layers.file);
+            ShareStates::new(io.clone(), storage.clone(), node_id, layers)
         });
+        let shares = Shares::new(io.clone(), metadata.clone(), groups.clone(), states);
+        publish_metadata(&metadata, groups.clone(), transactions.clone(), &shares);
         let fetch_sessions = FetchSessions::new(
             settings.fetch_session_slots,
             settings.fetch_session_idle_min,
@@ -81,6 +83,7 @@ impl<I: Io> Broker<I> {
             metadata,
             groups,
             transactions,
+            shares,
             fetch_sessions,
             response_memory: ResponseMemory::new(),
             replica_memory: ResponseMemory::new(),
@@ -112,6 +115,10 @@ impl<I: Io> Broker<I> {
 
     fn register_collectors(&self) {
         let (metrics, storage) = (&self.metrics, &self.storage);
+        metrics.register_collector(Box::new(GroupMetrics(
+            self.groups.clone(),
+            Arc::clone(&self.shares),
+        )));
         metrics.register_collector(Box::new(Cleaner(storage.clone())));
         metrics.register_collector(Box::new(OpenTransactions(
             self.io.clone(),
@@ -232,4 +239,35 @@ impl<I: Io> RunningBroker<I> {
             None => self.broker.storage.shutdown().await,
         }
     }
+}
+
+/// Passes every metadata change to the coordinators.
+fn publish_metadata<I: Io>(
+    metadata: &Metadata<I>,
+    groups: Groups<I>,
+    transactions: Transactions<I>,
+    shares: &Arc<Shares<I>>,
+) {
+    let (settings, states) = (
+        metadata.cache.settings().clone(),
+        shares.persister.local.clone(),
+    );
+    // The share partitions refer to the metadata.
+    let shares = Arc::downgrade(shares);
+    metadata.cache.add_listener(move |image, delta| {
+        if delta
+            .configs
+            .iter()
+            .any(|it| it.kind != ottla_core::metadata::ResourceType::Topic)
+        {
+            groups.configure(image, &settings.file);
+        }
+        groups.publish(image, delta);
+        transactions.publish(image);
+        states.publish(image, delta);
+        if let Some(shares) = shares.upgrade().filter(|_| !delta.is_empty()) {
+            shares.on_metadata_changed();
+        }
+        metadata::config_warnings::warn_of_configs(settings.node_id, image, delta);
+    });
 }

@@ -14,6 +14,7 @@ mod compaction;
 mod convergence;
 mod faults;
 mod final_read;
+mod groups;
 mod harness;
 mod liveness;
 mod orphaned_dirs;

@@ -26,9 +26,11 @@ use tokio::sync::Mutex as AsyncMutex;
 use self::observer::{ClusterObserver, ObservedNode};
 use crate::{
     event::{EventKind, WorkloadEvent},
+    ground_truth::DELIVERY_LIMIT,
     io::SimIo,
     probes,
     scenario::{Cluster, Member},
+    workload::groups::sharer,
     world::{Node, World},
 };
 
@@ -57,7 +59,40 @@ fn settings(address: &str) -> BTreeMap<String, String> {
         ("group.min.session.timeout.ms", "1000"),
     ];
     let settings = settings.map(|(key, value)| (key.to_owned(), value.to_owned()));
-    settings.into_iter().collect()
+    settings.into_iter().chain(group_settings()).collect()
+}
+
+/// Lets consumer, share and streams groups change many times within a run.
+fn group_settings() -> Vec<(String, String)> {
+    let lock_duration = sharer::LOCK_DURATION.as_millis() as i64;
+    let mut settings = vec![
+        ("share.coordinator.state.topic.num.partitions".to_owned(), 2),
+        (
+            "group.share.delivery.count.limit".to_owned(),
+            DELIVERY_LIMIT.into(),
+        ),
+        (
+            "group.share.min.record.lock.duration.ms".to_owned(),
+            lock_duration,
+        ),
+        (
+            "group.share.record.lock.duration.ms".to_owned(),
+            lock_duration,
+        ),
+        ("group.share.partition.max.record.locks".to_owned(), 100),
+        ("group.streams.num.standby.replicas".to_owned(), 1),
+        ("group.streams.initial.rebalance.delay.ms".to_owned(), 100),
+    ];
+    for kind in ["consumer", "share", "streams"] {
+        for (key, millis) in [("session.timeout.ms", 3000), ("heartbeat.interval.ms", 300)] {
+            settings
+                .extend(["", "min."].map(|bound| (format!("group.{kind}.{bound}{key}"), millis)));
+        }
+    }
+    settings
+        .into_iter()
+        .map(|(key, value)| (key, value.to_string()))
+        .collect()
 }
 
 /// A cluster member with its node id and simulated machine.
@@ -121,6 +156,14 @@ impl ClusterNode {
             ),
             (
                 "transaction.state.log.min.isr",
+                (replicas / 2 + 1).to_string(),
+            ),
+            (
+                "share.coordinator.state.topic.replication.factor",
+                replicas.to_string(),
+            ),
+            (
+                "share.coordinator.state.topic.min.isr",
                 (replicas / 2 + 1).to_string(),
             ),
             ("min.insync.replicas", (replicas / 2 + 1).to_string()),

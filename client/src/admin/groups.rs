@@ -135,6 +135,12 @@ impl<I: Io> Admin<I> {
             what: group.to_string(),
         };
         let described = response.groups.first().ok_or_else(missing)?;
+        // DescribeGroups knows only classic groups.
+        if described.group_state == "Dead"
+            && let Some(modern) = self.describe_modern_group(&group).await?
+        {
+            return Ok(modern);
+        }
         BrokerError::check(described.error_code, described.error_message.as_deref())?;
         Ok(description(described, coordinator))
     }
@@ -230,7 +236,7 @@ impl<I: Io> Admin<I> {
 
     /// Sends a request to the group coordinator, and retries while the coordinator is moving or
     /// loading. `code` extracts the error code from the response.
-    async fn call_coordinator<R: ApiRequest>(
+    pub(super) async fn call_coordinator<R: ApiRequest>(
         &self,
         group: &Str,
         build: impl Fn(i16) -> R + Send + Sync,

@@ -20,6 +20,7 @@
 mod cluster;
 mod configs;
 mod groups;
+mod modern_groups;
 mod partitions;
 mod records;
 mod security;
@@ -33,6 +34,7 @@ pub use configs::{
     AlterOp, ConfigAlteration, ConfigEntry, ConfigResource, ConfigSource, ResourceType,
 };
 pub use groups::{GroupDescription, GroupListing, MemberDescription};
+pub use modern_groups::ShareOffset;
 pub use partitions::{ElectionType, PerPartition, Reassignment};
 pub use security::QuotaEntity;
 pub use topics::{CreatedTopic, NewTopic};

@@ -202,6 +202,7 @@ async fn attempt<I: Io>(
                 if matches!(
                     error.code,
                     ErrorCode::IllegalGeneration
+                        | ErrorCode::StaleMemberEpoch
                         | ErrorCode::UnknownMemberId
                         | ErrorCode::RebalanceInProgress
                 ) =>

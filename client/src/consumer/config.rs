@@ -18,6 +18,18 @@ pub enum AutoOffsetReset {
     None,
 }
 
+/// How a consumer takes part in its group (`group.protocol`).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum GroupProtocol {
+    /// JoinGroup and SyncGroup, with an assignor in one of the members.
+    #[default]
+    Classic,
+    /// KIP-848, with the coordinator's assignor: the one named here (`group.remote.assignor`), or
+    /// its default. The broker sets the session timeout and the heartbeat interval.
+    Consumer(Option<Str>),
+}
+
 /// Settings of a consumer, with Kafka's names and defaults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerConfig {

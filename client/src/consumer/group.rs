@@ -17,9 +17,10 @@ use ottla_wire::{
 };
 
 use super::{
-    Inner,
+    GroupProtocol, Inner,
     assignor::{Assignor, Subscription, user_data},
     fetcher::refresh,
+    heartbeats::Heartbeats,
     member::Action,
     protocol,
     record::ConsumerError,
@@ -33,8 +34,20 @@ use crate::{
 };
 
 /// Runs until the consumer is closed, then leaves the group.
-pub(super) async fn run<I: Io>(client: Client<I>, inner: Arc<Inner>, group: Str) {
-    let task = Task {
+pub(super) async fn run<I: Io>(
+    client: Client<I>,
+    inner: Arc<Inner>,
+    group: Str,
+    protocol: GroupProtocol,
+) {
+    let heartbeats = match protocol {
+        GroupProtocol::Classic => None,
+        GroupProtocol::Consumer(assignor) => {
+            Some(Heartbeats::new(&client.io, group.clone(), assignor))
+        }
+    };
+    let mut task = Task {
+        heartbeats,
         client,
         inner,
         group,
@@ -59,7 +72,8 @@ pub(super) async fn run<I: Io>(client: Client<I>, inner: Arc<Inner>, group: Str)
             task.wait(until).await;
             continue;
         }
-        let closing = task.inner.closed.wait();
+        let inner = Arc::clone(&task.inner);
+        let closing = inner.closed.wait();
         let done = tokio::select! {
             biased;
             done = task.perform(action) => done,
@@ -82,6 +96,8 @@ struct Task<I: Io> {
     client: Client<I>,
     inner: Arc<Inner>,
     group: Str,
+    /// `None` with the classic protocol.
+    heartbeats: Option<Heartbeats>,
 }
 
 impl<I: Io> Task<I> {
@@ -100,7 +116,7 @@ impl<I: Io> Task<I> {
         }
     }
 
-    async fn perform(&self, action: Action) -> Result<(), GroupError> {
+    async fn perform(&mut self, action: Action) -> Result<(), GroupError> {
         match action {
             Action::FindCoordinator => {
                 let node = self.client.find_coordinator(&self.group).await?;
@@ -108,7 +124,10 @@ impl<I: Io> Task<I> {
                 Ok(())
             }
             Action::Join => self.join().await,
-            Action::Heartbeat => self.heartbeat().await,
+            Action::Heartbeat => match &mut self.heartbeats {
+                Some(heartbeats) => heartbeats.send(&self.client, &self.inner).await,
+                None => self.heartbeat().await,
+            },
             Action::Leave => {
                 self.leave().await;
                 Ok(())
@@ -332,11 +351,20 @@ impl<I: Io> Task<I> {
         Ok(assigned.into_iter().collect())
     }
 
-    /// Sends LeaveGroup. A static member does not, so that it can return without a rebalance.
+    /// Leaves the group. A static member keeps its place, and can return without a rebalance.
     async fn leave(&self) {
         let (coordinator, member_id, _) = self.ids();
         let is_static = self.inner.config.group_instance_id.is_some();
-        if !member_id.is_empty() && coordinator >= 0 && !is_static {
+        let is_known = !member_id.is_empty() && coordinator >= 0;
+        if let Some(heartbeats) = self.heartbeats.as_ref().filter(|_| is_known) {
+            let (kind, build) = (ConnectionKind::Coordinator, |_| {
+                heartbeats.leave(&self.inner)
+            });
+            let _ = self
+                .client
+                .call_within(coordinator, kind, i16::MAX, LEAVE_TIMEOUT, build)
+                .await;
+        } else if is_known && !is_static {
             let build = |version: i16| {
                 let group_id = self.group.clone();
                 if version < 3 {

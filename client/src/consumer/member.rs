@@ -1,4 +1,4 @@
-//! A member of a classic group, as a pure state machine (KIP-62, KIP-394, KIP-429).
+//! A member of a group, as a pure state machine (KIP-62, KIP-394, KIP-429, KIP-848).
 //!
 //! The group task calls [`Member::next`], performs the action, and reports the result. Assignment
 //! changes become a [`Rebalance`], which the next poll applies. An eager member does not rejoin
@@ -8,6 +8,9 @@
 //! | --- | --- |
 //! | `Unjoined` | JoinGroup and SyncGroup succeed |
 //! | `Stable` | a heartbeat reports a rebalance, or the subscription changes |
+//!
+//! With the consumer protocol, a heartbeat joins the group and returns the target assignment. The
+//! member reports a partition as held until a poll has revoked it.
 //!
 //! After an unknown member ID or illegal generation, other members may already own the partitions.
 //! They are *lost*, and their offsets must not be committed.
@@ -59,6 +62,11 @@ impl Rebalance {
 #[derive(Debug)]
 pub(crate) struct Member {
     config: MemberConfig,
+    pub(crate) is_classic: bool,
+    /// The coordinator's assignment, from a heartbeat response until the next request.
+    target: Option<BTreeSet<TopicPartition>>,
+    /// What the last heartbeat reported as held.
+    reported: BTreeSet<TopicPartition>,
     pub(crate) topics: BTreeSet<Str>,
     pub(crate) coordinator: Option<i32>,
     pub(crate) member_id: Str,
@@ -79,6 +87,9 @@ impl Member {
     pub(crate) fn new(config: MemberConfig, now: Instant) -> Self {
         Self {
             config,
+            is_classic: true,
+            target: None,
+            reported: BTreeSet::new(),
             topics: BTreeSet::new(),
             coordinator: None,
             member_id: Str::new(),
@@ -195,6 +206,9 @@ impl Member {
         if self.coordinator.is_none() {
             return Action::FindCoordinator;
         }
+        if !self.is_classic {
+            return self.next_heartbeat(now, poll_deadline);
+        }
         if (self.rejoin || !self.stable) && self.may_join() {
             return Action::Join;
         }
@@ -205,6 +219,47 @@ impl Member {
             return Action::Heartbeat;
         }
         Action::Wait(Some(self.heartbeat_at.min(poll_deadline)))
+    }
+
+    fn next_heartbeat(&mut self, now: Instant, poll_deadline: Instant) -> Action {
+        if let Some(target) = self.target.take_if(|_| self.pending.is_none()) {
+            self.adopt(target);
+        }
+        let has_changed = self.pending.is_none() && (!self.stable || self.reported != self.owned);
+        match self.stable {
+            true if self.rejoin || now >= self.heartbeat_at => Action::Heartbeat,
+            _ if has_changed => Action::Heartbeat,
+            true => Action::Wait(Some(self.heartbeat_at.min(poll_deadline))),
+            false => Action::Wait(Some(poll_deadline)),
+        }
+    }
+
+    /// The partitions that a heartbeat reports. The coordinator may give away any other, so the
+    /// previous target is void.
+    pub(crate) fn report(&mut self) -> BTreeSet<TopicPartition> {
+        let revoking = self.pending.iter().flat_map(|it| &it.revoked);
+        self.target = None;
+        self.reported = self.owned.iter().chain(revoking).cloned().collect();
+        // A failed heartbeat is repeated after its back-off.
+        self.heartbeat_at = Instant(0);
+        self.reported.clone()
+    }
+
+    /// Applies a successful ConsumerGroupHeartbeat, whose request had the `subscribed` topics.
+    pub(crate) fn on_epoch(
+        &mut self,
+        epoch: i32,
+        subscribed: &BTreeSet<Str>,
+        interval: Duration,
+        now: Instant,
+    ) {
+        (self.generation, self.stable) = (epoch, true);
+        self.rejoin = self.topics != *subscribed;
+        self.heartbeat_at = now.after(interval);
+    }
+
+    pub(crate) fn on_target(&mut self, target: BTreeSet<TopicPartition>) {
+        self.target = Some(target);
     }
 
     /// Whether the member can join now. Schedules any revocation that must happen first.
@@ -250,6 +305,10 @@ impl Member {
         self.stable = true;
         self.rejoin = self.topics != *subscribed;
         self.heartbeat_at = now.after(self.config.heartbeat_interval);
+        self.adopt(assigned);
+    }
+
+    fn adopt(&mut self, assigned: BTreeSet<TopicPartition>) {
         // A leaving member accepts no partitions.
         let assigned = if self.leaving {
             BTreeSet::new()
@@ -259,7 +318,7 @@ impl Member {
         let revoked: BTreeSet<_> = self.owned.difference(&assigned).cloned().collect();
         let added: BTreeSet<_> = assigned.difference(&self.owned).cloned().collect();
         // Rejoin, so that a second rebalance assigns the revoked partitions to others.
-        self.rejoin |= self.config.cooperative && !revoked.is_empty();
+        self.rejoin |= self.is_classic && self.config.cooperative && !revoked.is_empty();
         self.owned = assigned;
         let change = Rebalance {
             revoked,
@@ -283,11 +342,15 @@ impl Member {
 
     /// Handles an error code from the coordinator. Returns `false` if the error is fatal.
     pub(crate) fn on_error_code(&mut self, code: ErrorCode, now: Instant, wait: Duration) -> bool {
-        self.heartbeat_at = now.after(self.config.heartbeat_interval);
+        if self.is_classic {
+            self.heartbeat_at = now.after(self.config.heartbeat_interval);
+        }
         match code {
             ErrorCode::RebalanceInProgress => self.rejoin = true,
             ErrorCode::UnknownMemberId => self.reset_generation(true),
-            ErrorCode::IllegalGeneration => self.reset_generation(false),
+            ErrorCode::IllegalGeneration | ErrorCode::FencedMemberEpoch => {
+                self.reset_generation(false)
+            }
             ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable => {
                 self.on_no_coordinator(now, wait);
             }
@@ -316,6 +379,7 @@ impl Member {
         }
         self.generation = -1;
         self.stable = false;
+        self.target = None;
         let mut pending = self.pending.take().unwrap_or_default();
         // Partitions that no poll applied are not lost. Pending revocations are.
         let mut lost: BTreeSet<_> = self.owned.difference(&pending.assigned).cloned().collect();

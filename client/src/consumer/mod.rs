@@ -31,9 +31,10 @@ pub mod assignor;
 mod commits;
 mod config;
 mod errors;
-mod fetched;
+pub(crate) mod fetched;
 mod fetcher;
 mod group;
+pub(crate) mod heartbeats;
 mod member;
 mod pattern;
 mod positions;
@@ -44,7 +45,7 @@ mod state;
 mod tests;
 
 pub use assignor::Assignor;
-pub use config::{AutoOffsetReset, ConsumerConfig};
+pub use config::{AutoOffsetReset, ConsumerConfig, GroupProtocol};
 pub use record::{BatchFault, ConsumerError, ConsumerRecord};
 
 use std::{
@@ -117,6 +118,7 @@ pub struct Consumer<I: Io> {
     /// Set by a pattern subscription.
     pattern: Option<pattern::Pattern>,
     in_group: bool,
+    protocol: GroupProtocol,
     commit_at: Instant,
 }
 
@@ -206,8 +208,19 @@ impl<I: Io> Consumer<I> {
             listener: None,
             pattern: None,
             in_group: false,
+            protocol: GroupProtocol::Classic,
             commit_at,
         }
+    }
+
+    /// Selects `group.protocol`. It has no effect after the first subscription.
+    #[must_use]
+    pub fn with_group_protocol(mut self, protocol: GroupProtocol) -> Self {
+        if !self.in_group {
+            lock(&self.inner.state).member.is_classic = protocol == GroupProtocol::Classic;
+            self.protocol = protocol;
+        }
+        self
     }
 
     /// Sets the callbacks for assignment changes, replacing any earlier listener.
@@ -256,7 +269,12 @@ impl<I: Io> Consumer<I> {
         drop(state);
         if !self.in_group {
             self.in_group = true;
-            let task = group::run(self.client.clone(), Arc::clone(&self.inner), group);
+            let task = group::run(
+                self.client.clone(),
+                Arc::clone(&self.inner),
+                group,
+                self.protocol.clone(),
+            );
             self.client
                 .io
                 .spawn_detached("consumer-group", Box::pin(task));

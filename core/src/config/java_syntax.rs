@@ -6,7 +6,7 @@ pub(crate) fn is_duration(text: &str) -> bool {
     duration_nanos(&text.to_ascii_uppercase()).is_some_and(|nanos| nanos >= 0)
 }
 
-fn duration_nanos(text: &str) -> Option<i128> {
+pub(crate) fn duration_nanos(text: &str) -> Option<i128> {
     const SECOND: i128 = 1_000_000_000;
     let body = text.strip_prefix(['+', '-']).unwrap_or(text);
     let body = body.strip_prefix('P')?;

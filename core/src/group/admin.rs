@@ -11,7 +11,7 @@ use super::{
     request::{
         GroupDescription, GroupError, GroupListing, ListGroups, MemberDescription, Response,
     },
-    shard::GroupShard,
+    shard::{Group, GroupShard, Membership},
     writes::{Change, Completion},
 };
 use crate::time::Now;
@@ -24,7 +24,7 @@ impl GroupShard {
         let group = self
             .groups
             .get(id)
-            .map(|g| &g.classic)
+            .and_then(Group::classic)
             .ok_or(GroupError::GroupIdNotFound)?;
         let stable = group.is(GroupState::Stable);
         let protocol = if stable {
@@ -59,25 +59,50 @@ impl GroupShard {
         let passes = |names: &[Str], name: &str| {
             names.is_empty() || names.iter().any(|n| n.eq_ignore_ascii_case(name))
         };
-        if !passes(&filter.types, CLASSIC_TYPE) {
-            return Vec::new();
-        }
-        self.groups
-            .iter()
-            .filter(|(_, group)| passes(&filter.states, group.classic.state().name()))
-            .map(|(id, group)| GroupListing {
+        let listings = self.groups.iter().map(|(id, group)| {
+            let (protocol_type, state, group_type) = match &group.membership {
+                Membership::Classic(it) => (
+                    it.protocol_type.clone().unwrap_or_default(),
+                    it.state().name(),
+                    CLASSIC_TYPE,
+                ),
+                Membership::Modern(it) => (
+                    Str::from_static(it.kind.name()),
+                    it.state_name(),
+                    it.kind.name(),
+                ),
+            };
+            GroupListing {
                 group_id: id.clone(),
-                protocol_type: group.classic.protocol_type.clone().unwrap_or_default(),
-                state: group.classic.state().name(),
-                group_type: CLASSIC_TYPE,
-            })
+                protocol_type,
+                state,
+                group_type,
+            }
+        });
+        listings
+            .filter(|it| passes(&filter.types, it.group_type) && passes(&filter.states, it.state))
             .collect()
     }
 
+    /// The type, state and member count of each group.
+    pub fn census(&self) -> impl Iterator<Item = (&'static str, &'static str, usize)> {
+        self.groups.values().map(|group| match &group.membership {
+            Membership::Classic(it) => (CLASSIC_TYPE, it.state().name(), it.member_count()),
+            Membership::Modern(it) => (it.kind.name(), it.state_name(), it.member_count()),
+        })
+    }
+
     pub(super) fn delete(&mut self, now: Now, ticket: Ticket, id: &Str, out: &mut Vec<Output>) {
-        let (id, since) = match self.groups.get_key_value(id) {
-            Some((id, group)) => match group.classic.state() {
-                GroupState::Empty => (id.clone(), group.classic.state_since),
+        match self.groups.get(id).and_then(Group::modern) {
+            Some(group) if !group.is_empty() || group.has_share_state() => {
+                return reject(ticket, GroupError::NonEmptyGroup, out);
+            }
+            Some(_) => self.retire(now, id, out),
+            None => {}
+        }
+        let (id, since) = match self.groups.get(id).and_then(Group::classic) {
+            Some(group) => match group.state() {
+                GroupState::Empty => (id.detach(), group.state_since),
                 GroupState::Dead => {
                     return reject(ticket, GroupError::GroupIdNotFound, out);
                 }
@@ -99,9 +124,9 @@ impl GroupShard {
             group: id.clone(),
             value: None,
         });
-        if let Some(group) = self.groups.get_mut(&id) {
-            group.classic.pending_join.clear();
-            group.classic.transition(GroupState::Dead, now.wall);
+        if let Some(group) = self.groups.get_mut(&id).and_then(Group::classic_mut) {
+            group.pending_join.clear();
+            group.transition(GroupState::Dead, now.wall);
         }
         self.append_in_parts(
             now,

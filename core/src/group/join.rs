@@ -99,7 +99,7 @@ impl GroupShard {
             }
             self.groups.insert(id.clone(), Group::new(now.wall));
         }
-        let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
+        let Some(group) = self.groups.get_mut(id).and_then(Group::classic_mut) else {
             return reject(GroupError::UnknownMemberId);
         };
         if group.is(GroupState::Dead) {
@@ -128,7 +128,7 @@ impl GroupShard {
         request: &JoinGroup,
         out: &mut Vec<Output>,
     ) {
-        let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
+        let Some(group) = self.groups.get_mut(id).and_then(Group::classic_mut) else {
             return;
         };
         let Some(instance) = &request.group_instance_id else {
@@ -173,7 +173,7 @@ impl GroupShard {
         request: &JoinGroup,
         out: &mut Vec<Output>,
     ) {
-        let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
+        let Some(group) = self.groups.get_mut(id).and_then(Group::classic_mut) else {
             return;
         };
         let member_id = request.member_id.detach();
@@ -236,7 +236,7 @@ impl GroupShard {
         request: &JoinGroup,
         out: &mut Vec<Output>,
     ) {
-        let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
+        let Some(group) = self.groups.get_mut(id).and_then(Group::classic_mut) else {
             return;
         };
         let member = Member {
@@ -280,7 +280,7 @@ impl GroupShard {
         request: &JoinGroup,
         out: &mut Vec<Output>,
     ) {
-        let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
+        let Some(group) = self.groups.get_mut(id).and_then(Group::classic_mut) else {
             return;
         };
         let old_leader = group.leader_or_empty();
@@ -311,7 +311,11 @@ impl GroupShard {
                     instance: replaced.group_instance_id.unwrap_or_default(),
                     old_id: old_id.clone(),
                     new_id: new_id.clone(),
-                    generation: self.groups.get(id).map_or(0, |g| g.classic.generation),
+                    generation: self
+                        .groups
+                        .get(id)
+                        .and_then(Group::classic)
+                        .map_or(0, |g| g.generation),
                     old_leader,
                     old_protocols: replaced.protocols,
                     old_rebalance_timeout_ms: replaced.rebalance_timeout_ms,
@@ -344,10 +348,10 @@ impl GroupShard {
         completion: Completion,
         out: &mut Vec<Output>,
     ) {
-        let Some(group) = self.groups.get(id) else {
+        let Some(group) = self.groups.get(id).and_then(Group::classic) else {
             return;
         };
-        match group_value(&group.classic, assignment) {
+        match group_value(group, assignment) {
             Ok(value) => {
                 let change = Change::Group {
                     group: id.clone(),
@@ -376,7 +380,7 @@ impl GroupShard {
         member_id: &Str,
         out: &mut Vec<Output>,
     ) {
-        let group = self.groups.get_mut(id).map(|g| &mut g.classic);
+        let group = self.groups.get_mut(id).and_then(Group::classic_mut);
         let member = group.and_then(|group| group.member_mut(member_id));
         if let Some(ticket) = member.and_then(|member| member.awaiting_join.take()) {
             let result = JoinResult::rejected(Str::new(), GroupError::CoordinatorNotAvailable);
@@ -397,7 +401,7 @@ impl GroupShard {
         let Some(group) = self
             .groups
             .get_mut(&replacement.group)
-            .map(|g| &mut g.classic)
+            .and_then(Group::classic_mut)
         else {
             return;
         };

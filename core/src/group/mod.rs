@@ -3,9 +3,10 @@
 //! A [`GroupShard`] holds the groups of one `__consumer_offsets` partition. It implements the
 //! classic protocol (JoinGroup, SyncGroup, Heartbeat and LeaveGroup, with KIP-345, KIP-394, KIP-559
 //! and KIP-814), offset expiry (KIP-211) and offset deletion (KIP-496). It writes Kafka's record
-//! formats, so either Ottla or Kafka can rebuild the state from the log.
+//! formats, so either Ottla or Kafka can rebuild the state from the log. Consumer, share and streams
+//! groups are in [`modern`].
 //!
-//! Membership changes apply immediately in memory, because clients tolerate a coordinator that
+//! Classic membership changes apply immediately in memory, because clients tolerate a coordinator that
 //! loses a rebalance. Offsets, assignments and deletions are first emitted as [`Output::Append`].
 //! They become visible, and the response is sent, only when the driver reports
 //! [`Input::Committed`]. A response is therefore never ahead of the log.
@@ -29,6 +30,7 @@ mod config;
 mod invariants;
 mod join;
 mod member;
+pub mod modern;
 mod offset_store;
 mod offsets;
 pub(crate) mod probe;
@@ -127,6 +129,8 @@ pub enum Input {
     TopicsDeleted(Vec<(Str, Uuid)>),
     /// The settings changed.
     Config(GroupConfig),
+    /// The settings of modern groups changed.
+    Settings(Arc<modern::Settings>),
     /// The maximum size of a batch, excluding its header. An [`Output::Append`] exceeds it only if
     /// its records must be atomic. The default and the cap is
     /// [`GROUP_APPEND_BYTES_MAX`](crate::limits::GROUP_APPEND_BYTES_MAX).

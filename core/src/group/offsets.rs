@@ -14,13 +14,14 @@ use ottla_wire::{Str, Uuid};
 use super::{
     Client, Output, Ticket,
     classic::GroupState,
+    modern::GroupType,
     offset_store::GroupOffsets,
     records::StoredOffset,
     request::{
         CommitTopic, FetchedOffset, FetchedTopic, GroupError, OffsetCommit, OffsetDelete,
         OffsetFetch, Response, TopicName, TopicResults,
     },
-    shard::{Group, GroupShard},
+    shard::{Group, GroupShard, Membership},
     stale_commits::LastCommit,
     timer::{TimerKey, TimerReason},
     writes::{Change, Completion},
@@ -29,6 +30,15 @@ use crate::{
     limits::GROUP_STRING_BYTES_MAX,
     time::{Duration, Instant, Now, Timestamp},
 };
+
+impl Group {
+    fn is_subscribed(&self, topic: &str) -> bool {
+        match &self.membership {
+            Membership::Classic(group) => group.is_subscribed(topic),
+            Membership::Modern(group) => group.is_subscribed(topic),
+        }
+    }
+}
 
 impl GroupShard {
     pub(super) fn offset_commit(
@@ -82,8 +92,14 @@ impl GroupShard {
             // The first commit creates a group without members.
             self.groups.insert(id.clone(), Group::new(now.wall));
         }
-        let Some(group) = self.groups.get(id).map(|g| &g.classic) else {
-            return Err(GroupError::GroupIdNotFound);
+        let group = match &self
+            .groups
+            .get(id)
+            .ok_or(GroupError::GroupIdNotFound)?
+            .membership
+        {
+            Membership::Classic(group) => group,
+            Membership::Modern(group) => return group.validate_commit(request, false),
         };
         group.validate_offset_commit(
             &request.member_id,
@@ -219,12 +235,26 @@ impl GroupShard {
         out: &mut Vec<Output>,
     ) {
         for (ticket, request) in waiting_fetches {
-            let response = Response::OffsetFetch(Ok(self.offset_fetch(&request)));
+            let response = Response::OffsetFetch(self.offset_fetch(&request));
             out.push(Output::Reply { ticket, response });
         }
     }
 
-    pub(super) fn offset_fetch(&self, request: &OffsetFetch) -> Vec<FetchedTopic> {
+    pub(super) fn offset_fetch(
+        &self,
+        request: &OffsetFetch,
+    ) -> Result<Vec<FetchedTopic>, GroupError> {
+        match self.groups.get(&request.group_id).and_then(Group::modern) {
+            // As in Kafka, a share group looks like a group without offsets.
+            Some(group) if group.kind != GroupType::Share => {
+                group.validate_fetch(request.member.as_ref())?
+            }
+            _ => {}
+        }
+        Ok(self.fetch_offsets(request))
+    }
+
+    fn fetch_offsets(&self, request: &OffsetFetch) -> Vec<FetchedTopic> {
         // A group that is being deleted keeps its offsets until their tombstones are durable.
         let group = self.offsets.of(&request.group_id);
         let Some(topics) = &request.topics else {
@@ -323,16 +353,24 @@ impl GroupShard {
             .groups
             .get_key_value(&request.group_id)
             .ok_or(GroupError::GroupIdNotFound)?;
-        match group.classic.state() {
-            GroupState::Dead => return Err(GroupError::GroupIdNotFound),
-            GroupState::Empty => {}
+        match &group.membership {
+            Membership::Modern(it) if it.kind == GroupType::Share => {
+                return Err(GroupError::GroupIdNotFound);
+            }
+            Membership::Classic(it) if it.is(GroupState::Dead) => {
+                return Err(GroupError::GroupIdNotFound);
+            }
             // The subscriptions of other protocol types are unknown.
-            _ if !group.classic.uses_consumer_protocol() => return Err(GroupError::NonEmptyGroup),
+            Membership::Classic(it)
+                if !it.is(GroupState::Empty) && !it.uses_consumer_protocol() =>
+            {
+                return Err(GroupError::NonEmptyGroup);
+            }
             _ => {}
         }
         let mut results = Vec::with_capacity(request.topics.len());
         for (topic, partitions) in &request.topics {
-            let subscribed = group.classic.is_subscribed(topic);
+            let subscribed = group.is_subscribed(topic);
             let error = subscribed.then_some(GroupError::GroupSubscribedToTopic);
             results.push(TopicResults {
                 topic: TopicName {
@@ -387,7 +425,7 @@ impl GroupShard {
     /// Writes tombstones for expired offsets, and for empty groups without remaining offsets.
     pub(super) fn expire_offsets(&mut self, now: Now, out: &mut Vec<Output>) {
         self.schedule_offset_expiry(now);
-        let mut changes = Vec::new();
+        let (mut changes, mut unused) = (Vec::new(), Vec::new());
         for (id, group) in &self.groups {
             // A commit in flight may supersede the durable offset, so wait for the next check.
             if group.pending_writes > 0 {
@@ -395,10 +433,13 @@ impl GroupShard {
             }
             let all = self.collect_expired(now.wall, id, group, &mut changes);
             if all
-                && group.classic.is(GroupState::Empty)
-                && group.classic.pending_join.is_empty()
-                && group.record.is_some()
+                && group
+                    .modern()
+                    .is_some_and(|it| it.is_empty() && it.kind != GroupType::Share)
             {
+                unused.push(id.clone());
+            }
+            if all && group.is_empty_classic() && group.record.is_some() {
                 changes.push(Change::Group {
                     group: id.clone(),
                     value: None,
@@ -408,6 +449,7 @@ impl GroupShard {
         if !changes.is_empty() {
             self.append_in_parts(now, changes, Completion::Nothing, out);
         }
+        unused.iter().for_each(|id| self.retire(now, id, out));
     }
 
     /// Collects tombstones for a group's expired offsets. Returns true if no offset remains.
@@ -418,22 +460,24 @@ impl GroupShard {
         group: &Group,
         changes: &mut Vec<Change>,
     ) -> bool {
-        let classic = &group.classic;
-        let since_empty = match (&classic.protocol_type, classic.state()) {
-            (None, GroupState::Empty | GroupState::Dead) => None,
-            (Some(_), GroupState::Empty) => classic.state_since,
-            (Some(_), GroupState::Stable)
-                if classic.uses_consumer_protocol() && classic.subscribed.is_some() =>
-            {
-                None
-            }
-            _ => return !self.offsets.has_any(id),
+        let since_empty = match &group.membership {
+            Membership::Modern(modern) => modern.empty_since.filter(|_| modern.is_empty()),
+            Membership::Classic(classic) => match (&classic.protocol_type, classic.state()) {
+                (None, GroupState::Empty | GroupState::Dead) => None,
+                (Some(_), GroupState::Empty) => classic.state_since,
+                (Some(_), GroupState::Stable)
+                    if classic.uses_consumer_protocol() && classic.subscribed.is_some() =>
+                {
+                    None
+                }
+                _ => return !self.offsets.has_any(id),
+            },
         };
         let retention =
             i64::try_from(self.config.offsets_retention.as_millis()).unwrap_or(i64::MAX);
         let mut all = self.offsets.pending_of(id).next().is_none();
         for (topic, partitions) in self.offsets.of(id) {
-            let subscribed = classic.is_subscribed(topic);
+            let subscribed = group.is_subscribed(topic);
             for (partition, stored) in partitions {
                 // A commit to an empty group restarts that offset's retention.
                 let since =

@@ -7,10 +7,10 @@ use ottla_wire::Str;
 
 use super::{
     Output,
-    classic::GroupState,
+    classic::{ClassicGroup, GroupState},
     join::current_generation,
     request::{GroupError, JoinResult, LeaveGroup, MemberIdentity, MemberResult, Response},
-    shard::{GroupShard, millis},
+    shard::{Group, GroupShard, millis},
     timer::{TimerKey, TimerReason},
     writes::Completion,
 };
@@ -22,14 +22,10 @@ use crate::{
 impl GroupShard {
     /// Starts a rebalance after a membership change, or tries to complete the one in progress.
     pub(super) fn rebalance_or_complete(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
-        let Some(group) = self.groups.get(id) else {
+        let Some(group) = self.groups.get(id).and_then(Group::classic) else {
             return;
         };
-        if group
-            .classic
-            .state()
-            .may_become(GroupState::PreparingRebalance)
-        {
+        if group.state().may_become(GroupState::PreparingRebalance) {
             self.prepare_rebalance(now, id, out);
         } else {
             self.maybe_complete_join(now, id, out);
@@ -37,7 +33,7 @@ impl GroupShard {
     }
 
     pub(super) fn prepare_rebalance(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
-        let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
+        let Some(group) = self.groups.get_mut(id).and_then(Group::classic_mut) else {
             return;
         };
         let before = group.state();
@@ -51,7 +47,7 @@ impl GroupShard {
             group.set_assignment(|_| Bytes::new());
             self.complete_syncs(now, id, Err(GroupError::RebalanceInProgress), &waiting, out);
         }
-        let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
+        let Some(group) = self.groups.get_mut(id).and_then(Group::classic_mut) else {
             return;
         };
         group.pending_sync.clear();
@@ -81,8 +77,8 @@ impl GroupShard {
     }
 
     fn set_initial_delay(&mut self, now: Now, id: &Str, delay: Duration, remaining: Duration) {
-        if let Some(group) = self.groups.get_mut(id) {
-            group.classic.initial_delay = (delay, remaining);
+        if let Some(group) = self.groups.get_mut(id).and_then(Group::classic_mut) {
+            group.initial_delay = (delay, remaining);
         }
         self.set_timer(
             now,
@@ -95,7 +91,7 @@ impl GroupShard {
     /// Extends the initial delay if members joined during it, up to the rebalance timeout in total.
     /// Otherwise ends the join phase.
     pub(super) fn on_initial_delay_expired(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
-        let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
+        let Some(group) = self.groups.get_mut(id).and_then(Group::classic_mut) else {
             return;
         };
         let (delay, remaining) = group.initial_delay;
@@ -110,7 +106,7 @@ impl GroupShard {
 
     /// Ends the join phase if all members have joined, unless the group is in its initial delay.
     pub(super) fn maybe_complete_join(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
-        let Some(group) = self.groups.get(id).map(|g| &g.classic) else {
+        let Some(group) = self.groups.get(id).and_then(Group::classic) else {
             return;
         };
         if group.is(GroupState::PreparingRebalance)
@@ -125,7 +121,7 @@ impl GroupShard {
     /// stay until their session timeout.
     pub(super) fn complete_join(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
         self.timers.cancel(&TimerKey::Join(id.clone()));
-        let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
+        let Some(group) = self.groups.get_mut(id).and_then(Group::classic_mut) else {
             return;
         };
         if !group.is(GroupState::PreparingRebalance) {
@@ -166,7 +162,7 @@ impl GroupShard {
 
     /// Sends the JoinGroup responses, and starts the timeout for SyncGroup.
     fn announce_generation(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
-        let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
+        let Some(group) = self.groups.get_mut(id).and_then(Group::classic_mut) else {
             return;
         };
         let ids = group.member_ids();
@@ -205,7 +201,7 @@ impl GroupShard {
         member_id: &Str,
         out: &mut Vec<Output>,
     ) {
-        let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
+        let Some(group) = self.groups.get_mut(id).and_then(Group::classic_mut) else {
             return;
         };
         if group.pending_join.remove(member_id) {
@@ -234,7 +230,7 @@ impl GroupShard {
     fn remove_member(&mut self, id: &Str, member_id: &Str, out: &mut Vec<Output>) {
         self.timers
             .cancel(&TimerKey::Session(id.clone(), member_id.clone()));
-        let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
+        let Some(group) = self.groups.get_mut(id).and_then(Group::classic_mut) else {
             return;
         };
         let Some(member) = group.remove(member_id) else {
@@ -254,7 +250,12 @@ impl GroupShard {
     }
 
     fn after_removal(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
-        match self.groups.get(id).map(|g| g.classic.state()) {
+        match self
+            .groups
+            .get(id)
+            .and_then(Group::classic)
+            .map(ClassicGroup::state)
+        {
             Some(GroupState::Stable | GroupState::CompletingRebalance) => {
                 self.prepare_rebalance(now, id, out);
             }
@@ -266,7 +267,7 @@ impl GroupShard {
     /// Like [`Self::maybe_complete_join`], but also during the initial delay. Called after a member
     /// was removed.
     fn maybe_complete_rejoin(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
-        let Some(group) = self.groups.get(id).map(|g| &g.classic) else {
+        let Some(group) = self.groups.get(id).and_then(Group::classic) else {
             return;
         };
         if group.is(GroupState::PreparingRebalance) && group.has_all_joined() {
@@ -276,7 +277,7 @@ impl GroupShard {
 
     /// Removes the members that did not send SyncGroup in time.
     pub(super) fn pending_sync_expired(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
-        let Some(group) = self.groups.get(id).map(|g| &g.classic) else {
+        let Some(group) = self.groups.get(id).and_then(Group::classic) else {
             return;
         };
         if !matches!(
@@ -306,7 +307,10 @@ impl GroupShard {
         // An unknown group returns a per-member error, as an existing group does for unknown
         // members.
         let group = self.groups.get(&id);
-        if group.is_some_and(|g| g.classic.is(GroupState::Dead)) {
+        if group
+            .and_then(Group::classic)
+            .is_some_and(|g| g.is(GroupState::Dead))
+        {
             return Err(GroupError::CoordinatorNotAvailable);
         }
         let results: Vec<MemberResult> = request
@@ -315,7 +319,12 @@ impl GroupShard {
             .map(|identity| (identity.clone(), self.leave_one(&id, identity, out)))
             .collect();
         if results.iter().any(|(_, result)| result.is_ok()) {
-            match self.groups.get(&id).map(|g| g.classic.state()) {
+            match self
+                .groups
+                .get(&id)
+                .and_then(Group::classic)
+                .map(ClassicGroup::state)
+            {
                 Some(GroupState::Stable | GroupState::CompletingRebalance) => {
                     self.prepare_rebalance(now, &id, out);
                 }
@@ -332,7 +341,7 @@ impl GroupShard {
         identity: &MemberIdentity,
         out: &mut Vec<Output>,
     ) -> Result<(), GroupError> {
-        let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
+        let Some(group) = self.groups.get_mut(id).and_then(Group::classic_mut) else {
             return Err(GroupError::UnknownMemberId);
         };
         let member_id = if identity.member_id.is_empty() {

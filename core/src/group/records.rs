@@ -20,6 +20,7 @@ use super::{
     Record,
     classic::ClassicGroup,
     member::Member,
+    modern::{GroupType, Part, parse_key},
     request::{CommitPartition, Protocol},
 };
 use crate::{
@@ -178,6 +179,7 @@ pub(super) enum Parsed {
         group: Str,
         restored: Option<ClassicGroup>,
     },
+    Modern(Str, GroupType, Part),
     /// An unknown record type, or bytes that do not parse.
     Unknown,
 }
@@ -191,7 +193,10 @@ pub(super) fn parse(record: &Record) -> Parsed {
             parse_offset(&key.group, &key.topic, key.partition, record.value.as_ref())
         }
         Ok(CoordinatorKey::GroupMetadata(key)) => parse_group(&key.group, record.value.as_ref()),
-        _ => Parsed::Unknown,
+        Ok(key) => parse_key(&key).map_or(Parsed::Unknown, |(group, kind, part)| {
+            Parsed::Modern(group, kind, part)
+        }),
+        Err(_) => Parsed::Unknown,
     }
 }
 

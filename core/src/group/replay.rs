@@ -13,7 +13,7 @@ use super::{
     Output, Record,
     classic::ClassicGroup,
     records::{Parsed, parse},
-    shard::{Group, GroupShard},
+    shard::{Group, GroupShard, Membership},
     writes::{Change, Completion},
 };
 use crate::{limits::GROUP_UNKNOWN_TOPIC_AGE, time::Now};
@@ -57,7 +57,16 @@ impl GroupShard {
                     },
                 );
             }
+            (Parsed::Modern(group, kind, part), _) => {
+                self.loaded
+                    .entry(group)
+                    .or_default()
+                    .insert(kind, part, record.value.as_ref());
+            }
             (Parsed::Group { group, restored }, _) => {
+                if let Some(loaded) = self.loaded.get_mut(&group) {
+                    loaded.supersede();
+                }
                 let value = record.value.as_ref().map(|v| Bytes::copy_from_slice(v));
                 self.apply(
                     now,
@@ -66,8 +75,8 @@ impl GroupShard {
                         value,
                     },
                 );
-                if let Some(entry) = self.groups.get_mut(&group) {
-                    entry.classic = restored.unwrap_or_else(|| ClassicGroup::new(now.wall));
+                if let Some(entry) = self.groups.get_mut(&group).and_then(Group::classic_mut) {
+                    *entry = restored.unwrap_or_else(|| ClassicGroup::new(now.wall));
                 }
             }
         }
@@ -106,21 +115,27 @@ impl GroupShard {
                     .or_insert_with(|| Group::new(now.wall));
                 entry.record = value;
             }
+            Change::Modern { .. } => {}
         }
     }
 
     /// Finishes loading, and starts a full session timeout for every member.
     pub(super) fn on_load_done(&mut self, now: Now, out: &mut Vec<Output>) {
+        self.install_loaded(now, out);
         let ids: Vec<Str> = self.groups.keys().cloned().collect();
         for id in ids {
             self.remove_if_unused(&id);
             let Some(group) = self.groups.get_mut(&id) else {
                 continue;
             };
-            group
-                .last_commits
-                .on_loaded(group.classic.generation, now.monotonic);
-            let group = &group.classic;
+            let generation = match &group.membership {
+                Membership::Classic(classic) => classic.generation,
+                Membership::Modern(modern) => modern.epoch,
+            };
+            group.last_commits.on_loaded(generation, now.monotonic);
+            let Some(group) = group.classic() else {
+                continue;
+            };
             let members = group.member_ids();
             let too_many = group.member_count() > self.config.max_size;
             for member in &members {

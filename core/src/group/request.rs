@@ -4,11 +4,12 @@
 //! here (`requires_member_id`), so the state machine never sees a version number. Strings share the
 //! request's buffer, and the state machine copies the ones that it retains.
 
-use alloc::vec::Vec;
+use alloc::{boxed::Box, vec::Vec};
 
 use bytes::Bytes;
 use ottla_wire::{Str, Uuid};
 
+use super::modern;
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::group::*;
 pub use crate::coordinator::AppendFailure;
@@ -90,6 +91,12 @@ pub enum GroupError {
     /// The producer has not added the group to its transaction.
     #[error("the group was not added to the transaction")]
     TransactionAbortable,
+    /// STALE_MEMBER_EPOCH
+    #[error("the member epoch is stale")]
+    StaleMemberEpoch,
+    /// UNSUPPORTED_VERSION
+    #[error("a member of this group must use OffsetCommit version 9 or later")]
+    UnsupportedVersion,
 }
 
 impl GroupError {
@@ -121,6 +128,8 @@ impl GroupError {
             Self::GroupSubscribedToTopic => 86,
             Self::UnstableOffsetCommit => 88,
             Self::TransactionAbortable => 120,
+            Self::StaleMemberEpoch => 113,
+            Self::UnsupportedVersion => 35,
         }
     }
 }
@@ -180,6 +189,8 @@ pub enum Request {
     TxnOffsetCommit(TxnOffsetCommit),
     /// Ends a transaction for all groups of the shard.
     Marker(Marker),
+    /// A request for a consumer, share or streams group.
+    Modern(Box<modern::Request>),
 }
 
 /// A TxnOffsetCommit request, restricted to topics that exist.
@@ -250,6 +261,7 @@ impl Request {
             Self::Leave(_) => Response::Leave(Err(error)),
             Self::OffsetCommit(_) | Self::TxnOffsetCommit(_) => Response::OffsetCommit(Err(error)),
             Self::Marker(_) => Response::Marker(Err(error)),
+            Self::Modern(_) => Response::Modern(Err(error.into())),
             Self::OffsetFetch(_) => Response::OffsetFetch(Err(error)),
             Self::OffsetDelete(_) => Response::OffsetDelete(Err(error)),
             Self::Describe(_) => Response::Describe(Err(error)),
@@ -284,6 +296,8 @@ pub enum Response {
     Delete(Result<(), GroupError>),
     /// Success once the marker is durable.
     Marker(Result<(), GroupError>),
+    /// The response to [`Request::Modern`].
+    Modern(Result<Box<modern::Reply>, modern::Rejection>),
 }
 
 /// An assignor (or whatever the protocol type calls it) that a member supports.
@@ -499,6 +513,8 @@ pub struct OffsetFetch {
     /// Whether to return UNSTABLE_OFFSET_COMMIT for offsets that an open transaction may change
     /// (KIP-447).
     pub require_stable: bool,
+    /// The member id and epoch, which only a member of a modern group sends.
+    pub member: Option<(Str, i32)>,
 }
 
 /// One topic of the response to [`OffsetFetch`].

@@ -1,8 +1,8 @@
 //! [`GroupShard`] as a [`Coordinator`].
 
-use alloc::vec::Vec;
+use alloc::{sync::Arc, vec::Vec};
 
-use super::{Client, GroupShard, Input, Output, Request, Response};
+use super::{Client, GroupShard, Input, Output, Request, Response, modern::Topics};
 use crate::{
     coordinator::{self, Append, Coordinator, Entry},
     partition::Verification,
@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl Coordinator for GroupShard {
-    type Request = (Client, Request);
+    type Request = (Client, Request, Arc<Topics>);
     type Response = Response;
     type Event = Input;
     type Action = Verification;
@@ -22,6 +22,7 @@ impl Coordinator for GroupShard {
         out: &mut Vec<coordinator::Output<Self>>,
     ) {
         use coordinator::{Input as In, Output as Out};
+        let mut topics = None;
         let input = match input {
             In::Replayed(Entry::Record {
                 record,
@@ -40,11 +41,14 @@ impl Coordinator for GroupShard {
                 committed,
             },
             In::LoadDone => Input::LoadDone,
-            In::Request(ticket, (client, request)) => Input::Request {
-                ticket,
-                client,
-                request,
-            },
+            In::Request(ticket, (client, request, known)) => {
+                topics = Some(known);
+                Input::Request {
+                    ticket,
+                    client,
+                    request,
+                }
+            }
             In::Appended(sequence, Ok(offset)) => Input::Committed { sequence, offset },
             In::Appended(sequence, Err(failure)) => Input::AppendFailed { sequence, failure },
             In::BatchBytesMax(bytes) => Input::BatchBytesMax(bytes),
@@ -53,7 +57,12 @@ impl Coordinator for GroupShard {
             In::Unload => Input::Unload,
         };
         let mut outputs = Vec::new();
-        self.step(now, input, &mut outputs);
+        self.step_with(
+            now,
+            input,
+            topics.as_deref().unwrap_or(&Topics::default()),
+            &mut outputs,
+        );
         out.extend(outputs.into_iter().filter_map(|output| {
             Some(match output {
                 Output::Append { sequence, records } => {

@@ -1,6 +1,7 @@
 //! The shard's state, and the dispatch of its inputs.
 
 use alloc::{
+    boxed::Box,
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     vec::Vec,
@@ -14,6 +15,7 @@ use super::{
     classic::{ClassicGroup, GroupState},
     config::GroupConfig,
     member::Member,
+    modern::{LoadedRecords, ModernGroup, Settings, Topics, WriteQueue},
     offset_store::OffsetStore,
     records::StoredOffset,
     request::{GroupError, JoinResult, OffsetCommit, Request, Response},
@@ -27,13 +29,21 @@ use crate::{
     time::{Duration, Instant, Now, Timestamp},
 };
 
+#[derive(Clone, Debug)]
+pub(super) enum Membership {
+    Classic(Box<ClassicGroup>),
+    Modern(Box<ModernGroup>),
+}
+
 /// A group. Its offsets are in the [`OffsetStore`].
 #[derive(Clone, Debug)]
 pub(super) struct Group {
-    pub(super) classic: ClassicGroup,
+    pub(super) membership: Membership,
+    /// The records of a modern membership, current or earlier, that must be written.
+    pub(super) writes: WriteQueue,
     /// The members' last commits, durable or not.
     pub(super) last_commits: LastCommits,
-    /// The latest durable group metadata record, or `None` if none was written.
+    /// The latest classic group record: durable, or part of a downgrade. `None` if there is none.
     pub(super) record: Option<Bytes>,
     /// The number of pending appends that change the offsets.
     pub(super) pending_writes: usize,
@@ -42,17 +52,52 @@ pub(super) struct Group {
 impl Group {
     pub(super) fn new(now: Timestamp) -> Self {
         Self {
-            classic: ClassicGroup::new(now),
+            membership: Membership::Classic(ClassicGroup::new(now).into()),
+            writes: WriteQueue::default(),
             last_commits: LastCommits::default(),
             record: None,
             pending_writes: 0,
         }
     }
 
+    pub(super) fn classic(&self) -> Option<&ClassicGroup> {
+        match &self.membership {
+            Membership::Classic(group) => Some(group),
+            Membership::Modern(_) => None,
+        }
+    }
+
+    pub(super) fn classic_mut(&mut self) -> Option<&mut ClassicGroup> {
+        match &mut self.membership {
+            Membership::Classic(group) => Some(group),
+            Membership::Modern(_) => None,
+        }
+    }
+
+    pub(super) fn modern(&self) -> Option<&ModernGroup> {
+        match &self.membership {
+            Membership::Classic(_) => None,
+            Membership::Modern(group) => Some(group),
+        }
+    }
+
+    pub(super) fn modern_mut(&mut self) -> Option<&mut ModernGroup> {
+        match &mut self.membership {
+            Membership::Classic(_) => None,
+            Membership::Modern(group) => Some(group),
+        }
+    }
+
+    /// Whether the group is classic, and has neither a member nor a pending one.
+    pub(super) fn is_empty_classic(&self) -> bool {
+        self.classic()
+            .is_some_and(|it| it.is(GroupState::Empty) && it.pending_join.is_empty())
+    }
+
     /// Whether the group has no state besides its offsets.
     fn is_unused(&self) -> bool {
-        self.classic.is(GroupState::Empty)
-            && self.classic.pending_join.is_empty()
+        self.is_empty_classic()
+            && self.writes.is_idle()
             && self.record.is_none()
             && self.pending_writes == 0
     }
@@ -76,7 +121,10 @@ pub(super) enum Phase {
 #[derive(Debug)]
 pub struct GroupShard {
     pub(super) config: GroupConfig,
+    pub(super) settings: Arc<Settings>,
     pub(super) groups: BTreeMap<Str, Group>,
+    /// The records of modern groups, while loading.
+    pub(super) loaded: BTreeMap<Str, LoadedRecords>,
     pub(super) timers: Timers,
     pub(super) phase: Phase,
     /// Appends in flight, oldest first.
@@ -99,8 +147,16 @@ impl GroupShard {
     /// Creates an empty shard in the loading phase.
     #[must_use]
     pub fn new(config: GroupConfig) -> Self {
+        Self::with_settings(config, Arc::default())
+    }
+
+    /// Like [`Self::new`], with the settings of modern groups.
+    #[must_use]
+    pub fn with_settings(config: GroupConfig, settings: Arc<Settings>) -> Self {
         Self {
             config,
+            settings,
+            loaded: BTreeMap::new(),
             groups: BTreeMap::new(),
             timers: Timers::default(),
             phase: Phase::Loading,
@@ -123,28 +179,33 @@ impl GroupShard {
 
     /// Handles one input and appends the resulting outputs to `out`.
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
-        let sampled =
-            crate::probe::ENABLED.then(|| (self.abstract_state(), super::probe::kind(&input)));
-        self.handle(now, input, out);
-        if let Some(sampled) = sampled {
-            super::probe::MACHINE.report(sampled, self.abstract_state());
-        }
+        self.step_with(now, input, &Topics::default(), out);
     }
 
-    fn handle(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
+    /// Like [`Self::step`]. A request for a modern group needs the cluster's topics.
+    pub fn step_with(&mut self, now: Now, input: Input, topics: &Topics, out: &mut Vec<Output>) {
+        let sampled =
+            crate::probe::ENABLED.then(|| (self.abstract_state(), super::probe::kind(&input)));
         // An overdue timer means that the broker stalled. Check on every input, because a queued
         // request may arrive before the timer.
         let due = self.timers.next().map(|(at, _)| at);
         if due.is_some_and(|at| now.monotonic.since(at) > GROUP_PAUSE_THRESHOLD) {
             self.renew_sessions(now);
         }
+        self.handle(now, input, topics, out);
+        if let Some(sampled) = sampled {
+            super::probe::MACHINE.report(sampled, self.abstract_state());
+        }
+    }
+
+    fn handle(&mut self, now: Now, input: Input, topics: &Topics, out: &mut Vec<Output>) {
         match input {
             Input::Request {
                 ticket,
                 client,
                 request,
             } => {
-                self.request(now, ticket, &client, request, out);
+                self.request(now, (ticket, &client, request), topics, out);
             }
             Input::Committed { sequence, .. } => self.committed(now, sequence, out),
             Input::AppendFailed { sequence, failure } => {
@@ -188,6 +249,7 @@ impl GroupShard {
             Input::Unload => self.unload(out),
             Input::TopicsDeleted(topics) => self.topics_deleted(now, &topics, out),
             Input::Config(config) => self.config = config,
+            Input::Settings(settings) => self.settings = settings,
             Input::BatchBytesMax(bytes) => {
                 self.batch_bytes_max = bytes.min(GROUP_APPEND_BYTES_MAX);
             }
@@ -214,9 +276,8 @@ impl GroupShard {
     fn request(
         &mut self,
         now: Now,
-        ticket: Ticket,
-        client: &Client,
-        request: Request,
+        (ticket, client, request): (Ticket, &Client, Request),
+        topics: &Topics,
         out: &mut Vec<Output>,
     ) {
         let rejection = match self.phase {
@@ -231,6 +292,9 @@ impl GroupShard {
             });
             return;
         }
+        let Some(request) = self.try_modern(now, (ticket, client, request), topics, out) else {
+            return;
+        };
         let response = match request {
             Request::Join(request) => return self.join(now, ticket, client, &request, out),
             Request::Sync(request) => return self.sync(now, ticket, &request, out),
@@ -240,7 +304,7 @@ impl GroupShard {
                 return self.offset_commit(now, ticket, client, &request, out);
             }
             Request::OffsetFetch(request) => match self.await_writes(ticket, request) {
-                Some(request) => Response::OffsetFetch(Ok(self.offset_fetch(&request))),
+                Some(request) => Response::OffsetFetch(self.offset_fetch(&request)),
                 None => return,
             },
             Request::OffsetDelete(request) => {
@@ -250,6 +314,7 @@ impl GroupShard {
                 return self.txn_offset_commit(now, ticket, request, out);
             }
             Request::Marker(marker) => return self.write_marker(now, ticket, marker, out),
+            Request::Modern(_) => request.error_response(GroupError::InvalidRequest),
             Request::Describe(group) => Response::Describe(self.describe(&group)),
             Request::List(filter) => Response::List(Ok(self.list(&filter))),
             Request::Delete(group) => return self.delete(now, ticket, &group, out),
@@ -301,8 +366,10 @@ impl GroupShard {
                 _ => {}
             }
         }
-        for group in core::mem::take(&mut self.groups).values() {
-            for member in group.classic.members() {
+        self.loaded.clear();
+        for group in core::mem::take(&mut self.groups).values_mut() {
+            group.writes.fail_responses(error, out);
+            for member in group.classic().into_iter().flat_map(ClassicGroup::members) {
                 fail_waiting_requests(member, error, out);
             }
         }
@@ -320,8 +387,14 @@ impl GroupShard {
         while let Some((key, reason)) = self.timers.pop(now.monotonic, cutoff) {
             match (key, reason) {
                 (TimerKey::Session(group, member), _) => {
-                    self.session_expired(now, &group, &member, out);
+                    if !self.fence_member(now, (&group, &member), reason, out) {
+                        self.session_expired(now, &group, &member, out);
+                    }
                 }
+                (TimerKey::Revocation(group, member), _) => {
+                    self.fence_member(now, (&group, &member), reason, out);
+                }
+                (TimerKey::Write(group), _) => self.flush(now, &group, out),
                 (TimerKey::Join(group), TimerReason::InitialDelay) => {
                     self.on_initial_delay_expired(now, &group, out);
                 }
@@ -347,7 +420,7 @@ impl GroupShard {
         let Some(timeout) = self
             .groups
             .get(group)
-            .and_then(|g| g.classic.member(member))
+            .and_then(|g| g.classic()?.member(member))
             .map(|m| m.session_timeout_ms)
         else {
             return;
@@ -365,16 +438,24 @@ impl GroupShard {
     fn renew_sessions(&mut self, now: Now) {
         let groups = self.groups.iter();
         let members = groups.flat_map(|(id, group)| {
-            let known = group.classic.members().filter(|member| !member.is_new);
+            let known = group
+                .classic()
+                .into_iter()
+                .flat_map(ClassicGroup::members)
+                .filter(|member| !member.is_new);
             known.map(move |member| (id.clone(), member.id.clone()))
         });
         let members: Vec<(Str, Str)> = members.collect();
         for (group, member) in &members {
             self.renew_session(now, group, member);
             let group = self.groups.get_mut(group);
-            if let Some(member) = group.and_then(|group| group.classic.member_mut(member)) {
+            if let Some(member) = group.and_then(|group| group.classic_mut()?.member_mut(member)) {
                 member.may_lack_id = true;
             }
+        }
+        let modern = self.groups.iter().filter(|(_, it)| it.modern().is_some());
+        for id in modern.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+            self.renew_modern_sessions(now, &id);
         }
     }
 
@@ -385,6 +466,7 @@ impl GroupShard {
             Phase::Loading => return self.deleted_while_loading.extend_from_slice(topics),
             Phase::Unloaded => return,
         }
+        self.forget_share_topics(now, topics, out);
         let is_deleted = |topic: &Str, stored: &StoredOffset| {
             topics
                 .iter()
@@ -466,6 +548,13 @@ pub(super) fn to_error_response(response: &Response, error: GroupError) -> Respo
         Response::OffsetDelete(_) => Response::OffsetDelete(Err(error)),
         Response::Delete(_) => Response::Delete(Err(error)),
         Response::Marker(_) => Response::Marker(Err(error)),
+        Response::Modern(_) => Response::Modern(Err(error.into())),
+        Response::Join(result) => {
+            Response::Join(JoinResult::rejected(result.member_id.clone(), error))
+        }
+        Response::Sync(_) => Response::Sync(Err(error)),
+        Response::Heartbeat(_) => Response::Heartbeat(Err(error)),
+        Response::Leave(_) => Response::Leave(Err(error)),
         _ => Response::OffsetCommit(Err(error)),
     }
 }

@@ -9,7 +9,7 @@
 //! predates the partition's last commit without having carried it. The broker rejects a stale
 //! commit by closing that connection. Both commits belong to one generation, in which a partition
 //! has one owner. That owner has abandoned the older connection, or else it retries on a new one.
-//! Older generations are rejected anyway. Commits from non-members are always accepted, because two
+//! An older generation is valid only for that same owner (KIP-1251). Commits from non-members are always accepted, because two
 //! such clients may share a partition, or one may be resetting offsets.
 //!
 //! The log does not record connections. During the generation that was loaded, a commit below the
@@ -55,7 +55,7 @@ impl LastCommits {
         durable: &BTreeMap<Str, BTreeMap<i32, StoredOffset>>,
     ) -> bool {
         let predates_load = self.loaded.is_some_and(|(generation, at)| {
-            request.generation_id == generation && connection <= at
+            (0..=generation).contains(&request.generation_id) && connection <= at
         });
         request.topics.iter().any(|topic| {
             let last = self.since_loaded.get(&topic.topic.name);
@@ -65,7 +65,7 @@ impl LastCommits {
                 match last {
                     Some(last) => {
                         commit.offset < last.offset
-                            && request.generation_id == last.generation
+                            && (0..=last.generation).contains(&request.generation_id)
                             && connection <= last.at
                             && connection != last.connection
                     }

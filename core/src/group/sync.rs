@@ -9,7 +9,7 @@ use super::{
     Output, Ticket,
     classic::{ClassicGroup, GroupState},
     request::{Assignment, GroupError, Heartbeat, Response, SyncGroup},
-    shard::GroupShard,
+    shard::{Group, GroupShard},
     writes::Completion,
 };
 use crate::time::Now;
@@ -45,7 +45,8 @@ impl GroupShard {
                 if self
                     .groups
                     .get(id)
-                    .is_some_and(|g| g.classic.is_leader(member))
+                    .and_then(Group::classic)
+                    .is_some_and(|g| g.is_leader(member))
                 {
                     self.assign(now, request, out);
                 }
@@ -73,7 +74,7 @@ impl GroupShard {
         let group = self
             .groups
             .get_mut(&request.group_id)
-            .map(|g| &mut g.classic)
+            .and_then(Group::classic_mut)
             .ok_or(GroupError::UnknownMemberId)?;
         validate(group, request)?;
         match group.state() {
@@ -110,17 +111,16 @@ impl GroupShard {
 
     /// Writes the leader's assignment. Members that it omits get an empty one.
     fn assign(&mut self, now: Now, request: &SyncGroup, out: &mut Vec<Output>) {
-        let Some((id, group)) = self.groups.get_key_value(&request.group_id) else {
+        let Some(group) = self.groups.get(&request.group_id).and_then(Group::classic) else {
             return;
         };
-        let (id, generation) = (id.clone(), group.classic.generation);
-        if group.classic.assigning == Some(generation) {
+        let (id, generation) = (request.group_id.detach(), group.generation);
+        if group.assigning == Some(generation) {
             // The leader is retrying while its first assignment is in flight. The first one
             // applies.
             return;
         }
         let mut assignment: BTreeMap<Str, Bytes> = group
-            .classic
             .members()
             .map(|m| (m.id.clone(), Bytes::new()))
             .collect();
@@ -129,8 +129,8 @@ impl GroupShard {
                 *slot = Bytes::copy_from_slice(bytes);
             }
         }
-        if let Some(group) = self.groups.get_mut(&id) {
-            group.classic.assigning = Some(generation);
+        if let Some(group) = self.groups.get_mut(&id).and_then(Group::classic_mut) {
+            group.assigning = Some(generation);
         }
         let written = assignment.clone();
         let completion = Completion::Assigned {
@@ -156,7 +156,7 @@ impl GroupShard {
         mut assignment: BTreeMap<Str, Bytes>,
         out: &mut Vec<Output>,
     ) {
-        let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
+        let Some(group) = self.groups.get_mut(id).and_then(Group::classic_mut) else {
             return;
         };
         if !group.is(GroupState::CompletingRebalance) || group.generation != generation {
@@ -184,7 +184,7 @@ impl GroupShard {
         generation: i32,
         out: &mut Vec<Output>,
     ) {
-        let group = self.groups.get(id).map(|g| &g.classic);
+        let group = self.groups.get(id).and_then(Group::classic);
         let waits = |group: &&ClassicGroup| {
             group.is(GroupState::CompletingRebalance) && group.assigning == Some(generation)
         };
@@ -204,7 +204,7 @@ impl GroupShard {
         error: GroupError,
         out: &mut Vec<Output>,
     ) {
-        let Some(group) = self.groups.get_mut(id).map(|g| &mut g.classic) else {
+        let Some(group) = self.groups.get_mut(id).and_then(Group::classic_mut) else {
             return;
         };
         if !group.is(GroupState::CompletingRebalance) || group.generation != generation {
@@ -229,7 +229,7 @@ impl GroupShard {
             let Some(member) = self
                 .groups
                 .get_mut(id)
-                .and_then(|g| g.classic.member_mut(member_id))
+                .and_then(|g| g.classic_mut()?.member_mut(member_id))
             else {
                 continue;
             };
@@ -255,7 +255,7 @@ impl GroupShard {
         let (id, group) = self
             .groups
             .get_key_value(&request.group_id)
-            .map(|(id, g)| (id.clone(), &g.classic))
+            .and_then(|(id, g)| Some((id.clone(), g.classic()?)))
             .ok_or(GroupError::UnknownMemberId)?;
         if group.is(GroupState::Dead) {
             return Err(GroupError::CoordinatorNotAvailable);

@@ -22,6 +22,8 @@ pub enum TimerReason {
     PendingSync,
     /// The periodic check for expired offsets and empty groups is due.
     OffsetExpiry,
+    /// The back-off before a write of a modern group's records ends.
+    Write,
 }
 
 /// Identifies a timer.
@@ -35,6 +37,10 @@ pub(super) enum TimerKey {
     PendingSync(Str),
     /// [`TimerReason::OffsetExpiry`].
     OffsetExpiry,
+    /// [`TimerReason::RebalanceTimeout`] of a modern group's member.
+    Revocation(Str, Str),
+    /// [`TimerReason::Write`] of a group.
+    Write(Str),
 }
 
 /// Deadlines, indexed by time and by key.

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use super::{
     Output, Ticket,
     request::{GroupError, OffsetCommit, Response, TxnOffsetCommit},
-    shard::{Group, GroupShard},
+    shard::{Group, GroupShard, Membership},
     writes::{Completion, Transactional},
 };
 use crate::{
@@ -100,10 +100,13 @@ impl GroupShard {
                 .then_some(())
                 .ok_or(GroupError::IllegalGeneration);
         };
-        match group
-            .classic
-            .validate_offset_commit(member, instance, generation)
-        {
+        let result = match &group.membership {
+            Membership::Classic(group) => {
+                group.validate_offset_commit(member, instance, generation)
+            }
+            Membership::Modern(group) => return group.validate_commit(request, true),
+        };
+        match result {
             // Before KIP-447 a producer did not know the member.
             Err(GroupError::UnknownMemberId)
                 if generation < 0 && member.is_empty() && instance.is_none() =>

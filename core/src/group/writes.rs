@@ -10,7 +10,7 @@ use super::{
     classic::{ClassicGroup, GroupState},
     records::{StoredOffset, group_record, offset_record},
     request::{GroupError, OffsetFetch, Response},
-    shard::{GroupShard, to_error_response},
+    shard::{Group, GroupShard, to_error_response},
 };
 use crate::{
     coordinator::Append,
@@ -31,6 +31,11 @@ pub(super) enum Change {
         group: Str,
         value: Option<Bytes>,
     },
+    /// A record of a modern group, whose memory has changed already.
+    Modern {
+        group: Str,
+        record: Record,
+    },
 }
 
 impl Change {
@@ -43,12 +48,15 @@ impl Change {
                 stored,
             } => offset_record(group, topic, *partition, stored.as_ref()),
             Self::Group { group, value } => group_record(group, value.clone()),
+            Self::Modern { record, .. } => Ok(record.clone()),
         }
     }
 
     pub(super) fn group(&self) -> &Str {
         match self {
-            Self::Offset { group, .. } | Self::Group { group, .. } => group,
+            Self::Offset { group, .. } | Self::Group { group, .. } | Self::Modern { group, .. } => {
+                group
+            }
         }
     }
 }
@@ -73,6 +81,8 @@ pub(super) enum Completion {
     },
     /// Respond to a returning static member, and revert the replacement if the append failed.
     Replaced(super::join::Replacement),
+    /// Continue with the group's changed records and waiting responses.
+    Flushed(Str),
 }
 
 /// An append's part in a transaction.
@@ -250,10 +260,10 @@ impl GroupShard {
                 // The tombstones removed the offsets, unless an earlier batch failed on a full
                 // disk. Only the membership remains to be reset.
                 let mut result = Ok(());
-                if let Some(entry) = self.groups.get_mut(&group)
-                    && entry.classic.is(GroupState::Dead)
+                if let Some(entry) = self.groups.get_mut(&group).and_then(Group::classic_mut)
+                    && entry.is(GroupState::Dead)
                 {
-                    entry.classic = ClassicGroup::new(now.wall);
+                    *entry = ClassicGroup::new(now.wall);
                     if self.offsets.has_any(&group) {
                         result = Err(GroupError::CoordinatorNotAvailable);
                     }
@@ -275,6 +285,7 @@ impl GroupShard {
             Completion::Replaced(replacement) => {
                 self.complete_replacement(now, replacement, None, out)
             }
+            Completion::Flushed(group) => self.on_flushed(now, &group, Ok(()), out),
         }
         self.complete_fetches(waiting_fetches, out);
         for group in touched {
@@ -324,10 +335,10 @@ impl GroupShard {
                 group,
                 since,
             } => {
-                if let Some(group) = self.groups.get_mut(&group)
-                    && group.classic.is(GroupState::Dead)
+                if let Some(group) = self.groups.get_mut(&group).and_then(Group::classic_mut)
+                    && group.is(GroupState::Dead)
                 {
-                    group.classic.revive(since);
+                    group.revive(since);
                 }
                 if let Some(ticket) = ticket {
                     out.push(Output::Reply {
@@ -344,6 +355,7 @@ impl GroupShard {
             Completion::Replaced(replacement) => {
                 self.complete_replacement(now, replacement, Some(error), out)
             }
+            Completion::Flushed(group) => self.on_flushed(now, &group, Err(failure), out),
         }
         match failure {
             // The new leader may have the record, so the local offsets may be stale.

@@ -64,13 +64,6 @@ pub struct Feature {
     pub is_served: bool,
 }
 
-impl Feature {
-    const fn not_served(mut self) -> Self {
-        self.is_served = false;
-        self
-    }
-}
-
 const fn feature(name: &'static str, (min, max): (i16, i16), since: i16) -> Feature {
     Feature {
         name,
@@ -90,9 +83,9 @@ pub const FINALIZED: [Feature; 6] = [
         METADATA_VERSION_MIN,
     ),
     feature(ELR_VERSION, (0, 1), 26),
-    feature(GROUP_VERSION, (0, 1), 22).not_served(),
-    feature(SHARE_VERSION, (0, 1), 28).not_served(),
-    feature(STREAMS_VERSION, (0, 1), 29).not_served(),
+    feature(GROUP_VERSION, (0, 1), 22),
+    feature(SHARE_VERSION, (0, 1), 28),
+    feature(STREAMS_VERSION, (0, 1), 29),
     feature(TRANSACTION_VERSION, (0, 2), 24),
 ];
 

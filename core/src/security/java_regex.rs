@@ -1,4 +1,4 @@
-//! The subset of `java.util.regex` that principal rules use. Matching takes linear time, so
+//! The subset of `java.util.regex` that principal rules and subscriptions use. Matching takes linear time, so
 //! look-around and back-references in patterns are rejected.
 
 use alloc::{format, string::String};
@@ -31,13 +31,13 @@ const CLASSES: [(&str, &str); 14] = [
 ];
 
 #[derive(Clone, Debug)]
-pub(super) struct JavaRegex {
+pub(crate) struct JavaRegex {
     search: PikeVM,
     whole: PikeVM,
 }
 
 impl JavaRegex {
-    pub(super) fn new(pattern: &str) -> Result<Self, RuleError> {
+    pub(crate) fn new(pattern: &str) -> Result<Self, RuleError> {
         let compile = |pattern: &str| {
             let limit = thompson::Config::new().nfa_size_limit(Some(REGEX_BYTES_MAX));
             let built = PikeVM::builder().thompson(limit).build(pattern);
@@ -51,7 +51,7 @@ impl JavaRegex {
     }
 
     /// `Matcher.matches`: whether the pattern matches all of `text`.
-    pub(super) fn matches(&self, text: &str) -> bool {
+    pub(crate) fn matches(&self, text: &str) -> bool {
         self.whole.is_match(&mut self.whole.create_cache(), text)
     }
 

@@ -12,7 +12,7 @@
 pub mod acl;
 mod authorizer;
 pub mod jaas;
-mod java_regex;
+pub(crate) mod java_regex;
 mod kerberos_rules;
 mod principal;
 mod principal_rules;

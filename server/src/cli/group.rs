@@ -15,7 +15,7 @@ use super::{
     tool::{self, Failure},
 };
 
-/// Manages consumer groups.
+/// Manages groups of all types: classic, consumer, share and streams.
 #[derive(Debug, Args)]
 pub(crate) struct GroupArgs {
     #[command(flatten)]
@@ -126,6 +126,9 @@ async fn list(admin: &Admin<RealIo>, json: bool) -> Result<(), Failure> {
     tool::print_table(&["GROUP", "STATE", "TYPE"], &rows)
 }
 
+/// The protocol type of a share group.
+const SHARE: &str = "share";
+
 /// A partition that has a committed offset or is assigned to a member.
 struct PartitionRow {
     partition: TopicPartition,
@@ -172,6 +175,9 @@ async fn partition_rows(
 
 async fn describe(admin: &Admin<RealIo>, group: &str, json: bool) -> Result<(), Failure> {
     let described = admin.describe_group(group).await?;
+    if described.protocol_type == SHARE {
+        return describe_share(admin, &described, json).await;
+    }
     let partition_rows = partition_rows(admin, &described).await?;
     if described.state == "Dead" && partition_rows.is_empty() {
         return Err(Failure::new(format!("group {group} does not exist"))
@@ -188,17 +194,7 @@ async fn describe(admin: &Admin<RealIo>, group: &str, json: bool) -> Result<(), 
             "assignor": described.protocol.as_str(), "coordinator": described.coordinator,
             "members": described.members.len(), "partitions": partitions}));
     }
-    tool::print(&format!(
-        "{group}  {}{}  members {}  coordinator {}\n",
-        described.state,
-        if described.protocol.is_empty() {
-            String::new()
-        } else {
-            format!("  {}", described.protocol)
-        },
-        described.members.len(),
-        described.coordinator
-    ))?;
+    print_heading(&described)?;
     let number = |n: Option<i64>| n.map_or("-".to_owned(), |n| n.to_string());
     let row = |l: &PartitionRow| {
         vec![
@@ -214,6 +210,62 @@ async fn describe(admin: &Admin<RealIo>, group: &str, json: bool) -> Result<(), 
     tool::print_table(
         &["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER"],
         &rows,
+    )
+}
+
+fn print_heading(described: &GroupDescription) -> Result<(), Failure> {
+    let group = &described.group_id;
+    tool::print(&format!(
+        "{group}  {}{}  members {}  coordinator {}\n",
+        described.state,
+        if described.protocol.is_empty() {
+            String::new()
+        } else {
+            format!("  {}", described.protocol)
+        },
+        described.members.len(),
+        described.coordinator
+    ))
+}
+
+/// A share group has a start offset in place of a committed one, and members share partitions.
+async fn describe_share(
+    admin: &Admin<RealIo>,
+    described: &GroupDescription,
+    json: bool,
+) -> Result<(), Failure> {
+    let offsets = admin.list_share_offsets(described.group_id.clone()).await?;
+    let members = |partition| {
+        described
+            .members
+            .iter()
+            .filter(|it| it.assignment.contains(partition))
+            .count()
+    };
+    if json {
+        let partitions = offsets.iter().map(|(p, it)| {
+            json!({"topic": p.topic.as_str(), "partition": p.partition, "start": it.start_offset,
+                "lag": it.lag, "members": members(p)})
+        });
+        return tool::print_json(&json!({"group": described.group_id.as_str(),
+            "state": described.state.as_str(), "assignor": described.protocol.as_str(),
+            "coordinator": described.coordinator, "members": described.members.len(),
+            "partitions": partitions.collect::<Vec<_>>()}));
+    }
+    print_heading(described)?;
+    let number = |n: Option<i64>| n.map_or("-".to_owned(), |n| n.to_string());
+    let rows = offsets.iter().map(|(p, it)| {
+        vec![
+            p.topic.to_string(),
+            p.partition.to_string(),
+            number(it.start_offset),
+            number(it.lag),
+            members(p).to_string(),
+        ]
+    });
+    tool::print_table(
+        &["TOPIC", "PARTITION", "START", "LAG", "MEMBERS"],
+        &rows.collect::<Vec<_>>(),
     )
 }
 
@@ -233,7 +285,16 @@ async fn reset_offsets(admin: &Admin<RealIo>, args: ResetArgs) -> Result<(), Fai
             args.topic
         )));
     }
-    if !args.dry_run {
+    let described = admin.describe_group(args.group.as_str()).await;
+    if !args.dry_run && described.is_ok_and(|it| it.protocol_type == SHARE) {
+        let starts = offsets
+            .iter()
+            .map(|(p, it)| (p.clone(), it.offset))
+            .collect();
+        admin
+            .alter_share_offsets(args.group.as_str(), &starts)
+            .await?;
+    } else if !args.dry_run {
         for (p, result) in admin
             .alter_group_offsets(args.group.as_str(), &offsets)
             .await?

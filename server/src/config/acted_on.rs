@@ -1,7 +1,10 @@
 //! Which of Kafka's keys this version implements, rejects, or accepts with a warning that they have
 //! no effect.
 
-use ottla_core::config::{Entries, broker_key, listeners::Listener};
+use ottla_core::{
+    config::{Entries, broker_key, listeners::Listener},
+    group::modern::Assignor,
+};
 
 use super::{ConfigError, Roles, SecuritySettings, StaticValues, security};
 
@@ -41,10 +44,58 @@ const ACTED_ON: &[&str] = &[
     "delegation.token.secret.key",
     "delete.topic.enable",
     "fetch.max.bytes",
+    "group.consumer.assignment.interval.ms",
+    "group.consumer.assignors",
+    "group.consumer.heartbeat.interval.ms",
+    "group.consumer.max.assignment.interval.ms",
+    "group.consumer.max.heartbeat.interval.ms",
+    "group.consumer.max.session.timeout.ms",
+    "group.consumer.max.size",
+    "group.consumer.migration.policy",
+    "group.consumer.min.assignment.interval.ms",
+    "group.consumer.min.heartbeat.interval.ms",
+    "group.consumer.min.session.timeout.ms",
+    "group.consumer.regex.refresh.interval.ms",
+    "group.consumer.session.timeout.ms",
+    "group.coordinator.rebalance.protocols",
     "group.initial.rebalance.delay.ms",
     "group.max.session.timeout.ms",
     "group.max.size",
     "group.min.session.timeout.ms",
+    "group.share.assignment.interval.ms",
+    "group.share.delivery.count.limit",
+    "group.share.heartbeat.interval.ms",
+    "group.share.initialize.retry.interval.ms",
+    "group.share.max.assignment.interval.ms",
+    "group.share.max.delivery.count.limit",
+    "group.share.max.heartbeat.interval.ms",
+    "group.share.max.partition.max.record.locks",
+    "group.share.max.record.lock.duration.ms",
+    "group.share.max.session.timeout.ms",
+    "group.share.max.share.sessions",
+    "group.share.max.size",
+    "group.share.min.assignment.interval.ms",
+    "group.share.min.delivery.count.limit",
+    "group.share.min.heartbeat.interval.ms",
+    "group.share.min.partition.max.record.locks",
+    "group.share.min.record.lock.duration.ms",
+    "group.share.min.session.timeout.ms",
+    "group.share.partition.max.record.locks",
+    "group.share.record.lock.duration.ms",
+    "group.share.session.timeout.ms",
+    "group.streams.assignment.interval.ms",
+    "group.streams.heartbeat.interval.ms",
+    "group.streams.initial.rebalance.delay.ms",
+    "group.streams.max.assignment.interval.ms",
+    "group.streams.max.heartbeat.interval.ms",
+    "group.streams.max.session.timeout.ms",
+    "group.streams.max.size",
+    "group.streams.max.standby.replicas",
+    "group.streams.min.assignment.interval.ms",
+    "group.streams.min.heartbeat.interval.ms",
+    "group.streams.min.session.timeout.ms",
+    "group.streams.num.standby.replicas",
+    "group.streams.session.timeout.ms",
     "initial.broker.registration.timeout.ms",
     "inter.broker.listener.name",
     "leader.imbalance.check.interval.seconds",
@@ -120,10 +171,15 @@ const ACTED_ON: &[&str] = &[
     "replica.lag.time.max.ms",
     "replica.selector.class",
     "security.inter.broker.protocol",
+    "share.coordinator.cold.partition.snapshot.interval.ms",
+    "share.coordinator.load.buffer.size",
+    "share.coordinator.snapshot.update.records.per.snapshot",
     "share.coordinator.state.topic.min.isr",
     "share.coordinator.state.topic.num.partitions",
+    "share.coordinator.state.topic.prune.interval.ms",
     "share.coordinator.state.topic.replication.factor",
     "share.coordinator.state.topic.segment.bytes",
+    "share.coordinator.write.timeout.ms",
     "socket.request.max.bytes",
     "transaction.abort.timed.out.transaction.cleanup.interval.ms",
     "transaction.max.timeout.ms",
@@ -185,6 +241,11 @@ pub(super) fn without_effect(entries: &Entries, security: &SecuritySettings) -> 
         };
         if key.name == "replica.selector.class" {
             return !SELECTORS.contains(&value.trim());
+        }
+        if key.name == "group.consumer.assignors" {
+            return value
+                .split(',')
+                .any(|it| Assignor::configured(it.trim()).is_none());
         }
         let default = key.default.and_then(|text| key.parse(text).ok());
         // Any other per-listener override (`listener.name.NAME.KEY`) has no effect, even if `KEY`

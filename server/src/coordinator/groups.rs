@@ -1,13 +1,18 @@
 //! The group coordinator: hosts `ottla_core::group` on `__consumer_offsets`.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
 use ottla_core::{
+    config::{Entries, Layers},
     group::{
         Client, GroupError, GroupShard, Input, ListGroups, OFFSETS_TOPIC, Request, Response,
+        modern::{Settings, Topics},
         request::GroupListing,
     },
-    metadata::{MetadataDelta, MetadataImage},
+    metadata::{ConfigResource, MetadataDelta, MetadataImage, ResourceType},
     partition::{Marker, Verification},
 };
 use ottla_io::Io;
@@ -23,6 +28,21 @@ use crate::storage::{Storage, TopicPartition, Verifications};
 pub(super) struct GroupHost {
     pub(super) settings: GroupSettings,
     pub(super) verifications: Verifications,
+    pub(super) catalog: Mutex<Catalog>,
+}
+
+/// What modern groups need of the cluster's metadata.
+#[derive(Default)]
+pub(super) struct Catalog {
+    /// Only requests in progress hold clones, so a change rarely copies it.
+    topics: Arc<Topics>,
+    settings: Arc<Settings>,
+}
+
+impl GroupHost {
+    fn catalog(&self) -> MutexGuard<'_, Catalog> {
+        self.catalog.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl Host for GroupHost {
@@ -44,7 +64,10 @@ impl Host for GroupHost {
     }
 
     fn new_machine(&self, _: i32) -> GroupShard {
-        GroupShard::new(self.settings.groups.clone())
+        GroupShard::with_settings(
+            self.settings.groups.clone(),
+            Arc::clone(&self.catalog().settings),
+        )
     }
 
     fn perform(
@@ -79,6 +102,7 @@ impl<I: Io> Groups<I> {
         let host = GroupHost {
             settings,
             verifications: storage.verifications().clone(),
+            catalog: Mutex::default(),
         };
         Self {
             shards: Arc::new(Shards::new(io, storage, host)),
@@ -101,6 +125,7 @@ impl<I: Io> Groups<I> {
     /// has lost, and deletes the offsets of deleted topics. Storage must have applied the change
     /// first.
     pub fn publish(&self, image: &MetadataImage, delta: &MetadataDelta) {
+        self.update_topics(image, delta);
         let mut topics: Option<Arc<BTreeSet<Uuid>>> = None;
         // Only the first load gets these: a reload may find commits for topics created since.
         self.shards.update(image, || {
@@ -117,6 +142,63 @@ impl<I: Io> Groups<I> {
                 shard.send(Input::TopicsDeleted(deleted.clone()));
             }
         }
+    }
+
+    fn update_topics(&self, image: &MetadataImage, delta: &MetadataDelta) {
+        let topics = &mut self.shards.host.catalog().topics;
+        for (id, _) in delta.deleted_topics() {
+            Arc::make_mut(topics).remove(id);
+        }
+        for topic in delta
+            .changed_topics()
+            .filter_map(|(id, _)| image.topic_by_id(id))
+        {
+            if topics.get(&topic.name) != Some((topic.id, topic.partition_count())) {
+                Arc::make_mut(topics).insert(&topic.name, topic.id, topic.partition_count());
+            }
+        }
+    }
+
+    /// Reads the settings of modern groups from the broker's `file` and the dynamic configuration.
+    pub(crate) fn configure(&self, image: &MetadataImage, file: &Entries) {
+        let layers = Layers {
+            broker: image.configs(&ConfigResource::broker(self.settings().node_id)),
+            cluster: image.configs(&ConfigResource::broker_default()),
+            file,
+        };
+        let groups = image
+            .configured()
+            .filter(|(resource, _)| resource.kind == ResourceType::Group);
+        let settings = Arc::new(Settings::new(
+            &layers,
+            groups.map(|(resource, entries)| (&resource.name, entries)),
+        ));
+        self.shards.host.catalog().settings = Arc::clone(&settings);
+        for shard in self.shards.all() {
+            shard.send(Input::Settings(Arc::clone(&settings)));
+        }
+    }
+
+    pub(crate) fn modern_settings(&self) -> Arc<Settings> {
+        Arc::clone(&self.shards.host.catalog().settings)
+    }
+
+    pub(crate) fn topics(&self) -> Arc<Topics> {
+        Arc::clone(&self.shards.host.catalog().topics)
+    }
+
+    /// The numbers of groups and of their members, by type and state.
+    pub(crate) fn census(&self) -> BTreeMap<(&'static str, &'static str), [usize; 2]> {
+        let mut census = BTreeMap::new();
+        for shard in self.shards.all() {
+            shard.inspect(|machine| {
+                for (kind, state, members) in machine.census() {
+                    let counts: &mut [usize; 2] = census.entry((kind, state)).or_default();
+                    *counts = [counts[0] + 1, counts[1] + members];
+                }
+            });
+        }
+        census
     }
 
     /// Handles a request on the shard that owns `group_id`.
@@ -216,8 +298,9 @@ impl<I: Io> Shard<I, GroupHost> {
             Request::Sync(sync) => Some((sync.group_id.detach(), sync.generation_id)),
             _ => None,
         };
+        let topics = Arc::clone(&self.host().catalog().topics);
         match self
-            .request((client, request), timeout_response.is_some())
+            .request((client, request, topics), timeout_response.is_some())
             .await
         {
             Ok(response) => response,

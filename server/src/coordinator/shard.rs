@@ -168,6 +168,10 @@ impl<I: Io, H: Host> Shard<I, H> {
         Self { shared }
     }
 
+    pub(super) fn host(&self) -> &H {
+        &self.shared.host
+    }
+
     pub(super) fn leader_epoch(&self) -> i32 {
         self.shared.leader_epoch
     }

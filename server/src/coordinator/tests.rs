@@ -64,6 +64,7 @@ fn with(
     settings: GroupSettings,
 ) -> Shard {
     let host = Arc::new(GroupHost {
+        catalog: Default::default(),
         settings,
         verifications: Default::default(),
     });
@@ -116,6 +117,7 @@ async fn committed(shard: &Shard, group: &str) -> i64 {
             vec![0],
         )]),
         require_stable: false,
+        member: None,
     };
     match send(shard, Request::OffsetFetch(request)).await {
         Response::OffsetFetch(Ok(topics)) => topics[0].partitions[0].offset,

@@ -82,7 +82,9 @@ macro_rules! group_rules {
 
 group_rules! {
     HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, OffsetCommitRequest, OffsetDeleteRequest,
-    SyncGroupRequest, AddOffsetsToTxnRequest, TxnOffsetCommitRequest
+    SyncGroupRequest, AddOffsetsToTxnRequest, TxnOffsetCommitRequest,
+    ConsumerGroupHeartbeatRequest, ShareGroupHeartbeatRequest, StreamsGroupHeartbeatRequest,
+    AlterShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequest
 }
 
 /// The request needs Write on its transactional id, and then the other rule applies.
@@ -234,6 +236,23 @@ impl Rule<InitProducerIdRequest> for Own {
         }
     }
 }
+
+/// A share consumer needs Read on its group, and the handler authorizes the topics.
+macro_rules! share_rules {
+    ($($request:ident),*) => {$(
+        impl Rule<$request> for Own {
+            fn apply(&self, access: &Access<'_>, request: &mut $request) -> Verdict<$request> {
+                let group = request.group_id.as_deref().unwrap_or_default();
+                match access.allows(Operation::READ, (GROUP, group)) {
+                    true => Verdict::Allowed,
+                    false => deny(access.context, request, GROUP.denial()),
+                }
+            }
+        }
+    )*};
+}
+
+share_rules!(ShareFetchRequest, ShareAcknowledgeRequest);
 
 impl Rule<FindCoordinatorRequest> for Own {
     fn apply(

@@ -1,6 +1,6 @@
 //! Envelope (58): a client request that a broker forwards to the controller (KIP-590).
 
-use std::{net::IpAddr, sync::Arc};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use ottla_core::security::{Caller, Principal};
 use ottla_io::Io;
@@ -14,6 +14,8 @@ use crate::{broker::Broker, context::RequestContext};
 
 /// Bytes of a frame's length prefix.
 const LEN_SIZE: usize = 4;
+const CATCH_UP_CHECKS: usize = 100;
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Handles the embedded request, with the principal and address of the client that sent it.
 pub async fn handle<I: Io>(
@@ -39,7 +41,7 @@ async fn unwrap<I: Io>(
     request: EnvelopeRequest,
 ) -> Result<bytes::Bytes, ErrorCode> {
     let quorum = broker.metadata.raft.quorum();
-    if quorum.is_some_and(|quorum| !quorum.is_leader()) {
+    if quorum.is_some_and(|quorum| !quorum.is_leader()) || !has_current_acls(broker).await {
         // The broker looks for another controller only if the envelope itself has this error.
         return Err(ErrorCode::NotController);
     }
@@ -61,6 +63,24 @@ async fn unwrap<I: Io>(
             Err(ErrorCode::InvalidRequest)
         }
     }
+}
+
+/// Waits briefly until the image has all committed metadata. A controller that was just elected
+/// would otherwise authorize by ACLs that its predecessor has changed.
+async fn has_current_acls<I: Io>(broker: &Broker<I>) -> bool {
+    if broker.settings.security.authorizer.is_none() {
+        return true;
+    }
+    let (log, mut committed) = (broker.metadata.raft.log(), None);
+    for _ in 0..CATCH_UP_CHECKS {
+        committed =
+            committed.or_else(|| (!log.is_high_watermark_unknown()).then(|| log.high_watermark()));
+        if committed.is_some_and(|end| broker.metadata.cache.applied_offset() + 1 >= end) {
+            return true;
+        }
+        broker.io.sleep(CATCH_UP_INTERVAL).await;
+    }
+    false
 }
 
 /// Without an authorizer, an envelope may omit the principal.

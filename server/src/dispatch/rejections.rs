@@ -56,6 +56,13 @@ top_level! { REQUEST_ENTRIES_MAX:
     ListPartitionReassignmentsRequest (message from 0),
     ListTransactionsRequest,
     SyncGroupRequest,
+    ConsumerGroupHeartbeatRequest (message from 0),
+    ShareGroupHeartbeatRequest (message from 0),
+    StreamsGroupHeartbeatRequest (message from 0),
+    ShareFetchRequest (message from 0),
+    ShareAcknowledgeRequest (message from 0),
+    AlterShareGroupOffsetsRequest (message from 0),
+    DeleteShareGroupOffsetsRequest (message from 0),
 }
 
 top_level! { SHORT_REQUEST_ENTRIES_MAX:
@@ -112,6 +119,30 @@ macro_rules! per_entry {
 }
 
 per_entry! {
+    ConsumerGroupDescribeRequest.group_ids => groups:
+    |id, rejection| consumer_group_describe_response::DescribedGroup {
+        error_code: rejection.code,
+        error_message: rejection.message(0),
+        group_id: id,
+    }
+    ShareGroupDescribeRequest.group_ids => groups:
+    |id, rejection| share_group_describe_response::DescribedGroup {
+        error_code: rejection.code,
+        error_message: rejection.message(0),
+        group_id: id,
+    }
+    StreamsGroupDescribeRequest.group_ids => groups:
+    |id, rejection| streams_group_describe_response::DescribedGroup {
+        error_code: rejection.code,
+        error_message: rejection.message(0),
+        group_id: id,
+    }
+    DescribeShareGroupOffsetsRequest.groups => groups:
+    |group, rejection| describe_share_group_offsets_response::DescribeShareGroupOffsetsResponseGroup {
+        error_code: rejection.code,
+        error_message: rejection.message(0),
+        group_id: group.group_id,
+    }
     AlterClientQuotasRequest.entries => entries:
     |entry, rejection| alter_client_quotas_response::EntryData {
         error_code: rejection.code,
@@ -246,6 +277,31 @@ per_entry! {
             })
         }),
     }
+}
+
+/// Implements [`Limited`] for the share coordinator's APIs.
+macro_rules! share_state {
+    ($($request:ident => $schema:ident::$topic:ident,)*) => {$(
+        per_entry! {
+            $request.topics => results:
+            |topic, rejection| $schema::$topic {
+                topic_id: topic.topic_id,
+                partitions: each(topic.partitions, |it| with!($schema::PartitionResult {
+                    partition: it.partition,
+                    error_code: rejection.code,
+                    error_message: rejection.message(0),
+                })),
+            }
+        }
+    )*};
+}
+
+share_state! {
+    InitializeShareGroupStateRequest => initialize_share_group_state_response::InitializeStateResult,
+    ReadShareGroupStateRequest => read_share_group_state_response::ReadStateResult,
+    WriteShareGroupStateRequest => write_share_group_state_response::WriteStateResult,
+    DeleteShareGroupStateRequest => delete_share_group_state_response::DeleteStateResult,
+    ReadShareGroupStateSummaryRequest => read_share_group_state_summary_response::ReadStateSummaryResult,
 }
 
 impl Limited for AddPartitionsToTxnRequest {

@@ -134,6 +134,10 @@ entries! {
     DeleteRecordsRequest.topics: delete_records_request::DeleteRecordsTopic [name] => topics;
     DescribeConfigsRequest.resources: describe_configs_request::DescribeConfigsResource [resource_name] => results;
     DescribeGroupsRequest.groups: Str => groups;
+    ConsumerGroupDescribeRequest.group_ids: Str => groups;
+    ShareGroupDescribeRequest.group_ids: Str => groups;
+    StreamsGroupDescribeRequest.group_ids: Str => groups;
+    DescribeShareGroupOffsetsRequest.groups: describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup [group_id] => groups;
     DescribeProducersRequest.topics: describe_producers_request::TopicRequest [name] => topics;
     DescribeTransactionsRequest.transactional_ids: Str => transaction_states;
     FindCoordinatorRequest.coordinator_keys: Str => coordinators;

@@ -287,6 +287,11 @@ apis! {
         auth InHandler, quota Time, route local;
     AllocateProducerIds: AllocateProducerIdsRequest, 0..=0, allocate_producer_ids::handle,
         auth Cluster(CLUSTER_ACTION), quota Exempt, route local;
+    ConsumerGroupHeartbeat: ConsumerGroupHeartbeatRequest, 0..=1, consumer_group_heartbeat::handle,
+        auth Group(READ), quota Time, route local,
+        stale_if |response| modern::is_late(response.error_code);
+    ConsumerGroupDescribe: ConsumerGroupDescribeRequest, 0..=1, describe_modern_groups::consumer,
+        auth Each(DESCRIBE, GROUP), quota Time, route local;
     ControllerRegistration: ControllerRegistrationRequest, 0..=0, controller_registration::handle,
         auth Cluster(CLUSTER_ACTION), quota Exempt, route local;
     AssignReplicasToDirs: AssignReplicasToDirsRequest, 0..=0, assign_replicas_to_dirs::handle,
@@ -295,10 +300,40 @@ apis! {
         auth Cluster(DESCRIBE_CONFIGS), quota Time, route local;
     DescribeTopicPartitions: DescribeTopicPartitionsRequest, 0..=0, describe_topic_partitions::handle,
         auth InHandler, quota Time, route local;
+    ShareGroupHeartbeat: ShareGroupHeartbeatRequest, 1..=1, share_group_heartbeat::handle,
+        auth Group(READ), quota Time, route local,
+        stale_if |response| modern::is_late(response.error_code);
+    ShareGroupDescribe: ShareGroupDescribeRequest, 1..=1, describe_modern_groups::share,
+        auth Each(DESCRIBE, GROUP), quota Time, route local;
+    ShareFetch: ShareFetchRequest, 1..=2, share_fetch::fetch,
+        auth Own, quota Bytes, route local;
+    ShareAcknowledge: ShareAcknowledgeRequest, 1..=2, share_fetch::acknowledge,
+        auth Own, quota Time, route local;
     AddRaftVoter: AddRaftVoterRequest, 0..=1, add_raft_voter::handle,
         auth Cluster(ALTER), quota Exempt, route controller(with_catch_up);
     RemoveRaftVoter: RemoveRaftVoterRequest, 0..=0, remove_raft_voter::handle,
         auth Cluster(ALTER), quota Exempt, route controller(always);
     UpdateRaftVoter: UpdateRaftVoterRequest, 0..=0, update_raft_voter::handle,
         auth Cluster(CLUSTER_ACTION), quota Exempt, route local;
+    InitializeShareGroupState: InitializeShareGroupStateRequest, 0..=0, share_state::initialize,
+        auth Cluster(CLUSTER_ACTION), quota Exempt, route local;
+    ReadShareGroupState: ReadShareGroupStateRequest, 0..=0, share_state::read,
+        auth Cluster(CLUSTER_ACTION), quota Exempt, route local;
+    WriteShareGroupState: WriteShareGroupStateRequest, 0..=1, share_state::write,
+        auth Cluster(CLUSTER_ACTION), quota Exempt, route local;
+    DeleteShareGroupState: DeleteShareGroupStateRequest, 0..=0, share_state::delete,
+        auth Cluster(CLUSTER_ACTION), quota Exempt, route local;
+    ReadShareGroupStateSummary: ReadShareGroupStateSummaryRequest, 0..=1, share_state::summary,
+        auth Cluster(CLUSTER_ACTION), quota Exempt, route local;
+    StreamsGroupHeartbeat: StreamsGroupHeartbeatRequest, 0..=0, streams_group_heartbeat::handle,
+        auth Group(READ), quota Time, route local,
+        stale_if |response| modern::is_late(response.error_code);
+    StreamsGroupDescribe: StreamsGroupDescribeRequest, 0..=0, describe_modern_groups::streams,
+        auth Each(DESCRIBE, GROUP), quota Time, route local;
+    DescribeShareGroupOffsets: DescribeShareGroupOffsetsRequest, 0..=1, share_offsets::describe,
+        auth Each(DESCRIBE, GROUP), quota Time, route local;
+    AlterShareGroupOffsets: AlterShareGroupOffsetsRequest, 0..=0, share_offsets::alter,
+        auth Group(READ), quota Time, route local;
+    DeleteShareGroupOffsets: DeleteShareGroupOffsetsRequest, 0..=0, share_offsets::delete,
+        auth Group(DELETE), quota Time, route local;
 }

@@ -29,6 +29,20 @@ pub(super) struct Meter {
 }
 
 impl Meter {
+    /// Lowers a fetch's sizes to what its quota allows now.
+    fn limit_fetch<I: Io>(&self, broker: &Broker<I>, sizes: [&mut i32; 2]) {
+        if let Some(limit) = self.limits.get(QuotaKind::Fetch) {
+            let available = broker
+                .quotas
+                .usage()
+                .available_bytes(broker.io.now().monotonic, limit);
+            let available = i32::try_from(available.max(1)).unwrap_or(i32::MAX);
+            sizes
+                .into_iter()
+                .for_each(|size| *size = available.min(*size));
+        }
+    }
+
     #[inline]
     pub(super) fn of<I: Io>(broker: &Broker<I>, context: &RequestContext) -> Option<Box<Self>> {
         let limits = Quotas::limits(&broker.metadata.cache, context)?;
@@ -130,6 +144,30 @@ impl Quota<ProduceRequest> for Bytes {
 }
 
 /// A fetch is limited to the remaining quota. It still returns one batch, so it is never starved.
+impl Quota<ShareFetchRequest> for Bytes {
+    fn begin<I: Io>(
+        broker: &Broker<I>,
+        _: &RequestContext,
+        meter: &mut Meter,
+        request: &mut ShareFetchRequest,
+    ) -> Verdict<ShareFetchRequest> {
+        meter.limit_fetch(broker, [&mut request.max_bytes, &mut request.min_bytes]);
+        Verdict::Allowed
+    }
+
+    fn end<I: Io>(broker: &Broker<I>, meter: &mut Meter, response: &ShareFetchResponse) {
+        let partitions = response
+            .responses
+            .iter()
+            .flat_map(|topic| &topic.partitions);
+        let bytes = partitions
+            .flat_map(|it| &it.records)
+            .map(|it| it.len())
+            .sum();
+        meter.record_bytes(broker, QuotaKind::Fetch, bytes);
+    }
+}
+
 impl Quota<FetchRequest> for Bytes {
     fn begin<I: Io>(
         broker: &Broker<I>,
@@ -141,15 +179,7 @@ impl Quota<FetchRequest> for Bytes {
         if is_replica || context.connection.is_for_controllers {
             meter.limits = ClientLimits::default();
         }
-        if let Some(limit) = meter.limits.get(QuotaKind::Fetch) {
-            let available = broker
-                .quotas
-                .usage()
-                .available_bytes(broker.io.now().monotonic, limit);
-            let available = i32::try_from(available.max(1)).unwrap_or(i32::MAX);
-            request.max_bytes = request.max_bytes.min(available);
-            request.min_bytes = request.min_bytes.min(available);
-        }
+        meter.limit_fetch(broker, [&mut request.max_bytes, &mut request.min_bytes]);
         Verdict::Allowed
     }
 

@@ -1,6 +1,6 @@
 //! Request handlers: each takes a typed request and returns a typed response.
 //!
-//! Each API has one file, named after it, in the directory for its subject. This module re-exports
+//! Each API, or family of small APIs, has one file in the directory for its subject. This module re-exports
 //! them all. ApiVersions and Envelope read the API table, so their handlers are in
 //! [`crate::dispatch`].
 //!
@@ -66,8 +66,12 @@ pub use self::{
     },
 };
 pub(crate) use self::{
-    groups::txn_offset_commit,
+    groups::{
+        consumer_group_heartbeat, describe_modern_groups, modern, share_group_heartbeat,
+        share_offsets, share_state, streams_group_heartbeat, txn_offset_commit,
+    },
     producers::{add_offsets_to_txn, add_partitions_to_txn, end_txn},
+    records::share_fetch,
 };
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::handlers::*;

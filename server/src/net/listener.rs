@@ -494,7 +494,12 @@ async fn serve<I: Io>(
         Ok(stream) => stream,
         Err(closed) => return shared.on_closed(&info, &closed),
     };
-    let mut connection = Connection::new(broker, Arc::clone(&info), shared.memory.clone(), stream);
+    let mut connection = Connection::new(
+        Arc::clone(&broker),
+        Arc::clone(&info),
+        shared.memory.clone(),
+        stream,
+    );
     if let Some(sasl) = security.and_then(|security| security.sasl.clone()) {
         connection.require_sasl(sasl, shared.login_memory.clone());
     }
@@ -513,6 +518,7 @@ async fn serve<I: Io>(
         }
     };
     shared.on_closed(&info, &closed);
+    broker.shares.on_connection_closed(info.id);
     let mut stream = connection.into_stream();
     if stream.is_tls() {
         // Sends `close_notify`, if that is possible without waiting.

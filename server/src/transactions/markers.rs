@@ -17,11 +17,12 @@ use ottla_wire::{
     },
 };
 
-use super::{
-    by_topic,
-    channel::{Channel, Codes, Entry},
+use super::{Codes, by_topic};
+use crate::{
+    broker::Broker,
+    channel::{Channel, Entry},
+    storage::TopicPartition,
 };
-use crate::{broker::Broker, storage::TopicPartition};
 
 /// How long to wait for the ISR to replicate a marker. The coordinator retries.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -114,6 +115,7 @@ pub(crate) async fn write<I: Io>(
 impl Entry for Markers {
     type Request = WriteTxnMarkersRequest;
     type Key = i64;
+    type Outcome = Codes;
 
     fn key(&self) -> i64 {
         self.0.producer.id

@@ -2,11 +2,10 @@
 //! coordinator, and the coordinator sends markers to the leaders. Within one broker, both are
 //! function calls.
 
-mod channel;
 pub(crate) mod markers;
 pub(crate) mod verification;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use ottla_core::{
     partition::ProducerIdAndEpoch,
@@ -15,8 +14,12 @@ use ottla_core::{
 use ottla_io::Io;
 use tokio::sync::mpsc;
 
-use self::channel::Channel;
-use crate::{broker::Broker, buggify, coordinator::TransactionJob};
+use crate::{
+    broker::Broker, buggify, channel::Channel, coordinator::TransactionJob, storage::TopicPartition,
+};
+
+/// The code for each partition of a transaction. A missing one has no response.
+type Codes = BTreeMap<TopicPartition, ottla_wire::ErrorCode>;
 
 /// Starts the tasks that perform the jobs. They end when the broker is dropped.
 pub(crate) fn start<I: Io>(
@@ -24,7 +27,10 @@ pub(crate) fn start<I: Io>(
     mut jobs: mpsc::UnboundedReceiver<TransactionJob>,
 ) {
     verification::start(broker);
-    let (weak, channel) = (Arc::downgrade(broker), Channel::new(broker));
+    let (weak, channel) = (
+        Arc::downgrade(broker),
+        Channel::new(&broker.io, &broker.metadata),
+    );
     let dispatch = async move {
         while let Some(((action, report), broker)) = jobs.recv().await.zip(weak.upgrade()) {
             let (io, channel) = (broker.io.clone(), Arc::clone(&channel));
@@ -76,7 +82,7 @@ pub(crate) async fn call_coordinator<I: Io>(
 
 /// Groups partitions that are sorted by topic.
 pub(crate) fn by_topic<'a>(
-    partitions: impl IntoIterator<Item = &'a crate::storage::TopicPartition>,
+    partitions: impl IntoIterator<Item = &'a TopicPartition>,
 ) -> Vec<(ottla_wire::Str, Vec<i32>)> {
     let mut topics: Vec<(ottla_wire::Str, Vec<i32>)> = Vec::new();
     for name in partitions {

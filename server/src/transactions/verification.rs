@@ -17,13 +17,11 @@ use ottla_wire::{
     },
 };
 
-use super::{
-    by_topic, call_coordinator,
-    channel::{Channel, Codes, Entry},
-};
+use super::{Codes, by_topic, call_coordinator};
 use crate::{
     broker::Broker,
     buggify,
+    channel::{Channel, Entry},
     storage::{TopicPartition, VerificationJob},
 };
 
@@ -48,7 +46,10 @@ pub(super) fn start<I: Io>(broker: &Arc<Broker<I>>) {
     let Some(mut receiver) = broker.storage.verifications().take_receiver() else {
         return;
     };
-    let (weak, channel) = (Arc::downgrade(broker), Channel::new(broker));
+    let (weak, channel) = (
+        Arc::downgrade(broker),
+        Channel::new(&broker.io, &broker.metadata),
+    );
     let dispatch = async move {
         let mut jobs = Vec::new();
         while receiver.recv_many(&mut jobs, JOBS_AT_ONCE_MAX).await > 0
@@ -165,6 +166,7 @@ pub(crate) async fn add_or_verify<I: Io>(
 impl Entry for Partitions {
     type Request = AddPartitionsToTxnRequest;
     type Key = Str;
+    type Outcome = Codes;
 
     fn key(&self) -> Str {
         self.0.transactional_id.clone()

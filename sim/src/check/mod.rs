@@ -92,6 +92,7 @@ impl Violation {
             .iter()
             .chain(&crate::workload::tenant::INVARIANTS)
             .chain(&crate::ground_truth::TRANSACTION_INVARIANTS)
+            .chain(&crate::ground_truth::GROUP_INVARIANTS)
             .chain([
                 &keyed::INVARIANT,
                 &model_reader::INVARIANT,

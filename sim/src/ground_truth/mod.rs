@@ -5,6 +5,7 @@
 //! and the other nodes hold at that instant. Each has its own file, named after its violation.
 
 mod forgotten_eligible_replica;
+mod groups;
 mod incomplete_replica;
 mod invalid_metadata;
 mod minority_leader;
@@ -27,6 +28,10 @@ use ottla_core::{
 use ottla_wire::Uuid;
 
 pub(crate) use self::{
+    groups::{
+        DELIVERY_LIMIT, Finding, GroupLedger, Holder, INVARIANTS as GROUP_INVARIANTS, QUEUE,
+        QUEUE_PARTITIONS, RecordId,
+    },
     transactions::{HANGING, INPUT, INVARIANTS as TRANSACTION_INVARIANTS, Intent, OUTPUT, TABLE},
     wrong_compaction::Model,
 };
@@ -132,7 +137,7 @@ impl Cluster {
 pub(crate) struct GroundTruth {
     cluster: Cluster,
     /// False if the configuration or a fault allows committed records to be lost.
-    expects_durability: bool,
+    pub(crate) expects_durability: bool,
     /// The highest metadata offset that any node has applied.
     applied: i64,
     /// The quorum leader of the highest epoch.
@@ -148,6 +153,7 @@ pub(crate) struct GroundTruth {
     assignments: wrong_assignment::Assignments,
     models: wrong_compaction::Models,
     pub(crate) ledger: transactions::Ledger,
+    pub(crate) groups: GroupLedger,
 }
 
 impl GroundTruth {
@@ -166,6 +172,7 @@ impl GroundTruth {
             expects_durability: scenario.expects_durability(),
             models: wrong_compaction::Models::new(scenario.has_clock_faults()),
             ledger: transactions::Ledger::default(),
+            groups: GroupLedger::default(),
             applied: -1,
             controller: (-1, -1),
             may_miss_metadata: false,

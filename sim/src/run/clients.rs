@@ -21,6 +21,7 @@ use crate::{
         auditor::{self, AuditorPlan},
         consumer::{self, ConsumerPlan, Start},
         faulty_producer::FaultyProducerPlan,
+        groups::{GroupClient, sharer, streamer, subscriber},
         keyed, list_offsets, malformed_client,
         member::{self, GroupProgress, MemberPlan, Signals},
         model_reader::ModelClient,
@@ -74,6 +75,12 @@ pub(super) enum Role {
     Transactor,
     /// Consumes, transforms and produces in transactions.
     Copier,
+    /// Joins a group with the classic or the consumer protocol.
+    Subscriber,
+    /// Consumes as a member of a share group.
+    Sharer,
+    /// Runs two members of a streams group.
+    Streamer,
     /// A process of an application under test.
     Application,
 }
@@ -93,6 +100,9 @@ impl Role {
             "keyed" => Self::Keyed,
             "transactor" => Self::Transactor,
             "copier" => Self::Copier,
+            "subscriber" => Self::Subscriber,
+            "sharer" => Self::Sharer,
+            "streamer" => Self::Streamer,
             _ => Self::Consumer,
         }
     }
@@ -260,9 +270,12 @@ impl Harness {
             Role::Tenant => {
                 tenant::run(io, recorder, self.tenant_plan(client, number), random, stop).boxed()
             }
-            Role::Keyed | Role::Transactor | Role::Copier => {
-                self.model_task(client, number, io, random, stop)
-            }
+            Role::Keyed
+            | Role::Transactor
+            | Role::Copier
+            | Role::Subscriber
+            | Role::Sharer
+            | Role::Streamer => self.model_task(client, number, io, random, stop),
             Role::Malformed => {
                 let plan = FaultyProducerPlan {
                     // Reserves a range of producer numbers for each process.
@@ -308,7 +321,15 @@ impl Harness {
             rack: self.rack(client.index),
         };
         let plan = |own| self.transaction_plan(client.node.name(), own);
+        let member = |own| GroupClient {
+            client: own,
+            holder: (client.node.name().to_string(), 0),
+            is_fault_free: self.scenario().is_fault_free(),
+        };
         match client.role {
+            Role::Subscriber => subscriber::run(member(own), random, stop).boxed(),
+            Role::Sharer => sharer::run(member(own), random, stop).boxed(),
+            Role::Streamer => streamer::run(member(own), random, stop).boxed(),
             Role::Transactor => transactor::run(plan(own), random, stop).boxed(),
             Role::Copier => copier::run(plan(own), random, stop).boxed(),
             _ => keyed::run(own, random, stop).boxed(),

@@ -255,7 +255,38 @@ pub(super) static TRANSACTIONS: Focus = Focus {
     ],
 };
 
+pub(super) static MODERN_GROUPS: Focus = Focus {
+    faults: &[
+        Kill, Kill, PowerLoss, PowerLoss, Stop, Pause, Cut, Reset, SyncErrors, DiskFull, StallDisk,
+    ],
+    actors: &[
+        Actor::Server(0),
+        Actor::Server(0),
+        Actor::Server(0),
+        Actor::AllServers,
+        Actor::Client("subscriber"),
+        Actor::Client("sharer"),
+        Actor::Client("streamer"),
+    ],
+    conditions: &[SlowDisk, SlowNetwork, LateReads],
+    events: "group:loading group:reconciling group:reconciling group:uncommitted \
+             response:ConsumerGroupHeartbeat response:ShareAcknowledge response:ShareFetch \
+             request:WriteShareGroupState response:StreamsGroupHeartbeat",
+    messages: &[
+        (ApiKey::ConsumerGroupHeartbeat, "group:reconciling"),
+        (ApiKey::StreamsGroupHeartbeat, "group:reconciling"),
+        (ApiKey::WriteShareGroupState, "metadata:leader-changed"),
+        (ApiKey::ShareAcknowledge, "metadata:leader-changed"),
+    ],
+    points: &[
+        &buggify::LATE_SHARE_STATE_WRITE,
+        &buggify::LATE_COORDINATOR_COMMIT,
+        &buggify::TINY_GROUP_LOAD,
+    ],
+};
+
 pub(super) static OF_A_BROKER: &[&Focus] = &[
+    &MODERN_GROUPS,
     &STORAGE,
     &STORAGE,
     &STORAGE,
@@ -265,6 +296,8 @@ pub(super) static OF_A_BROKER: &[&Focus] = &[
 ];
 
 pub(super) static OF_A_CLUSTER: &[&Focus] = &[
+    &MODERN_GROUPS,
+    &MODERN_GROUPS,
     &REPLICATION,
     &REPLICATION,
     &REPLICATION,

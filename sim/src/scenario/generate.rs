@@ -94,6 +94,10 @@ impl Scenario {
             let config = &mut self.topics[0].config;
             config.insert("max.message.bytes".to_owned(), "400".to_owned());
         }
+        if is(&focus::MODERN_GROUPS) {
+            self.add_modern_groups(random);
+            batches_max = DENSE_BATCHES_MAX / 5;
+        }
         if is(&focus::TRANSACTIONS) {
             self.add_transactions(random);
             batches_max = DENSE_BATCHES_MAX / 5;
@@ -372,6 +376,9 @@ fn random_workload(random: &mut SimRandom) -> Workload {
         keyed_clients: 0,
         transactors: 0,
         copiers: 0,
+        subscribers: 0,
+        sharers: 0,
+        streamers: 0,
         duration: Span(Duration::from_secs(random.within(6..=20))),
         payload_bytes_max: random.pick(&[40, 300, 3000]),
         pause_max: millis(random.pick(&[10, 40, 40, 40, 100, 100, 100, 100, 100, 100, 400, 400])),

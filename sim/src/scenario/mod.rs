@@ -10,6 +10,7 @@ mod compaction;
 mod fault;
 mod focus;
 mod generate;
+mod groups;
 mod motif;
 mod parameters;
 mod serialize;
@@ -360,6 +361,9 @@ impl Scenario {
                 ("keyed", self.workload.keyed_clients),
                 ("transactor", self.workload.transactors),
                 ("copier", self.workload.copiers),
+                ("subscriber", self.workload.subscribers),
+                ("sharer", self.workload.sharers),
+                ("streamer", self.workload.streamers),
             ])
             .flat_map(|(kind, count)| (1..=count).map(move |number| format!("{kind}{number}")));
         let brokers = self.cluster.names().into_iter();

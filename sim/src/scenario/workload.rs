@@ -73,6 +73,15 @@ pub struct Workload {
     /// group.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub copiers: u32,
+    /// The number of clients that keep rejoining a group, with the classic or the consumer protocol.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub subscribers: u32,
+    /// The number of members of a share group. They also produce its records.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub sharers: u32,
+    /// The number of processes in a streams group.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub streamers: u32,
     /// The maximum age of a record's timestamp when it is produced. The key is `timestamp_lag_max`.
     #[serde(default, skip_serializing_if = "is_zero_span")]
     #[serde(rename = "timestamp_lag_max", alias = "late_max")]
@@ -143,6 +152,9 @@ impl Workload {
             keyed_clients: 0,
             transactors: 0,
             copiers: 0,
+            subscribers: 0,
+            sharers: 0,
+            streamers: 0,
             assignor: AssignorKind::default(),
             instances: 0,
             late_max: Span::default(),

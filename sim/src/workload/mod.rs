@@ -3,8 +3,10 @@
 pub mod admin;
 pub(crate) mod auditor;
 pub mod consumer;
+mod coordinator;
 mod delayed_commits;
 pub mod faulty_producer;
+pub(crate) mod groups;
 mod invalid_batches;
 pub(crate) mod keyed;
 pub mod list_offsets;

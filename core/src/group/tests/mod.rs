@@ -244,11 +244,14 @@ impl Fixture {
     }
 
     fn state(&self, group: &str) -> Option<GroupState> {
-        self.shard.groups.get(group).map(|g| g.classic.state())
+        self.shard
+            .groups
+            .get(group)
+            .map(|g| g.classic().unwrap().state())
     }
 
     fn generation(&self, group: &str) -> i32 {
-        self.shard.groups[group].classic.generation
+        self.shard.groups[group].classic().unwrap().generation
     }
 
     // Requests.
@@ -393,6 +396,7 @@ impl Fixture {
                 alloc::vec![0]
             )]),
             require_stable: false,
+            member: None,
         };
         match self.call(Request::OffsetFetch(request)) {
             Response::OffsetFetch(Ok(topics)) => topics[0].partitions[0].offset,

@@ -525,7 +525,8 @@ impl World {
                 .map(|p| p.member_id.clone())
                 .collect();
             let members: BTreeSet<Str> = self.f.shard.groups[group]
-                .classic
+                .classic()
+                .unwrap()
                 .member_ids()
                 .into_iter()
                 .collect();

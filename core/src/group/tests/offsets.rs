@@ -124,6 +124,7 @@ fn offset_keeps_its_leader_epoch_and_metadata_after_a_reload() {
         group_id: "".into(),
         topics: None,
         require_stable: true,
+        member: None,
     };
     let Response::OffsetFetch(Ok(topics)) = f.call(Request::OffsetFetch(all)) else {
         panic!()
@@ -236,6 +237,7 @@ fn offset_does_not_apply_to_a_recreated_topic() {
                 alloc::vec![0]
             )]),
             require_stable: false,
+            member: None,
         };
         let Response::OffsetFetch(Ok(topics)) = f.call(Request::OffsetFetch(request)) else {
             panic!()

@@ -68,6 +68,7 @@ fn transactional_offsets_apply_only_once_committed() {
             alloc::vec![0]
         )]),
         require_stable: true,
+        member: None,
     };
     let Response::OffsetFetch(Ok(topics)) = f.call(Request::OffsetFetch(stable)) else {
         panic!()

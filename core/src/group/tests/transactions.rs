@@ -44,6 +44,7 @@ impl Fixture {
             group_id: "g".into(),
             topics: Some(alloc::vec![(topic, alloc::vec![0])]),
             require_stable: true,
+            member: None,
         };
         let Response::OffsetFetch(Ok(topics)) = self.call(Request::OffsetFetch(request)) else {
             panic!("OffsetFetch failed");

@@ -3,13 +3,18 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
-use ottla_core::group::{Request, Response};
+use ottla_core::group::{GroupError, Request, Response};
 use ottla_io::Io;
 use ottla_wire::messages::{
     DeleteGroupsRequest, DeleteGroupsResponse, delete_groups_response::DeletableGroupResult,
 };
 
-use super::shared::{call_coordinator, code};
+use ottla_wire::{ErrorCode, Str};
+
+use super::{
+    share_offsets::delete_state,
+    shared::{call_coordinator, code},
+};
 use crate::{broker::Broker, context::RequestContext};
 
 /// Each deletion in flight takes about 3 KB.
@@ -22,15 +27,10 @@ pub async fn handle<I: Io>(
     request: DeleteGroupsRequest,
 ) -> DeleteGroupsResponse {
     let deletions = request.groups_names.into_iter().map(|group_id| async move {
-        let requested = Request::Delete(group_id.clone());
-        let Response::Delete(result) =
-            call_coordinator(broker, context, &group_id, requested).await
-        else {
-            unreachable!("the response type matches the request")
-        };
+        let error_code = delete(broker, context, &group_id).await;
         DeletableGroupResult {
             group_id,
-            error_code: code(&result),
+            error_code,
             ..Default::default()
         }
     });
@@ -38,5 +38,32 @@ pub async fn handle<I: Io>(
     DeleteGroupsResponse {
         results: results.collect().await,
         ..Default::default()
+    }
+}
+
+async fn delete<I: Io>(broker: &Arc<Broker<I>>, context: &RequestContext, group_id: &Str) -> i16 {
+    let attempt = async || match call_coordinator(
+        broker,
+        context,
+        group_id,
+        Request::Delete(group_id.clone()),
+    )
+    .await
+    {
+        Response::Delete(result) => result,
+        _ => unreachable!("the response type matches the request"),
+    };
+    let result = attempt().await;
+    if result != Err(GroupError::NonEmptyGroup) {
+        return code(&result);
+    }
+    // A share group is not empty until its state is deleted.
+    match Box::pin(delete_state(broker, context, group_id, None)).await {
+        Ok(codes) => match codes.into_values().find(|it| !it.is_none()) {
+            Some(error) => error as i16,
+            None => code(&attempt().await),
+        },
+        Err((ErrorCode::GroupIdNotFound, _)) => code(&result),
+        Err((error, _)) => error as i16,
     }
 }

@@ -1,4 +1,4 @@
-//! FindCoordinator (10): which broker coordinates a group or a transactional id.
+//! FindCoordinator (10): which broker coordinates a group, a transactional id or a share partition.
 //!
 //! The first request creates the coordinator's topic. Until there are as many unfenced brokers as
 //! its replication factor, clients get `COORDINATOR_NOT_AVAILABLE` and retry.
@@ -9,6 +9,7 @@ use ottla_core::{
     config::Source,
     group::{OFFSETS_TOPIC, partition_for},
     metadata::{BrokerRegistration, MetadataImage},
+    share::SHARE_STATE_TOPIC,
     transaction::TRANSACTION_STATE_TOPIC,
 };
 use ottla_io::Io;
@@ -29,10 +30,12 @@ use crate::{
     quorum::Quorum,
 };
 
-/// The key type of a group id. Type 2, a share partition, is not supported.
+/// The key type of a group id.
 const KEY_TYPE_GROUP: i8 = 0;
 /// The key type of a transactional id.
 const KEY_TYPE_TRANSACTION: i8 = 1;
+/// The key type of `group:topicId:partition`, from version 6 on.
+const KEY_TYPE_SHARE: i8 = 2;
 
 /// Finds the coordinator of one key, or of several from version 4 on.
 pub async fn handle<I: Io>(
@@ -49,12 +52,18 @@ pub async fn handle<I: Io>(
     let topic = match request.key_type {
         KEY_TYPE_GROUP => Some(OFFSETS_TOPIC),
         KEY_TYPE_TRANSACTION => Some(TRANSACTION_STATE_TOPIC),
+        KEY_TYPE_SHARE if context.api_version >= 6 => Some(SHARE_STATE_TOPIC),
         _ => None,
     };
     if let Some(topic) = topic.filter(|_| !keys.is_empty()) {
         ensure_topic(broker, topic).await;
     }
-    let find = |key| match topic {
+    let find = |key: Str| match topic {
+        Some(SHARE_STATE_TOPIC) if !is_share_key(&key) => reject(
+            key,
+            ErrorCode::InvalidRequest,
+            "The key is not group:topicId:partition.",
+        ),
         Some(topic) => find(broker, context, (topic, key)),
         None => reject(
             key,
@@ -78,6 +87,15 @@ pub async fn handle<I: Io>(
         port: one.port,
         ..Default::default()
     }
+}
+
+fn is_share_key(key: &str) -> bool {
+    let mut parts = key.rsplitn(3, ':');
+    parts.next().is_some_and(|it| it.parse::<i32>().is_ok())
+        && parts
+            .next()
+            .is_some_and(|it| it.parse::<ottla_wire::Uuid>().is_ok())
+        && parts.next().is_some_and(|it| !it.is_empty())
 }
 
 fn find<I: Io>(

@@ -76,6 +76,8 @@ async fn fetch<I: Io>(
         group_id: group.group_id.clone(),
         topics,
         require_stable,
+        member: Some((group.member_id.unwrap_or_default(), group.member_epoch))
+            .filter(|(id, epoch)| !id.is_empty() || *epoch >= 0),
     };
     match call_coordinator(
         broker,

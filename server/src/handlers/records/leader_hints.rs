@@ -8,7 +8,8 @@ use ottla_io::Io;
 use ottla_wire::{
     ErrorCode, Str, Uuid,
     messages::{
-        FetchResponse, ProduceResponse, fetch_response as fetch, produce_response as produce,
+        FetchResponse, ProduceResponse, ShareFetchResponse, fetch_response as fetch,
+        produce_response as produce, share_fetch_response as share,
     },
 };
 
@@ -137,6 +138,36 @@ pub(super) fn add_to_metadata_fetch<I: Io>(
     if context.api_version >= FETCH_VERSION {
         response.node_endpoints = controller(broker).into_iter().collect();
     }
+}
+
+/// Adds leader hints to a ShareFetch response.
+pub(super) fn add_to_share_fetch<I: Io>(
+    broker: &Broker<I>,
+    context: &RequestContext,
+    response: &mut ShareFetchResponse,
+) {
+    let mut hints = Hints::new(broker, context);
+    for topic in &mut response.responses {
+        for data in &mut topic.partitions {
+            if is_stale_leader_error(data.error_code)
+                || is_stale_leader_error(data.acknowledge_error_code)
+            {
+                let leader = hints.leader(&Str::new(), topic.topic_id, data.partition_index);
+                (
+                    data.current_leader.leader_id,
+                    data.current_leader.leader_epoch,
+                ) = leader.unwrap_or((-1, -1));
+            }
+        }
+    }
+    let endpoint = |(node_id, Node { host, port, rack })| share::NodeEndpoint {
+        node_id,
+        host,
+        port,
+        rack,
+        ..Default::default()
+    };
+    response.node_endpoints = hints.nodes.into_iter().map(endpoint).collect();
 }
 
 /// Adds leader hints to a Fetch response.

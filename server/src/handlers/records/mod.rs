@@ -6,3 +6,4 @@ mod leader_hints;
 pub mod list_offsets;
 pub mod offset_for_leader_epoch;
 pub mod produce;
+pub(crate) mod share_fetch;

@@ -38,7 +38,9 @@ pub(crate) async fn create<I: Io>(
     if !new.is_empty() {
         let (task_broker, client) = (Arc::clone(broker), client.cloned());
         let task = async move {
-            submit(&task_broker, client.as_ref(), new).await;
+            for (name, error) in submit(&task_broker, client.as_ref(), new).await {
+                warn(&task_broker, &name, &error);
+            }
             drop(done);
         };
         broker.io.spawn_detached("create-topics", Box::pin(task));
@@ -50,6 +52,19 @@ pub(crate) async fn create<I: Io>(
         }
     };
     let _ = broker.io.timeout(CREATION_WAIT, all).await;
+}
+
+/// Creates topics for a client, and returns the errors that arrive within a bounded time.
+pub(crate) async fn create_and_report<I: Io>(
+    broker: &Broker<I>,
+    context: &RequestContext,
+    mut topics: Vec<CreatableTopic>,
+) -> Vec<(Str, String)> {
+    apply_mutation_quota(broker, context, &mut topics);
+    let errors = broker
+        .io
+        .timeout(CREATION_WAIT, submit(broker, Some(context), topics));
+    errors.await.unwrap_or_default()
 }
 
 /// Removes the topics that exceed `controller_mutation_rate`. A remote controller does that itself.
@@ -72,12 +87,12 @@ fn apply_mutation_quota<I: Io>(
     }
 }
 
-/// Sends CreateTopics to the controller. Failures are only logged.
+/// Sends CreateTopics to the controller. Returns the topics that failed, with the reason.
 async fn submit<I: Io>(
     broker: &Broker<I>,
     client: Option<&RequestContext>,
     topics: Vec<CreatableTopic>,
-) {
+) -> Vec<(Str, String)> {
     let names: Vec<Str> = topics.iter().map(|topic| topic.name.clone()).collect();
     let request = CreateTopicsRequest {
         topics,
@@ -90,22 +105,26 @@ async fn submit<I: Io>(
     };
     match outcome {
         Ok(Response::CreateTopics(response)) => {
-            for topic in response.topics {
-                let code = ErrorCode::from(topic.error_code);
-                // A concurrent creation counts as success.
-                if !matches!(code, ErrorCode::None | ErrorCode::TopicAlreadyExists) {
-                    warn(
-                        broker,
-                        &topic.name,
-                        &topic.error_message.unwrap_or_default(),
-                    );
-                }
-            }
+            // A concurrent creation counts as success.
+            let is_success = |code| {
+                matches!(
+                    ErrorCode::from(code),
+                    ErrorCode::None | ErrorCode::TopicAlreadyExists
+                )
+            };
+            let failed = response
+                .topics
+                .into_iter()
+                .filter(|it| !is_success(it.error_code));
+            failed
+                .map(|it| (it.name, it.error_message.unwrap_or_default().into()))
+                .collect()
         }
-        Ok(_) => {}
+        Ok(_) => Vec::new(),
         Err(error) => names
-            .iter()
-            .for_each(|name| warn(broker, name, &error.to_string())),
+            .into_iter()
+            .map(|name| (name, error.to_string()))
+            .collect(),
     }
 }
 

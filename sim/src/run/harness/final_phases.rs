@@ -68,6 +68,7 @@ impl Harness {
             // Let the producers write to the lost member's partitions.
             self.world().clock().sleep(Duration::from_secs(1)).await;
         }
+        self.check_groups().await;
         self.stops().writers.send_replace(true);
         let produced = self.all_done(|role| !role.reads_to_the_end());
         if !self.with_timeout(within, produced).await {

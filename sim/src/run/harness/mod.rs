@@ -335,7 +335,13 @@ impl Harness {
         };
         let default_replicas = self.default_replication_factor();
         let scenario = self.scenario();
-        for topic in scenario.topics.iter().chain(&scenario.transaction_topics()) {
+        self.configure_groups(&admin).await;
+        for topic in scenario
+            .topics
+            .iter()
+            .chain(&scenario.transaction_topics())
+            .chain(&scenario.queue_topic())
+        {
             let replicas = topic.replicas.unwrap_or(default_replicas);
             let mut new_topic = NewTopic::new(topic.name.as_str(), topic.partitions, replicas);
             for (key, value) in &topic.config {

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, error::Error, time::Duration};
 use futures_util::future::select;
 use ottla_client::{
     ClientConfig, IsolationLevel, OffsetAndMetadata, TopicPartition,
-    consumer::{AutoOffsetReset, Consumer, ConsumerConfig},
+    consumer::{AutoOffsetReset, Consumer, ConsumerConfig, GroupProtocol},
     producer::{Producer, Record, TransactionError, TransactionalProducer},
 };
 use ottla_io::Clock as _;
@@ -79,7 +79,13 @@ impl Copier {
                 auto_commit: false,
                 ..ConsumerConfig::default()
             };
-            let mut consumer = Consumer::new(io.clone(), [&bootstrap], config)?;
+            let protocol = if self.random.chance(1, 2) {
+                GroupProtocol::Classic
+            } else {
+                GroupProtocol::Consumer(None)
+            };
+            let mut consumer =
+                Consumer::new(io.clone(), [&bootstrap], config)?.with_group_protocol(protocol);
             consumer.subscribe([INPUT])?;
             while self.copy(&mut consumer, &mut producer).await == Ok(true) {}
             let aborted = producer.abort().await;

@@ -9,10 +9,10 @@ use std::{
 
 use ottla_client::Peer;
 use ottla_io::Io;
-use ottla_wire::{ApiRequest, ErrorCode};
+use ottla_wire::ApiRequest;
 use tokio::sync::oneshot;
 
-use crate::{broker::Broker, fetch_client, metadata::Metadata, storage::TopicPartition};
+use crate::{fetch_client, metadata::Metadata};
 
 /// A response waits for its slowest entry. The other connections keep the rest moving.
 const CONNECTIONS_PER_BROKER: usize = 4;
@@ -21,38 +21,48 @@ const PARTITIONS_PER_REQUEST: usize = 10_000;
 /// Longer than a broker waits for a commit, and about as long as a failover takes.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The code for each partition of one entry. A missing one has no response.
-pub(super) type Codes = BTreeMap<TopicPartition, ErrorCode>;
-
-/// The part of a request that concerns one transaction.
-pub(super) trait Entry: Send + Sized + 'static {
+/// The part of a request that concerns one transaction or partition.
+pub(crate) trait Entry: Send + Sized + 'static {
     type Request: ApiRequest<Response: Send> + Send;
     /// Identifies the entry in the response, so it is unique within a request.
     type Key: Ord + Send;
+    /// The default stands for no response.
+    type Outcome: Default + Send;
 
     fn key(&self) -> Self::Key;
-    fn partitions(&self) -> usize;
+
+    fn partitions(&self) -> usize {
+        1
+    }
+
+    /// Whether the entry can be in a request with another.
+    fn may_join(&self, _first: &Self) -> bool {
+        true
+    }
+
     fn request(entries: Vec<Self>) -> Self::Request;
-    fn results(response: <Self::Request as ApiRequest>::Response) -> BTreeMap<Self::Key, Codes>;
+    fn results(
+        response: <Self::Request as ApiRequest>::Response,
+    ) -> BTreeMap<Self::Key, Self::Outcome>;
 }
 
-struct Destination<I: Io, E> {
-    queue: VecDeque<(E, oneshot::Sender<Codes>)>,
+struct Destination<I: Io, E: Entry> {
+    queue: VecDeque<(E, oneshot::Sender<E::Outcome>)>,
     /// A connection that was never opened is `None`.
     idle: Vec<Option<Peer<I>>>,
 }
 
-pub(super) struct Channel<I: Io, E> {
+pub(crate) struct Channel<I: Io, E: Entry> {
     io: I,
     metadata: Metadata<I>,
     destinations: Mutex<BTreeMap<i32, Destination<I, E>>>,
 }
 
 impl<I: Io, E: Entry> Channel<I, E> {
-    pub(super) fn new(broker: &Broker<I>) -> Arc<Self> {
+    pub(crate) fn new(io: &I, metadata: &Metadata<I>) -> Arc<Self> {
         Arc::new(Self {
-            io: broker.io.clone(),
-            metadata: broker.metadata.clone(),
+            io: io.clone(),
+            metadata: metadata.clone(),
             destinations: Mutex::default(),
         })
     }
@@ -64,8 +74,8 @@ impl<I: Io, E: Entry> Channel<I, E> {
     }
 
     /// Sends an entry once.
-    pub(super) async fn call(self: &Arc<Self>, broker_id: i32, entry: E) -> Codes {
-        let (sender, codes) = oneshot::channel();
+    pub(crate) async fn call(self: &Arc<Self>, broker_id: i32, entry: E) -> E::Outcome {
+        let (sender, outcome) = oneshot::channel();
         let connection = {
             let mut destinations = self.destinations();
             let new = || Destination {
@@ -78,11 +88,11 @@ impl<I: Io, E: Entry> Channel<I, E> {
         };
         if let Some(connection) = connection {
             self.io.spawn_detached(
-                "transaction-channel",
+                "broker-channel",
                 Box::pin(Arc::clone(self).drain(broker_id, connection)),
             );
         }
-        codes.await.unwrap_or_default()
+        outcome.await.unwrap_or_default()
     }
 
     async fn drain(self: Arc<Self>, broker_id: i32, mut connection: Option<Peer<I>>) {
@@ -98,7 +108,7 @@ impl<I: Io, E: Entry> Channel<I, E> {
                     }
                 }
                 Err(error) => {
-                    tracing::debug!(broker_id, %error, "a request for a transaction failed");
+                    tracing::debug!(broker_id, %error, "a request to another broker failed");
                     // The queued entries may have another destination by now.
                     self.destinations()
                         .get_mut(&broker_id)
@@ -115,12 +125,14 @@ impl<I: Io, E: Entry> Channel<I, E> {
         &self,
         broker_id: i32,
         connection: &mut Option<Peer<I>>,
-    ) -> Option<(Vec<E>, BTreeMap<E::Key, oneshot::Sender<Codes>>)> {
+    ) -> Option<(Vec<E>, BTreeMap<E::Key, oneshot::Sender<E::Outcome>>)> {
         let mut destinations = self.destinations();
         let Destination { queue, idle } = destinations.get_mut(&broker_id)?;
         let (mut entries, mut waiting, mut partitions) = (Vec::new(), BTreeMap::new(), 0);
         while let Some((entry, sender)) = queue.pop_front_if(|(entry, _)| {
-            partitions < PARTITIONS_PER_REQUEST && !waiting.contains_key(&entry.key())
+            partitions < PARTITIONS_PER_REQUEST
+                && !waiting.contains_key(&entry.key())
+                && entries.first().is_none_or(|first| entry.may_join(first))
         }) {
             partitions += entry.partitions();
             waiting.insert(entry.key(), sender);

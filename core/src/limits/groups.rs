@@ -1,0 +1,20 @@
+//! Limits of consumer, share and streams groups.
+
+use core::time::Duration;
+
+/// The length of a subscription's regular expression. Its record's key must stay small.
+pub(crate) const GROUP_REGEX_BYTES_MAX: usize = 16 << 10;
+
+/// The subtopologies of a Streams topology. Sizing its topics takes quadratic time at worst.
+pub(crate) const GROUP_SUBTOPOLOGIES_MAX: usize = 4096;
+
+/// The responses that wait for one group's records. Their requests time out, and are repeated,
+/// while the log is stalled.
+pub(crate) const GROUP_WAITING_RESPONSES_MAX: usize = 1 << 16;
+
+/// The back-off after a failed write of a group's records, unless a request repeats it earlier.
+pub(crate) const GROUP_WRITE_BACKOFF: Duration = Duration::from_millis(200);
+
+/// The operations that wait for one share partition's record. Its leader sends one at a time, so
+/// more are retries.
+pub(crate) const SHARE_WAITING_OPERATIONS_MAX: usize = 64;

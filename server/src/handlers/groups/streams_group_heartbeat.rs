@@ -1,0 +1,104 @@
+//! StreamsGroupHeartbeat (88).
+
+use std::sync::Arc;
+
+use ottla_core::{
+    controller::validate_topic_name,
+    group::modern::{GroupType, Reply, Request},
+    security::acl::{Operation, ResourceType},
+};
+use ottla_io::Io;
+use ottla_wire::{
+    ErrorCode, Str,
+    messages::{
+        StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse,
+        create_topics_request::CreatableTopic,
+    },
+};
+
+use super::modern::{Failure, call, check_enabled, check_topics, failed};
+use crate::{
+    broker::Broker,
+    context::RequestContext,
+    handlers::topics::{auto_topic_creation, internal_topics::is_internal},
+    security::Access,
+};
+
+const MISSING_INTERNAL_TOPICS: i8 = 3;
+
+pub(crate) async fn handle<I: Io>(
+    broker: &Arc<Broker<I>>,
+    context: &RequestContext,
+    request: StreamsGroupHeartbeatRequest,
+) -> StreamsGroupHeartbeatResponse {
+    heartbeat(broker, context, request)
+        .await
+        .unwrap_or_else(|failure| failed!(StreamsGroupHeartbeatResponse, failure))
+}
+
+async fn heartbeat<I: Io>(
+    broker: &Arc<Broker<I>>,
+    context: &RequestContext,
+    request: StreamsGroupHeartbeatRequest,
+) -> Result<StreamsGroupHeartbeatResponse, Failure> {
+    check_enabled(broker, GroupType::Streams)?;
+    let subtopologies = request.topology.iter().flat_map(|it| &it.subtopologies);
+    let topics: Vec<&Str> = subtopologies
+        .flat_map(|it| {
+            let internal = it
+                .repartition_source_topics
+                .iter()
+                .chain(&it.state_changelog_topics);
+            it.source_topics
+                .iter()
+                .chain(&it.repartition_sink_topics)
+                .chain(internal.map(|it| &it.name))
+        })
+        .collect();
+    if let Some(name) = topics
+        .iter()
+        .find(|name| is_internal(name) || validate_topic_name(name).is_err())
+    {
+        let message = format!(
+            "A Streams topology cannot use the topic {name}: it is internal to Kafka, or its name is invalid."
+        );
+        return Err((ErrorCode::StreamsInvalidTopology, message.into()));
+    }
+    check_topics(broker, context, topics)?;
+    let Reply::StreamsHeartbeat(mut response, missing) =
+        call(broker, context, Request::StreamsHeartbeat(request)).await?
+    else {
+        unreachable!("the reply type matches the request")
+    };
+    let mut statuses = response.status.iter_mut().flatten();
+    if let Some(status) = statuses.find(|it| it.status_code == MISSING_INTERNAL_TOPICS)
+        && let Some(problem) = create(broker, context, missing).await
+    {
+        status.status_detail = format!("{}; {problem}", status.status_detail).into();
+    }
+    Ok(response)
+}
+
+/// Creates internal topics with the caller's rights. Returns why that has failed.
+async fn create<I: Io>(
+    broker: &Arc<Broker<I>>,
+    context: &RequestContext,
+    topics: Vec<CreatableTopic>,
+) -> Option<String> {
+    let access = broker.access(context);
+    if !access.has(Operation::CREATE, Access::CLUSTER) {
+        let names = topics.iter().map(|it| it.name.as_str());
+        let denied: Vec<&str> = names
+            .filter(|name| !access.allows(Operation::CREATE, (ResourceType::TOPIC, name)))
+            .collect();
+        if !denied.is_empty() {
+            return Some(format!(
+                "Unauthorized to CREATE on topics {}.",
+                denied.join(", ")
+            ));
+        }
+    }
+    let errors = auto_topic_creation::create_and_report(broker, context, topics).await;
+    let (name, error) = errors.first()?;
+    Some(format!("Creation failed: {name} ({error})"))
+}

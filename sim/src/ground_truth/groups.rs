@@ -1,0 +1,217 @@
+//! What the members of consumer, share and streams groups have been given, across all clients.
+//!
+//! A member that was fenced without knowing it may hold a partition beside its successor. Two
+//! holders are therefore a violation only if the coordinator still accepts both afterwards.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The topic that these groups consume.
+pub(crate) const QUEUE: &str = "queue";
+pub(crate) const QUEUE_PARTITIONS: i32 = 4;
+/// `group.share.delivery.count.limit` in the simulator.
+pub(crate) const DELIVERY_LIMIT: i16 = 10;
+
+const SHARED_ASSIGNMENT: &str = "shared_assignment";
+const UNASSIGNED_TASK: &str = "unassigned_task";
+const WRONG_DELIVERY: &str = "wrong_delivery";
+const UNDELIVERED_RECORD: &str = "undelivered_record";
+
+pub(crate) const INVARIANTS: [(&str, &str); 4] = [
+    (
+        SHARED_ASSIGNMENT,
+        "No two members of a group own a partition or active task at once, and no Streams process has a task twice.",
+    ),
+    (
+        UNASSIGNED_TASK,
+        "After the faults end, every partition and task of a consumer or streams group gets one owner.",
+    ),
+    (
+        WRONG_DELIVERY,
+        "A share group delivers a record to one member at a time, up to its delivery limit, and never after a confirmed accept or reject.",
+    ),
+    (
+        UNDELIVERED_RECORD,
+        "A share group delivers every record until a member accepts or rejects it, or it nears the delivery limit.",
+    ),
+];
+
+/// An invariant and its evidence.
+pub(crate) type Finding = (&'static str, String);
+
+/// A client's node, and a thread of it.
+pub(crate) type Holder = (String, u32);
+
+/// A partition of [`QUEUE`] and an offset.
+pub(crate) type RecordId = (i32, i64);
+
+#[derive(Debug)]
+struct Overlap {
+    task: String,
+    since: u64,
+    /// The holders that the coordinator has not accepted since.
+    unconfirmed: BTreeSet<Holder>,
+    detail: String,
+}
+
+#[derive(Debug, Default)]
+struct Delivery {
+    count: i16,
+    /// The member that has the record, and the earliest expiry of its lock, in nanoseconds.
+    lock: Option<(Holder, u64)>,
+    is_done: bool,
+    /// The sequence at which an accept or reject was confirmed.
+    final_since: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct GroupLedger {
+    /// Orders the events of all clients.
+    sequence: u64,
+    holders: BTreeMap<String, BTreeSet<Holder>>,
+    overlaps: Vec<Overlap>,
+    produced: BTreeSet<RecordId>,
+    deliveries: BTreeMap<RecordId, Delivery>,
+    /// Set when the faults have ended. Clients then stop producing and restarting.
+    pub(crate) is_draining: bool,
+}
+
+impl GroupLedger {
+    /// A value for the moment before a request is sent.
+    pub(crate) fn next_sequence(&mut self) -> u64 {
+        self.sequence += 1;
+        self.sequence
+    }
+
+    pub(crate) fn on_assigned(&mut self, holder: &Holder, task: &str) {
+        let since = self.next_sequence();
+        let holders = self.holders.entry(task.to_owned()).or_default();
+        self.overlaps.extend(
+            holders
+                .iter()
+                .filter(|other| *other != holder)
+                .map(|other| Overlap {
+                    task: task.to_owned(),
+                    since,
+                    unconfirmed: [holder.clone(), other.clone()].into(),
+                    detail: format!(
+                        "{}/{} got {task} while {}/{} had it, and both stayed members",
+                        holder.0, holder.1, other.0, other.1
+                    ),
+                }),
+        );
+        holders.insert(holder.clone());
+    }
+
+    pub(crate) fn on_revoked(&mut self, holder: &Holder, task: &str) {
+        self.holders
+            .get_mut(task)
+            .into_iter()
+            .for_each(|it| _ = it.remove(holder));
+        self.overlaps
+            .retain(|it| it.task != task || !it.unconfirmed.contains(holder));
+    }
+
+    /// The holder has lost everything: it was fenced, has closed, or is a new process.
+    pub(crate) fn on_reset(&mut self, holder: &Holder) {
+        self.holders
+            .values_mut()
+            .for_each(|it| _ = it.remove(holder));
+        self.overlaps.retain(|it| !it.unconfirmed.contains(holder));
+        for delivery in self.deliveries.values_mut() {
+            delivery.lock.take_if(|(it, _)| it == holder);
+        }
+    }
+
+    /// The coordinator has accepted the holder as a member, in a request that was sent at `sent`.
+    pub(crate) fn on_confirmed(&mut self, holder: &Holder, sent: u64) -> Option<Finding> {
+        let earlier = self.overlaps.iter_mut().filter(|it| it.since < sent);
+        let mut proven = earlier.filter_map(|it| {
+            (it.unconfirmed.remove(holder) && it.unconfirmed.is_empty()).then_some(&it.detail)
+        });
+        proven
+            .next()
+            .map(|detail| (SHARED_ASSIGNMENT, detail.clone()))
+    }
+
+    pub(crate) fn on_produced(&mut self, record: RecordId) {
+        self.produced.insert(record);
+    }
+
+    /// A poll that began at `sent` has returned a record. `lock` has the time now and the earliest
+    /// expiry of the lock, unless faults can move or release it.
+    pub(crate) fn on_delivered(
+        &mut self,
+        holder: &Holder,
+        (record, count): (RecordId, i16),
+        sent: u64,
+        lock: Option<(u64, u64)>,
+    ) -> Option<Finding> {
+        let delivery = self.deliveries.entry(record).or_default();
+        let previous = delivery.count;
+        let problem = match (lock, &delivery.lock) {
+            _ if delivery.final_since.is_some_and(|since| since < sent) => {
+                "after its acknowledgement was confirmed".to_owned()
+            }
+            _ if !(1..=DELIVERY_LIMIT).contains(&count) => "outside the delivery limit".to_owned(),
+            (Some((now, _)), Some((other, until))) if now < *until => {
+                format!("while {} had its lock", other.0)
+            }
+            (Some(_), _) if count <= previous => format!("after delivery {previous}"),
+            _ => String::new(),
+        };
+        (delivery.count, delivery.lock) = (
+            count.max(previous),
+            lock.map(|(_, until)| (holder.clone(), until)),
+        );
+        // The last deliveries may be lost with their responses.
+        delivery.is_done |= count > DELIVERY_LIMIT / 2;
+        (!problem.is_empty()).then(|| {
+            (
+                WRONG_DELIVERY,
+                format!(
+                    "{} got delivery {count} of {QUEUE}-{} offset {} {problem}",
+                    holder.0, record.0, record.1
+                ),
+            )
+        })
+    }
+
+    /// A member is about to send an acknowledgement other than a renewal.
+    pub(crate) fn on_acknowledging(&mut self, holder: &Holder, record: RecordId, is_final: bool) {
+        let delivery = self.deliveries.entry(record).or_default();
+        delivery.lock.take_if(|(it, _)| it == holder);
+        delivery.is_done |= is_final;
+    }
+
+    pub(crate) fn on_final(&mut self, record: RecordId) {
+        let sequence = self.next_sequence();
+        self.deliveries
+            .entry(record)
+            .or_default()
+            .final_since
+            .get_or_insert(sequence);
+    }
+
+    /// What still keeps the groups from being complete. Each of `tasks` needs one holder.
+    pub(crate) fn unfinished(&self, tasks: &[String]) -> Option<Finding> {
+        let holders = |task: &String| self.holders.get(task).map_or(0, BTreeSet::len);
+        if let Some(task) = tasks.iter().find(|task| holders(task) != 1) {
+            return Some((
+                UNASSIGNED_TASK,
+                format!("{task} has {} owners", holders(task)),
+            ));
+        }
+        let open = self
+            .produced
+            .iter()
+            .find(|record| self.deliveries.get(record).is_none_or(|it| !it.is_done))?;
+        let count = self.deliveries.get(open).map_or(0, |it| it.count);
+        Some((
+            UNDELIVERED_RECORD,
+            format!(
+                "{QUEUE}-{} offset {} is open after {count} deliveries",
+                open.0, open.1
+            ),
+        ))
+    }
+}

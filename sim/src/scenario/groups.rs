@@ -1,0 +1,50 @@
+//! The topic of the consumer, share and streams groups, and their part in generated scenarios.
+
+use super::{Scenario, Topic, compaction::choose};
+use crate::{
+    ground_truth::{QUEUE, QUEUE_PARTITIONS},
+    random::SimRandom,
+};
+
+impl Scenario {
+    /// The topic that a run with such groups has in addition to the listed ones.
+    pub(crate) fn queue_topic(&self) -> Option<Topic> {
+        let workload = &self.workload;
+        (workload.subscribers + workload.sharers + workload.streamers > 0).then(|| Topic {
+            name: QUEUE.to_owned(),
+            partitions: QUEUE_PARTITIONS,
+            replicas: None,
+            config: [("retention.ms".to_owned(), "-1".to_owned())].into(),
+        })
+    }
+
+    pub(super) fn add_modern_groups(&mut self, random: &mut SimRandom) {
+        let workload = &mut self.workload;
+        (workload.subscribers, workload.sharers, workload.streamers) = random.pick(&[
+            (3, 0, 0),
+            (2, 2, 0),
+            (0, 2, 0),
+            (0, 3, 0),
+            (0, 0, 2),
+            (3, 1, 2),
+        ]);
+        let choices: [(_, &[_]); 6] = [
+            ("group.consumer.assignment.interval.ms", &["0", "0", "1000"]),
+            ("group.consumer.migration.policy", &["", "", "", "upgrade"]),
+            (
+                "share.coordinator.snapshot.update.records.per.snapshot",
+                &["", "0", "5"],
+            ),
+            (
+                "share.coordinator.state.topic.prune.interval.ms",
+                &["", "700"],
+            ),
+            (
+                "share.coordinator.cold.partition.snapshot.interval.ms",
+                &["1000"],
+            ),
+            ("share.coordinator.state.topic.segment.bytes", &["", "2000"]),
+        ];
+        self.cluster.config.extend(choose(&choices, random));
+    }
+}

@@ -1,0 +1,136 @@
+//! A share consumer of `ottla-client` that also produces the records. It accepts most of them, and
+//! releases, rejects, renews or forgets the others.
+
+use std::time::Duration;
+
+use futures_util::future::join;
+use ottla_client::{
+    Client,
+    producer::{Producer, Record},
+    share::{Outcome, ShareConsumer, ShareOptions, ShareRecord},
+};
+use ottla_io::Clock as _;
+use tokio::sync::watch;
+
+use super::{GroupClient, ledger, until_stopped};
+use crate::{
+    ground_truth::{QUEUE, QUEUE_PARTITIONS, RecordId},
+    io::SimIo,
+    random::SimRandom,
+    workload::producer::short_timeouts,
+};
+
+pub(crate) const GROUP: &str = "sharers";
+/// `group.share.record.lock.duration.ms` in the simulator.
+pub(crate) const LOCK_DURATION: Duration = Duration::from_millis(1500);
+/// Every member releases a record with this value.
+const POISON: &str = "poison";
+
+pub(crate) async fn run(own: GroupClient, mut random: SimRandom, stop: watch::Receiver<bool>) {
+    let writes = produce(&own, random.branch("writes"));
+    let sessions = async {
+        while let Ok(client) = Client::new(
+            own.client.io.clone(),
+            [&own.client.bootstrap],
+            short_timeouts("sharer"),
+        ) {
+            let mut options = ShareOptions::default();
+            (options.max_records, options.is_record_limit) =
+                (random.pick(&[1, 4, 500]), random.chance(1, 2));
+            options.fetch_max_wait = Duration::from_millis(200);
+            let mut consumer = ShareConsumer::with_client(client, GROUP, [QUEUE], options);
+            let until = own
+                .client
+                .io
+                .now()
+                .monotonic
+                .after(random.micros(2_000_000..=10_000_000));
+            while own.client.io.now().monotonic < until {
+                consume(&own, &mut consumer, &mut random).await;
+            }
+            ledger(|it| it.on_reset(&own.holder));
+            consumer.close().await;
+        }
+    };
+    until_stopped(async { _ = join(writes, sessions).await }, stop).await;
+}
+
+async fn produce(own: &GroupClient, mut random: SimRandom) {
+    let builder = Producer::builder(own.client.io.clone(), [&own.client.bootstrap]);
+    let Ok(producer) = builder.client(short_timeouts("sharer")).build() else {
+        return;
+    };
+    while !ledger(|it| it.is_draining) {
+        let (partition, mut deliveries) =
+            (random.index(QUEUE_PARTITIONS as usize) as i32, Vec::new());
+        for _ in 0..random.pick(&[1, 2, 8]) {
+            let value = if random.chance(1, 40) { POISON } else { "job" };
+            deliveries.extend(
+                producer
+                    .queue(Record::to(QUEUE).partition(partition).value(value))
+                    .await,
+            );
+        }
+        for delivery in deliveries {
+            // A duplicate batch is acknowledged without an offset.
+            if let Some(offset) = delivery
+                .await
+                .ok()
+                .map(|it| it.offset)
+                .filter(|it| *it >= 0)
+            {
+                ledger(|it| it.on_produced((partition, offset)));
+            }
+        }
+        own.client.io.sleep(random.micros(0..=600_000)).await;
+    }
+}
+
+fn id(record: &ShareRecord) -> RecordId {
+    (record.record.partition, record.record.offset)
+}
+
+/// Polls once, and acknowledges the records.
+async fn consume(own: &GroupClient, consumer: &mut ShareConsumer<SimIo>, random: &mut SimRandom) {
+    let now = || own.client.io.now().monotonic;
+    let (sent, earliest_expiry) = (ledger(|it| it.next_sequence()), now().after(LOCK_DURATION));
+    let Ok(records) = consumer.poll(Duration::from_millis(200)).await else {
+        return own.client.io.sleep(Duration::from_millis(200)).await;
+    };
+    let lock = own.is_fault_free.then(|| (now().0, earliest_expiry.0));
+    for record in &records {
+        own.check(|it| {
+            it.on_delivered(&own.holder, (id(record), record.delivery_count), sent, lock)
+        });
+    }
+    own.client.io.sleep(random.micros(0..=30_000)).await;
+    if random.chance(1, 20) {
+        records
+            .iter()
+            .for_each(|record| consumer.acknowledge(record, Outcome::Renew));
+        consumer.commit().await;
+    }
+    let mut finals = Vec::new();
+    for record in &records {
+        let outcome = match random.index(30) {
+            _ if record.record.value_text() == POISON => Outcome::Release,
+            0 => continue,
+            1..=3 => Outcome::Release,
+            4 => Outcome::Reject,
+            _ => Outcome::Accept,
+        };
+        ledger(|it| it.on_acknowledging(&own.holder, id(record), outcome != Outcome::Release));
+        consumer.acknowledge(record, outcome);
+        finals.extend((outcome != Outcome::Release).then_some(record));
+    }
+    // Otherwise the next fetch carries the acknowledgements.
+    if random.chance(3, 4) {
+        let results = consumer.commit().await;
+        let is_confirmed =
+            |record: &&&ShareRecord| results.get(&record.record.topic_partition()) == Some(&Ok(()));
+        finals
+            .iter()
+            .filter(is_confirmed)
+            .for_each(|record| ledger(|it| it.on_final(id(record))));
+    }
+}

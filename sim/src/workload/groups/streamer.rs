@@ -1,0 +1,194 @@
+//! A Streams process with two threads, which send their own StreamsGroupHeartbeat requests. The
+//! topology has a repartition topic, and a stateful subtopology with one standby.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join;
+use ottla_io::Clock as _;
+use ottla_wire::{
+    ErrorCode, Str,
+    messages::{
+        StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse,
+        streams_group_heartbeat_request::{Subtopology, TaskIds, TopicInfo, Topology},
+    },
+};
+use tokio::sync::watch;
+
+use super::{GroupClient, ledger, until_stopped};
+use crate::{
+    ground_truth::{QUEUE, QUEUE_PARTITIONS},
+    random::SimRandom,
+    workload::coordinator::CoordinatorClient,
+};
+
+pub(crate) const GROUP: &str = "streamers";
+
+/// Whether the task is active, its subtopology and its partition.
+type Task = (bool, Str, i32);
+
+/// The names of the active tasks in the ledger.
+pub(crate) fn tasks() -> impl Iterator<Item = String> {
+    (0..2).flat_map(|subtopology| {
+        (0..QUEUE_PARTITIONS).map(move |index| format!("task {subtopology}_{index}"))
+    })
+}
+
+fn topology() -> Topology {
+    let internal = |name: &str| {
+        vec![TopicInfo {
+            name: format!("{GROUP}-{name}").into(),
+            ..Default::default()
+        }]
+    };
+    let first = Subtopology {
+        subtopology_id: "0".into(),
+        source_topics: vec![QUEUE.into()],
+        repartition_sink_topics: vec![format!("{GROUP}-repartition").into()],
+        ..Default::default()
+    };
+    let second = Subtopology {
+        subtopology_id: "1".into(),
+        repartition_source_topics: internal("repartition"),
+        state_changelog_topics: internal("changelog"),
+        ..Default::default()
+    };
+    Topology {
+        subtopologies: vec![first, second],
+        ..Default::default()
+    }
+}
+
+pub(crate) async fn run(own: GroupClient, random: SimRandom, stop: watch::Receiver<bool>) {
+    let thread = |index: u32| {
+        let own = GroupClient {
+            holder: (own.holder.0.clone(), index),
+            ..own.clone()
+        };
+        let coordinator = CoordinatorClient::new(&own.client, GROUP);
+        Thread {
+            own,
+            coordinator,
+            random: random.branch(&index.to_string()),
+            epoch: 0,
+            owned: BTreeSet::new(),
+        }
+        .run()
+    };
+    until_stopped(async { _ = join(thread(0), thread(1)).await }, stop).await;
+}
+
+struct Thread {
+    own: GroupClient,
+    coordinator: CoordinatorClient,
+    random: SimRandom,
+    epoch: i32,
+    owned: BTreeSet<Task>,
+}
+
+impl Thread {
+    async fn run(mut self) {
+        for session in 0.. {
+            let (io, (node, thread)) = (self.own.client.io.clone(), self.own.holder.clone());
+            let id = format!("{node}-{}-{thread}-{session}", self.own.client.number).into();
+            let until = io
+                .now()
+                .monotonic
+                .after(self.random.micros(1_000_000..=10_000_000));
+            self.abandon(0);
+            while io.now().monotonic < until || ledger(|it| it.is_draining) {
+                self.heartbeat(&id).await;
+                io.sleep(self.random.micros(100_000..=400_000)).await;
+            }
+            self.abandon(-1);
+            self.heartbeat(&id).await;
+        }
+    }
+
+    fn abandon(&mut self, epoch: i32) {
+        (self.epoch, self.owned) = (epoch, BTreeSet::new());
+        ledger(|it| it.on_reset(&self.own.holder));
+    }
+
+    async fn heartbeat(&mut self, member_id: &Str) {
+        let list = |is_active| {
+            let owned = self.owned.iter().filter(|task| task.0 == is_active);
+            Some(
+                owned
+                    .map(|(_, id, index)| TaskIds {
+                        subtopology_id: id.clone(),
+                        partitions: vec![*index],
+                        ..Default::default()
+                    })
+                    .collect(),
+            )
+        };
+        let request = StreamsGroupHeartbeatRequest {
+            group_id: GROUP.into(),
+            member_id: member_id.clone(),
+            member_epoch: self.epoch,
+            rebalance_timeout_ms: 3000,
+            topology: (self.epoch == 0).then(topology),
+            process_id: Some(self.own.holder.0.as_str().into()),
+            active_tasks: list(true),
+            standby_tasks: list(false),
+            warmup_tasks: Some(Vec::new()),
+            ..Default::default()
+        };
+        let sent = ledger(|it| it.next_sequence());
+        let Some(response) = self
+            .coordinator
+            .call(request, |it| it.error_code)
+            .await
+            .filter(|_| self.epoch >= 0)
+        else {
+            return;
+        };
+        match response.error_code.into() {
+            ErrorCode::None => {
+                self.own.check(|it| it.on_confirmed(&self.own.holder, sent));
+                self.adopt(response);
+            }
+            ErrorCode::FencedMemberEpoch
+            | ErrorCode::UnknownMemberId
+            | ErrorCode::GroupIdNotFound => self.abandon(0),
+            _ => {}
+        }
+    }
+
+    /// Takes new tasks at once. A revocation sometimes waits for the next response.
+    fn adopt(&mut self, response: StreamsGroupHeartbeatResponse) {
+        let (Some(active), Some(standby)) = (response.active_tasks, response.standby_tasks) else {
+            self.epoch = response.member_epoch;
+            return;
+        };
+        let lists = active
+            .iter()
+            .map(|it| (true, it))
+            .chain(standby.iter().map(|it| (false, it)));
+        let tasks = lists.flat_map(|(is_active, it)| {
+            it.partitions
+                .iter()
+                .map(move |index| (is_active, it.subtopology_id.detach(), *index))
+        });
+        let mut target: BTreeSet<Task> = tasks.collect();
+        if self.epoch == response.member_epoch && self.random.chance(1, 2) {
+            target.extend(self.owned.iter().cloned());
+        }
+        let holder = &self.own.holder;
+        let names = |(is_active, id, index): &Task| {
+            let active = is_active.then(|| format!("task {id}_{index}"));
+            active
+                .into_iter()
+                .chain([format!("task {id}_{index} in {}", holder.0)])
+        };
+        self.owned
+            .difference(&target)
+            .flat_map(names)
+            .for_each(|name| ledger(|it| it.on_revoked(holder, &name)));
+        target
+            .difference(&self.owned)
+            .flat_map(names)
+            .for_each(|name| ledger(|it| it.on_assigned(holder, &name)));
+        (self.epoch, self.owned) = (response.member_epoch, target);
+    }
+}

@@ -1,0 +1,128 @@
+//! A consumer of `ottla-client` that keeps rejoining its group, each time with either protocol. The
+//! group therefore migrates in both directions.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use ottla_client::{
+    OffsetAndMetadata, TopicPartition,
+    consumer::{
+        Assignor, AutoOffsetReset, Consumer, ConsumerConfig, GroupProtocol, RebalanceListener,
+    },
+};
+use ottla_io::Clock as _;
+use tokio::sync::watch;
+
+use super::{GroupClient, ledger, until_stopped};
+use crate::{
+    ground_truth::{Holder, QUEUE, QUEUE_PARTITIONS},
+    io::SimIo,
+    random::SimRandom,
+    workload::producer::short_timeouts,
+};
+
+const GROUP: &str = "subscribers";
+
+/// The names of the partitions in the ledger.
+pub(crate) fn tasks() -> impl Iterator<Item = String> {
+    (0..QUEUE_PARTITIONS).map(|index| TopicPartition::new(QUEUE, index).to_string())
+}
+
+struct Listener(Holder);
+
+impl RebalanceListener for Listener {
+    fn revoked(
+        &mut self,
+        partitions: &BTreeSet<TopicPartition>,
+    ) -> BTreeMap<TopicPartition, OffsetAndMetadata> {
+        self.lost(partitions);
+        BTreeMap::new()
+    }
+
+    fn lost(&mut self, partitions: &BTreeSet<TopicPartition>) {
+        partitions
+            .iter()
+            .for_each(|it| ledger(|ledger| ledger.on_revoked(&self.0, &it.to_string())));
+    }
+
+    fn assigned(&mut self, partitions: &BTreeSet<TopicPartition>) {
+        partitions
+            .iter()
+            .for_each(|it| ledger(|ledger| ledger.on_assigned(&self.0, &it.to_string())));
+    }
+}
+
+pub(crate) async fn run(own: GroupClient, mut random: SimRandom, stop: watch::Receiver<bool>) {
+    let sessions = async {
+        loop {
+            ledger(|it| it.on_reset(&own.holder));
+            if let Some(mut consumer) = join(&own, &mut random) {
+                consume(&own, &mut consumer, &mut random).await;
+                ledger(|it| it.on_reset(&own.holder));
+                drop(consumer.close().await);
+            }
+            own.client.io.sleep(random.micros(10_000..=500_000)).await;
+        }
+    };
+    until_stopped(sessions, stop).await;
+}
+
+fn join(own: &GroupClient, random: &mut SimRandom) -> Option<Consumer<SimIo>> {
+    let config = ConsumerConfig {
+        client: short_timeouts("subscriber"),
+        group_id: Some(GROUP.into()),
+        group_instance_id: random.chance(1, 4).then(|| own.holder.0.as_str().into()),
+        // All classic members support the last one.
+        assignors: random
+            .pick(&[
+                &[Assignor::CooperativeSticky][..],
+                &[Assignor::Range, Assignor::CooperativeSticky],
+            ])
+            .to_vec(),
+        session_timeout: Duration::from_secs(3),
+        heartbeat_interval: Duration::from_millis(300),
+        max_poll_interval: Duration::from_secs(3),
+        auto_offset_reset: AutoOffsetReset::Earliest,
+        auto_commit: false,
+        ..ConsumerConfig::default()
+    };
+    let protocol = match random.chance(2, 5) {
+        true => GroupProtocol::Classic,
+        false => GroupProtocol::Consumer(random.pick(&[None, None, Some("range")]).map(Into::into)),
+    };
+    let mut consumer = Consumer::new(own.client.io.clone(), [&own.client.bootstrap], config)
+        .ok()?
+        .with_group_protocol(protocol);
+    consumer.set_rebalance_listener(Listener(own.holder.clone()));
+    consumer.subscribe([QUEUE]).ok().map(|()| consumer)
+}
+
+/// Polls for a while. Each commit shows whether the coordinator still accepts the member.
+async fn consume(own: &GroupClient, consumer: &mut Consumer<SimIo>, random: &mut SimRandom) {
+    let io = &own.client.io;
+    let until = io.now().monotonic.after(random.micros(500_000..=6_000_000));
+    while io.now().monotonic < until || ledger(|it| it.is_draining) {
+        if consumer.poll(Duration::from_millis(50)).await.is_err() {
+            return;
+        }
+        // A slow member is late with its revocations.
+        for _ in 0..random.pick(&[1, 1, 1, 1, 1, 6]) {
+            let owned = consumer.assignment().into_iter();
+            let offsets: BTreeMap<_, _> = owned
+                .map(|it| {
+                    (
+                        it.clone(),
+                        OffsetAndMetadata::new(consumer.position(&it).ok().flatten().unwrap_or(0)),
+                    )
+                })
+                .collect();
+            let sent = ledger(|it| it.next_sequence());
+            if !offsets.is_empty() && consumer.commit_offsets(offsets).await.is_ok() {
+                own.check(|it| it.on_confirmed(&own.holder, sent));
+            }
+            io.sleep(random.micros(50_000..=250_000)).await;
+        }
+    }
+}
