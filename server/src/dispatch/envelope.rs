@@ -80,7 +80,8 @@ async fn has_current_acls<I: Io>(broker: &Broker<I>) -> bool {
         }
         broker.io.sleep(CATCH_UP_INTERVAL).await;
     }
-    false
+    // A quorum's control records do not move the image's offset on the active controller.
+    committed.is_some()
 }
 
 /// Without an authorizer, an envelope may omit the principal.
