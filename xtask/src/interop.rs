@@ -34,9 +34,9 @@ use crate::{
 use clocks::Clocks;
 
 const USAGE: &str = "usage: cargo xtask interop [--against ADDRESS | --install] [--full | SUITE...]
-suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, takeover, security, authorization, secure-takeover, compaction, transactions, kills, picture, loader, hadoop";
+suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, takeover, security, authorization, secure-takeover, compaction, transactions, groups, group-errors, kills, picture, loader, hadoop";
 
-const SUITES: [&str; 21] = [
+const SUITES: [&str; 23] = [
     "python",
     "franz",
     "sarama",
@@ -55,14 +55,17 @@ const SUITES: [&str; 21] = [
     SECURE_TAKEOVER,
     COMPACTION,
     TRANSACTIONS,
+    GROUPS,
+    GROUP_ERRORS,
     KILLS,
     PICTURE,
     LOADER,
 ];
 
 /// The suites that run only with `--full` or by name. CI has no time for them.
-const SLOW: [&str; 9] = [
+const SLOW: [&str; 10] = [
     TRANSACTIONS,
+    GROUPS,
     HADOOP,
     QUICKSTART,
     TAKEOVER,
@@ -105,9 +108,15 @@ const SECURE_TAKEOVER: &str = "secure-takeover";
 const COMPACTION: &str = "compaction";
 /// Kills exactly-once applications inside transactions, and exchanges transactions with Kafka.
 const TRANSACTIONS: &str = "transactions";
+/// Runs consumer, share and streams groups, and moves live ones between Kafka and Ottla.
+const GROUPS: &str = "groups";
+/// Compares the responses to valid and invalid requests of those groups with Kafka's.
+const GROUP_ERRORS: &str = "group-errors";
 /// The suites that start their own nodes. They take the binary and a directory.
-const WITH_OWN_NODES: [&str; 9] = [
+const WITH_OWN_NODES: [&str; 11] = [
     TRANSACTIONS,
+    GROUPS,
+    GROUP_ERRORS,
     COMPACTION,
     KAFKA_DIR,
     CONFIGS,
@@ -118,8 +127,10 @@ const WITH_OWN_NODES: [&str; 9] = [
     SECURE_TAKEOVER,
 ];
 /// The suites that need Python packages.
-const WITH_PACKAGES: [&str; 8] = [
+const WITH_PACKAGES: [&str; 10] = [
     TRANSACTIONS,
+    GROUPS,
+    GROUP_ERRORS,
     COMPACTION,
     "python",
     CLUSTER,
@@ -409,7 +420,7 @@ impl InteropPaths {
                 }
             }
         }
-        if ["franz", "sarama", SECURITY, TRANSACTIONS]
+        if ["franz", "sarama", SECURITY, TRANSACTIONS, GROUPS]
             .into_iter()
             .any(includes)
         {
@@ -418,7 +429,15 @@ impl InteropPaths {
                 .current_dir(go)
                 .args(["build", "-o"])
                 .arg(&self.installed)
-                .args(["./franz", "./sarama", "./secured", "./copier", "./commits"]))?;
+                .args([
+                    "./franz",
+                    "./sarama",
+                    "./secured",
+                    "./copier",
+                    "./commits",
+                    "./member",
+                    "./groups",
+                ]))?;
         }
         if includes("js") || includes(QUICKSTART) {
             let js = self.sources.join("js");

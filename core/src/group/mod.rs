@@ -3,12 +3,12 @@
 //! A [`GroupShard`] holds the groups of one `__consumer_offsets` partition. It implements the
 //! classic protocol (JoinGroup, SyncGroup, Heartbeat and LeaveGroup, with KIP-345, KIP-394, KIP-559
 //! and KIP-814), offset expiry (KIP-211) and offset deletion (KIP-496). It writes Kafka's record
-//! formats, so either Ottla or Kafka can rebuild the state from the log. Consumer, share and streams
-//! groups are in [`modern`].
+//! formats, so either Ottla or Kafka can rebuild the state from the log. Consumer, share and
+//! streams groups are in [`modern`].
 //!
-//! Classic membership changes apply immediately in memory, because clients tolerate a coordinator that
-//! loses a rebalance. Offsets, assignments and deletions are first emitted as [`Output::Append`].
-//! They become visible, and the response is sent, only when the driver reports
+//! Classic membership changes apply immediately in memory, because clients tolerate a coordinator
+//! that loses a rebalance. Offsets, assignments and deletions are first emitted as
+//! [`Output::Append`]. They become visible, and the response is sent, only when the driver reports
 //! [`Input::Committed`]. A response is therefore never ahead of the log.
 //!
 //! The log cleaner bounds the log's size. Any record may therefore be the first of its group.

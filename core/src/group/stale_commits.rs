@@ -9,8 +9,9 @@
 //! predates the partition's last commit without having carried it. The broker rejects a stale
 //! commit by closing that connection. Both commits belong to one generation, in which a partition
 //! has one owner. That owner has abandoned the older connection, or else it retries on a new one.
-//! An older generation is valid only for that same owner (KIP-1251). Commits from non-members are always accepted, because two
-//! such clients may share a partition, or one may be resetting offsets.
+//! An older generation is valid only for that same owner (KIP-1251). Commits from non-members are
+//! always accepted, because two such clients may share a partition, or one may be resetting
+//! offsets.
 //!
 //! The log does not record connections. During the generation that was loaded, a commit below the
 //! durable offset is therefore rejected on every connection that predates the load.

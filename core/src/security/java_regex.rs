@@ -1,5 +1,5 @@
-//! The subset of `java.util.regex` that principal rules and subscriptions use. Matching takes linear time, so
-//! look-around and back-references in patterns are rejected.
+//! The subset of `java.util.regex` that principal rules and subscriptions use. Matching takes
+//! linear time, so look-around and back-references in patterns are rejected.
 
 use alloc::{format, string::String};
 

@@ -1,7 +1,7 @@
 //! Request handlers: each takes a typed request and returns a typed response.
 //!
-//! Each API, or family of small APIs, has one file in the directory for its subject. This module re-exports
-//! them all. ApiVersions and Envelope read the API table, so their handlers are in
+//! Each API, or family of small APIs, has one file in the directory for its subject. This module
+//! re-exports them all. ApiVersions and Envelope read the API table, so their handlers are in
 //! [`crate::dispatch`].
 //!
 //! Every handler has this signature, and a row in the table of [`crate::dispatch`]:

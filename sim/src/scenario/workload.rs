@@ -73,7 +73,8 @@ pub struct Workload {
     /// group.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub copiers: u32,
-    /// The number of clients that keep rejoining a group, with the classic or the consumer protocol.
+    /// The number of clients that keep rejoining a group, with the classic or the consumer
+    /// protocol.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub subscribers: u32,
     /// The number of members of a share group. They also produce its records.

@@ -50,6 +50,10 @@ FOREIGN = {"ClusterId": "AAAAAAAAAAAAAAAAAAAAAQ", "Name": "__cluster_metadata", 
 ENDPOINT = {"Listeners": [{"Name": "CONTROLLER", "Host": "localhost", "Port": 1}], "VoterDirectoryId": b"d" * 16}
 # The transactional id has no producer.
 TRANSACTION = {"TransactionalId": "tx", "V3AndBelowTransactionalId": "tx", "ProducerId": 77, "V3AndBelowProducerId": 77}
+# The member does not exist.
+HEARTBEAT = {"GroupId": "absent", "MemberEpoch": 5, "SubscribedTopicNames": ["orders"], "TopicPartitions": None}
+NO_TASKS = dict.fromkeys(("ActiveTasks", "StandbyTasks", "WarmupTasks", "TaskOffsets", "TaskEndOffsets"))
+SESSION = {"MemberId": "A" * 22, "ShareSessionEpoch": 5}
 FETCH = {"MaxBytes": 1000, "PartitionMaxBytes": 1000}
 
 # An API, the rights that the request needs, and its values. `None` as rights: no ACL affects the result.
@@ -77,8 +81,8 @@ ROWS = [
     ("InitProducerId", "Write:Topic", {}),
     ("InitProducerId", "Write:TransactionalId", {"TransactionalId": "tx", "TransactionTimeoutMs": 10**9}),
     ("FindCoordinator", "Describe:TransactionalId", {"Key": "tx", "CoordinatorKeys": ["tx"], "KeyType": 1}),
-    ("AddPartitionsToTxn", "ClusterAction:Cluster", TRANSACTION),
-    ("AddPartitionsToTxn", "Write:TransactionalId Write:Topic", TRANSACTION),
+    ("AddPartitionsToTxn", "ClusterAction:Cluster", TRANSACTION | {"Partitions": [0]}),
+    ("AddPartitionsToTxn", "Write:TransactionalId Write:Topic", TRANSACTION | {"Partitions": [0]}),
     ("AddOffsetsToTxn", "Write:TransactionalId Read:Group", TRANSACTION),
     ("EndTxn", "Write:TransactionalId", TRANSACTION),
     ("TxnOffsetCommit", "Write:TransactionalId Read:Group Read:Topic", TRANSACTION),
@@ -106,6 +110,17 @@ ROWS = [
     ("ElectLeaders", "Alter:Cluster", {"Partitions": [0]}),
     ("AlterPartitionReassignments", "Alter:Cluster", {"Replicas": None}),
     ("ListPartitionReassignments", "Describe:Cluster", {}),
+    ("ConsumerGroupHeartbeat", "Read:Group Describe:Topic", HEARTBEAT),
+    ("ShareGroupHeartbeat", "Read:Group Describe:Topic", HEARTBEAT),
+    ("StreamsGroupHeartbeat", "Read:Group", HEARTBEAT | NO_TASKS),
+    *((f"{kind}GroupDescribe", "Describe:Group", {"GroupIds": ["absent"]}) for kind in ("Consumer", "Share", "Streams")),
+    ("ShareFetch", "Read:Group", SESSION),
+    ("ShareAcknowledge", "Read:Group", SESSION),
+    ("DescribeShareGroupOffsets", "Describe:Group", {"GroupId": "absent", "Topics": None}),
+    ("AlterShareGroupOffsets", "Read:Group Read:Topic", {}),
+    ("DeleteShareGroupOffsets", "Delete:Group Read:Topic", {"GroupId": "absent"}),
+    *((api, "ClusterAction:Cluster", {}) for api in (
+        "InitializeShareGroupState", "ReadShareGroupState", "WriteShareGroupState", "DeleteShareGroupState", "ReadShareGroupStateSummary")),
     ("OffsetDelete", "Delete:Group Read:Topic", {"PartitionIndex": 5}),
     ("DescribeClientQuotas", "DescribeConfigs:Cluster", {"Components": []}),
     ("AlterClientQuotas", "AlterConfigs:Cluster", {"EntityType": "user", "EntityName": "ann", "Key": "producer_byte_rate", "Value": 9}),

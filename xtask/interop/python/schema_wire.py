@@ -62,7 +62,8 @@ class Codec:
 
     def encode(self, values, parent=None):
         """`values` maps field names to values at every depth. A list of structs has one element,
-        unless `values` has a list of further maps for it. Other fields default to zero or empty."""
+        unless `values` has a list of further maps for it. A nullable struct is null unless it has
+        a map. Other fields default to zero or empty."""
         fields = self.fields(parent or self.schema)
         body = b"".join(self.encode_field(it, values) for it in fields if not self.is_tagged(it))
         tagged = [(it["tag"], self.encode_field(it, values)) for it in fields if self.is_tagged(it) and it["name"] in values]
@@ -79,7 +80,9 @@ class Codec:
             parts = [self.encode(values | it, field) if is_struct else self.encode_value(kind, it) for it in items]
             return self.length(len(parts), "i") + b"".join(parts)
         if is_struct:
-            return b"\xff" if includes(field.get("nullableVersions"), self.version) else self.encode(values, field)
+            if not includes(field.get("nullableVersions"), self.version):
+                return self.encode(values, field)
+            return b"\xff" if values.get(field["name"]) is None else b"\1" + self.encode(values | values[field["name"]], field)
         default = field.get("default", "")
         if kind in NUMBERS:
             default = default in ("true", True) if kind == "bool" else int(str(default or 0), 0)

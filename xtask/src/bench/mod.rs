@@ -17,6 +17,7 @@ mod compaction;
 mod connection_pool;
 mod contenders;
 mod controller;
+mod groups;
 mod history;
 mod loaders;
 mod machine;

@@ -1,5 +1,6 @@
 //! The benchmark's rows: each row's workload, size and target.
 
+use super::groups::GroupLoad;
 use crate::chaos::Client;
 
 /// One benchmark, shown as a row of the results table.
@@ -57,6 +58,8 @@ pub(super) enum Workload {
     Compaction(&'static str),
     /// Throughput of producers that commit one record per transaction.
     Commits { nodes: u32, producers: u32 },
+    /// A consumer group's rebalance, or a share group's throughput.
+    Groups(GroupLoad),
     /// Time from process start to the first response, on an empty directory.
     Start,
     /// Start-up time after SIGKILL. The partition holds `stored` GiB before `load` is produced.
@@ -177,6 +180,8 @@ impl Row {
             | Workload::Crash { .. }
             | Workload::Stored(_) => Unit::Milliseconds,
             Workload::Commits { .. } => Unit::CommitsPerSecond,
+            Workload::Groups(GroupLoad::Rebalance(_)) => Unit::Milliseconds,
+            Workload::Groups(GroupLoad::Share(_)) => Unit::RecordsPerSecond,
             Workload::PowerLoss => Unit::Records,
             Workload::Idle | Workload::Connections(_) => Unit::Mebibytes,
         }
@@ -194,6 +199,7 @@ impl Row {
             | Workload::Crash { load, .. } => load.partitions,
             Workload::Synced { partitions, .. } => *partitions,
             Workload::Commits { .. } => super::transactions::PARTITIONS,
+            Workload::Groups(load) => load.partitions(),
             Workload::FailOver(..) | Workload::PowerLoss => 12,
             Workload::ManyPartitions(partitions) | Workload::Metadata(partitions) => *partitions,
             Workload::EndToEnd { .. }
@@ -264,7 +270,7 @@ const MANY: Load = Load {
 };
 
 /// All rows, in the order in which they run.
-pub(super) const ROWS: [Row; 48] = [
+pub(super) const ROWS: [Row; 51] = [
     Row {
         id: "produce-100",
         name: "write 100 B, acks=1, 1 partition",
@@ -604,6 +610,24 @@ pub(super) const ROWS: [Row; 48] = [
             producers: 64,
         },
         target: "2x Kafka",
+    },
+    Row {
+        id: "rebalance-100",
+        name: "a consumer group of 100 is stable after one more joins",
+        work: Workload::Groups(GroupLoad::Rebalance(100)),
+        target: "none",
+    },
+    Row {
+        id: "share-1",
+        name: "share group, 1 consumer, 100 B, 4 partitions",
+        work: Workload::Groups(GroupLoad::Share(1)),
+        target: "1.5x Kafka",
+    },
+    Row {
+        id: "share-16",
+        name: "share group, 16 consumers, 100 B, 4 partitions",
+        work: Workload::Groups(GroupLoad::Share(16)),
+        target: "1.5x Kafka",
     },
     Row {
         id: "client-produce-100",

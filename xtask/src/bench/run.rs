@@ -204,6 +204,7 @@ impl Bench {
                 self.fail_over(contender, row.partitions(), *end, *client)
             }
             Workload::Commits { nodes, producers } => self.commits(contender, *nodes, *producers),
+            Workload::Groups(load) => self.groups(contender, *load),
             Workload::CatchUp(load) => self.catch_up(contender, load),
             Workload::PowerLoss => self.lose_power(contender, row.partitions()),
             Workload::ManyPartitions(partitions) => self.many_partitions(contender, *partitions),
@@ -225,6 +226,7 @@ impl Bench {
             | Workload::ManyPartitions(_)
             | Workload::Metadata(_)
             | Workload::Commits { .. }
+            | Workload::Groups(_)
             | Workload::ToHadoop(_) => Err(Failure::Found(
                 "this row needs more than one process".into(),
             )),

@@ -10,9 +10,9 @@ use std::{
 };
 
 use super::{
-    AUTHORIZATION, CLUSTER, COMPACTION, CONFIGS, HADOOP, InteropPaths, KAFKA_DIR, KILLS, LOADER,
-    PICTURE, SECURE_TAKEOVER, SECURITY, TAKEOVER, TRANSACTIONS, Tally, WIRE, WITH_OWN_NODES, kills,
-    loader,
+    AUTHORIZATION, CLUSTER, COMPACTION, CONFIGS, GROUP_ERRORS, GROUPS, HADOOP, InteropPaths,
+    KAFKA_DIR, KILLS, LOADER, PICTURE, SECURE_TAKEOVER, SECURITY, TAKEOVER, TRANSACTIONS, Tally,
+    WIRE, WITH_OWN_NODES, kills, loader,
 };
 use crate::{
     broker::Broker,
@@ -20,14 +20,16 @@ use crate::{
 };
 
 /// Suites that do not share a broker with others, in start order: the longest first.
-const ISOLATED: [&str; 12] = [
+const ISOLATED: [&str; 14] = [
     HADOOP,
+    GROUPS,
     TRANSACTIONS,
     LOADER,
     KAFKA_DIR,
     TAKEOVER,
     SECURE_TAKEOVER,
     CLUSTER,
+    GROUP_ERRORS,
     KILLS,
     SECURITY,
     COMPACTION,
