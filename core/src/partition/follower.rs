@@ -198,6 +198,15 @@ impl Partition {
                 self.copy_epoch
                     .take_if(|_| self.log.log_end() >= high_watermark);
             }
+            // The leader has deleted everything that the logs may have in common, so they may also
+            // differ before that offset.
+            Found::Parted(end)
+                if self.replication.shares_log_start()
+                    && end.end_offset <= leader.log_start
+                    && to.log_start < leader.log_start =>
+            {
+                self.truncate_fully_and_start_at(leader.log_start, out);
+            }
             Found::Parted(end) => {
                 let own = self
                     .log

@@ -15,6 +15,9 @@ pub(super) const NAME: &str = "wrong_assignment";
 pub(super) const PROMISE: &str =
     "A member gets an assignment that the group leader sent for its generation.";
 
+/// The coordinator computes the assignments of these groups while they are consumer groups.
+const MIGRATING_GROUPS: [&str; 2] = ["subscribers", "copiers"];
+
 /// A group and one of its generations.
 type Generation = (Str, i32);
 
@@ -43,6 +46,9 @@ impl Assignments {
         if !is_response {
             RequestHeader::decode(&mut decoder, api.request_header_version(version)).ok()?;
             let request = SyncGroupRequest::decode(&mut decoder, version).ok()?;
+            if MIGRATING_GROUPS.contains(&request.group_id.as_str()) {
+                return None;
+            }
             let generation = (request.group_id, request.generation_id);
             let assignments = request.assignments.into_iter().map(|it| it.assignment);
             self.sent

@@ -139,7 +139,7 @@ def static_member_keeps_its_partitions(broker):
 
 
 def join_share_group(broker, group):
-    configure(broker.address, 32, group, {"share.auto.offset.reset": "earliest"})
+    configure(broker.address, "group", group, {"share.auto.offset.reset": "earliest"})
     values = {"GroupId": group, "MemberId": "a", "MemberEpoch": 0, "SubscribedTopicNames": ["orders"]}
     while True:
         response = broker.send("ShareGroupHeartbeat", 1, values)

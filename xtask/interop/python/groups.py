@@ -21,6 +21,7 @@ PORTS = free_ports(3, 20600)
 ADDRESS = ",".join(f"127.0.0.1:{port}" for port in PORTS[:2])
 SERVER = ["--bootstrap-server", ADDRESS]
 PARTITIONS = 6
+CONSUMER_GROUPS = "consumer.group.ConsumerGroupCommand"
 NUMBERS = itertools.count()
 PROCESSES = []
 # The members and applications that stay up while the brokers change.
@@ -61,7 +62,7 @@ def has_no_lag(group):
 
 
 def create_queue(group):
-    configure(ADDRESS, 32, group, {"share.auto.offset.reset": "earliest"})
+    configure(ADDRESS, "group", group, {"share.auto.offset.reset": "earliest"})
     create(ADDRESS, [group], PARTITIONS)
 
 
@@ -168,7 +169,7 @@ def groups_of_a_mixed_cluster_work():
         create_queue(group)
         LIVE[group] = [join(program, "share", group)]
     for group, kind in (("live", "consumer"), ("live-sums", "streams")):
-        configure(ADDRESS, 32, group, {f"{kind}.session.timeout.ms": 60_000})
+        configure(ADDRESS, "group", group, {f"{kind}.session.timeout.ms": 60_000})
     LIVE["consumers"] = [join("librdkafka", "consumer", "live"), join("java", "consumer", "live", "^li.e")]
     eventually(lambda: is_balanced(LIVE["consumers"], PARTITIONS))
     LIVE["sums"] = Sums("live-sums", "exactly_once_v2")
@@ -247,7 +248,7 @@ def share_consumers_release_reject_and_get_redeliveries():
 
 def streams_applications_compute_with_standbys():
     for name, guarantee in (("plain", "at_least_once"), ("exact", "exactly_once_v2")):
-        configure(ADDRESS, 32, name, {"streams.num.standby.replicas": 1})
+        configure(ADDRESS, "group", name, {"streams.num.standby.replicas": 1})
         sums = Sums(name, guarantee)
         instances = [sums.start(number) for number in (1, 2)]
         eventually(lambda name=name: expect(r"(?s)(STANDBY: ?0:\[\d,\d,\d\].*){2}", streams_groups("--describe", "--members", "--group", name)), 120)
@@ -273,8 +274,8 @@ def streams_groups(*words):
 
 def tools_list_describe_reset_and_delete_groups():
     expect(r"(?s)(?=.*live\s+Consumer\s+consumer)(?=.*queue0\s+Share\s+share)(?=.*live-sums\s+Streams\s+streams)", tool("GroupsCommand", "--list"))
-    expect(r"live\s+live\s+5\s+(\d+)\s+\1\s+0\s+\S{20}", kafka("consumer-groups", *SERVER, "--describe", "--group", "live"))
-    expect(r"uniform\s+Stable\s+\d+\s+\d+\s+2", kafka("consumer-groups", *SERVER, "--describe", "--state", "--verbose", "--group", "live"))
+    expect(r"live\s+live\s+5\s+(\d+)\s+\1\s+0\s+\S{20}", tool(CONSUMER_GROUPS, "--describe", "--group", "live"))
+    expect(r"uniform\s+Stable\s+\d+\s+\d+\s+2", tool(CONSUMER_GROUPS, "--describe", "--state", "--verbose", "--group", "live"))
     share, group = "consumer.group.ShareGroupCommand", ["--group", "jobs-java"]
     eventually(lambda: expect("Empty", tool(share, "--describe", "--state", *group)))
     expect(r"jobs-java\s+jobs-java\s+5\s+12\s+0", tool(share, "--describe", *group))
@@ -291,7 +292,7 @@ def tools_list_describe_reset_and_delete_groups():
     expect("successful", streams_groups("--delete", "--delete-all-internal-topics", "--group", "plain"))
     for member in LIVE.get("orders", []):
         member.leave()
-    expect("successful", kafka("consumer-groups", *SERVER, "--delete", "--group", "orders"))
+    expect("successful", tool(CONSUMER_GROUPS, "--delete", "--group", "orders"))
     assert not {"jobs-java", "plain", "orders"} & {it["group"] for it in ottla_group("list")}
 
 

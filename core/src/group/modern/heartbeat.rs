@@ -174,6 +174,8 @@ impl ModernGroup {
             self.leave(heartbeat, context);
             return false;
         }
+        // The member joins, or has missed the response with its assignment.
+        let is_outdated = heartbeat.epoch != self.epoch_of(id);
         let has_changed = self.update_member(id, accepted, context) | has_changed;
         self.refresh(context, has_changed);
         let is_behind = self
@@ -194,10 +196,12 @@ impl ModernGroup {
             .unwrap_or(context.now.monotonic.after(timeout));
         member.rebalance_deadline = (current.state == MemberState::Unrevoked).then_some(deadline);
         member.connected = Some(context.client.connected);
-        // The member may have missed the response with its assignment.
         let differs =
             |owned: &Listed<'_>| self.kind != GroupType::Share && !owned.equals(&current.assigned);
-        is_new || heartbeat.epoch != current.epoch || heartbeat.owned.as_ref().is_some_and(differs)
+        is_new
+            || is_outdated
+            || heartbeat.epoch == JOIN_EPOCH
+            || heartbeat.owned.as_ref().is_some_and(differs)
     }
 
     /// Stores the sender's profile, under its new id if it is a returning static member. Returns

@@ -98,7 +98,12 @@ fn upgrade(classic: &ClassicGroup, topics: &Topics) -> Option<ModernGroup> {
             true => ConsumerProtocolAssignment::default(),
             false => decode_embedded(&member.assignment)?,
         };
-        if assignment.user_data.is_some_and(|it| !it.is_empty()) {
+        // librdkafka echoes the data of the subscription, which its members do not read.
+        let is_echo = classic.protocol_name.as_deref() == Some("cooperative-sticky");
+        if assignment
+            .user_data
+            .is_some_and(|it| !it.is_empty() && !is_echo)
+        {
             return None;
         }
         let assigned = listed_by_name(

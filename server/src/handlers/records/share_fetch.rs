@@ -394,12 +394,6 @@ pub(crate) async fn acknowledge<I: Io>(
         Err(failure) => return failed!(ShareAcknowledgeResponse, failure),
     };
     let mut results = Results::new();
-    for topic in &request.topics {
-        topic
-            .partitions
-            .iter()
-            .for_each(|it| _ = entry(&mut results, (topic.topic_id, it.partition_index)));
-    }
     let durable = acknowledge_all(
         broker,
         context,
@@ -407,8 +401,8 @@ pub(crate) async fn acknowledge<I: Io>(
         (&acknowledgements!(request), request.is_renew_ack),
     );
     for (partition, result) in durable.await {
+        let data = entry(&mut results, partition);
         if let Err((code, message)) = result {
-            let data = entry(&mut results, partition);
             (data.error_code, data.error_message) = (code as i16, Some(message.into()));
         }
     }
