@@ -8,6 +8,7 @@ mod connections;
 mod groups;
 mod log_dirs;
 mod metrics;
+mod queues;
 mod records;
 mod responses;
 mod validation;

@@ -10,9 +10,17 @@ import shutil
 import sys
 import time
 
-from confluent_kafka.admin import AdminClient
 from members import PROGRAMS, Member, deliveries, fast_groups, is_balanced
-from records import client, configure, create, fold, read, single_node, start_java, write
+from records import (
+    configure,
+    create,
+    fold,
+    read,
+    single_node,
+    start_java,
+    wait_for_brokers,
+    write,
+)
 from secured import CLUSTER_ID, Node, eventually, free_ports
 from suite import expect, kafka, play, run
 
@@ -108,13 +116,6 @@ class Sums:
         eventually(attempt, 150)
 
 
-def wait_for_both_brokers():
-    def attempt():
-        cluster = AdminClient(client(ADDRESS)).list_topics(timeout=30)
-        assert len(cluster.brokers) == 2 and all(it.leader > 0 for topic in cluster.topics.values() for it in topic.partitions.values())
-    eventually(attempt)
-
-
 def verify_live_groups():
     consume_once(LIVE["consumers"], "live")
     eventually(lambda: is_balanced(LIVE["consumers"], PARTITIONS))
@@ -154,7 +155,7 @@ def replace_brokers(start):
         node.stop()
     for node in (FIRST, SECOND):
         start(node)
-    wait_for_both_brokers()
+    wait_for_brokers(ADDRESS, 2)
 
 
 def groups_of_a_mixed_cluster_work():
@@ -162,7 +163,7 @@ def groups_of_a_mixed_cluster_work():
         kafka("storage", "format", "-t", CLUSTER_ID, "-c", node.properties, *(["--standalone"] if node is FIRST else []))
     FIRST.start_kafka()
     SECOND.start(OTTLA, "server")
-    wait_for_both_brokers()
+    wait_for_brokers(ADDRESS, 2)
     create(ADDRESS, ["live"], PARTITIONS)
     # Consecutive names have different coordinators.
     for group, program in (("queue0", "librdkafka"), ("queue1", "franz-go")):

@@ -5,7 +5,13 @@ import subprocess
 import sys
 import uuid
 
-from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka import (
+    Consumer,
+    KafkaError,
+    KafkaException,
+    Producer,
+    TopicPartition,
+)
 from confluent_kafka.admin import (
     AdminClient,
     AlterConfigOpType,
@@ -13,6 +19,7 @@ from confluent_kafka.admin import (
     ConfigResource,
     NewTopic,
 )
+from secured import eventually
 from suite import KAFKA, run
 
 SOURCES = pathlib.Path(__file__).parent.parent
@@ -42,6 +49,17 @@ def create(address, topics, partitions=1, config=None, replicas=-1):
     admin = AdminClient(client(address))
     for created in admin.create_topics([NewTopic(topic, partitions, replicas, config=config or {}) for topic in topics]).values():
         created.result(60)
+
+
+def wait_for_brokers(address, count):
+    """Waits until so many brokers are unfenced, and every partition has a leader."""
+    def attempt():
+        try:
+            cluster = AdminClient(client(address)).list_topics(timeout=10)
+        except KafkaException as error:
+            raise ConnectionError(error) from error
+        assert len(cluster.brokers) == count and all(it.leader > 0 for topic in cluster.topics.values() for it in topic.partitions.values())
+    eventually(attempt, 180)
 
 
 def configure(address, kind, name, config):

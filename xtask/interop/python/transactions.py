@@ -20,7 +20,17 @@ from confluent_kafka import (
     TopicPartition,
 )
 from confluent_kafka.admin import AdminClient, NewTopic
-from records import COPIERS, client, create, fold, read, single_node, start_java, write
+from records import (
+    COPIERS,
+    client,
+    create,
+    fold,
+    read,
+    single_node,
+    start_java,
+    wait_for_brokers,
+    write,
+)
 from secured import CLUSTER_ID, Node, eventually, free_ports
 from suite import expect, kafka, play, run
 
@@ -119,19 +129,12 @@ def describe(transactional_id):
     return json.loads(run([OTTLA, "txn", *SERVER, "describe", transactional_id, "--json"]))
 
 
-def wait_for_both_brokers():
-    def attempt():
-        cluster = AdminClient(client(ADDRESS)).list_topics(timeout=30)
-        assert len(cluster.brokers) == 2 and all(it.leader > 0 for topic in cluster.topics.values() for it in topic.partitions.values())
-    eventually(attempt)
-
-
 def coordinators_and_partitions_of_a_mixed_cluster_work_together():
     for node in (FIRST, SECOND):
         kafka("storage", "format", "-t", CLUSTER_ID, "-c", node.properties, *(["--standalone"] if node is FIRST else []))
     FIRST.start_kafka()
     SECOND.start(OTTLA, "server")
-    wait_for_both_brokers()
+    wait_for_brokers(ADDRESS, 2)
     for name, number in itertools.product(("librdkafka", "franz-go"), (0, 1)):
         copy(name, f"mixed-{name}{number}", kills=1)
     expect(r"(?s)(?=.*mixed-franz-go\d\s+1\s)(?=.*mixed-franz-go\d\s+2\s)", kafka("transactions", *SERVER, "list"))
@@ -157,7 +160,7 @@ def ottla_ends_the_transactions_that_kafka_left_open_or_prepared():
     FIRST.kill()
     for node in (FIRST, SECOND):
         node.start(OTTLA, "server")
-    wait_for_both_brokers()
+    wait_for_brokers(ADDRESS, 2)
     write(ADDRESS, "open", [{"value": "after"}])
     eventually(lambda: expect(r"^\[b'committed'\] \[b'after'\]$", f"{values('prepared', 1)} {values('open', 1)}"))
     assert consumer.committed([TopicPartition("open", 0)], 60)[0].offset == 1
@@ -265,7 +268,7 @@ def kafka_continues_the_transactions_that_ottla_left_open():
         node.stop()
     for node in (FIRST, SECOND):
         node.start_kafka()
-    wait_for_both_brokers()
+    wait_for_brokers(ADDRESS, 2)
     for producer in producers:
         producer.commit_transaction(60)
     eventually(lambda: expect(r"^\[b'committed', b'committed'\]$", str(values("back"))))

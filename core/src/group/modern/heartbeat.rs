@@ -293,7 +293,7 @@ fn check_epoch(current: &Current, heartbeat: &Heartbeat<'_>) -> Result<(), Rejec
     let owns_subset = heartbeat
         .owned
         .as_ref()
-        .is_some_and(|it| it.is_subset(&current.assigned));
+        .is_some_and(|it| it.tasks().all(|task| current.holds(&task)));
     if sent < known && sent == current.previous_epoch && owns_subset {
         marks::GROUP_PREVIOUS_EPOCH_ACCEPTED.reach();
         return Ok(());

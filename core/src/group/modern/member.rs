@@ -4,7 +4,7 @@ use alloc::{collections::BTreeSet, sync::Arc, vec::Vec};
 
 use ottla_wire::Str;
 
-use super::tasks::{Held, Tasks};
+use super::tasks::{Held, Task, Tasks};
 use crate::{group::request::Protocol, time::Instant};
 
 /// The epoch with which a member joins.
@@ -77,6 +77,12 @@ pub(super) struct Current {
     pub(super) state: MemberState,
     pub(super) assigned: Held,
     pub(super) revoking: Held,
+}
+
+impl Current {
+    pub(super) fn holds(&self, task: &Task) -> bool {
+        self.assigned.contains_key(task) || self.revoking.contains_key(task)
+    }
 }
 
 #[derive(Clone, Debug, Default)]

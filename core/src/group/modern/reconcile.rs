@@ -124,19 +124,18 @@ impl ModernGroup {
         if self.kind == GroupType::Share {
             return false;
         }
-        let holds = |other: &Member, task: &Task| {
-            other.current.assigned.contains_key(task) || other.current.revoking.contains_key(task)
-        };
         self.members.iter().any(|(other_id, other)| {
             let conflicts = if self.kind == GroupType::Streams
                 && other.profile.process.id == member.profile.process.id
             {
                 let roles = [Role::Active, Role::Standby, Role::Warmup];
-                roles
-                    .iter()
-                    .any(|role| holds(other, &Task::new(*role, &task.source, task.partition)))
+                roles.iter().any(|role| {
+                    other
+                        .current
+                        .holds(&Task::new(*role, &task.source, task.partition))
+                })
             } else {
-                task.role == Role::Active && holds(other, task)
+                task.role == Role::Active && other.current.holds(task)
             };
             conflicts && other_id != id
         })

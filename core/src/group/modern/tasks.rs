@@ -73,12 +73,8 @@ impl Listed<'_> {
         })
     }
 
-    pub(super) fn is_subset(&self, held: &Held) -> bool {
-        self.tasks().all(|task| held.contains_key(&task))
-    }
-
     pub(super) fn equals(&self, held: &Held) -> bool {
-        self.is_subset(held) && self.tasks().count() >= held.len()
+        self.tasks().all(|task| held.contains_key(&task)) && self.tasks().count() >= held.len()
     }
 }
 

@@ -79,7 +79,8 @@ impl Copier {
                 auto_commit: false,
                 ..ConsumerConfig::default()
             };
-            let protocol = if self.random.chance(1, 2) {
+            // Kafka 4.0 introduced both.
+            let protocol = if self.random.chance(1, 2) || !self.plan.has_version_2 {
                 GroupProtocol::Classic
             } else {
                 GroupProtocol::Consumer(None)
