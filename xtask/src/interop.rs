@@ -126,6 +126,7 @@ const WITH_OWN_NODES: [&str; 11] = [
     AUTHORIZATION,
     SECURE_TAKEOVER,
 ];
+const GO_PROGRAMS: &str = "./franz ./sarama ./secured ./copier ./commits ./member ./groups";
 /// The suites that need Python packages.
 const WITH_PACKAGES: [&str; 10] = [
     TRANSACTIONS,
@@ -429,15 +430,7 @@ impl InteropPaths {
                 .current_dir(go)
                 .args(["build", "-o"])
                 .arg(&self.installed)
-                .args([
-                    "./franz",
-                    "./sarama",
-                    "./secured",
-                    "./copier",
-                    "./commits",
-                    "./member",
-                    "./groups",
-                ]))?;
+                .args(GO_PROGRAMS.split(' ')))?;
         }
         if includes("js") || includes(QUICKSTART) {
             let js = self.sources.join("js");

@@ -78,20 +78,6 @@ impl Heartbeats {
                 member.report(),
             )
         };
-        let mut owned: BTreeMap<Uuid, Vec<i32>> = BTreeMap::new();
-        for TopicPartition { topic, partition } in &held {
-            owned
-                .entry(self.topic_ids.get(topic).copied().unwrap_or_default())
-                .or_default()
-                .push(*partition);
-        }
-        let owned = owned
-            .into_iter()
-            .map(|(topic_id, partitions)| TopicPartitions {
-                topic_id,
-                partitions,
-                ..Default::default()
-            });
         let request = ConsumerGroupHeartbeatRequest {
             rack_id: inner.config.client_rack.clone(),
             rebalance_timeout_ms: inner
@@ -102,7 +88,7 @@ impl Heartbeats {
                 .unwrap_or(i32::MAX),
             subscribed_topic_names: Some(topics.iter().cloned().collect()),
             server_assignor: self.assignor.clone(),
-            topic_partitions: Some(owned.collect()),
+            topic_partitions: Some(self.by_topic_id(&held)),
             ..self.request(inner, epoch)
         };
         let timeout = client.config().request_timeout.min(RESPONSE_TIMEOUT);
@@ -134,6 +120,24 @@ impl Heartbeats {
             lock(&inner.state).member.on_target(target);
         }
         Ok(())
+    }
+
+    fn by_topic_id(&self, held: &BTreeSet<TopicPartition>) -> Vec<TopicPartitions> {
+        let mut owned: BTreeMap<Uuid, Vec<i32>> = BTreeMap::new();
+        for TopicPartition { topic, partition } in held {
+            owned
+                .entry(self.topic_ids.get(topic).copied().unwrap_or_default())
+                .or_default()
+                .push(*partition);
+        }
+        let owned = owned
+            .into_iter()
+            .map(|(topic_id, partitions)| TopicPartitions {
+                topic_id,
+                partitions,
+                ..Default::default()
+            });
+        owned.collect()
     }
 
     /// Names the assigned partitions. Those of an unknown topic wait for a later heartbeat.

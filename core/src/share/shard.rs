@@ -286,49 +286,22 @@ impl StateShard {
         operation: &Operation,
     ) -> Result<Option<Change>, ErrorCode> {
         let stored = match (self.stored.get(key), operation) {
-            (_, Operation::Summary) | (None, Operation::Delete) => return Ok(None),
-            (None, Operation::Read(_) | Operation::Write(_)) => {
-                return Err(ErrorCode::InvalidRequest);
-            }
             (
-                None,
+                stored,
                 &Operation::Initialize {
                     state_epoch,
                     start_offset,
                 },
-            ) => {
-                return Ok(Some(Change::Snapshot(
-                    0,
-                    now.wall,
-                    initial(state_epoch, start_offset, 0),
-                )));
+            ) => return initialize(now, stored, state_epoch, start_offset),
+            (None, Operation::Read(_) | Operation::Write(_)) => {
+                return Err(ErrorCode::InvalidRequest);
             }
+            (None, _) => return Ok(None),
             (Some(stored), _) => stored,
         };
         let state = &stored.state;
         let change = match *operation {
-            Operation::Initialize { state_epoch, .. }
-                if (0..state.state_epoch).contains(&state_epoch) =>
-            {
-                return Err(ErrorCode::FencedStateEpoch);
-            }
-            Operation::Initialize {
-                start_offset: ..0, ..
-            }
-            | Operation::Summary => return Ok(None),
-            Operation::Initialize {
-                state_epoch,
-                start_offset,
-            } => {
-                return Ok(Some(stored.snapshot(
-                    now,
-                    initial(
-                        state_epoch.max(state.state_epoch),
-                        start_offset,
-                        state.leader_epoch,
-                    ),
-                )));
-            }
+            Operation::Initialize { .. } | Operation::Summary => return Ok(None),
             Operation::Delete => return Ok(Some(Change::Tombstone)),
             Operation::Read(epoch) if epoch < state.leader_epoch => {
                 return Err(ErrorCode::FencedLeaderEpoch);
@@ -451,17 +424,42 @@ impl StateShard {
     }
 }
 
-fn initial(state_epoch: i32, start_offset: i64, leader_epoch: i32) -> StoredState {
+fn initialize(
+    now: Now,
+    stored: Option<&Stored>,
+    state_epoch: i32,
+    start_offset: i64,
+) -> Result<Option<Change>, ErrorCode> {
     let (start_offset, complete_count) = if start_offset < 0 {
         (-1, -1)
     } else {
         (start_offset, 0)
     };
-    StoredState {
+    let state = StoredState {
         state_epoch,
-        leader_epoch,
         start_offset,
         complete_count,
-        batches: Vec::new(),
+        ..StoredState::default()
+    };
+    match stored {
+        None => Ok(Some(Change::Snapshot(0, now.wall, state))),
+        Some(stored) if (0..stored.state.state_epoch).contains(&state_epoch) => {
+            Err(ErrorCode::FencedStateEpoch)
+        }
+        Some(_) if start_offset < 0 => Ok(None),
+        Some(stored) => {
+            let (state_epoch, leader_epoch) = (
+                state_epoch.max(stored.state.state_epoch),
+                stored.state.leader_epoch,
+            );
+            Ok(Some(stored.snapshot(
+                now,
+                StoredState {
+                    state_epoch,
+                    leader_epoch,
+                    ..state
+                },
+            )))
+        }
     }
 }

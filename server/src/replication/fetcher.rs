@@ -23,7 +23,7 @@ use std::{
 };
 
 use futures_util::{
-    StreamExt,
+    FutureExt as _, StreamExt,
     future::{Either, select},
     stream::FuturesUnordered,
 };
@@ -189,7 +189,17 @@ impl<I: Io> Fetcher<I> {
             of_all: buggify::TINY_REPLICA_FETCH.choose(size.bytes, 1),
             ..configured
         };
-        let result = self.send_fetch(&mut connection, &fetches, bytes).await;
+        let result = match self.connect(&mut connection).await {
+            Ok(false) => self.send_fetch(&mut connection, &fetches, bytes).await,
+            // The leader takes a fetch as proof that this replica followed it after the handshake.
+            // These entries are older, so they are chosen again.
+            Ok(true) => {
+                self.reset_session(&mut connection);
+                self.push(fetches.into_iter().map(|entry| entry.name));
+                return connection;
+            }
+            Err(error) => Err(error),
+        };
         let got = result.as_ref().map(|(response, _)| bytes_in(response));
         self.fetch_size.on_response(self.now(), size, got);
         let error = match result {
@@ -213,14 +223,28 @@ impl<I: Io> Fetcher<I> {
                 .suspected
                 .insert(self.now(), leader.id, leader.epoch);
         }
-        if let Some(session) = &mut connection.session {
-            session.on_error();
-            self.queue().on_session_error();
-        }
+        self.reset_session(&mut connection);
         self.shared.io.sleep(connection.backoff).await;
         connection.backoff = (connection.backoff * 2).min(self.backoff_max());
         self.push(fetches.into_iter().map(|entry| entry.name));
         connection
+    }
+
+    fn reset_session(&self, connection: &mut FetchConnection<I>) {
+        if let Some(session) = &mut connection.session {
+            session.on_error();
+            self.queue().on_session_error();
+        }
+    }
+
+    /// Opens the connection unless it is open. Returns whether it is new.
+    async fn connect(&self, connection: &mut FetchConnection<I>) -> Result<bool, RequestError> {
+        let peer = self.peer(connection).ok_or(RequestError::NotSent)?;
+        let mut handshake = pin!(peer.version::<FetchRequest>(i16::MAX));
+        match handshake.as_mut().now_or_never() {
+            Some(result) => result.map(|_| false),
+            None => handshake.await.map(|_| true),
+        }
     }
 
     fn now(&self) -> Instant {

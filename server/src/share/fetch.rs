@@ -1,6 +1,7 @@
 //! Reads and acquires the records of a ShareFetch, and waits for them if there are none.
 
 use std::{
+    ops::Range,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -15,7 +16,10 @@ use ottla_core::{
     share::{Acquired, FetchLimits, SessionKey, ShareKey, deliverable_batches},
 };
 use ottla_io::Io;
-use ottla_wire::{ErrorCode, records::batches_in};
+use ottla_wire::{
+    ErrorCode,
+    records::{Batch, batches_in},
+};
 
 use super::{Shares, hosted::Hosted};
 use crate::storage::{PartitionHandle, ReadError, ReadPlan};
@@ -195,22 +199,25 @@ impl<I: Io> Shares<I> {
         let acquired = hosted.update(|it| it.acquire(now, &member, (offset, &read), limits));
         let acquired = acquired.map_err(FetchError::Share)?.unwrap_or_default();
         drop(state);
-        let Some((first, last)) = acquired.first().zip(acquired.last()) else {
-            return Ok(Fetched::default());
-        };
-        let start = batches
-            .iter()
-            .find(|it| it.next_offset() > first.offsets.start)
-            .map_or(0, |it| it.position());
-        let end = batches
-            .iter()
-            .rfind(|it| it.base_offset() < last.offsets.end)
-            .map_or(start, |it| it.position() + it.size());
-        Ok(Fetched {
-            records: records.slice(start..end),
-            acquired,
-        })
+        let records = records.slice(holding(&batches, &acquired));
+        Ok(Fetched { records, acquired })
     }
+}
+
+/// The bytes from the first batch with an acquired record to the last.
+fn holding(batches: &[Batch<&[u8]>], acquired: &[Acquired]) -> Range<usize> {
+    let Some((first, last)) = acquired.first().zip(acquired.last()) else {
+        return 0..0;
+    };
+    let start = batches
+        .iter()
+        .find(|it| it.next_offset() > first.offsets.start)
+        .map_or(0, |it| it.position());
+    let end = batches
+        .iter()
+        .rfind(|it| it.base_offset() < last.offsets.end)
+        .map_or(start, |it| it.position() + it.size());
+    start..end
 }
 
 impl<I: Io> Hosted<I> {

@@ -23,7 +23,7 @@ use prometheus_client::metrics::counter::Counter;
 
 use self::hosted::Hosted;
 pub(crate) use self::{
-    fetch::{FetchError, ShareFetch},
+    fetch::{FetchError, Fetched, ShareFetch},
     persister::Persister,
 };
 use crate::{

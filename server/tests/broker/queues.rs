@@ -36,9 +36,7 @@ async fn fill(io: &RealIo, address: &str) -> Admin<RealIo> {
         .await
         .unwrap();
     producer
-        .queue(Record::to("jobs").value("aborted"))
-        .await
-        .unwrap()
+        .send(Record::to("jobs").value("aborted"))
         .await
         .unwrap();
     producer.abort().await.unwrap();

@@ -148,10 +148,8 @@ fn upgrade(classic: &ClassicGroup, topics: &Topics) -> Option<ModernGroup> {
     }
     // A cooperative member may still be revoking what it owned when it joined.
     for (member, subscription) in group.members.values_mut().zip(&claims) {
-        for task in owned_partitions(subscription, topics)
-            .tasks()
-            .filter(|task| taken.insert(task.clone()))
-        {
+        let owned = owned_partitions(subscription, topics);
+        for task in owned.tasks().filter(|task| taken.insert(task.clone())) {
             member.current.revoking.insert(task, epoch);
             member.current.state = MemberState::Unrevoked;
         }

@@ -174,6 +174,23 @@ fn message(code: ErrorCode) -> Option<Str> {
     (!code.is_none()).then(|| Str::from_static(code.name()))
 }
 
+async fn set_start_offsets<I: Io>(
+    broker: &Arc<Broker<I>>,
+    context: &RequestContext,
+    group: &Str,
+    topics: PartitionSets,
+    offsets: &BTreeMap<Partition, i64>,
+) -> Result<Results, Failure> {
+    check_enabled(broker, GroupType::Share)?;
+    let step = ShareAdmin::Initialize(topics.clone());
+    let state_epoch = admin(broker, context, group, step).await?.state_epoch;
+    let partitions = SharePartitions {
+        state_epoch,
+        topics,
+    };
+    initialize(broker, context, group, &partitions, |it| offsets[&it]).await
+}
+
 pub(crate) async fn alter<I: Io>(
     broker: &Arc<Broker<I>>,
     context: &RequestContext,
@@ -215,32 +232,11 @@ pub(crate) async fn alter<I: Io>(
             ..Default::default()
         });
     }
-    let altered = async {
-        check_enabled(broker, GroupType::Share)?;
-        let state_epoch = admin(
-            broker,
-            context,
-            &request.group_id,
-            ShareAdmin::Initialize(topics.clone()),
-        )
-        .await?
-        .state_epoch;
-        initialize(
-            broker,
-            context,
-            &request.group_id,
-            &SharePartitions {
-                state_epoch,
-                topics,
-            },
-            |it| offsets[&it],
-        )
-        .await
-    };
-    let results = match altered.await {
-        Ok(results) => results,
-        Err(failure) => return failed!(AlterShareGroupOffsetsResponse, failure),
-    };
+    let results =
+        match set_start_offsets(broker, context, &request.group_id, topics, &offsets).await {
+            Ok(results) => results,
+            Err(failure) => return failed!(AlterShareGroupOffsetsResponse, failure),
+        };
     for topic in &mut responses {
         for partition in &mut topic.partitions {
             if let Some(Err(code)) = results.get(&(topic.topic_id, partition.partition_index)) {

@@ -22,14 +22,14 @@ use ottla_wire::{
 
 use super::leader_hints;
 use crate::{
-    broker::Broker,
+    broker::{Broker, ResponsePermit},
     context::RequestContext,
     handlers::{
         errors,
         groups::modern::{Failure, check_enabled, failed},
         partition_lookup,
     },
-    share::{FetchError, ShareFetch},
+    share::{FetchError, Fetched, ShareFetch},
     storage::{PartitionHandle, TopicPartition},
 };
 
@@ -117,6 +117,41 @@ fn enter_session<I: Io>(
         .map_err(|code| (code, code.name().into()))
 }
 
+/// Applies a request to its session, and returns the partitions to read.
+fn update_session<I: Io>(
+    broker: &Broker<I>,
+    session: &SessionKey,
+    request: &ShareFetchRequest,
+) -> Result<Vec<Partition>, Failure> {
+    let epoch = request.share_session_epoch;
+    let added = request.topics.iter().flat_map(|topic| {
+        topic
+            .partitions
+            .iter()
+            .map(|it| (topic.topic_id, it.partition_index))
+    });
+    let forgotten = request.forgotten_topics_data.iter().flat_map(|topic| {
+        topic
+            .partitions
+            .iter()
+            .map(|index| (topic.topic_id, *index))
+    });
+    let mut partitions = broker
+        .shares
+        .with_sessions(|it| it.update(session, added, forgotten));
+    if partitions.len() > SESSION_PARTITIONS_MAX {
+        broker.shares.close_session(session);
+        return Err(invalid("The share session has more than 65536 partitions."));
+    }
+    if epoch == OPEN || !request.forgotten_topics_data.is_empty() {
+        broker.shares.on_partitions_forgotten(&session.0);
+    }
+    if epoch == CLOSE || request.is_renew_ack {
+        partitions.clear();
+    }
+    Ok(partitions)
+}
+
 async fn serve_fetch<I: Io>(
     broker: &Arc<Broker<I>>,
     context: &RequestContext,
@@ -146,31 +181,7 @@ async fn serve_fetch<I: Io>(
         (&request.group_id, &request.member_id),
         epoch,
     )?;
-    let added = request.topics.iter().flat_map(|topic| {
-        topic
-            .partitions
-            .iter()
-            .map(|it| (topic.topic_id, it.partition_index))
-    });
-    let forgotten = request.forgotten_topics_data.iter().flat_map(|topic| {
-        topic
-            .partitions
-            .iter()
-            .map(|index| (topic.topic_id, *index))
-    });
-    let mut partitions = broker
-        .shares
-        .with_sessions(|it| it.update(&session, added, forgotten));
-    if partitions.len() > SESSION_PARTITIONS_MAX {
-        broker.shares.close_session(&session);
-        return Err(invalid("The share session has more than 65536 partitions."));
-    }
-    if epoch == OPEN || !request.forgotten_topics_data.is_empty() {
-        broker.shares.on_partitions_forgotten(&session.0);
-    }
-    if epoch == CLOSE || request.is_renew_ack {
-        partitions.clear();
-    }
+    let partitions = update_session(broker, &session, request)?;
     let acknowledged = acknowledge_all(
         broker,
         context,
@@ -284,6 +295,32 @@ fn acknowledge_all<I: Io>(
     join_all(started)
 }
 
+fn add_result(
+    results: &mut Results,
+    partition: Partition,
+    result: Result<Fetched, FetchError>,
+    permit: &mut ResponsePermit,
+) {
+    match result {
+        Ok(fetched) if fetched.acquired.is_empty() => {}
+        Ok(fetched) => {
+            let data = entry(results, partition);
+            data.records = Some(permit.attach(fetched.records));
+            data.acquired_records
+                .extend(fetched.acquired.iter().map(|it| AcquiredRecords {
+                    first_offset: it.offsets.start,
+                    last_offset: it.offsets.end - 1,
+                    delivery_count: it.delivery_count,
+                    ..Default::default()
+                }));
+        }
+        Err(FetchError::Share(code)) => entry(results, partition).error_code = code as i16,
+        Err(FetchError::Read(error)) => {
+            entry(results, partition).error_code = errors::of_read(&error) as i16
+        }
+    }
+}
+
 /// Waits for records and acquires them. Returns the partitions with records or an error.
 async fn read<I: Io>(
     broker: &Arc<Broker<I>>,
@@ -332,33 +369,15 @@ async fn read<I: Io>(
         else {
             break;
         };
-        for ((key, _), result) in partitions.iter().zip(
-            broker
-                .shares
-                .acquire(&fetch, max_bytes.min(permit.bytes()))
-                .await,
-        ) {
-            let partition = (key.topic_id, key.partition);
-            match result {
-                Ok(fetched) if fetched.acquired.is_empty() => {}
-                Ok(fetched) => {
-                    let data = entry(&mut results, partition);
-                    data.records = Some(permit.attach(fetched.records));
-                    data.acquired_records
-                        .extend(fetched.acquired.iter().map(|it| AcquiredRecords {
-                            first_offset: it.offsets.start,
-                            last_offset: it.offsets.end - 1,
-                            delivery_count: it.delivery_count,
-                            ..Default::default()
-                        }));
-                }
-                Err(FetchError::Share(code)) => {
-                    entry(&mut results, partition).error_code = code as i16
-                }
-                Err(FetchError::Read(error)) => {
-                    entry(&mut results, partition).error_code = errors::of_read(&error) as i16
-                }
-            }
+        let max_bytes = max_bytes.min(permit.bytes());
+        let fetched = broker.shares.acquire(&fetch, max_bytes).await;
+        for ((key, _), result) in partitions.iter().zip(fetched) {
+            add_result(
+                &mut results,
+                (key.topic_id, key.partition),
+                result,
+                &mut permit,
+            );
         }
         // Another member may have acquired the records first.
         is_done = !results.is_empty()
