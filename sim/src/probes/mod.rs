@@ -43,15 +43,17 @@ thread_local! {
     static NODE: Cell<NodeId> = const { Cell::new(NodeId::WORLD) };
 }
 
-/// The inputs of a partition that can advance its high watermark.
-const HIGH_WATERMARK_INPUTS: [&str; 7] = [
+/// The inputs of a partition that can advance its high watermark or its log start offset.
+const OFFSET_INPUTS: [&str; 9] = [
     "Changed",
     "Configure",
+    "DeleteRecords",
     "IsrAnswered",
     "Lead",
     "LeaderAnswered",
     "ReplicaFetched",
     "Synced",
+    "Timer",
 ];
 
 /// Where an event occurred.
@@ -242,7 +244,7 @@ impl probe::Listener for Listener {
         let node = NODE.get();
         with(|notes| {
             notes.coverage.add(machine, from, input);
-            notes.changes.has_stepped_partition |= HIGH_WATERMARK_INPUTS.contains(&input);
+            notes.changes.has_stepped_partition |= OFFSET_INPUTS.contains(&input);
             if node == NodeId::WORLD || !notes.is_listening() {
                 return;
             }
