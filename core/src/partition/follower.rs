@@ -198,15 +198,6 @@ impl Partition {
                 self.copy_epoch
                     .take_if(|_| self.log.log_end() >= high_watermark);
             }
-            // The leader has deleted everything that the logs may have in common, so they may also
-            // differ before that offset.
-            Found::Parted(end)
-                if self.replication.shares_log_start()
-                    && end.end_offset <= leader.log_start
-                    && to.log_start < leader.log_start =>
-            {
-                self.truncate_fully_and_start_at(leader.log_start, out);
-            }
             Found::Parted(end) => {
                 let own = self
                     .log
@@ -311,8 +302,13 @@ impl Partition {
             false => 0,
         };
         let cleaned = cleaned.max(self.log.cleaning_progress().first_dirty);
-        if offset < self.log.log_start().max(cleaned) {
-            // The leader has earlier records that this log lacks.
+        // The leader has earlier records that this log lacks.
+        let lacks_records = offset < self.log.log_start().max(cleaned);
+        // The leader has deleted all that the logs may share, so they may differ earlier too.
+        let shares_nothing = self.replication.shares_log_start()
+            && offset <= log_start
+            && self.log.log_start() < log_start;
+        if lacks_records || shares_nothing {
             self.truncate_fully_and_start_at(log_start, out);
             return;
         }

@@ -247,6 +247,9 @@ impl Replica {
             State::Reopening(reopen) if reopen.retry_at.is_some() => Action::BackOff,
             State::Reopening(_) if !is_idle => Action::Drain,
             State::Reopening(_) if self.is_checkpoint_ahead() => Action::LowerCheckpoint,
+            State::Reopening(it) if self.is_restart_unrecorded(it.cut_to) => {
+                Action::LowerCheckpoint
+            }
             State::Reopening(Reopen { cut_to, .. }) => Action::Open {
                 log_state: CheckpointedState {
                     cut_to,
@@ -461,6 +464,12 @@ impl Replica {
         self.had_records |= cut_to > 0;
         // The followers may have the records that this leader truncates.
         self.fence_current_epoch();
+    }
+
+    /// Whether the log is about to be discarded, and a crash would forget where it restarts.
+    fn is_restart_unrecorded(&self, cut_to: Option<i64>) -> bool {
+        let log_start = self.log_state().log_start;
+        cut_to.is_some_and(|cut_to| cut_to < log_start) && self.checkpointed_log_start < log_start
     }
 
     /// Whether the checkpoint files may contain an offset above the log that the reopen leaves.

@@ -142,7 +142,11 @@ pub(super) async fn open<I: Io>(
     };
     report(name, location, &recovered, log_state);
     let mut log = recovered.log;
-    if let Some(offset) = log_state.cut_to {
+    if log_state.cut_to.is_some_and(|it| it < log_state.log_start) && log.size() > 0 {
+        // The records below the log start offset may differ from the leader's.
+        log.restart_at(log_state.log_start, now.wall, &mut effects);
+        perform_all(location, &mut effects).await?;
+    } else if let Some(offset) = log_state.cut_to {
         // Nothing below the log start offset can be lost. That offset may be below all segments: a
         // follower truncates fully and restarts if its leader's log ends before its own starts.
         let offset = offset.max(log_state.log_start);

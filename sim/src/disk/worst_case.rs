@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla_core::log::FileName;
+use ottla_core::log::{FileName, checkpoint::parse_offsets};
 
 use super::{
     DiskDevice,
@@ -39,6 +39,25 @@ impl DiskDevice {
         let mut copies = state.copies(partition, |images| &images.cached);
         copies.any(|dir| {
             durable.contains(&dir) && state.safe_segment(dir, end).is_some_and(&mut holds)
+        })
+    }
+
+    /// Whether a durable checkpoint has the log of a partition start at or above `offset`.
+    pub(crate) fn has_durable_log_start(&self, partition: &str, offset: i64) -> bool {
+        let state = self.lock();
+        let roots = state.images(ROOT).into_iter();
+        let roots = roots.flat_map(|root| root.durable.values());
+        let mut roots = roots.filter_map(|root| Some(&state.images(*root)?.durable));
+        roots.any(|root| {
+            let file = root.get("log-start-offset-checkpoint");
+            let Some(Inode::File(file)) = file.and_then(|it| state.inodes.get(it)) else {
+                return false;
+            };
+            let mut starts = parse_offsets(&file.durable).unwrap_or_default().into_iter();
+            root.contains_key(partition)
+                && starts.any(|((topic, index), start)| {
+                    start >= offset && format!("{topic}-{index}") == partition
+                })
         })
     }
 

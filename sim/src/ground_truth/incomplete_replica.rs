@@ -157,7 +157,11 @@ impl Commits {
             }
         };
         let disk = cluster.server(id).map(|server| server.node.disk());
-        disk.is_some_and(|disk| disk.any_safe_copy(dir, committed.end, holds))
+        disk.is_some_and(|disk| {
+            // Recovery restarts a log that ends below its checkpointed start offset.
+            disk.any_safe_copy(dir, committed.end, holds)
+                || disk.has_durable_log_start(dir, committed.end)
+        })
     }
 }
 

@@ -243,6 +243,8 @@ def share_consumers_release_reject_and_get_redeliveries():
         eventually(lambda group=group: expect("^2$", str(ottla_group("describe", group)["members"])))
         process_queue(members, group)
         members.pop().kill()
+        # The member's last fetch would acquire records for as long as it waits.
+        time.sleep(2)
         process_queue(members, group)
         members.pop().leave()
 

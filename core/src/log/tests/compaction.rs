@@ -501,6 +501,17 @@ fn open_transaction_and_the_active_segment_supersede_nothing() {
 }
 
 #[test]
+fn aborted_records_are_removed() {
+    let mut table = Table::new(|_| {});
+    table.put("A");
+    table.write("AB", Some(10), Compression::None);
+    table.end_transaction(10, false);
+    table.roll();
+    table.clean();
+    assert_eq!(table.keys(), "A!");
+}
+
+#[test]
 fn marker_goes_one_retention_after_its_records_and_is_not_a_key() {
     let mut table = Table::new(|_| {});
     for _ in 0..7 {
