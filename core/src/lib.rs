@@ -20,6 +20,7 @@ pub mod controller;
 pub mod coordinator;
 pub mod fetch;
 pub mod group;
+pub mod journal;
 pub mod limits;
 pub mod load;
 pub mod log;

@@ -361,6 +361,28 @@ pub const VOTER_CATCH_UP_POLL_INTERVAL: core::time::Duration =
 /// thousands of deletions and a few restarts.
 pub const RESERVE_BYTES: u64 = 8 << 20;
 
+/// The size that each log directory's journal grows to (`ottla.journal.bytes`). Segments are synced
+/// once for each half of it: with a thousand busy partitions, 32 KiB of each at a time.
+pub const JOURNAL_BYTES: u64 = 64 << 20;
+
+/// The smallest journal: each half holds four frames of one block.
+pub const JOURNAL_BYTES_MIN: u64 = 32 << 10;
+
+/// The largest journal. Recovery reads the whole file into memory.
+pub const JOURNAL_BYTES_MAX: u64 = 1 << 30;
+
+/// The largest write that is copied into the journal. For more, a second write costs about as much
+/// as a sync of the segment.
+pub const JOURNAL_APPEND_BYTES_MAX: usize = 64 << 10;
+
+/// The largest journal frame. One is written while the next fills, so a journal holds twice this
+/// much memory. A write that does not fit is synced in its segment.
+pub const JOURNAL_FRAME_BYTES_MAX: usize = 4 << 20;
+
+/// The zeros that follow a small frame at the end of the journal file. Writing them takes about as
+/// long as one more sync.
+pub const JOURNAL_GROWTH_BYTES: usize = 256 << 10;
+
 /// The delay after start-up before the reserve is first written, so that it does not slow the
 /// start.
 pub const RESERVE_DELAY: core::time::Duration = core::time::Duration::from_secs(1);

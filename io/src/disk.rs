@@ -149,6 +149,15 @@ pub trait File: Clone + Send + Sync + 'static {
     /// Makes all completed writes to this file durable, its length included.
     fn sync_data(&self) -> impl Future<Output = Result<()>> + Send;
 
+    /// Like [`File::write_at`] followed by [`File::sync_data`], with the lowest latency that the
+    /// backend has. Meant for whole blocks that are not read again soon.
+    fn write_durably(&self, at: u64, bytes: Bytes) -> impl Future<Output = Result<()>> + Send {
+        async move {
+            self.write_at(at, vec![bytes]).await?;
+            self.sync_data().await
+        }
+    }
+
     /// Truncates the file to `len` bytes, or extends it with zeros.
     fn truncate(&self, len: u64) -> impl Future<Output = Result<()>> + Send;
 

@@ -93,6 +93,8 @@ pub struct BrokerConfig {
     pub direct_io: bool,
     /// `ottla.reserve.bytes`: the disk space that each log directory reserves for metadata.
     pub reserve_bytes: u64,
+    /// `ottla.journal.bytes`: the size that each log directory's journal grows to.
+    pub journal_bytes: u64,
     /// Keys whose values come from a config provider and may be secrets.
     pub(crate) secret_keys: BTreeSet<String>,
     pub(crate) security: SecuritySettings,
@@ -163,6 +165,7 @@ impl BrokerConfig {
             metrics_address: own_keys::text(&entries, "ottla.metrics.listeners"),
             direct_io: own_keys::boolean(&entries, "ottla.direct.io", true)?,
             reserve_bytes: own_keys::bytes(&entries, "ottla.reserve.bytes", RESERVE_BYTES)?,
+            journal_bytes: own_keys::journal_bytes(&entries)?,
             rack: text.text("broker.rack"),
             metadata_log_dir: metadata_log_dir.unwrap_or_else(|| log_dirs[0].clone()),
             log_dirs,

@@ -189,6 +189,7 @@ fn storage(config: &BrokerConfig, layers: &Layers<'_>) -> StorageSettings {
         format_if_empty: config.begins_alone() || config.cluster_id.is_some(),
         is_shared: !config.is_alone(),
         reserve_bytes: config.reserve_bytes,
+        journal_bytes: config.journal_bytes,
         cordoned_log_dirs: config.cordoned_log_dirs(),
         ..StorageSettings::new(config.node_id, config.log_dirs.clone())
     }

@@ -288,6 +288,20 @@ impl File for RealFile {
         synced.map_err(with_plain_kind)
     }
 
+    /// Bypasses the page cache, and the sync scheduler, whose `syncfs` would wait for other files.
+    async fn write_durably(&self, at: u64, bytes: Bytes) -> Result<()> {
+        self.invalidate_from(at);
+        let file = Arc::clone(&self.file);
+        blocking(&self.runtime, move || {
+            match &file.direct_io {
+                Some(direct_io) => drop(direct_io.direct.write(&file, at, &[bytes])?),
+                None => write_all(&file, at, &[bytes])?,
+            }
+            file.sync_data()
+        })
+        .await
+    }
+
     async fn truncate(&self, len: u64) -> Result<()> {
         self.invalidate_from(len);
         self.blocking(move |file| file.set_len(len)).await

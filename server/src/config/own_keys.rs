@@ -2,13 +2,17 @@
 //!
 //! Their values parse like Kafka's: surrounding blanks and the letter case of booleans are ignored.
 
-use ottla_core::config::Entries;
+use ottla_core::{
+    config::Entries,
+    limits::{JOURNAL_BYTES, JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN},
+};
 
 use super::ConfigError;
 
-pub(super) const KEYS: [&str; 4] = [
+pub(super) const KEYS: [&str; 5] = [
     "ottla.cluster.id",
     "ottla.direct.io",
+    "ottla.journal.bytes",
     "ottla.metrics.listeners",
     "ottla.reserve.bytes",
 ];
@@ -29,6 +33,17 @@ pub(super) fn boolean(
     };
     let parsed = got.to_ascii_lowercase().parse();
     parsed.map_err(|_| ConfigError::NotABoolean { key, got })
+}
+
+pub(super) fn journal_bytes(entries: &Entries) -> Result<u64, ConfigError> {
+    const KEY: &str = "ottla.journal.bytes";
+    match bytes(entries, KEY, JOURNAL_BYTES)? {
+        got @ (0 | JOURNAL_BYTES_MIN..=JOURNAL_BYTES_MAX) => Ok(got),
+        got => Err(ConfigError::NotBytes {
+            key: KEY,
+            got: format!("{got} (neither 0 nor from {JOURNAL_BYTES_MIN} to {JOURNAL_BYTES_MAX})"),
+        }),
+    }
 }
 
 pub(super) fn bytes(

@@ -17,6 +17,7 @@ use futures_util::{
     stream::FuturesUnordered,
 };
 use ottla_core::{
+    journal::Token,
     log::{
         FileName, FileSuffix, Request, Swap,
         cleaner::{Cleaned, CleanedWrite, CleanerSettings, Pass, PassStep, Scheduler, Uncleanable},
@@ -245,7 +246,9 @@ impl<I: Io> Job<I> {
     async fn remove_cleaned_files(&self) -> io::Result<()> {
         let LogLocation { io, dir, .. } = &*self.location;
         for file in recovery::list(io, dir).await? {
-            if let Some((_, Some(FileSuffix::Cleaned))) = FileName::parse(&file.name) {
+            if let Some((_, Some(FileSuffix::Cleaned))) = FileName::parse(&file.name)
+                && Token::of_file(&file.name).is_none()
+            {
                 remove_if_exists(io, &dir.join(&file.name)).await?;
             }
         }

@@ -25,6 +25,7 @@ use tokio::sync::Notify;
 
 use super::{
     OpenError, StorageSettings, Uuid, checkpoints,
+    journal::DirectoryJournal,
     partition_dirs::{self, DirKind, METADATA_TOPIC},
 };
 
@@ -136,6 +137,7 @@ pub(super) struct Directory<I: Io> {
     /// Notified when a partition's crash recovery could start later than its checkpointed recovery
     /// point.
     pub(super) anchor_advanced: Arc<Notify>,
+    pub(super) journal: Arc<DirectoryJournal>,
     /// Removed partitions that may still have checkpoint entries.
     stale: Mutex<BTreeSet<TopicPartition>>,
     /// The checkpoint entries of partitions that have a directory here but are not open.
@@ -231,6 +233,7 @@ impl<I: Io> Directory<I> {
             checkpoint_generation: AtomicU64::new(0),
             has_cleaner_checkpoint: AtomicBool::new(false),
             anchor_advanced: Arc::default(),
+            journal: Arc::new(DirectoryJournal::new(path, settings.journal_bytes)),
             stale: Mutex::default(),
             unopened: Mutex::default(),
             creating: Arc::default(),

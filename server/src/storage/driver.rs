@@ -2,7 +2,6 @@
 //! executes the partition's effects and reports their results.
 
 use std::{
-    collections::VecDeque,
     future::Future,
     io,
     pin::{Pin, pin},
@@ -35,7 +34,7 @@ enum Event {
 
 /// Runs until the partition is closed, deleted or dropped.
 pub(super) async fn run<I: Io>(hosted: Arc<HostedPartition<I>>, storage: Weak<Shared<I>>) {
-    let mut executor = EffectExecutor::new();
+    let mut executor = EffectExecutor::new(Arc::clone(&hosted.wakeup));
     let mut location = hosted.location();
     let mut timer: Option<(Instant, _)> = None;
     loop {
@@ -70,8 +69,14 @@ pub(super) async fn run<I: Io>(hosted: Arc<HostedPartition<I>>, storage: Weak<Sh
                 wait(&hosted, &mut executor, &mut timer).await;
                 hosted.step(replica::Input::BackOffEnded);
             }
-            Action::Stop => return executor.drain().await,
+            Action::Stop => break,
         }
+    }
+    executor.drain().await;
+    // A stray directory is kept, so its segments must be complete.
+    let is_released = location.release_journal().await.is_ok();
+    if is_released || hosted.state().replica.is_deleted() {
+        location.journal.remove(location.number);
     }
 }
 
@@ -84,9 +89,10 @@ fn next_action<I: Io>(
     let mut state = hosted.state();
     if state.replica.is_pause_requested() {
         // Started effects continue: a sync may still be queued after the running one.
-        executor.fill(location, &mut VecDeque::new());
+        executor.prepare_pause(location);
     } else if !state.replica.is_stopped() {
-        executor.fill(location, &mut state.effects);
+        let flush = state.replica.config().flush;
+        executor.fill(location, &mut state.effects, flush);
     }
     state.wakes_at = state.replica.next_timer();
     (
@@ -137,7 +143,8 @@ async fn report<I: Io>(
             hosted.state().step(&hosted.io, Input::Changed { through });
         }
         Done::Synced(through, Ok(())) => synced(hosted, through),
-        Done::Synced(through, Err(error)) => sync_failed(hosted, through, &error),
+        Done::Synced(_, Err(error)) | Done::Journal(Err(error)) => sync_failed(hosted, &error),
+        Done::Journal(Ok(())) => {}
         Done::Changed(through, Err(error)) => {
             let location = hosted.location();
             tracing::error!(
@@ -146,11 +153,12 @@ async fn report<I: Io>(
             );
             // Effects queued after the failed change are dropped, unless the machine emits them
             // again. The result of a running sync is reported first.
-            if let Some(Done::Synced(through, result)) = executor.drain_syncs().await {
-                match result {
-                    Ok(()) => synced(hosted, through),
-                    Err(error) => return sync_failed(hosted, through, &error),
+            match executor.drain_syncs().await {
+                Some(Done::Synced(through, Ok(()))) => synced(hosted, through),
+                Some(Done::Synced(_, Err(error)) | Done::Journal(Err(error))) => {
+                    return sync_failed(hosted, &error);
                 }
+                _ => {}
             }
             let full = error.kind() == io::ErrorKind::StorageFull;
             let mut state = hosted.state();
@@ -168,10 +176,10 @@ fn synced<I: Io>(hosted: &Arc<HostedPartition<I>>, through: EffectId) {
     }
 }
 
-fn sync_failed<I: Io>(hosted: &Arc<HostedPartition<I>>, through: EffectId, error: &io::Error) {
+fn sync_failed<I: Io>(hosted: &Arc<HostedPartition<I>>, error: &io::Error) {
     let location = hosted.location();
     tracing::error!(
-        partition = %hosted.name, dir = %location.dir.display(), effect = through.0, %error,
+        partition = %hosted.name, dir = %location.dir.display(), %error,
         "sync failed; taking the partition offline and reopening it"
     );
     let mut state = hosted.state();

@@ -6,7 +6,9 @@
 //! happened, and the next writes proceed while it runs: this is the group commit.
 //!
 //! Creating, replacing, truncating or deleting a file waits for the running syncs. A new segment
-//! must not exist before its predecessor is durable, or a crash leaves a gap.
+//! must not exist before its predecessor is durable, or a crash leaves a gap. Such a change
+//! also waits until the partition has released the journal. The journal's own work for the
+//! partition runs in the queue of syncs.
 
 use std::{
     collections::VecDeque,
@@ -22,14 +24,17 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use ottla_core::{
+    journal::Release,
+    limits::JOURNAL_APPEND_BYTES_MAX,
     log::{Effect, FileName, FileSuffix},
-    partition::{EffectId, PartitionConfig},
+    partition::{EffectId, FlushPolicy, PartitionConfig},
 };
 use ottla_io::{Disk, File, Io, OpenMode};
 use tokio::sync::Notify;
 
 use super::{
-    directory::remove_if_exists, files::OpenFiles, outbox::ReplicaOutbox, reserve::Reserves,
+    directory::remove_if_exists, files::OpenFiles, journal::DirectoryJournal,
+    outbox::ReplicaOutbox, reserve::Reserves,
 };
 
 /// The maximum bytes in one vectored write. This fills a device's queue; more would only make the
@@ -46,6 +51,8 @@ pub(super) enum Done {
     Changed(EffectId, io::Result<()>),
     /// The result of all syncs up to this one.
     Synced(EffectId, io::Result<()>),
+    /// The result of work for the journal. An error means that a sync failed.
+    Journal(io::Result<()>),
 }
 
 /// A partition's directory, and the resources of its log directory.
@@ -63,6 +70,7 @@ pub(super) struct LogLocation<I: Io> {
     pub(super) verifications: super::Verifications,
     /// The disk space reserved for metadata.
     pub(super) reserves: Arc<Reserves>,
+    pub(super) journal: Arc<DirectoryJournal>,
     /// The index of the log directory.
     pub(super) directory: usize,
     /// Whether this is the metadata log.
@@ -81,6 +89,7 @@ impl<I: Io> Clone for LogLocation<I> {
             outbox: Arc::clone(&self.outbox),
             verifications: self.verifications.clone(),
             reserves: Arc::clone(&self.reserves),
+            journal: Arc::clone(&self.journal),
             directory: self.directory,
             is_metadata: self.is_metadata,
         }
@@ -129,6 +138,8 @@ pub(super) struct EffectExecutor {
     running_change: Option<BoxFuture<'static, Done>>,
     running_sync: Option<BoxFuture<'static, Done>>,
     syncs: VecDeque<(EffectId, Effect)>,
+    /// Wakes the partition's task.
+    wakeup: Arc<Notify>,
 }
 
 /// Contiguous writes to one file.
@@ -140,11 +151,12 @@ struct WriteRun {
 }
 
 impl EffectExecutor {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(wakeup: Arc<Notify>) -> Self {
         Self {
             running_change: None,
             running_sync: None,
             syncs: VecDeque::new(),
+            wakeup,
         }
     }
 
@@ -158,6 +170,7 @@ impl EffectExecutor {
         &mut self,
         location: &LogLocation<I>,
         effects: &mut VecDeque<(EffectId, Effect)>,
+        flush: FlushPolicy,
     ) {
         while self.running_change.is_none() {
             match effects.front() {
@@ -166,17 +179,50 @@ impl EffectExecutor {
                     self.syncs.extend(effects.pop_front());
                 }
                 Some((_, Effect::Write { .. })) => {
-                    self.running_change = Some(write(location, effects))
+                    let is_journaled = flush == FlushPolicy::Synced && !location.is_metadata;
+                    self.running_change = Some(write(location, effects, is_journaled));
                 }
                 Some(_) if self.running_sync.is_some() || !self.syncs.is_empty() => break,
+                // A small file of its own, such as the leader epoch checkpoint.
+                Some((_, Effect::Replace { .. })) => self.change(location, effects.pop_front()),
+                Some(_) if self.start_release(location) => break,
                 Some(_) => self.change(location, effects.pop_front()),
             }
         }
+        if self.running_sync.is_none()
+            && let Some(job) = location.next_journal_job()
+        {
+            let (location, wakeup) = (location.clone(), Arc::clone(&self.wakeup));
+            let job = async move { Done::Journal(location.perform_journal_job(job, wakeup).await) };
+            self.running_sync = Some(job.boxed());
+        }
+        self.start_syncs(location);
+    }
+
+    /// Starts what must end before the files are paused: the queued syncs, then a release.
+    pub(super) fn prepare_pause<I: Io>(&mut self, location: &LogLocation<I>) {
+        self.start_syncs(location);
+        if self.is_idle() {
+            self.start_release(location);
+        }
+    }
+
+    fn start_syncs<I: Io>(&mut self, location: &LogLocation<I>) {
         if self.running_sync.is_none() && !self.syncs.is_empty() {
             let syncs: Vec<_> = self.syncs.drain(..).collect();
-            let location = location.clone();
-            self.running_sync = Some(sync_all(location, syncs).boxed());
+            self.running_sync = Some(sync_all(location.clone(), syncs).boxed());
         }
+    }
+
+    /// Starts to release the journal. Returns false if the partition does not use it.
+    fn start_release<I: Io>(&mut self, location: &LogLocation<I>) -> bool {
+        if location.begin_release() == Release::Done {
+            return false;
+        }
+        let location = location.clone();
+        let release = async move { Done::Journal(location.release_journal().await) };
+        self.running_sync = Some(release.boxed());
+        true
     }
 
     /// The next completion. Never returns if nothing is in flight.
@@ -229,10 +275,11 @@ impl EffectExecutor {
 fn write<I: Io>(
     location: &LogLocation<I>,
     effects: &mut VecDeque<(EffectId, Effect)>,
+    is_journaled: bool,
 ) -> BoxFuture<'static, Done> {
     let (last, runs) = gather(effects);
     let location = location.clone();
-    async move { Done::Changed(last, write_runs(&location, runs).await) }.boxed()
+    async move { Done::Changed(last, write_runs(&location, runs, is_journaled).await) }.boxed()
 }
 
 /// Takes writes from the front of the queue, and merges contiguous ones per file.
@@ -267,15 +314,24 @@ fn gather(effects: &mut VecDeque<(EffectId, Effect)>) -> (EffectId, Vec<WriteRun
     (last, runs)
 }
 
-async fn write_runs<I: Io>(location: &LogLocation<I>, runs: Vec<WriteRun>) -> io::Result<()> {
+async fn write_runs<I: Io>(
+    location: &LogLocation<I>,
+    runs: Vec<WriteRun>,
+    is_journaled: bool,
+) -> io::Result<()> {
     let has_records = runs.iter().any(|run| matches!(run.file, FileName::Log(_)));
     if has_records && !location.accepts_records().await {
         return Err(io::ErrorKind::StorageFull.into());
     }
     for WriteRun {
-        file, at, pieces, ..
+        file,
+        at,
+        end,
+        pieces,
     } in runs
     {
+        let is_small = end - at <= JOURNAL_APPEND_BYTES_MAX as u64;
+        let copy = (is_journaled && is_small).then(|| pieces.clone());
         let again = location.is_metadata.then(|| Effect::Write {
             file,
             at,
@@ -286,6 +342,9 @@ async fn write_runs<I: Io>(location: &LogLocation<I>, runs: Vec<WriteRun>) -> io
             Err(error) => Err(error),
         };
         location.with_reserve(written, again).await?;
+        if let FileName::Log(segment) = file {
+            location.on_segment_write((segment, at), copy.as_deref());
+        }
     }
     Ok(())
 }
@@ -303,11 +362,14 @@ async fn sync_all<I: Io>(location: LogLocation<I>, syncs: Vec<(EffectId, Effect)
         }
     }
     let synced = async {
+        // A log's last effect is a directory sync, so a closed log is independent of the journal.
+        if syncs_dir {
+            location.release_journal().await?;
+        }
         for name in names {
-            match location.open(name, OpenMode::Read).await {
-                Ok(file) => file.sync_data().await?,
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(error),
+            match name {
+                FileName::Log(segment) => location.sync_appends(segment).await?,
+                _ => location.sync_file(name).await?,
             }
         }
         if syncs_dir {
@@ -334,11 +396,7 @@ pub(super) async fn perform<I: Io>(location: &LogLocation<I>, effect: Effect) ->
                 .write_at(at, pieces)
                 .await
         }
-        Effect::Sync(name) => match location.open(name, OpenMode::Read).await {
-            Ok(file) => file.sync_data().await,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(error),
-        },
+        Effect::Sync(name) => location.sync_file(name).await,
         Effect::SyncDir => location.io.disk().sync_dir(&location.dir).await,
         Effect::Truncate { file, len } => match location.open(file, OpenMode::Read).await {
             Ok(opened) if opened.len().await? > len => {
@@ -442,6 +500,15 @@ async fn delete<I: Io>(location: &LogLocation<I>, names: Vec<FileName>) -> io::R
 impl<I: Io> LogLocation<I> {
     pub(super) fn path(&self, name: FileName) -> PathBuf {
         self.dir.join(name.to_string())
+    }
+
+    /// Syncs a file. A missing file is ignored.
+    pub(super) async fn sync_file(&self, name: FileName) -> io::Result<()> {
+        match self.open(name, OpenMode::Read).await {
+            Ok(file) => file.sync_data().await,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     pub(super) async fn open(

@@ -33,7 +33,7 @@ pub(super) struct HostedPartition<I: Io> {
     pub(super) node_id: i32,
     state: Mutex<ReplicaState>,
     /// Wakes the partition's task.
-    pub(super) wakeup: Notify,
+    pub(super) wakeup: Arc<Notify>,
 }
 
 /// The topic id in the directory's `partition.metadata`.
@@ -188,7 +188,7 @@ impl<I: Io> HostedPartition<I> {
             location: Mutex::new(Arc::new(location)),
             node_id,
             state: Mutex::new(state),
-            wakeup: Notify::new(),
+            wakeup: Arc::default(),
         }
     }
 

@@ -19,6 +19,7 @@ mod error;
 mod files;
 mod handle;
 mod hosted_partition;
+mod journal;
 mod list_offset;
 mod log_location;
 mod moving;
@@ -145,6 +146,8 @@ struct Shared<I: Io> {
     moves: Moves,
     cleaner: Arc<cleaner::Cleaner>,
     background: Mutex<Vec<Task<()>>>,
+    /// They outlive the background tasks, because closing a partition may wait for its journal.
+    journal_writers: Mutex<Vec<Task<()>>>,
 }
 
 /// A hosted partition with its task.
@@ -158,12 +161,9 @@ struct PartitionEntry<I: Io> {
 impl<I: Io> Drop for Shared<I> {
     /// Without a shutdown nothing more is written, as if the process were killed.
     fn drop(&mut self) {
-        for task in self
-            .background
-            .get_mut()
-            .unwrap_or_else(PoisonError::into_inner)
-        {
-            task.abort();
+        for tasks in [&mut self.background, &mut self.journal_writers] {
+            let tasks = tasks.get_mut().unwrap_or_else(PoisonError::into_inner);
+            tasks.iter().for_each(Task::abort);
         }
         for partition in self
             .partitions
@@ -499,6 +499,7 @@ impl<I: Io> Storage<I> {
             hosted.wakeup.notify_one();
             let _ = task.await;
         }
+        self.shared.stop_journals().await;
         // Unlock last: a partition's task may have used its files until now.
         self.shared.directories.iter().for_each(Directory::unlock);
     }
@@ -543,6 +544,13 @@ impl<I: Io> Shared<I> {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
+    async fn stop_journals(&self) {
+        self.directories.iter().for_each(|it| it.journal.stop());
+        let writers = self.journal_writers.lock();
+        let writers = std::mem::take(&mut *writers.unwrap_or_else(PoisonError::into_inner));
+        join_all(writers).await;
+    }
+
     /// The location of a partition's files in the log directory with this index.
     fn location(&self, name: &TopicPartition, index: usize) -> LogLocation<I> {
         let directory = &self.directories[index];
@@ -556,6 +564,7 @@ impl<I: Io> Shared<I> {
             outbox: Arc::clone(&self.outbox),
             verifications: self.verifications.clone(),
             reserves: Arc::clone(&self.reserves),
+            journal: Arc::clone(&directory.journal),
             directory: index,
             is_metadata: name.topic.as_ref() == partition_dirs::METADATA_TOPIC,
         }

@@ -62,7 +62,17 @@ impl<I: Io> Storage<I> {
             metadata_directory(&settings, &directories),
             settings.reserve_bytes,
         ));
+        let write_frames = |directory: &Directory<I>| {
+            let journal = Arc::clone(&directory.journal);
+            io.spawn("journal", journal.write_frames(io.clone()))
+        };
+        let journal_writers = directories
+            .iter()
+            .map(write_frames)
+            .collect::<Vec<_>>()
+            .into();
         let shared = Arc::new_cyclic(|me| Shared {
+            journal_writers,
             io,
             cluster_id,
             directories,
@@ -95,22 +105,7 @@ impl<I: Io> Storage<I> {
                 );
             }
         }
-        if shared.settings.reserve_bytes > 0 {
-            let (io, reserves) = (shared.io.clone(), Arc::clone(&shared.reserves));
-            let task = async move { reserves.maintain(&io).await };
-            let task = shared.io.spawn("reserves", task);
-            shared.background().push(task);
-        }
-        for index in 0..shared.directories.len() {
-            let task = checkpoint_loop(Arc::downgrade(&shared), shared.io.clone(), index);
-            let task = shared.io.spawn("checkpoints", task);
-            shared.background().push(task);
-        }
-        let cleaner = Arc::clone(&shared.cleaner);
-        let task = super::cleaner::run(Arc::downgrade(&shared), shared.io.clone(), cleaner);
-        shared
-            .background()
-            .push(shared.io.spawn("log-cleaner", task));
+        shared.start_background_tasks();
         shared.resume_moves(copies).await;
         Ok(Self { shared })
     }
@@ -220,6 +215,23 @@ impl OfflineLogDirs {
 }
 
 impl<I: Io> Shared<I> {
+    fn start_background_tasks(&self) {
+        if self.settings.reserve_bytes > 0 {
+            let (io, reserves) = (self.io.clone(), Arc::clone(&self.reserves));
+            let task = async move { reserves.maintain(&io).await };
+            let task = self.io.spawn("reserves", task);
+            self.background().push(task);
+        }
+        for index in 0..self.directories.len() {
+            let task = checkpoint_loop(Weak::clone(&self.me), self.io.clone(), index);
+            let task = self.io.spawn("checkpoints", task);
+            self.background().push(task);
+        }
+        let cleaner = Arc::clone(&self.cleaner);
+        let task = super::cleaner::run(Weak::clone(&self.me), self.io.clone(), cleaner);
+        self.background().push(self.io.spawn("log-cleaner", task));
+    }
+
     /// Finds the partition directories, and the copies from interrupted moves.
     async fn scan_directories(
         &self,
@@ -293,9 +305,11 @@ impl<I: Io> Shared<I> {
         checkpoints: &Checkpoints,
     ) {
         let log_state = checkpoints.log_state(&name.topic, name.partition, false);
-        self.directories[directory]
-            .unopened()
-            .insert(name.clone(), log_state);
+        let directory = &self.directories[directory];
+        directory.unopened().insert(name.clone(), log_state);
+        // The partition may be opened later, so this process leaves the journal as it is.
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        directory.journal.hold(number);
     }
 
     /// Recovers the partitions, several of each directory at once.
@@ -411,6 +425,7 @@ impl<I: Io> RecoveryJob<I> {
             config,
             node_id,
         } = self;
+        location.journal.hold(location.number);
         let topic = recovery::identity(&location).await;
         let machine = recovery::open(&location, &name, node_id, config.clone(), log_state).await;
         let start = match machine {

@@ -9,6 +9,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::join_all;
 use ottla_core::{
+    journal::{Release, Token},
     limits,
     log::{
         Effect, FileName, Listed, Log, Recovered, Recovery, RecoveryError, RecoveryInput, Request,
@@ -109,6 +110,24 @@ pub(super) async fn list<I: Io>(io: &I, dir: &Path) -> io::Result<Vec<Listed>> {
     Ok(files.collect())
 }
 
+/// Makes a partition's segments independent of the journal, and lists its files.
+async fn list_without_journal<I: Io>(
+    location: &LogLocation<I>,
+) -> Result<Vec<Listed>, RecoverError> {
+    let (io, dir) = (&location.io, &location.dir);
+    if location.begin_release() == Release::Replay {
+        let files = list(io, dir).await?;
+        let replayed = location.replay_journal(&files).await;
+        replayed.map_err(RecoverError::Sync)?;
+        if !files.iter().any(|it| Token::of_file(&it.name).is_some()) {
+            return Ok(files);
+        }
+    }
+    let released = location.release_journal().await;
+    released.map_err(RecoverError::Sync)?;
+    Ok(list(io, dir).await?)
+}
+
 /// Recovers a partition's log, truncates it if required, and returns its machine.
 pub(super) async fn open<I: Io>(
     location: &LogLocation<I>,
@@ -118,7 +137,7 @@ pub(super) async fn open<I: Io>(
     log_state: CheckpointedState,
 ) -> Result<Partition, RecoverError> {
     let now = location.io.now();
-    let files = list(&location.io, &location.dir).await?;
+    let files = list_without_journal(location).await?;
     if files.iter().any(|file| file.name == MOVE_MARKER_FILE) {
         moving::ensure_marked_active(&location.io, &location.dir).await?;
     }

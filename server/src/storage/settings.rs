@@ -34,6 +34,8 @@ pub struct StorageSettings {
     /// `ottla.reserve.bytes`: the space that each directory reserves so that topics can be deleted
     /// on a full disk. 0 disables the reserve.
     pub reserve_bytes: u64,
+    /// `ottla.journal.bytes`: the size that each directory's journal grows to. 0 disables it.
+    pub journal_bytes: u64,
     /// The maximum number of open partition files. Defaults to half the process's descriptor limit,
     /// within bounds.
     pub open_files_max: Option<usize>,
@@ -60,6 +62,7 @@ impl StorageSettings {
             delete_delay: Duration::from_secs(60),
             is_shared: false,
             reserve_bytes: 0,
+            journal_bytes: 0,
             open_files_max: None,
             default_config: PartitionConfig::default(),
             metadata_config: PartitionConfig::default(),

@@ -19,6 +19,7 @@ mod corruption;
 mod directory;
 mod faults;
 mod file;
+mod journal;
 mod power_loss;
 mod state;
 mod survival;

@@ -8,7 +8,10 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Cost, DiskFaults, corruption::Misdirection, directory::DirectoryChange, of_kind};
+use super::{
+    Cost, DiskFaults, corruption::Misdirection, directory::DirectoryChange,
+    journal::DurableEntries, of_kind,
+};
 use crate::random::SimRandom;
 
 /// The inode number of the root directory.
@@ -17,6 +20,7 @@ pub(super) const ROOT: u64 = 1;
 pub(super) struct DiskState {
     pub(super) inodes: BTreeMap<u64, Inode>,
     pub(super) unsynced_entries: Vec<(u64, DirectoryChange)>,
+    pub(super) journaled: DurableEntries,
     pub(super) faults: DiskFaults,
     pub(super) random: SimRandom,
     /// Inodes that are unlinked and not open.
@@ -108,6 +112,7 @@ impl DiskState {
         Self {
             inodes: BTreeMap::from([(ROOT, root)]),
             unsynced_entries: Vec::new(),
+            journaled: DurableEntries::default(),
             faults: DiskFaults::default(),
             random,
             unused: BTreeSet::new(),
@@ -275,6 +280,7 @@ impl DiskState {
     pub(super) fn change(&mut self, inode: u64, change: Change) {
         let operation = self.operation();
         let before = self.len(inode);
+        self.journaled.on_change(inode, &change);
         if let Some(file) = self.file(inode) {
             change.apply(&mut file.cached);
             file.unsynced.push((operation, change));
@@ -284,15 +290,18 @@ impl DiskState {
 
     /// Makes the changes before operation number `barrier` durable. Returns the durable length.
     pub(super) fn sync(&mut self, inode: u64, barrier: u64) -> u64 {
-        let Some(file) = self.file(inode) else {
+        let Some(Inode::File(file)) = self.inodes.get_mut(&inode) else {
             return 0;
         };
         let covered = file
             .unsynced
             .partition_point(|(operation, _)| *operation < barrier);
-        for (_, change) in file.unsynced.drain(..covered) {
+        for (index, (_, change)) in file.unsynced[..covered].iter().enumerate() {
             change.apply(&mut file.durable);
+            let later = &file.unsynced[index + 1..];
+            self.journaled.on_synced(inode, change, later);
         }
+        file.unsynced.drain(..covered);
         file.durable.len() as u64
     }
 

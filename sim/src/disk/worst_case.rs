@@ -3,10 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla_core::log::{FileName, checkpoint::parse_offsets};
+use ottla_core::{
+    journal::{JOURNAL_FILE, Token},
+    log::{FileName, checkpoint::parse_offsets},
+};
 
 use super::{
     DiskDevice,
+    journal::DurableEntries,
     state::{Change, DirectoryImages, DiskState, Inode, ROOT, usize_of},
 };
 
@@ -16,6 +20,16 @@ pub(crate) struct SafeSegment<'a> {
     pub(crate) base_offset: i64,
     /// The durable bytes that no unsynced truncation removes.
     pub(crate) bytes: &'a [u8],
+    /// The entries, the journal's inode and the token, if every power loss leaves both files.
+    journal: Option<(&'a DurableEntries, u64, Token)>,
+}
+
+impl SafeSegment<'_> {
+    /// The bytes that recovery restores from the journal at `position`, up to the end of an entry.
+    pub(crate) fn journaled_at(&self, position: usize) -> Option<&[u8]> {
+        let (entries, journal, token) = self.journal?;
+        entries.at(journal, (token, self.base_offset, position as u64))
+    }
 }
 
 fn base_offset(name: &str) -> Option<i64> {
@@ -170,6 +184,23 @@ impl DiskState {
             inode,
             base_offset,
             bytes,
+            journal: self.safe_journal(dir),
         })
+    }
+
+    fn safe_journal(&self, dir: u64) -> Option<(&DurableEntries, u64, Token)> {
+        let safe = |images: &DirectoryImages, name: &str| {
+            let inode = images.cached.get(name).copied();
+            inode.filter(|inode| images.durable.get(name) == Some(inode))
+        };
+        let images = self.images(dir)?;
+        // A token file that a failed creation has left has no entries.
+        let names = images.cached.keys().filter(|it| safe(images, it).is_some());
+        let mut tokens = names.filter_map(|name| Token::of_file(name));
+        let token = tokens.find(|token| self.journaled.has(*token))?;
+        let roots = self.images(ROOT)?.cached.values();
+        let mut roots = roots.filter_map(|root| self.images(*root));
+        let root = roots.find(|root| root.cached.values().any(|it| *it == dir))?;
+        Some((&self.journaled, safe(root, JOURNAL_FILE)?, token))
     }
 }

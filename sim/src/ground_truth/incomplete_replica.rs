@@ -5,7 +5,10 @@
 //! A record is committed once any replica's high watermark has passed it. The ISR and the ELR are
 //! those of the newest image on any node. What a replica holds is read from its disk.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use ottla::{broker::Broker, quorum::METADATA_PARTITION_DIR};
 use ottla_wire::Uuid;
@@ -152,6 +155,7 @@ impl Commits {
             segment.base_offset >= committed.end || {
                 let scan = self.scans.entry((id, segment.inode)).or_default();
                 scan.update(segment.bytes);
+                let scan = scan.with_journal(&segment, committed.end);
                 let epoch = scan.epoch_of(committed.end - 1);
                 scan.end >= committed.end && epoch.zip(committed.epoch).is_none_or(|(a, b)| a == b)
             }
@@ -166,7 +170,7 @@ impl Commits {
 }
 
 /// The batches of a segment that were parsed so far. A check parses only what was appended since.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Scan {
     /// The bytes of the complete batches.
     length: usize,
@@ -183,7 +187,26 @@ impl Scan {
         if bytes.len() < self.length || !self.last.is_none_or(is_intact) {
             *self = Self::default();
         }
-        for (header, batch) in batches(&bytes[self.length..]) {
+        self.extend(&bytes[self.length..]);
+    }
+
+    /// The scan of the segment after a replay of the journal, up to the offset `end`.
+    fn with_journal(&self, segment: &SafeSegment<'_>, end: i64) -> Cow<'_, Self> {
+        let mut scan = Cow::Borrowed(self);
+        while scan.end < end
+            && let Some(bytes) = segment.journaled_at(scan.length)
+        {
+            let length = scan.length;
+            scan.to_mut().extend(bytes);
+            if scan.length == length {
+                break;
+            }
+        }
+        scan
+    }
+
+    fn extend(&mut self, bytes: &[u8]) {
+        for (header, batch) in batches(bytes) {
             if header.base_offset < self.end || header.next_offset() <= header.base_offset {
                 // A torn write has left part of a header.
                 break;

@@ -27,6 +27,8 @@ const ONE_FAULT_ONE_IN: u64 = 7;
 /// One run in this many has SASL, ACLs and quotas.
 const SECURED_ONE_IN: u64 = 6;
 
+const JOURNAL_BYTES: [u32; 5] = [0, 32 << 10, 32 << 10, 128 << 10, 1 << 20];
+
 impl Scenario {
     /// Generates a single-broker scenario from a seed. The enabled fault kinds are random too
     /// (swarm testing), so that rare combinations occur often.
@@ -146,11 +148,15 @@ impl Scenario {
             kinds.push(K::PowerLoss);
         }
         let config = random_topic_config(&mut random);
-        let cluster = Cluster {
+        let mut cluster = Cluster {
             config: random_broker_config(&mut random),
             syncs_alone: SimRandom::new(seed, "syncs").chance(1, 2),
             ..Cluster::default()
         };
+        // Small journals wrap around within a run.
+        let journal_bytes = SimRandom::new(seed, "journal").pick(&JOURNAL_BYTES);
+        let key = "ottla.journal.bytes".to_owned();
+        cluster.config.insert(key, journal_bytes.to_string());
         let partitions = i32::try_from(random.within(1..=4)).unwrap_or(1);
         let mut scenario = Self {
             seed: None,

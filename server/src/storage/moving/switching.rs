@@ -109,6 +109,7 @@ impl<I: Io> Mover<I> {
             number: shared.next_number.fetch_add(1, Ordering::Relaxed),
             dir: dir.clone(),
             anchor_advanced: Arc::clone(&to.anchor_advanced),
+            journal: Arc::clone(&to.journal),
             directory: self.pending.to,
             ..LogLocation::clone(&from)
         };
