@@ -56,7 +56,12 @@ impl Broker {
 
     /// Starts another build of Ottla.
     pub(crate) fn start_program(paths: &InteropPaths, program: PathBuf) -> Result<Self, Failure> {
-        Self::start_in(paths, "data", program)
+        let dir = if program == binary() {
+            "data"
+        } else {
+            "other-data"
+        };
+        Self::start_in(paths, dir, program)
     }
 
     fn start_in(paths: &InteropPaths, dir: &str, program: PathBuf) -> Result<Self, Failure> {
@@ -133,7 +138,12 @@ impl Broker {
         build: &Path,
     ) -> Result<Vec<Self>, Failure> {
         let tools = || Command::new(build);
-        Self::start_cluster(paths, hosts, "data", tools, |file| {
+        let name = if build == binary() {
+            "data"
+        } else {
+            "other-data"
+        };
+        Self::start_cluster(paths, hosts, name, tools, |file| {
             let build = build.to_owned();
             move || {
                 let mut command = Command::new(&build);
@@ -358,7 +368,12 @@ impl Drop for Broker {
 fn kafka_server(script: PathBuf, file: PathBuf) -> impl Fn() -> Command + 'static {
     move || {
         let mut command = Command::new(&script);
-        command.args(["class", "kafka.Kafka"]).arg(&file).env(
+        command.args(["class", "kafka.Kafka"]).arg(&file);
+        // Remove deleted topics at once, or the runs of one row would fill the disk.
+        for key in ["log.segment.delete.delay.ms", "log.initial.task.delay.ms"] {
+            command.args(["--override", &format!("{key}=500")]);
+        }
+        command.env(
             "KAFKA_OPTS",
             "-Xmx1G -Xms1G -server -XX:+UseG1GC -XX:MaxGCPauseMillis=20",
         );

@@ -17,6 +17,7 @@ use ottla_wire::{
 use super::*;
 
 mod faults;
+mod journal;
 mod moves;
 
 const TOPIC: Uuid = Uuid::from_parts(7, 7);

@@ -1,5 +1,7 @@
 //! The client's share consumer, consumer protocol and transactional producer on one broker.
 
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
 use std::{collections::BTreeMap, time::Duration};
 
 use ottla_client::{

@@ -32,6 +32,8 @@ pub(super) struct Librdkafka {
     program: PathBuf,
     /// Directory for output files.
     dir: PathBuf,
+    /// The producer's `compression.codec`.
+    codec: &'static str,
 }
 
 /// The broker that the client connects to.
@@ -53,7 +55,11 @@ impl Librdkafka {
         let program = dir.join("rdkafka_performance");
         let allocator = dir.join("mimalloc.o");
         if program.exists() && allocator.exists() {
-            return Ok(Self { program, dir });
+            return Ok(Self {
+                program,
+                dir,
+                codec: "none",
+            });
         }
         let vendored = dir.join("sources");
         run(cargo()
@@ -78,7 +84,18 @@ impl Librdkafka {
             quietly(make.arg(format!("-j{jobs}")))?;
         }
         fs::copy(sources.join("examples/rdkafka_performance"), &program).map_err(failed)?;
-        Ok(Self { program, dir })
+        Ok(Self {
+            program,
+            dir,
+            codec: "none",
+        })
+    }
+
+    pub(super) fn with_codec(&self, codec: &'static str) -> Self {
+        Self {
+            codec,
+            ..self.clone()
+        }
     }
 
     /// Produces `records` at the maximum rate. Returns records per second.
@@ -91,7 +108,7 @@ impl Librdkafka {
         let mut command = self.command(&["-P"], target);
         // Restore librdkafka's default. The program sets one second, which would dominate the
         // result with many partitions.
-        command.args(["-X", "linger.ms=5"]);
+        command.args(["-X", "linger.ms=5", "-z", self.codec]);
         command.args(["-a", load.acks, "-s", &load.bytes.to_string()]);
         if load.partitions == 1 {
             command.args(["-p", "0"]);
@@ -182,6 +199,20 @@ impl Librdkafka {
         self.rate(command.args(["-c", &records.to_string()]), records)
     }
 
+    /// Consumes `records` from the start of all partitions. Returns records per second.
+    pub(super) fn read_all(
+        &self,
+        address: &str,
+        partitions: u32,
+        records: u64,
+    ) -> Result<f64, Failure> {
+        let mut command = self.command(&["-C", "-o", "beginning"], Target::Broker(address));
+        command.args((0..partitions).flat_map(|it| ["-p".to_owned(), it.to_string()]));
+        // With a full queue the client would otherwise pause for a second.
+        command.args(["-X", "fetch.queue.backoff.ms=1"]);
+        self.rate(command.args(["-c", &records.to_string()]), records)
+    }
+
     /// Consumes `records` from all partitions as the only member of a group.
     pub(super) fn read_as_group(&self, address: &str, records: u64) -> Result<f64, Failure> {
         let mut command = self.command(&["-G", "bench"], Target::Broker(address));
@@ -227,7 +258,7 @@ fn compile_allocator(sources: &Path, object: &Path) -> Result<(), Failure> {
 pub(super) struct Ottla;
 
 impl Ottla {
-    pub(super) fn install() -> Result<Self, Failure> {
+    pub(super) fn install() -> Result<(), Failure> {
         // Include the broker package. Otherwise the shared crates are rebuilt with different
         // features.
         let what = [
@@ -240,8 +271,7 @@ impl Ottla {
             "--example",
             "perf",
         ];
-        run(cargo().args(what))?;
-        Ok(Self)
+        run(cargo().args(what))
     }
 
     /// Produces `records` at the maximum rate. Returns records per second.

@@ -23,6 +23,8 @@ pub(super) enum Contender {
     /// Another build of Ottla, to measure the effect of a change.
     Before,
     Kafka,
+    /// Kafka with `flush.messages=1`, which makes it as durable as Ottla.
+    SyncingKafka,
     Klite,
     /// Not a broker. Spark is the baseline for `ottla-load`, which loads topics into HDFS.
     Spark,
@@ -45,6 +47,7 @@ impl Contender {
             Self::Ottla => "Ottla",
             Self::Before => "Ottla before",
             Self::Kafka => "Apache Kafka 4.3.0",
+            Self::SyncingKafka => "Kafka that syncs",
             Self::Klite => "klite",
             Self::Spark => "Apache Spark 4.1.1",
         }
@@ -56,7 +59,7 @@ impl Contender {
         match self {
             Self::Ottla => Broker::start(paths),
             Self::Before => Broker::start_program(paths, before()?),
-            Self::Kafka => Broker::start_kafka(paths),
+            Self::Kafka | Self::SyncingKafka => Broker::start_kafka(paths),
             Self::Klite => Broker::start_klite(paths, &klite()?, partitions),
             Self::Spark => Err(Failure::Found("Spark is not a broker".into())),
         }
@@ -72,7 +75,7 @@ impl Contender {
         match self {
             Self::Ottla => Broker::start_three(paths, hosts, &broker::binary()),
             Self::Before => Broker::start_three(paths, hosts, &before()?),
-            Self::Kafka => Broker::start_three_kafkas(paths, hosts),
+            Self::Kafka | Self::SyncingKafka => Broker::start_three_kafkas(paths, hosts),
             Self::Klite | Self::Spark => {
                 Err(Failure::Found("only a single node is supported".into()))
             }

@@ -2,12 +2,13 @@
 //!
 //! Each round (a "pair") runs the same workload on every broker. The order alternates (A B, B A,
 //! ...), so that background load affects all brokers equally. The workloads come from third-party
-//! clients ([`clients`]). Each broker runs with its defaults, so Ottla syncs before it
+//! clients ([`clients`]) and from [`generator`].
+//! Each broker runs with its defaults, so Ottla syncs before it
 //! acknowledges. Wall time on a shared machine is noisy, so only the ratios are meaningful. CI
 //! enforces operation counts instead of timings.
 //!
-//! [`rows`] defines the workloads, [`usage`] measures resource use, and [`report`] formats the
-//! table.
+//! [`warm`] has the default rows, and [`rows`] the others. [`usage`] measures resource use, and
+//! [`report`] formats the table.
 
 #![allow(clippy::print_stdout, reason = "the table is the command's output")]
 
@@ -17,6 +18,7 @@ mod compaction;
 mod connection_pool;
 mod contenders;
 mod controller;
+mod generator;
 mod groups;
 mod history;
 mod loaders;
@@ -24,21 +26,18 @@ mod machine;
 mod many_partitions;
 mod power;
 mod profile;
+mod protocol;
 mod report;
 mod rows;
 mod run;
 mod stored;
 mod transactions;
 mod usage;
+mod warm;
 
 use std::{fs, path::PathBuf};
 
-use self::{
-    contenders::Contender,
-    report::Report,
-    rows::{ROWS, Row},
-    run::Bench,
-};
+use self::{contenders::Contender, report::Report, rows::Row, run::Bench};
 use crate::process::{Failure, root};
 
 const USAGE: &str = "\
@@ -50,13 +49,13 @@ Runs the same workloads on Ottla and on other brokers in turn, and prints a tabl
                     kafka   Apache Kafka, fetched from Maven Central
                     klite   the binary in $KLITE, or on PATH
                     before  the build of Ottla in $BEFORE
-  --rows LIST     run only these comma-separated rows
-  --pairs N       run each workload N times on each broker (5)
+  --rows LIST     run these comma-separated rows (the rows with warmed-up brokers)
+  --pairs N       run each workload N times on each broker (3)
   --scale F       multiply the workload sizes by F, such as 0.1 for a quick run (1)
   --json FILE     write every sample to FILE
   --write         save the table in target/side-by-side.md
   --profile       profile Ottla in each row with Linux's perf
-  --list          print the rows
+  --list          print all rows
 ";
 
 /// The file that `--write` updates.
@@ -78,8 +77,8 @@ struct Options {
 pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     let options = parse(arguments)?;
     if options.list {
-        for row in options.rows {
-            println!("{:18} {}", row.id, row.name);
+        for row in rows::all() {
+            println!("{:22} {}", row.id, row.name);
         }
         return Ok(());
     }
@@ -87,12 +86,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         .into_iter()
         .chain(options.against)
         .collect();
-    let bench = Bench::prepare(&contenders, options.scale)?;
+    let bench = Bench::prepare(&contenders, options.scale, options.profile)?;
     let mut report = Report::new(machine::describe(), arguments, options.pairs);
     for row in options.rows {
         println!("{}: {}", row.id, row.name);
         let mut measured = bench.measure(row, options.pairs)?;
-        if options.profile {
+        if options.profile && measured.profile.is_none() {
             measured.profile = bench.profile(row)?;
         }
         print!("{}", measured.lines());
@@ -121,8 +120,8 @@ fn write_page(file: &str, page: &str) -> Result<(), Failure> {
 fn parse(arguments: &[String]) -> Result<Options, Failure> {
     let mut options = Options {
         against: vec![Contender::Kafka],
-        rows: ROWS.iter().collect(),
-        pairs: 5,
+        rows: warm::ROWS.iter().collect(),
+        pairs: 3,
         scale: 1.0,
         json: None,
         write: false,
@@ -180,10 +179,10 @@ mod tests {
     }
 
     #[test]
-    fn default_is_all_rows_against_kafka() {
+    fn default_is_the_warm_rows_against_kafka() {
         let options = parse(&[]).expect("no arguments are valid");
         assert_eq!(options.against, [Contender::Kafka]);
-        assert_eq!(options.rows.len(), ROWS.len());
+        assert_eq!(options.rows.len(), warm::ROWS.len());
         let line = "--against klite,kafka --rows produce-1k,start --pairs 2 --scale 0.5 --json f";
         let options = parse(&words(line)).expect("the input is valid");
         assert_eq!(options.against, [Contender::Klite, Contender::Kafka]);

@@ -1,6 +1,9 @@
 //! The benchmark's rows: each row's workload, size and target.
 
-use super::groups::GroupLoad;
+use super::{
+    groups::GroupLoad,
+    warm::{self, WarmLoad},
+};
 use crate::chaos::Client;
 
 /// One benchmark, shown as a row of the results table.
@@ -18,6 +21,8 @@ pub(super) struct Row {
 /// A workload, and the quantity that it measures.
 #[derive(Debug, PartialEq)]
 pub(super) enum Workload {
+    /// A load on brokers that stay up and are warmed up.
+    Warm(WarmLoad),
     /// Throughput of one producer at its maximum rate.
     Produce(Load),
     /// Throughput of one consumer at its maximum rate. The records are produced first.
@@ -179,6 +184,7 @@ impl Row {
             | Workload::Start
             | Workload::Crash { .. }
             | Workload::Stored(_) => Unit::Milliseconds,
+            Workload::Warm(ref load) => load.unit(),
             Workload::Commits { .. } => Unit::CommitsPerSecond,
             Workload::Groups(GroupLoad::Rebalance(_)) => Unit::Milliseconds,
             Workload::Groups(GroupLoad::Share(_)) => Unit::RecordsPerSecond,
@@ -197,6 +203,7 @@ impl Row {
             | Workload::ToHadoop(load)
             | Workload::CatchUp(load)
             | Workload::Crash { load, .. } => load.partitions,
+            Workload::Warm(load) => load.partitions,
             Workload::Synced { partitions, .. } => *partitions,
             Workload::Commits { .. } => super::transactions::PARTITIONS,
             Workload::Groups(load) => load.partitions(),
@@ -235,7 +242,11 @@ pub(super) fn scaled(records: u64, scale: f64) -> u64 {
 
 /// Looks up a row by its ID.
 pub(super) fn of(id: &str) -> Option<&'static Row> {
-    ROWS.iter().find(|row| row.id == id)
+    all().find(|row| row.id == id)
+}
+
+pub(super) fn all() -> impl Iterator<Item = &'static Row> {
+    warm::ROWS.iter().chain(&ROWS)
 }
 
 /// Small records to one partition.
@@ -269,8 +280,8 @@ const MANY: Load = Load {
     ..SMALL
 };
 
-/// All rows, in the order in which they run.
-pub(super) const ROWS: [Row; 51] = [
+/// The rows that run only on request. Each of their runs starts new brokers.
+const ROWS: [Row; 51] = [
     Row {
         id: "produce-100",
         name: "write 100 B, acks=1, 1 partition",

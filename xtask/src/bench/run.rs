@@ -41,16 +41,21 @@ const PARTITIONS_AT_ONCE_MAX: u32 = 5_000;
 pub(super) struct Bench {
     pub(super) paths: InteropPaths,
     pub(super) librdkafka: Librdkafka,
-    ottla: Ottla,
-    contenders: Vec<Contender>,
+    pub(super) contenders: Vec<Contender>,
     pub(super) scale: f64,
     /// Whether to profile the broker.
     profiles: bool,
+    /// Whether a row with warmed-up brokers ends with a run under the profiler.
+    pub(super) profiles_warm_rows: bool,
 }
 
 impl Bench {
     /// Installs and builds everything.
-    pub(super) fn prepare(contenders: &[Contender], scale: f64) -> Result<Self, Failure> {
+    pub(super) fn prepare(
+        contenders: &[Contender],
+        scale: f64,
+        profiles_warm_rows: bool,
+    ) -> Result<Self, Failure> {
         if contenders.contains(&Contender::Klite) {
             klite()?;
         }
@@ -64,10 +69,10 @@ impl Bench {
         Ok(Self {
             paths,
             librdkafka,
-            ottla: Ottla::install()?,
             contenders: contenders.to_vec(),
             scale,
             profiles: false,
+            profiles_warm_rows,
         })
     }
 
@@ -83,17 +88,27 @@ impl Bench {
         {
             return Ok(None);
         }
-        let profiling = Self {
+        Ok(self.profiling().sample(row, Contender::Ottla)?.profile)
+    }
+
+    pub(super) fn profiling(&self) -> Self {
+        Self {
             profiles: true,
             ..self.clone()
-        };
-        Ok(profiling.sample(row, Contender::Ottla)?.profile)
+        }
     }
 
     /// Runs a row `pairs` times on every broker.
     pub(super) fn measure(&self, row: &'static Row, pairs: usize) -> Result<Measured, Failure> {
-        if let Workload::ToHadoop(load) = &row.work {
-            return loaders::measure(self, row, load, pairs);
+        match &row.work {
+            Workload::ToHadoop(load) => return loaders::measure(self, row, load, pairs),
+            Workload::Warm(load) => return self.measure_warm(row, load, pairs),
+            Workload::Produce(Load {
+                producer: Producer::Ottla,
+                ..
+            })
+            | Workload::Read(_, Reading::Ottla) => Ottla::install()?,
+            _ => {}
         }
         let mut columns: Vec<_> = self.contenders.iter().map(|c| Column::new(*c)).collect();
         let missing = match row.work {
@@ -227,6 +242,7 @@ impl Bench {
             | Workload::Metadata(_)
             | Workload::Commits { .. }
             | Workload::Groups(_)
+            | Workload::Warm(_)
             | Workload::ToHadoop(_) => Err(Failure::Found(
                 "this row needs more than one process".into(),
             )),
@@ -327,7 +343,7 @@ impl Bench {
                         self.librdkafka.read_as_group(&broker.address, records)
                     }
                     Reading::Java => read_with_java(&self.paths, &broker.address, records),
-                    Reading::Ottla => self.ottla.read_as_group(&broker.address, records),
+                    Reading::Ottla => Ottla.read_as_group(&broker.address, records),
                 })
             }
         }
@@ -427,7 +443,7 @@ impl Bench {
                 self.librdkafka.produce(target, load, records)
             }
             Producer::Java => produce_with_java(&self.paths, address, load, records),
-            Producer::Ottla => self.ottla.produce(address, load, records),
+            Producer::Ottla => Ottla.produce(address, load, records),
         }
     }
 
@@ -522,7 +538,7 @@ impl From<EndToEnd> for Measurement {
 
 impl Measurement {
     /// Takes the quantiles `figure` and `also` of sorted values.
-    fn quantiles(sorted: &[f64], figure: f64, also: &[(&'static str, f64)]) -> Self {
+    pub(super) fn quantiles(sorted: &[f64], figure: f64, also: &[(&'static str, f64)]) -> Self {
         let also = also
             .iter()
             .map(|(name, part)| (*name, quantile(sorted, *part)));

@@ -15,7 +15,7 @@ use std::{
     time::{Instant, SystemTime, UNIX_EPOCH},
 };
 
-use super::{clients::TOPIC, connection_pool::quantile};
+use super::{clients::TOPIC, connection_pool::quantile, protocol::batch};
 use crate::{broker::Broker, process::Failure};
 
 /// Number of small single-record batches in a segment.
@@ -74,16 +74,16 @@ fn checkpoints(data: &Path, dir: &Path, end: i64) -> io::Result<()> {
 fn segment(dir: &Path, base: i64, epoch: i64) -> io::Result<()> {
     let file = |suffix: &str| File::create(dir.join(format!("{base:020}.{suffix}")));
     let log = file("log")?;
-    let small = batch(0, 0, VALUE_BYTES).len() as u64;
+    let small = batch(0, 0, 1, VALUE_BYTES).len() as u64;
     let first = SEGMENT_BYTES - small * SMALL_BATCHES as u64;
     // The batch length counts the bytes after the length field.
-    let mut hole = batch(base, epoch + base, 0);
+    let mut hole = batch(base, epoch + base, 1, 0);
     hole[8..12].copy_from_slice(&(first as u32 - 12).to_be_bytes());
     log.write_all_at(&hole, 0)?;
     let (mut position, mut since) = (first, first);
     let (mut offsets, mut times) = (Vec::new(), Vec::new());
     for offset in base + 1..base + OFFSETS {
-        let batch = batch(offset, epoch + offset, VALUE_BYTES);
+        let batch = batch(offset, epoch + offset, 1, VALUE_BYTES);
         log.write_all_at(&batch, position)?;
         let relative = (offset - base) as u32;
         let last = offset + 1 == base + OFFSETS;
@@ -100,54 +100,6 @@ fn segment(dir: &Path, base: i64, epoch: i64) -> io::Result<()> {
     }
     file("index")?.write_all(&offsets)?;
     file("timeindex")?.write_all(&times)
-}
-
-/// A batch of one record whose value is `bytes` zeros.
-fn batch(offset: i64, timestamp: i64, bytes: usize) -> Vec<u8> {
-    // Attributes, zero timestamp and offset deltas, null key, the value, no headers.
-    let mut record = vec![0, 0, 0, 1];
-    record.extend(varint(bytes));
-    record.resize(record.len() + bytes + 1, 0);
-    // Attributes, last offset delta, base and max timestamp, no producer (ID, epoch, sequence), one
-    // record.
-    let mut body = [
-        &[0; 6][..],
-        &timestamp.to_be_bytes(),
-        &timestamp.to_be_bytes(),
-    ]
-    .concat();
-    body.extend([0xff; 14]);
-    body.extend(1_i32.to_be_bytes());
-    body.extend(varint(record.len()));
-    body.extend(record);
-    let mut batch = offset.to_be_bytes().to_vec();
-    // The length includes the leader epoch, magic byte and checksum.
-    batch.extend((body.len() as u32 + 9).to_be_bytes());
-    batch.extend([0, 0, 0, 0, 2]);
-    batch.extend(crc32c(&body).to_be_bytes());
-    batch.extend(body);
-    batch
-}
-
-/// Encodes a non-negative number as a zigzag varint.
-fn varint(number: usize) -> Vec<u8> {
-    let mut left = number << 1;
-    let mut bytes = Vec::new();
-    while left > 0x7f {
-        bytes.push(left as u8 | 0x80);
-        left >>= 7;
-    }
-    bytes.push(left as u8);
-    bytes
-}
-
-/// Bitwise CRC-32C, which is fast enough for this little data.
-fn crc32c(bytes: &[u8]) -> u32 {
-    !bytes.iter().fold(!0, |sum, byte| {
-        (0..8).fold(sum ^ u32::from(*byte), |sum, _| {
-            (sum >> 1) ^ (0x82f6_3b78 & (sum & 1).wrapping_neg())
-        })
-    })
 }
 
 /// Returns the median latency in milliseconds of four operations: fetching the latest record,
@@ -290,7 +242,7 @@ impl Client {
     /// Sends Produce v3 with acks=1.
     fn append(&mut self) -> io::Result<()> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let batch = batch(0, now.map_or(0, |now| now.as_millis() as i64), 100);
+        let batch = batch(0, now.map_or(0, |now| now.as_millis() as i64), 1, 100);
         let records = [&(batch.len() as u32).to_be_bytes()[..], &batch].concat();
         let before = [&[0xff; 2][..], &[0, 1], &10_000_u32.to_be_bytes()].concat();
         self.request([0, 0, 0, 3], &before, &records, 0).map(drop)
@@ -306,17 +258,6 @@ fn number(bytes: &[u8], at: usize) -> io::Result<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn checksum_and_varint_match_the_record_format() {
-        // From RFC 3720, B.4.
-        assert_eq!(crc32c(&[0; 32]), 0x8a91_36aa);
-        assert_eq!(
-            [0, 1, 63, 64, 1000].map(|n| varint(n).len()),
-            [1, 1, 1, 2, 2]
-        );
-        assert_eq!(varint(1000), [0xd0, 0x0f]);
-    }
 
     #[test]
     fn segment_has_the_configured_length_and_its_index_points_at_batches() {

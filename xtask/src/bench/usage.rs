@@ -51,6 +51,12 @@ pub(super) fn peak_mib(pid: u32) -> f64 {
     field(&read(pid, "status"), "VmHWM:") / 1024.0
 }
 
+/// Lowers the peak resident memory to the current one.
+pub(super) fn reset_peak(pid: u32) {
+    // Without it, the peak includes earlier runs.
+    let _ = fs::write(format!("/proc/{pid}/clear_refs"), "5");
+}
+
 /// Current resident memory in MiB.
 pub(super) fn resident_mib(pid: u32) -> f64 {
     field(&read(pid, "status"), "VmRSS:") / 1024.0
