@@ -292,7 +292,8 @@ impl DiskState {
     }
 
     /// The log segments with unsynced data, by path, each with the sequence number of its oldest
-    /// unsynced write. Skips deleted, future and stray replicas.
+    /// write that is durable neither there nor in the journal. Skips deleted, future and stray
+    /// replicas.
     pub(super) fn unsynced_logs(&self) -> BTreeMap<String, u64> {
         const INACTIVE_SUFFIXES: [&str; 3] = ["-delete", "-future", "-stray"];
         let roots = self.subdirectories(ROOT).into_iter();
@@ -302,14 +303,12 @@ impl DiskState {
         let files = in_use.flat_map(|(dir, inode)| {
             let files = self.directory(inode).into_iter();
             let files = files.flat_map(|directory| &directory.cached);
-            files.map(move |(name, inode)| (format!("{dir}/{name}"), inode))
+            files.filter_map(move |(name, file)| {
+                let write = self.oldest_unprotected_write(inode, name, *file)?;
+                Some((format!("{dir}/{name}"), write))
+            })
         });
-        let logs = files.filter(|(path, _)| path.ends_with(".log"));
-        let unsynced = logs.filter_map(|(path, inode)| match self.inodes.get(inode) {
-            Some(Inode::File(file)) => Some((path, file.oldest_unsynced_write()?)),
-            _ => None,
-        });
-        unsynced.collect()
+        files.collect()
     }
 
     fn subdirectories(&self, directory: u64) -> Vec<(&String, u64)> {

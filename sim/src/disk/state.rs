@@ -59,15 +59,6 @@ pub(super) struct FileImages {
     pub(super) cold_from: Option<u64>,
 }
 
-impl FileImages {
-    /// The operation number of the oldest unsynced write.
-    pub(super) fn oldest_unsynced_write(&self) -> Option<u64> {
-        let mut changes = self.unsynced.iter();
-        let write = changes.find(|(_, change)| matches!(change, Change::Write { .. }));
-        write.map(|(number, _)| *number)
-    }
-}
-
 #[derive(Default)]
 pub(super) struct DirectoryImages {
     pub(super) cached: BTreeMap<String, u64>,

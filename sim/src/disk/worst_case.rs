@@ -188,6 +188,23 @@ impl DiskState {
         })
     }
 
+    /// The operation number of the oldest write to a segment that a power loss may lose.
+    pub(super) fn oldest_unprotected_write(&self, dir: u64, name: &str, inode: u64) -> Option<u64> {
+        let (base, Inode::File(file)) = (base_offset(name)?, self.inodes.get(&inode)?) else {
+            return None;
+        };
+        let journal = self.safe_journal(dir);
+        let is_journaled = |at| {
+            journal.is_some_and(|(entries, it, token)| entries.at(it, (token, base, at)).is_some())
+        };
+        file.unsynced
+            .iter()
+            .find_map(|(number, change)| match change {
+                Change::Write { at, .. } if !is_journaled(*at) => Some(*number),
+                _ => None,
+            })
+    }
+
     fn safe_journal(&self, dir: u64) -> Option<(&DurableEntries, u64, Token)> {
         let safe = |images: &DirectoryImages, name: &str| {
             let inode = images.cached.get(name).copied();
