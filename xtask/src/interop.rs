@@ -63,7 +63,8 @@ const SUITES: [&str; 23] = [
 ];
 
 /// The suites that run only with `--full` or by name. CI has no time for them.
-const SLOW: [&str; 10] = [
+const SLOW: [&str; 11] = [
+    COMPACTION,
     TRANSACTIONS,
     GROUPS,
     HADOOP,
