@@ -18,7 +18,12 @@ const STD_IN_CORE: [&str; 4] = [
 ];
 
 /// Files that must wait in real time.
-const SLEEPS: [&str; 2] = ["sim/src/cli/child.rs", "xtask/src/chaos/fault.rs"];
+const SLEEPS: [&str; 4] = [
+    "xtask/src/bench/generator.rs",
+    "xtask/src/bench/warm.rs",
+    "sim/src/cli/child.rs",
+    "xtask/src/chaos/fault.rs",
+];
 
 /// Directories that contain no project source.
 const SKIPPED: [&str; 4] = ["target", ".git", "corpus", "ottla-data"];
