@@ -63,7 +63,8 @@ const SUITES: [&str; 23] = [
 ];
 
 /// The suites that run only with `--full` or by name. CI has no time for them.
-const SLOW: [&str; 11] = [
+const SLOW: [&str; 12] = [
+    "tools",
     COMPACTION,
     TRANSACTIONS,
     GROUPS,
