@@ -1,6 +1,12 @@
 //! A connection to a server at a fixed address, for requests between cluster nodes.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use futures_util::future::BoxFuture;
 use ottla_io::Io;
@@ -26,6 +32,7 @@ struct Shared {
     port: u16,
     config: ConnectionConfig,
     connection: Mutex<Option<Connection>>,
+    opened: AtomicU64,
 }
 
 impl<I: Io> Peer<I> {
@@ -65,6 +72,7 @@ impl<I: Io> Peer<I> {
                 port,
                 config,
                 connection: Mutex::default(),
+                opened: AtomicU64::new(0),
             }),
         }
     }
@@ -73,6 +81,13 @@ impl<I: Io> Peer<I> {
     #[must_use]
     pub fn address(&self) -> (&str, u16) {
         (&self.shared.host, self.shared.port)
+    }
+
+    /// How many connections have been opened. Each may have reached another process.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn connections_opened(&self) -> u64 {
+        self.shared.opened.load(Ordering::Relaxed)
     }
 
     /// Sends a request and waits for the response. `build` receives the highest mutually supported
@@ -112,6 +127,7 @@ impl<I: Io> Peer<I> {
             return Ok(connection.clone());
         }
         let opened = self.open().await?;
+        self.shared.opened.fetch_add(1, Ordering::Relaxed);
         Ok(current.insert(opened).clone())
     }
 

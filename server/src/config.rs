@@ -16,6 +16,7 @@ mod directories;
 mod documented;
 mod environment;
 mod error;
+mod founding;
 mod load;
 mod own_keys;
 mod providers;
@@ -46,6 +47,7 @@ use ottla_core::{
 };
 use ottla_io::objects::Location;
 
+use self::founding::names_only;
 use crate::quorum::parse_voter;
 
 /// The KRaft roles of a node: `process.roles` (KIP-500).
@@ -156,7 +158,8 @@ impl BrokerConfig {
             }
         }
         acted_on::reject_unsupported(&text)?;
-        let begins_alone = acted_on::begins_alone(&text, node_id, roles, &controller_listeners);
+        let own = controller_listeners.iter().chain(&advertised_controller);
+        let begins_alone = roles.broker && roles.controller && names_only(&text, node_id, own);
         if roles.controller && !begins_alone && controller_listeners.is_empty() {
             return Err(ConfigError::UnreachableController);
         }
@@ -212,7 +215,7 @@ impl BrokerConfig {
         self.begins_alone && self.controller_listeners.is_empty()
     }
 
-    /// Whether the node bootstraps its own cluster if its directories are empty.
+    /// Whether the node has both roles, and its configuration names no other controller.
     #[must_use]
     pub fn begins_alone(&self) -> bool {
         self.begins_alone

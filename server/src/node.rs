@@ -38,7 +38,7 @@ use crate::{
     security::{Listeners, Quotas},
     settings::BrokerSettings,
     share::Shares,
-    storage::Storage,
+    storage::{OpenError, Storage},
     tiering,
     validation::Validation,
 };
@@ -59,7 +59,8 @@ impl<I: Io> Broker<I> {
     pub async fn start(io: I, settings: BrokerSettings) -> Result<RunningBroker<I>, StartError> {
         let opened = Box::pin(Listeners::open(&io, &settings)).await;
         let (listeners, connectors) = opened.map_err(StartError::Security)?;
-        let storage = Storage::open(io.clone(), settings.storage.clone()).await?;
+        let storage = Storage::open(io.clone(), settings.storage.clone()).await;
+        let storage = storage.map_err(|error| explain(error, &settings.metadata))?;
         let metadata = MetadataSettings {
             connectors,
             ..settings.metadata.clone()
@@ -251,7 +252,10 @@ impl<I: Io> RunningBroker<I> {
     /// flight, flushes the logs and writes the clean shutdown marker.
     pub async fn shutdown(self) {
         self.broker.is_stopping.store(true, Ordering::Relaxed);
-        if let Some(lifecycle) = &self.lifecycle {
+        let quorum = self.broker.metadata.raft.quorum();
+        // A foreign controller cannot move this broker's leaderships.
+        let has_controller = !quorum.is_some_and(|it| it.has_met_foreign_log());
+        if let Some(lifecycle) = self.lifecycle.as_ref().filter(|_| has_controller) {
             lifecycle.shut_down(&self.broker.io).await;
             self.linger_after_resignation().await;
         }
@@ -277,6 +281,25 @@ impl<I: Io> RunningBroker<I> {
             Some(epoch) => self.broker.storage.shutdown_as(epoch).await,
             None => self.broker.storage.shutdown().await,
         }
+    }
+}
+
+/// Adds the choice that the operator of a dynamic quorum's controller has with an empty directory.
+fn explain(error: OpenError, settings: &MetadataSettings) -> StartError {
+    let is_controller = settings
+        .cluster
+        .as_ref()
+        .is_some_and(|it| it.roles.controller);
+    match error {
+        OpenError::NotFormatted { path } if is_controller && !settings.is_static_quorum => {
+            let cluster_id = settings
+                .file
+                .get("ottla.cluster.id")
+                .map_or("ID", String::as_str)
+                .to_owned();
+            metadata::StartError::NotFounded { path, cluster_id }.into()
+        }
+        error => error.into(),
     }
 }
 

@@ -197,9 +197,7 @@ fn storage(config: &BrokerConfig, layers: &Layers<'_>) -> StorageSettings {
         delete_delay: config.get_ms("log.segment.delete.delay.ms"),
         default_config: partition_config(layers, &Entries::new()),
         metadata_config,
-        // Without a configured cluster id, each node of a multi-node cluster would generate its
-        // own.
-        format_if_empty: config.begins_alone() || config.cluster_id.is_some(),
+        format_if_empty: config.formats_itself(),
         is_shared: !config.is_alone(),
         reserve_bytes: config.reserve_bytes,
         journal_bytes: config.journal_bytes,

@@ -1,5 +1,5 @@
-//! Voting rules for a voter that started with an empty log in a static quorum, where voters are
-//! identified only by node id.
+//! Voting rules for a voter that started with an empty log. It keeps its identity in a static
+//! quorum, and in a dynamic one if it keeps its directory id.
 //!
 //! A committed record is on a majority of the voters, and a new leader has it because one of them
 //! voted for that leader. This breaks if a voter returns with an empty disk and its old id: every
@@ -53,9 +53,11 @@ impl Election {
     pub(super) fn covers_lost_records(&self, log: LogEnd) -> bool {
         let logs = &self.empty_voter.logs;
         let is_longest = logs.values().all(|known| *known <= log);
-        let are_all_known = self
-            .other_voters()
-            .all(|voter| logs.contains_key(&voter.id));
+        // A dynamic quorum's other voters are unknown until their records are replicated.
+        let are_all_known = self.other_voters().next().is_some()
+            && self
+                .other_voters()
+                .all(|voter| logs.contains_key(&voter.id));
         let is_empty = log == LogEnd::default();
         !self.state.is_newcomer || is_longest && (are_all_known || is_empty)
     }

@@ -21,7 +21,7 @@
 //! and the epoch is not bumped. An observer is only ever `Unattached` or `Follower`, unless its
 //! removal from the voter set may be uncommitted ([`Input::Voters`]).
 //!
-//! A static voter that started with an empty log ([`ElectionState::is_newcomer`]) may have had its
+//! A voter that started with an empty log ([`ElectionState::is_newcomer`]) may have had its
 //! disk replaced. It neither votes for nor leads with a log that may lack its lost records
 //! (`empty_voter.rs`).
 //!
@@ -29,9 +29,13 @@
 //! and [`AutoJoin`] maintains a controller's own entry.
 
 mod auto_join;
+#[doc(hidden)]
+pub mod continuity;
 mod empty_voter;
 mod history;
 mod invariants;
+#[doc(hidden)]
+pub mod lineage;
 mod membership;
 pub(crate) mod probe;
 mod request;
@@ -166,6 +170,19 @@ impl Election {
     #[must_use]
     pub fn is_leader(&self) -> bool {
         matches!(self.role, Role::Leader { .. })
+    }
+
+    /// The voters that have stopped fetching from this leader. The driver repeats BeginQuorumEpoch
+    /// to them, because a voter that has lost its log may know no other controller.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn silent_voters(&self, now: Instant) -> Vec<ReplicaKey> {
+        let Role::Leader { fetched, .. } = &self.role else {
+            return Vec::new();
+        };
+        let is_old = |at| now.since(at) > self.timing.fetch / 2;
+        let silent = fetched.iter().filter(|(_, last)| last.is_some_and(is_old));
+        silent.map(|(voter, _)| *voter).collect()
     }
 
     /// When the driver must next pass [`Input::Timer`].

@@ -38,7 +38,7 @@ pub struct ElectionState {
     pub voted: Option<ReplicaKey>,
     /// The leader of this epoch, if known.
     pub leader: Option<i32>,
-    /// Whether the node is a static voter that started with an empty log. It may be new, or it may
+    /// Whether the node is a voter that started with an empty log. It may be new, or it may
     /// have lost records and votes in a disk replacement. Cleared once it has replicated the
     /// committed records.
     pub is_newcomer: bool,
@@ -46,9 +46,9 @@ pub struct ElectionState {
 
 impl ElectionState {
     /// The state to start with, from the stored state (`None` if `quorum-state` is missing) and the
-    /// end of the log.
+    /// end of the log. Only a node that `may_be_voter` can be an empty voter.
     #[must_use]
-    pub fn recover(stored: Option<Self>, log: LogEnd, is_static_quorum: bool) -> Self {
+    pub fn recover(stored: Option<Self>, log: LogEnd, may_be_voter: bool) -> Self {
         let is_empty = stored.is_none() && log == LogEnd::default();
         // An epoch must never be reused, even if `quorum-state` was lost.
         let state = stored.filter(|stored| stored.epoch >= log.epoch);
@@ -57,7 +57,7 @@ impl ElectionState {
             ..Self::default()
         });
         Self {
-            is_newcomer: is_static_quorum && (is_empty || state.is_newcomer),
+            is_newcomer: may_be_voter && (is_empty || stored.is_some_and(|it| it.is_newcomer)),
             ..state
         }
     }

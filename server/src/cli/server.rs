@@ -66,6 +66,18 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     }
 }
 
+/// The configuration that `ottla server --from-env` would run with.
+pub(super) fn config_from_env(file: Option<PathBuf>) -> Result<BrokerConfig, String> {
+    let args = ServerArgs {
+        file,
+        from_env: true,
+        ..Default::default()
+    };
+    let mut config = sources::load(&args)?.config;
+    advertise(&mut config);
+    Ok(config)
+}
+
 /// The default object store is next to the log directory. If that is a container's volume, the
 /// store would disappear with the container.
 fn check_default_store(config: &BrokerConfig) -> Result<(), &'static str> {

@@ -22,7 +22,7 @@ use ottla_wire::{Uuid, metadata::UserScramCredentialRecord};
 
 use super::{
     config_file, inspect, scram,
-    server::advertise,
+    server::{advertise, config_from_env},
     tool::{self, Failure},
 };
 
@@ -38,8 +38,11 @@ enum StorageCommand {
     /// Formats the log directories of a node before it first starts.
     Format {
         /// The node's server.properties.
-        #[arg(long, short, value_name = "FILE")]
-        config: PathBuf,
+        #[arg(long, short, value_name = "FILE", required_unless_present = "from_env")]
+        config: Option<PathBuf>,
+        /// Apply KAFKA_* variables, as `ottla server --from-env` does.
+        #[arg(long)]
+        from_env: bool,
         /// The cluster id: any text without whitespace. `ottla storage random-uuid` generates one.
         #[arg(long, short = 't')]
         cluster_id: String,
@@ -78,7 +81,7 @@ enum StorageCommand {
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 struct InitialControllerArgs {
-    /// Make this node the only initial controller. This is the default for a single-node cluster.
+    /// Found a new cluster, with this node as its only initial controller.
     #[arg(long, short)]
     standalone: bool,
     /// The initial controllers, as ID@HOST:PORT:DIRECTORY-ID,... Format each of them with the same
@@ -91,7 +94,12 @@ struct InitialControllerArgs {
 }
 
 impl InitialControllerArgs {
-    fn voters(&self, settings: &BrokerSettings) -> Result<InitialVoters, Failure> {
+    /// `is_formatted` is true if the metadata directory has its voters already.
+    fn voters(
+        &self,
+        settings: &BrokerSettings,
+        is_formatted: bool,
+    ) -> Result<InitialVoters, Failure> {
         let metadata = &settings.metadata;
         let is_given =
             self.standalone || self.no_initial_controllers || !self.initial_controllers.is_empty();
@@ -107,13 +115,18 @@ impl InitialControllerArgs {
             .cluster
             .as_ref()
             .is_some_and(|cluster| cluster.roles.controller);
-        let begins_alone = metadata.is_static_quorum || metadata.begins_alone;
-        if !is_given && is_controller && !begins_alone {
+        if !is_given && is_controller && !metadata.is_static_quorum && !is_formatted {
             return Err(
                 Failure::new("the initial controllers are not specified").hint(
                     "pass --standalone, --initial-controllers or --no-initial-controllers, or set \
                  controller.quorum.voters",
                 ),
+            );
+        }
+        if self.no_initial_controllers && metadata.cluster.is_none() {
+            return Err(
+                Failure::new("this node is not configured to join a cluster")
+                    .hint("set controller.listener.names and controller.quorum.bootstrap.servers"),
             );
         }
         let voter = |text: &String| {
@@ -134,7 +147,7 @@ impl InitialControllerArgs {
                 settings.node_id
             )));
         }
-        Ok(match initial.is_empty() {
+        Ok(match initial.is_empty() && !is_controller {
             true => InitialVoters::Configured,
             false => InitialVoters::Named(initial),
         })
@@ -231,16 +244,26 @@ pub(crate) fn run(args: StorageArgs) -> ExitCode {
         match args.command {
             StorageCommand::Format {
                 config,
+                from_env,
                 cluster_id,
                 voters,
                 features,
                 add_scram,
                 ignore_formatted,
             } => {
-                let settings = settings(&config)?;
+                let settings = match config {
+                    Some(file) if !from_env => settings(&file)?,
+                    file => BrokerSettings::new(&config_from_env(file).map_err(Failure::new)?),
+                };
+                // Formatting reports a directory that cannot be read.
+                let found = format::inspect(&io, &settings).await.unwrap_or_default();
+                let dir = &settings.metadata.metadata_log_dir;
+                let is_formatted = found
+                    .iter()
+                    .any(|it| it.path == *dir && it.identity.is_some());
                 let levels = features.levels(&settings)?;
                 let bootstrap = BootstrapSettings {
-                    voters: voters.voters(&settings)?,
+                    voters: voters.voters(&settings, is_formatted)?,
                     levels,
                     credentials: credentials(&io, &add_scram, levels)?,
                 };

@@ -2,11 +2,11 @@
 //! no effect.
 
 use ottla_core::{
-    config::{Entries, broker_key, listeners::Listener},
+    config::{Entries, broker_key},
     group::modern::Assignor,
 };
 
-use super::{ConfigError, Roles, SecuritySettings, StaticValues, security};
+use super::{ConfigError, SecuritySettings, StaticValues, security};
 
 /// The implemented keys, sorted. All other Kafka keys have no effect yet.
 const ACTED_ON: &[&str] = &[
@@ -286,28 +286,6 @@ pub(super) fn reject_unsupported(text: &StaticValues<'_>) -> Result<(), ConfigEr
     Ok(())
 }
 
-/// Whether a node bootstraps its own cluster: it has both roles, and its configuration names no
-/// other controller.
-pub(super) fn begins_alone(
-    text: &StaticValues<'_>,
-    node_id: i32,
-    roles: Roles,
-    controllers: &[Listener],
-) -> bool {
-    let this_node = |voter: &String| voter.split_once('@').map(|(id, _)| id.trim().parse());
-    let voters = text.list("controller.quorum.voters");
-    let is_only_voter =
-        voters.is_empty() || matches!(&voters[..], [one] if this_node(one) == Some(Ok(node_id)));
-    // Compare ports only: a host has many names, but only one controller listens on each port.
-    let ours = |server: &String| {
-        let port = server.rsplit_once(':').map(|(_, port)| port.parse());
-        controllers.iter().any(|own| port == Some(Ok(own.port)))
-    };
-    let servers = text.list("controller.quorum.bootstrap.servers");
-    let bootstraps_from_itself = servers.is_empty() || matches!(&servers[..], [one] if ours(one));
-    roles.broker && roles.controller && is_only_voter && bootstraps_from_itself
-}
-
 #[cfg(test)]
 mod tests {
     use super::{super::BrokerConfig, *};
@@ -378,6 +356,7 @@ mod tests {
             "controller.quorum.voters=1@a:9093,2@b:9093",
             "controller.quorum.bootstrap.servers=a:9093,b:9093",
             "controller.quorum.bootstrap.servers=a:9193",
+            "controller.quorum.bootstrap.servers=a:9093",
         ] {
             let config = read(&format!("{controller}{clustered}")).unwrap();
             assert!(

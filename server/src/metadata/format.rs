@@ -59,7 +59,8 @@ pub enum InitialVoters {
     Configured,
     /// This node is the only voter (`--standalone`).
     Standalone,
-    /// These voters (`--initial-controllers`). Each must be formatted with the same list.
+    /// These voters (`--initial-controllers`). Each must be formatted with the same list. With
+    /// none, the node joins a quorum (`--no-initial-controllers`).
     Named(Vec<Voter>),
 }
 
@@ -75,6 +76,7 @@ impl InitialVoters {
         let voters = match self {
             _ if settings.is_static_quorum => return None,
             Self::Configured if !settings.begins_alone => return None,
+            Self::Named(voters) if voters.is_empty() => return None,
             Self::Configured | Self::Standalone => vec![voter_entry(me, slice::from_ref(endpoint))],
             Self::Named(voters) => {
                 let voter =

@@ -8,7 +8,7 @@ use std::{
 
 use ottla_core::{
     metadata::MetadataImage,
-    quorum::{ElectionState, LogEnd, ReplicaKey, VoterHistory},
+    quorum::{ElectionState, LogEnd, ReplicaKey, VoterHistory, continuity::has_majority_without},
 };
 use ottla_io::Io;
 use ottla_wire::{Str, Uuid};
@@ -17,7 +17,7 @@ use super::{
     BrokerStatus, ClusterSettings, Metadata, MetadataCache, MetadataSettings, StartError,
     controller_client,
     controller_driver::{Driver, Member},
-    format::BootstrapSettings,
+    format::{BootstrapSettings, InitialVoters},
     load::{Loaded, load_bootstrap, load_snapshot, log_voters},
     partition_config::metadata_partition_config,
     publish::Publisher,
@@ -25,8 +25,9 @@ use super::{
 };
 use crate::{
     quorum::{
-        AutoJoinSettings, METADATA_PARTITION_DIR, QUORUM_STATE, Quorum, QuorumSettings,
-        QuorumState, RaftManager, Voters, metadata_partition,
+        AutoJoinSettings, LocalState, METADATA_PARTITION_DIR, QUORUM_STATE, Quorum, QuorumSettings,
+        QuorumState, RaftManager, Voters, is_running, metadata_partition, read_committed,
+        stored_topics,
     },
     storage::{Leadership, PartitionHandle, Storage},
 };
@@ -41,7 +42,7 @@ pub(super) async fn join<I: Io>(
 ) -> Result<Metadata<I>, StartError> {
     let dir = settings.metadata_log_dir.join(METADATA_PARTITION_DIR);
     let directory_id = directory_id(&io, settings.metadata_log_dir.clone()).await?;
-    format(&io, &settings, directory_id, &BootstrapSettings::default()).await?;
+    format(&io, &settings, directory_id, &without_voters()).await?;
     let stored = read_quorum_state(&io, &dir).await?;
     let stored = stored.as_ref().map(QuorumState::election);
     let log = open_log(&storage, &settings, stored.map_or(0, |state| state.epoch)).await?;
@@ -51,8 +52,6 @@ pub(super) async fn join<I: Io>(
 
     let status = BrokerStatus::new(registration(&io, &settings, &storage).await?, false);
     let history = history(&settings, cluster, &loaded, &log, &dir).await?;
-    let is_static = history.at(i64::MAX).record().is_none();
-    let state = ElectionState::recover(stored, log.durable_end().unwrap_or_default(), is_static);
     let quorum = quorum_settings(
         &settings,
         cluster,
@@ -60,11 +59,14 @@ pub(super) async fn join<I: Io>(
         directory_id,
         dir.join(QUORUM_STATE),
     );
+    let voters = history.at(i64::MAX);
+    let local = local_state(&io, cluster, &storage, &log, &dir, stored, voters).await;
+    check_voter(&io, &quorum, &local, voters, log.log_end(), &dir).await?;
     let (quorum, voter_changes) = Quorum::start(
         io.clone(),
         quorum,
         history,
-        state,
+        local,
         storage.clone(),
         log,
         status.failed.clone(),
@@ -96,7 +98,7 @@ pub(super) async fn join<I: Io>(
         controller,
         Publisher::new(storage, Arc::clone(&settings)),
         dir,
-        (loaded.timestamp, state.epoch),
+        (loaded.timestamp, local.election.epoch),
     );
     driver.voter_changes = Some(voter_changes);
     let running = driver.run(receiver, Some(member));
@@ -111,6 +113,77 @@ pub(super) async fn join<I: Io>(
         io.spawn_detached("auto-join", Box::pin(auto_join));
     }
     Ok(metadata)
+}
+
+/// Only `ottla storage format` founds a dynamic quorum.
+fn without_voters() -> BootstrapSettings {
+    BootstrapSettings {
+        voters: InitialVoters::Named(Vec::new()),
+        ..Default::default()
+    }
+}
+
+async fn local_state<I: Io>(
+    io: &I,
+    cluster: &ClusterSettings,
+    storage: &Storage<I>,
+    log: &PartitionHandle<I>,
+    dir: &Path,
+    stored: Option<ElectionState>,
+    voters: &Voters,
+) -> LocalState {
+    let (end, is_controller) = (
+        log.durable_end().unwrap_or_default(),
+        cluster.roles.controller,
+    );
+    let committed = read_committed(io.disk(), dir).await;
+    let mut election = ElectionState::recover(stored, end, is_controller);
+    // A log that has lost segments is as incomplete as an empty one.
+    election.is_newcomer |= is_controller && log.log_end() < committed && voters.keys().len() != 1;
+    let has_partitions = !stored_topics(storage).is_empty();
+    LocalState {
+        election,
+        committed,
+        has_partitions,
+        is_controller,
+    }
+}
+
+/// Rejects a controller or voter that would harm its cluster, or wait for ever.
+async fn check_voter<I: Io>(
+    io: &I,
+    quorum: &QuorumSettings,
+    local: &LocalState,
+    voters: &Voters,
+    log_end: i64,
+    dir: &Path,
+) -> Result<(), StartError> {
+    let (me, keys) = (quorum.me, voters.keys());
+    let has_lost_log = log_end == 0 && local.has_partitions;
+    if has_lost_log {
+        tracing::warn!(
+            "this node has partitions but no metadata log; it waits for a leader whose log knows them"
+        );
+    } else if local.is_controller && keys.is_empty() {
+        tracing::info!(
+            "this controller waits to join a quorum; only `ottla storage format --standalone` founds one"
+        );
+    }
+    let Some(voter) = voters.find(me.id).filter(|_| voters.has(me)) else {
+        return Ok(());
+    };
+    if has_lost_log && keys.len() == 1 {
+        return Err(StartError::MetadataLost(dir.to_owned()));
+    }
+    // A majority may have removed this voter meanwhile, which only the leader's log tells.
+    if !local.is_controller && !has_majority_without(&keys, me.id) {
+        return Err(StartError::VoterWithoutRole);
+    }
+    if is_running(io, quorum, voter).await {
+        let address = format!("{}:{}", voter.endpoint.host, voter.endpoint.port);
+        return Err(StartError::DuplicateVoter(address));
+    }
+    Ok(())
 }
 
 async fn open_log<I: Io>(

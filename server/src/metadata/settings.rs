@@ -39,7 +39,7 @@ pub struct MetadataSettings {
     pub is_static_quorum: bool,
     /// The parsed `controller.quorum.voters`.
     pub configured_voters: Vec<Voter>,
-    /// Whether the node bootstraps its own cluster if its directories are empty.
+    /// Whether the node has both roles, and its configuration names no other controller.
     pub begins_alone: bool,
     /// The settings for a multi-node cluster; `None` on a standalone node.
     pub cluster: Option<ClusterSettings>,

@@ -22,7 +22,8 @@ use super::{
 use crate::{
     quorum::{
         EncodeBatchError, METADATA_PARTITION_DIR, QUORUM_STATE, QuorumState, RaftManager,
-        SnapshotError, encode_control, leader_change, metadata_partition, quorum_records,
+        SnapshotError, VOTER_WITHOUT_ROLE, encode_control, leader_change, metadata_partition,
+        quorum_records, stored_topics,
     },
     storage::{Acks, AppendError, CreateError, Origin, PartitionHandle, Storage},
 };
@@ -92,6 +93,32 @@ pub enum StartError {
     /// The local controller rejected this node's registration.
     #[error("the controller rejected this node: {0}")]
     Refused(#[from] RequestError),
+    /// A voter of a dynamic quorum lacks the controller role.
+    #[error("{VOTER_WITHOUT_ROLE}")]
+    VoterWithoutRole,
+    /// Another process responds as this voter, at this address.
+    #[error(
+        "this voter is already running at {0}: a copy of a node needs its own node.id and an empty volume"
+    )]
+    DuplicateVoter(String),
+    /// A controller's directory is empty, and it is unknown whether its cluster exists.
+    #[error(
+        "{path} has no meta.properties: is its volume mounted? To found a new cluster, run \
+         `ottla storage format --config FILE --cluster-id {cluster_id} --standalone`; to join one, pass \
+         --no-initial-controllers instead. With KAFKA_* variables, --from-env replaces --config"
+    )]
+    NotFounded {
+        /// The empty directory.
+        path: PathBuf,
+        /// The configured cluster id, or a placeholder.
+        cluster_id: String,
+    },
+    /// The only voter has partitions, but no metadata log in this directory.
+    #[error(
+        "{0} has no metadata log, although this node has partitions: put it back, or restore it \
+         from another node's copy. To found a new cluster, move the partition directories away"
+    )]
+    MetadataLost(PathBuf),
 }
 
 impl From<DriveError> for StartError {
@@ -131,6 +158,9 @@ impl<I: Io> Metadata<I> {
         load_log(&log, dir.clone(), &mut controller, &mut loaded).await?;
         let bootstrap = load_bootstrap(&io, &settings.metadata_log_dir).await?;
         check_only_voter(settings.node_id, known_voters(&loaded, state.as_ref()))?;
+        if loaded.next_offset == 0 && !stored_topics(&storage).is_empty() {
+            return Err(StartError::MetadataLost(dir));
+        }
 
         let epoch = known_epoch.max(loaded.epoch) + 1;
         persist_leadership(&io, &dir, settings.node_id, epoch, loaded.voters.is_some()).await?;
@@ -190,7 +220,7 @@ pub(super) async fn format<I: Io>(
         credentials: bootstrap.credentials.clone(),
     };
     if format_if_needed(io, &settings).await? {
-        tracing::info!(directory = %settings.directory.display(), "formatted for a new cluster");
+        tracing::info!(directory = %settings.directory.display(), "formatted the metadata directory");
     }
     Ok(())
 }

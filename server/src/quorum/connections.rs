@@ -55,7 +55,7 @@ impl<I: Io> Quorum<I> {
     }
 
     /// Creates an unshared connection to a controller.
-    fn open(&self, (host, port): &(String, u16)) -> Peer<I> {
+    pub(super) fn open(&self, (host, port): &(String, u16)) -> Peer<I> {
         let Shared { io, settings, .. } = &*self.shared;
         let name = format!("node-{}", settings.me.id);
         let (timeout, connector) = (settings.request_timeout, settings.connector.clone());
@@ -96,6 +96,10 @@ impl<I: Io> Quorum<I> {
         let mut leader = self.leader();
         let known = async { leader.wait_for(|leader| leader.id.is_some()).await.ok()?.id };
         let id = self.shared.io.timeout(timeout, known).await.flatten();
+        let id = match api {
+            ApiKey::BrokerRegistration if id.is_some() => self.verified_leader(timeout).await,
+            _ => id,
+        };
         let address = id.and_then(|id| self.address_of(id));
         let address = address.ok_or(LeaderRequestError::NoLeader)?;
         let [fast, slow, admin] = self.peer_at(address.clone());
@@ -108,6 +112,28 @@ impl<I: Io> Quorum<I> {
             key if key.on_broker() => admin,
             _ => slow,
         })
+    }
+
+    /// Waits for a leader whose log continues the local one. A registration in a foreign log would
+    /// later pass for proof that the log is this node's own.
+    async fn verified_leader(&self, timeout: Duration) -> Option<i32> {
+        let (mut leader, mut verified) = (self.leader(), self.shared.verified.subscribe());
+        let wait = async {
+            loop {
+                let known = *leader.borrow_and_update();
+                // A node whose log has failed cannot compare it, and registers to report its loss.
+                let is_exempt = self.is_leader() || self.shared.log.fault().is_some();
+                if *verified.borrow_and_update() == Some(known) || is_exempt {
+                    return known.id;
+                }
+                tokio::select! {
+                    biased;
+                    _ = leader.changed() => {}
+                    _ = verified.changed() => {}
+                }
+            }
+        };
+        self.shared.io.timeout(timeout, wait).await.flatten()
     }
 
     /// Sends ApiVersions to a prospective voter, on the listener that this node would use to reach

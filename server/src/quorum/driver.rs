@@ -3,6 +3,7 @@
 use std::{io::ErrorKind, pin::pin, time::Duration};
 
 use futures_util::future::{Either, select};
+use ottla_client::Peer;
 use ottla_core::quorum::{ElectionState, Input, Output, ReplicaKey, Request};
 use ottla_io::Io;
 
@@ -28,6 +29,7 @@ pub(super) async fn run<I: Io>(quorum: Quorum<I>) {
                 return;
             }
         }
+        quorum.write_observer_state().await;
         quorum.update_partition_voters();
         if quorum.state().is_stopped {
             return;
@@ -48,6 +50,8 @@ pub(super) async fn run<I: Io>(quorum: Quorum<I>) {
         }
         if is_due && !quorum.step(Input::Timer) {
             io.sleep(LOG_WAIT).await;
+        } else if is_due {
+            quorum.remind_silent_voters();
         }
     }
 }
@@ -56,7 +60,13 @@ impl<I: Io> Quorum<I> {
     async fn execute(&self, output: Output) -> std::io::Result<()> {
         match output {
             Output::Persist { id, state } => {
-                self.write(state).await?;
+                // An observer that has not voted has promised nothing. If it kept a foreign
+                // leader's epoch, it would reject its own leader afterwards.
+                let can_wait = !self.is_voter() && state.voted.is_none() && !state.is_newcomer;
+                self.state().unwritten = can_wait.then_some(state);
+                if !can_wait {
+                    self.write(state).await?;
+                }
                 self.step(Input::Persisted { id });
             }
             Output::Reply {
@@ -71,7 +81,11 @@ impl<I: Io> Quorum<I> {
                     let _ = waiting.send(answer);
                 }
             }
-            Output::Send { to, request } => self.send(to, request),
+            Output::Send { to, request } => {
+                if let Some([peer, ..]) = self.peer(to.id) {
+                    self.send(peer, to, request);
+                }
+            }
             Output::Lead { epoch } => {
                 let leader_role = self.leader_role(epoch);
                 self.publish_leader(epoch, Some(self.shared.settings.me.id), leader_role);
@@ -130,10 +144,29 @@ impl<I: Io> Quorum<I> {
         self.shared.leader.send_replace(new);
     }
 
-    async fn write(&self, state: ElectionState) -> std::io::Result<()> {
+    /// Writes an observer's state if its leader is verified.
+    async fn write_observer_state(&self) {
+        let verified = self.shared.verified.borrow().map(|leader| leader.epoch);
+        let state = self
+            .state()
+            .unwritten
+            .take_if(|it| Some(it.epoch) == verified);
+        let (disk, path) = (self.shared.io.disk(), &self.shared.settings.path);
+        if let Some(state) = state
+            && let Err(error) = self.state_file(state).write(disk, path).await
+        {
+            tracing::warn!(%error, "cannot record the leader and epoch in quorum-state");
+        }
+    }
+
+    fn state_file(&self, state: ElectionState) -> QuorumState {
         let voters = self.voters();
         let ids = || voters.iter().map(|voter| voter.key.id).collect();
-        let state = QuorumState::of(state, voters.record().is_none().then(ids));
+        QuorumState::of(state, voters.record().is_none().then(ids))
+    }
+
+    async fn write(&self, state: ElectionState) -> std::io::Result<()> {
+        let state = self.state_file(state);
         let (io, path) = (&self.shared.io, &self.shared.settings.path);
         loop {
             match state.write(io.disk(), path).await {
@@ -165,20 +198,37 @@ impl<I: Io> Quorum<I> {
             };
             let changes = |known: &mut Leader| std::mem::replace(known, new) != new;
             self.shared.leader.send_if_modified(changes);
+            // No fetch can compare the logs now, and the broker must still reach its controller.
+            self.shared.verified.send_replace(Some(new));
         }
     }
 
-    fn send(&self, to: ReplicaKey, request: Request) {
-        let Some([peer, ..]) = self.peer(to.id) else {
-            return;
+    fn remind_silent_voters(&self) {
+        let (epoch, silent) = {
+            let (election, now) = (&self.state().election, self.shared.io.now().monotonic);
+            (election.state().epoch, election.silent_voters(now))
         };
+        let leader = self.settings().me.id;
+        for to in silent {
+            // On the shared connection, attempts to reach a dead host would queue up.
+            if let Some(address) = self.address_of(to.id) {
+                self.send(
+                    self.open(&address),
+                    to,
+                    Request::BeginEpoch { epoch, leader },
+                );
+            }
+        }
+    }
+
+    fn send(&self, peer: Peer<I>, to: ReplicaKey, request: Request) {
         let quorum = self.clone();
         let call = async move {
             let answer = wire::send_request(&peer, &quorum.shared.settings, to, &request).await;
             match answer {
                 Ok((answer, code)) => {
                     quorum.log_rejection(to.id, code);
-                    let voter = to;
+                    let (voter, answer) = (to, quorum.screen(&request, answer));
                     quorum.step(Input::Answered {
                         voter,
                         request,

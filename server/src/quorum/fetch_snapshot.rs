@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use ottla_core::{
     limits::{REPLICA_RESPONSE_TIMEOUT, SNAPSHOT_PART_BYTES_MAX},
     partition::{Found, LeaderLog, ReplicaFetch},
+    quorum::LogEnd,
 };
 use ottla_io::Io;
 use ottla_wire::{
@@ -22,7 +23,7 @@ use ottla_wire::{
 
 use super::{
     METADATA_TOPIC, Quorum, SnapshotError, SnapshotId,
-    fetcher::{Fetcher, unless_replaced},
+    fetcher::{Failure, Fetcher, unless_replaced},
     snapshot::{SnapshotPart, check_snapshot, read_part, write_encoded},
 };
 use crate::buggify;
@@ -35,6 +36,7 @@ pub(super) struct PartialSnapshot {
     chunks: Vec<Bytes>,
     /// The number of bytes downloaded.
     position: i64,
+    is_complete: bool,
 }
 
 /// Why a downloaded snapshot cannot be installed.
@@ -49,13 +51,52 @@ enum InstallError {
 }
 
 impl<I: Io> Fetcher<I> {
-    /// Downloads a snapshot. The result restarts the log at the snapshot's end offset. `None` means
-    /// that the fetch must be retried.
+    /// Downloads the snapshot that ends at `end`. It is kept for the next call, because a snapshot
+    /// is compared with the local log before it is installed.
     pub(super) async fn download_snapshot(
         &mut self,
         fetch: ReplicaFetch,
+        end: LogEnd,
+    ) -> Result<Bytes, Failure> {
+        let partial = self.download_parts(fetch, snapshot_id(end)).await;
+        let mut partial = partial.ok_or(Failure::Rejected(None))?;
+        let mut whole = BytesMut::with_capacity(partial.chunks.iter().map(Bytes::len).sum());
+        whole.extend(partial.chunks);
+        let whole = whole.freeze();
+        if check_snapshot(whole.clone()).is_none() {
+            tracing::error!("the downloaded metadata snapshot is damaged; retrying");
+            return Err(Failure::Rejected(None));
+        }
+        partial.chunks = vec![whole.clone()];
+        self.partial_snapshot = Some(partial);
+        Ok(whole)
+    }
+
+    /// Stores a downloaded snapshot. The result restarts the log at the snapshot's end offset.
+    pub(super) async fn store_snapshot(
+        &mut self,
+        end: LogEnd,
+        whole: Bytes,
+    ) -> Result<LeaderLog, Failure> {
+        self.partial_snapshot = None;
+        let quorum = &self.connection.quorum;
+        if let Err(error) = quorum.install_snapshot(snapshot_id(end), whole).await {
+            tracing::error!(%error, "failed to store the downloaded metadata snapshot");
+            return Err(Failure::Rejected(None));
+        }
+        Ok(LeaderLog {
+            log_start: end.offset,
+            high_watermark: end.offset,
+            found: Found::Snapshot,
+        })
+    }
+
+    /// `None` means that the fetch must be retried.
+    async fn download_parts(
+        &mut self,
+        fetch: ReplicaFetch,
         id: SnapshotId,
-    ) -> Option<LeaderLog> {
+    ) -> Option<PartialSnapshot> {
         let quorum = self.connection.quorum.clone();
         let peer = self.connection.peer(fetch.leader).ok()?;
         let now = || quorum.shared.io.now().monotonic;
@@ -64,8 +105,9 @@ impl<I: Io> Fetcher<I> {
             id,
             chunks: Vec::new(),
             position: 0,
+            is_complete: false,
         });
-        loop {
+        while !partial.is_complete {
             let (fetch_size, position) = (&self.connection.fetch_size, partial.position);
             let size = fetch_size.next(
                 now(),
@@ -98,24 +140,21 @@ impl<I: Io> Fetcher<I> {
             quorum.on_leader_response(fetch.epoch, None);
             partial.position += i64::try_from(part.unaligned_records.len()).unwrap_or(i64::MAX);
             partial.chunks.push(part.unaligned_records);
-            if partial.position >= part.size {
-                break;
-            }
+            partial.is_complete = partial.position >= part.size;
         }
-        if let Err(error) = quorum.install_snapshot(id, partial.chunks).await {
-            tracing::error!(%error, "failed to store the downloaded metadata snapshot");
-            return None;
-        }
-        Some(LeaderLog {
-            log_start: id.end_offset,
-            high_watermark: id.end_offset,
-            found: Found::Snapshot,
-        })
+        Some(partial)
+    }
+}
+
+fn snapshot_id(end: LogEnd) -> SnapshotId {
+    SnapshotId {
+        end_offset: end.offset,
+        epoch: end.epoch,
     }
 }
 
 impl<I: Io> Quorum<I> {
-    fn snapshot_path(&self, id: SnapshotId) -> PathBuf {
+    pub(super) fn snapshot_path(&self, id: SnapshotId) -> PathBuf {
         self.settings().path.with_file_name(id.file_name())
     }
 
@@ -131,14 +170,7 @@ impl<I: Io> Quorum<I> {
     }
 
     /// Validates and stores a downloaded snapshot. Afterwards the log may restart at its end.
-    async fn install_snapshot(
-        &self,
-        id: SnapshotId,
-        chunks: Vec<Bytes>,
-    ) -> Result<(), InstallError> {
-        let mut whole = BytesMut::with_capacity(chunks.iter().map(Bytes::len).sum());
-        whole.extend(chunks);
-        let whole = whole.freeze();
+    async fn install_snapshot(&self, id: SnapshotId, whole: Bytes) -> Result<(), InstallError> {
         let voters = check_snapshot(whole.clone()).ok_or(InstallError::Damaged)?;
         let path = self.snapshot_path(id);
         write_encoded(self.shared.io.disk(), &path, vec![whole]).await?;

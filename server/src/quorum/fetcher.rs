@@ -4,6 +4,8 @@
 //! task sends the pending fetch, and reports to the election what each response reveals about the
 //! leader. When the partition replaces its fetch, for example after an election, the task abandons
 //! the request in flight with its connection.
+//!
+//! Each connection may reach another process, so it starts by comparing the logs (`continuity.rs`).
 
 use std::{pin::pin, time::Duration};
 
@@ -11,19 +13,21 @@ use futures_util::future::{Either, select};
 use ottla_client::{Peer, RequestError};
 use ottla_core::{
     limits::{REPLICA_ERROR_BACKOFF_MIN, REPLICA_RESPONSE_TIMEOUT, REPLICA_RETRY_MIN},
-    partition::{Found, LeaderLog, ReplicaFetch},
-    quorum::ReplicaKey,
+    partition::{EpochEnd, Found, LeaderLog, ReplicaFetch},
+    quorum::{ReplicaKey, continuity::Verdict},
 };
 use ottla_io::Io;
 use ottla_wire::{
     Uuid,
-    messages::{FetchRequest, FetchResponse, fetch_response::PartitionData},
+    messages::{
+        FetchRequest, FetchResponse,
+        fetch_response::{LeaderIdAndEpoch, PartitionData},
+    },
 };
 use tokio::sync::watch;
 
 use super::{
-    Quorum, SnapshotId, fetch_snapshot::PartialSnapshot, metadata_partition,
-    records::voters_records,
+    Leader, Quorum, fetch_snapshot::PartialSnapshot, metadata_partition, records::voters_records,
 };
 use crate::{
     buggify,
@@ -38,6 +42,8 @@ pub(super) struct LeaderConnection<I: Io> {
     pub(super) quorum: Quorum<I>,
     settings: FetchSettings,
     peer: Option<Peer<I>>,
+    /// The epoch in which the logs were compared, and the number of `peer`'s connection.
+    compared: Option<(i32, u64)>,
     pub(super) fetch_size: AdaptiveFetchSize,
 }
 
@@ -47,6 +53,7 @@ impl<I: Io> LeaderConnection<I> {
             quorum,
             settings,
             peer: None,
+            compared: None,
             fetch_size: AdaptiveFetchSize::default(),
         }
     }
@@ -54,6 +61,13 @@ impl<I: Io> LeaderConnection<I> {
     pub(super) fn peer(&mut self, leader: i32) -> Result<Peer<I>, RequestError> {
         let address = self.quorum.address_of(leader);
         let (host, port) = address.ok_or(RequestError::NotSent)?;
+        if self
+            .peer
+            .as_ref()
+            .is_some_and(|it| it.address() != (&host, port))
+        {
+            self.disconnect();
+        }
         let (io, me) = (&self.quorum.shared.io, self.quorum.settings().me.id);
         let connector = &self.quorum.settings().connector;
         Ok(fetch_client::connect(
@@ -66,7 +80,16 @@ impl<I: Io> LeaderConnection<I> {
 
     /// Drops the connection. The next request would otherwise wait for an abandoned one.
     pub(super) fn disconnect(&mut self) {
-        self.peer = None;
+        (self.peer, self.compared) = (None, None);
+    }
+
+    /// Whether the logs were compared in `epoch`, on the current connection.
+    fn is_compared(&self, epoch: i32) -> bool {
+        let current = self
+            .peer
+            .as_ref()
+            .map(|it| (epoch, it.connections_opened()));
+        current.is_some() && current == self.compared
     }
 
     /// Sends `fetch` on behalf of the replica `me`. Returns `None` if the response omits the log.
@@ -158,11 +181,33 @@ impl<I: Io> Quorum<I> {
 }
 
 /// Why a fetch must be retried.
-enum Failure {
+pub(super) enum Failure {
     /// The connection failed, or the request timed out.
     NoResponse,
     /// The node is not this cluster's active controller, or cannot serve the fetch now.
-    Rejected,
+    /// It may have named the leader.
+    Rejected(Option<LeaderIdAndEpoch>),
+}
+
+impl From<RequestError> for Failure {
+    fn from(error: RequestError) -> Self {
+        tracing::debug!(%error, "fetch of the metadata log failed");
+        Self::NoResponse
+    }
+}
+
+/// The records or the snapshot id in a response.
+pub(super) fn outcome_of(
+    response: Result<Option<PartitionData>, RequestError>,
+) -> Result<FetchOutcome, Failure> {
+    let data = response?.ok_or(Failure::Rejected(None))?;
+    let hint = data.current_leader.clone();
+    match classify(data) {
+        FetchOutcome::OffsetOutOfRange | FetchOutcome::Retry(_) => {
+            Err(Failure::Rejected(Some(hint)))
+        }
+        outcome => Ok(outcome),
+    }
 }
 
 /// A fetch and its response, which the local log could not store.
@@ -210,12 +255,22 @@ impl<I: Io> Fetcher<I> {
             let backoff_min = match self.fetch(fetch).await {
                 Ok(()) => Duration::ZERO,
                 Err(Failure::NoResponse) => REPLICA_RETRY_MIN,
-                Err(Failure::Rejected) => REPLICA_ERROR_BACKOFF_MIN,
+                Err(Failure::Rejected(hint)) => {
+                    if let Some((peer, hint)) = self.connection.peer.as_ref().zip(hint) {
+                        quorum.on_hint_from(peer, &hint).await;
+                    }
+                    // An abandoned download says nothing about the leader.
+                    match is_replaced(&quorum, fetch) {
+                        true => Duration::ZERO,
+                        false => REPLICA_ERROR_BACKOFF_MIN,
+                    }
+                }
             };
             if backoff_min.is_zero() {
                 backoff = Duration::ZERO;
                 continue;
             }
+            quorum.shared.verified.send_replace(None);
             quorum.on_leader_unreachable(fetch.epoch);
             backoff = (backoff * 2).max(backoff_min).min(backoff_max);
             let sleep = quorum.shared.io.sleep(backoff);
@@ -226,40 +281,81 @@ impl<I: Io> Fetcher<I> {
     /// Sends one fetch and delivers its response, unless the log replaces the fetch first.
     async fn fetch(&mut self, fetch: ReplicaFetch) -> Result<(), Failure> {
         let quorum = self.connection.quorum.clone();
-        let wait = self.connection.settings.metadata_max_wait();
-        let call = self.connection.fetch(quorum.settings().me, fetch, wait);
-        let Some(result) = unless_replaced(&quorum, fetch, call).await else {
+        let Some(outcome) = unless_replaced(&quorum, fetch, Box::pin(self.request(fetch))).await
+        else {
             self.connection.disconnect();
             return Ok(());
         };
-        let data = result.map_err(|error| {
-            tracing::debug!(leader = fetch.leader, %error, "fetch of the metadata log failed");
-            Failure::NoResponse
-        })?;
-        let data = data.ok_or(Failure::Rejected)?;
-        let hint = data.current_leader.clone();
-        let leader_log = match classify(data) {
-            FetchOutcome::Log(leader_log) => Some(leader_log),
+        let leader_log = match outcome? {
+            FetchOutcome::Log(leader_log) if self.connection.is_compared(fetch.epoch) => leader_log,
             FetchOutcome::Snapshot(end) => {
-                let (end_offset, epoch) = (end.offset, end.epoch);
-                let id = SnapshotId { end_offset, epoch };
-                self.download_snapshot(fetch, id).await
+                let whole = self.download_snapshot(fetch, end).await?;
+                if !self.connection.is_compared(fetch.epoch) {
+                    return Err(Failure::NoResponse);
+                }
+                self.store_snapshot(end, whole).await?
             }
-            FetchOutcome::OffsetOutOfRange | FetchOutcome::Retry(_) => None,
+            _ => return Err(Failure::NoResponse),
         };
-        let Some(leader_log) = leader_log else {
-            quorum.on_leader_hint(&hint);
-            if is_replaced(&quorum, fetch) {
-                // An abandoned download says nothing about the leader.
-                return Ok(());
-            }
-            return Err(Failure::Rejected);
-        };
+        self.partial_snapshot = None;
+        if matches!(leader_log.found, Found::Parted(_)) {
+            // The log will end with another batch.
+            self.connection.compared = None;
+        }
         self.deliver(fetch, leader_log);
         if buggify::EARLY_FETCH_TIMEOUT.is_forced() {
             return Err(Failure::NoResponse);
         }
         Ok(())
+    }
+
+    /// Compares the logs if the connection is new, and then sends `fetch`.
+    async fn request(&mut self, fetch: ReplicaFetch) -> Result<FetchOutcome, Failure> {
+        let (quorum, epoch) = (self.connection.quorum.clone(), fetch.epoch);
+        let peer = self.connection.peer(fetch.leader)?;
+        // This connects, if necessary.
+        peer.version::<FetchRequest>(i16::MAX).await?;
+        if !self.connection.is_compared(epoch) {
+            quorum.shared.verified.send_replace(None);
+            self.connection.compared = Some((epoch, peer.connections_opened()));
+            let verdict = self.verify(&peer, fetch).await;
+            let is_same_connection = self.connection.is_compared(epoch);
+            let compared = self.connection.compared.take();
+            match verdict? {
+                _ if !is_same_connection => return Err(Failure::NoResponse),
+                Verdict::Continues => self.connection.compared = compared,
+                Verdict::DropLastBatch => {
+                    let last = quorum.batch_before(fetch.offset).await;
+                    let last = last.ok_or(Failure::Rejected(None))?;
+                    let found = Found::Parted(EpochEnd {
+                        leader_epoch: last.partition_leader_epoch,
+                        end_offset: last.base_offset,
+                    });
+                    self.connection.compared = compared;
+                    return Ok(FetchOutcome::Log(LeaderLog {
+                        log_start: 0,
+                        high_watermark: -1,
+                        found,
+                    }));
+                }
+                Verdict::Foreign => {
+                    self.partial_snapshot = None;
+                    quorum.on_foreign_leader(&peer, epoch, fetch.leader).await;
+                    return Err(Failure::Rejected(None));
+                }
+            }
+        }
+        let id = Some(fetch.leader);
+        quorum
+            .shared
+            .verified
+            .send_replace(Some(Leader { epoch, id }));
+        let wait = self.connection.settings.metadata_max_wait();
+        outcome_of(
+            self.connection
+                .fetch(quorum.settings().me, fetch, wait)
+                .await,
+        )
     }
 
     fn deliver(&self, fetch: ReplicaFetch, leader_log: LeaderLog) {
@@ -272,6 +368,9 @@ impl<I: Io> Fetcher<I> {
         quorum.on_leader_response(fetch.epoch, records.map(|_| leader_log.high_watermark));
         if records.is_some() {
             quorum.on_high_watermark(leader_log.high_watermark);
+        }
+        if records.is_some_and(|it| it.is_empty()) && leader_log.high_watermark == fetch.offset {
+            quorum.check_role();
         }
         // A voter set takes effect as soon as its record is in the log. A stale response does not
         // describe what the log has received since.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ottla_core::{limits::LEADER_DISCOVERY_BACKOFF, partition::ReplicaFetch};
 use ottla_io::Io;
-use ottla_wire::messages::FetchRequest;
+use ottla_wire::messages::{FetchRequest, fetch_response::LeaderIdAndEpoch};
 
 use super::Quorum;
 use crate::fetch_client::FetchBytes;
@@ -76,7 +76,27 @@ impl<I: Io> Quorum<I> {
         if let Ok((_, response)) = peer.call::<FetchRequest>(timeout, build).await
             && let Some(data) = self.read_fetch_response(response)
         {
-            self.on_leader_hint(&data.current_leader);
+            self.check_epoch(peer.address(), &data.current_leader, log.epoch);
+            self.on_hint_from(&peer, &data.current_leader).await;
+        }
+    }
+
+    /// Stops this node if all voters are in epochs before `log_epoch`. `hint` is from `address`.
+    fn check_epoch(&self, address: (&str, u16), hint: &LeaderIdAndEpoch, log_epoch: i32) {
+        let voters = self.voters();
+        let Some(voter) = voters
+            .iter()
+            .find(|it| address == (&it.endpoint.host, it.endpoint.port))
+        else {
+            return;
+        };
+        let epoch = (hint.leader_id >= 0).then_some(hint.leader_epoch);
+        let is_foreign = {
+            let earlier = &mut self.state().foreign.earlier_epochs;
+            earlier.on_response(&voters.keys(), voter.key.id, epoch, log_epoch)
+        };
+        if is_foreign {
+            self.stop_for_foreign_log(hint.leader_id);
         }
     }
 }

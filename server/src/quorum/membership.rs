@@ -10,7 +10,22 @@ use ottla_wire::raft::VotersRecord;
 
 use super::{Quorum, Voter, Voters, voter_entry};
 
+/// Why a node without the controller role does not run as a voter.
+pub(crate) const VOTER_WITHOUT_ROLE: &str = "this node is a voter of the metadata quorum, but \
+    process.roles lacks controller: restore that role, and drop it only after \
+    `ottla cluster remove-controller`";
+
 impl<I: Io> Quorum<I> {
+    /// Stops a voter that lacks the controller role. The log must have caught up, because the node
+    /// may have been removed while it was down.
+    pub(super) fn check_role(&self) {
+        if !self.shared.local.is_controller && self.is_voter() {
+            self.shared
+                .failed
+                .send_replace(Some(VOTER_WITHOUT_ROLE.into()));
+        }
+    }
+
     /// Whether this node is in the current voter set.
     #[must_use]
     pub fn is_voter(&self) -> bool {

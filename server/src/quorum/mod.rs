@@ -6,6 +6,7 @@
 //! | election | this file; `driver.rs`, `wire.rs`, `state_file.rs`, `leader_discovery.rs`, `mismatches.rs` |
 //! | voter set | `voters.rs`, `membership.rs`, `voter_changes.rs`, `auto_join.rs` |
 //! | following the leader | `fetcher.rs`, `fetch_snapshot.rs`, `unpersisted.rs` |
+//! | other histories and copied voters | `continuity.rs`, `committed_file.rs`, `foreign.rs`, `duplicate.rs` |
 //! | the log, also on a standalone node | `raft_manager.rs` |
 //! | formats | `records.rs`, `snapshot.rs` |
 //!
@@ -17,11 +18,15 @@
 //! Observers run the same machine. A node that knows no leader polls the voters in turn.
 
 mod auto_join;
+mod committed_file;
 mod connections;
+mod continuity;
 mod driver;
+mod duplicate;
 mod envelope;
 mod fetch_snapshot;
 mod fetcher;
+mod foreign;
 mod leader_discovery;
 mod membership;
 mod mismatches;
@@ -59,6 +64,10 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 pub(crate) use self::{
     auto_join::AutoJoinSettings,
+    committed_file::read_committed,
+    continuity::stored_topics,
+    duplicate::is_running,
+    membership::VOTER_WITHOUT_ROLE,
     records::{encode_batch, encode_control, leader_change, quorum_records, voters_records},
     snapshot::{PART_SUFFIX, SnapshotContents, write_snapshot},
     unpersisted::UnpersistedFetch,
@@ -68,6 +77,7 @@ pub(crate) use self::{
 use self::{
     connections::Connections,
     fetcher::{Fetcher, LeaderConnection},
+    foreign::Foreign,
     mismatches::Mismatches,
 };
 pub use self::{
@@ -117,6 +127,19 @@ pub struct QuorumSettings {
     pub connector: ottla_client::security::Connector,
 }
 
+/// The node as it starts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LocalState {
+    /// The persisted vote and epoch.
+    pub(crate) election: ElectionState,
+    /// The offset in `ottla-committed`.
+    pub(crate) committed: i64,
+    /// Whether the log directories have partitions of a topic.
+    pub(crate) has_partitions: bool,
+    /// Whether `process.roles` includes the controller.
+    pub(crate) is_controller: bool,
+}
+
 /// The quorum's leader and epoch, as known to this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leader {
@@ -141,6 +164,7 @@ impl<I: Io> Clone for Quorum<I> {
 struct Shared<I: Io> {
     io: I,
     settings: QuorumSettings,
+    local: LocalState,
     storage: Storage<I>,
     log: PartitionHandle<I>,
     state: Mutex<State>,
@@ -149,6 +173,8 @@ struct Shared<I: Io> {
     /// Wakes leader discovery when the leader is unreachable or unknown.
     leader_unknown: Notify,
     leader: watch::Sender<Leader>,
+    /// The leader whose log continues the local one, while the connection to it lasts.
+    verified: watch::Sender<Option<Leader>>,
     /// Marked as changed with the log's pending fetch. False once the storage is closed.
     fetch_changed: watch::Sender<bool>,
     voter_requests: mpsc::Sender<VoterRequest>,
@@ -177,6 +203,9 @@ struct State {
     /// The latest local snapshot.
     snapshot: Option<SnapshotId>,
     mismatches: Mismatches,
+    foreign: Foreign,
+    /// An observer's election state, which is written once its leader is verified.
+    unwritten: Option<ElectionState>,
 }
 
 impl State {
@@ -196,13 +225,13 @@ impl State {
 }
 
 impl<I: Io> Quorum<I> {
-    /// Starts the election. `state` is the persisted vote and epoch; `failed` receives fatal
-    /// errors. Also returns the driver of voter changes, for the controller's task.
+    /// Starts the election. `failed` receives fatal errors. Also returns the driver of voter
+    /// changes, for the controller's task.
     pub(crate) fn start(
         io: I,
         settings: QuorumSettings,
         history: VoterHistory<Arc<Voters>>,
-        state: ElectionState,
+        local: LocalState,
         storage: Storage<I>,
         log: PartitionHandle<I>,
         failed: watch::Sender<Option<Arc<str>>>,
@@ -212,9 +241,9 @@ impl<I: Io> Quorum<I> {
         let voters = members.voters();
         let (me, keys) = (voters.canonical_key(settings.me), voters.keys());
         let now = io.now().monotonic;
-        let election = Election::new(now, me, keys, state, settings.timing, seed);
+        let election = Election::new(now, me, keys, local.election, settings.timing, seed);
         let leader = Leader {
-            epoch: state.epoch,
+            epoch: local.election.epoch,
             id: None,
         };
         let (voter_requests, receiver) = mpsc::channel(CONTROLLER_REQUESTS_WAITING_MAX);
@@ -236,10 +265,14 @@ impl<I: Io> Quorum<I> {
                 replayed: LogEnd::default(),
                 snapshot: None,
                 mismatches: Mismatches::default(),
+                foreign: Foreign::default(),
+                unwritten: None,
             }),
             wakeup: Notify::new(),
             leader_unknown: Notify::new(),
             leader: watch::channel(leader).0,
+            local,
+            verified: watch::channel(None).0,
             fetch_changed: watch::channel(true).0,
             voter_requests,
             failed,
@@ -270,6 +303,10 @@ impl<I: Io> Quorum<I> {
         let io = &self.shared.io;
         let fetcher = Fetcher::new(connection(), unstored);
         io.spawn_detached("metadata-fetcher", Box::pin(fetcher.run()));
+        io.spawn_detached(
+            "committed-offset",
+            Box::pin(committed_file::run(self.clone())),
+        );
         let reader = unpersisted::run(connection(), responses, output);
         io.spawn_detached("unpersisted-metadata", Box::pin(reader));
         unpersisted
@@ -314,6 +351,17 @@ impl<I: Io> Quorum<I> {
     /// Handles an election request from another node. Returns `None` if this node cannot respond
     /// now.
     pub(crate) async fn handle_request(&self, request: Request) -> Option<ElectionResponse> {
+        if self.would_found_again(&request)
+            && matches!(
+                request,
+                Request::Vote {
+                    pre_vote: false,
+                    ..
+                }
+            )
+        {
+            return None;
+        }
         let request = self
             .neutralize_unknown_candidate(&request)
             .unwrap_or(request);
@@ -459,6 +507,11 @@ impl<I: Io> Quorum<I> {
             }
         }
         let log = log.unwrap_or_default();
+        if !self.shared.local.is_controller && state.election.next_timer().is_some() {
+            // The log lists this node as a voter, but no other node could reach it as leader.
+            let successors = Vec::new();
+            state.step(now, log, Input::Resign { successors }, &mut out);
+        }
         state.step(now, log, input, &mut out);
         state.outputs.extend(out);
         drop(state);

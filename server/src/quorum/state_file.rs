@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// The file's name in the metadata partition directory.
 pub const QUORUM_STATE: &str = "quorum-state";
 
-/// The `appliedOffset` that marks a static voter that started with an empty log. Kafka neither sets
+/// The `appliedOffset` that marks a voter that started with an empty log. Kafka neither sets
 /// nor reads that field.
 const EMPTY_VOTER_MARKER: i64 = -1;
 
@@ -72,7 +72,7 @@ impl QuorumState {
             leader_epoch: state.epoch,
             voted_id: voted.map_or(-1, |voted| voted.id),
             voted_directory_id: voters.is_none().then(|| directory.to_string()),
-            applied_offset: voters.is_some().then_some(applied_offset),
+            applied_offset: (voters.is_some() || state.is_newcomer).then_some(applied_offset),
             data_version: i16::from(voters.is_none()),
             current_voters: voters.map(|voters| {
                 let voter = |voter_id| StaticVoter { voter_id };
@@ -151,9 +151,11 @@ mod tests {
             is_newcomer: true,
             ..Default::default()
         };
-        let state = QuorumState::of(election, Some(vec![1, 2]));
-        let text = serde_json::to_string(&state).unwrap();
-        let state: QuorumState = serde_json::from_str(&text).unwrap();
-        assert_eq!(state.election(), election);
+        for voters in [Some(vec![1, 2]), None] {
+            let state = QuorumState::of(election, voters);
+            let text = serde_json::to_string(&state).unwrap();
+            let state: QuorumState = serde_json::from_str(&text).unwrap();
+            assert_eq!(state.election(), election);
+        }
     }
 }

@@ -27,7 +27,7 @@ use crate::fetch_client::{FetchOutcome, classify};
 /// second later.
 const READ_BYTES: usize = 4 << 20;
 
-const NO_REPLICA: ReplicaKey = ReplicaKey {
+pub(super) const NO_REPLICA: ReplicaKey = ReplicaKey {
     id: -1,
     directory_id: Uuid::ZERO,
 };
@@ -45,9 +45,9 @@ pub(crate) struct UnpersistedFetch {
 }
 
 /// Complete batches from the active controller.
-struct FetchedBatches {
-    records: Bytes,
-    end: LogEnd,
+pub(super) struct FetchedBatches {
+    pub(super) records: Bytes,
+    pub(super) end: LogEnd,
     high_watermark: i64,
 }
 
@@ -118,7 +118,7 @@ async fn read_on<I: Io>(
 }
 
 /// The complete batches of a response. As in Kafka, the last batch may be partial.
-fn complete_batches(response: LeaderLog) -> Option<FetchedBatches> {
+pub(super) fn complete_batches(response: LeaderLog) -> Option<FetchedBatches> {
     let Found::Records(records) = response.found else {
         return None;
     };

@@ -7,6 +7,7 @@
 //! * Convergence: once faults stop, all nodes follow one leader and its whole log is committed.
 
 mod empty_voters;
+mod foreign_logs;
 mod stale_epochs;
 mod voters;
 mod world;

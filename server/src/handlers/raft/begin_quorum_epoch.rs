@@ -31,6 +31,12 @@ pub async fn handle<I: Io>(
         .map_or(Uuid::ZERO, |p| p.voter_directory_id);
     let voter = (request.voter_id, directory_id);
     let cluster_id = request.cluster_id.as_ref();
+    if let Some(quorum) = broker.metadata.raft.quorum()
+        && cluster_id == Some(&quorum.settings().cluster_id)
+        && let Some(endpoint) = leader_endpoint(quorum, &request)
+    {
+        quorum.check_rival((endpoint.host.as_str().to_owned(), endpoint.port));
+    }
     let validated = validate(broker, cluster_id, voter, read_begin(&request));
     if let Ok((quorum, Request::BeginEpoch { epoch, leader })) = &validated
         && let Some(endpoint) = leader_endpoint(quorum, &request)

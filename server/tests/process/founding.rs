@@ -1,0 +1,390 @@
+//! Nodes on empty, restored and copied volumes. All nodes use the same ports, on their own loopback
+//! addresses.
+
+use std::{
+    fs,
+    path::PathBuf,
+    process::{Command, Output},
+    time::{Duration, Instant},
+};
+
+use crate::{
+    broker::{Process, binary, errors_of, piped},
+    cluster::Ports,
+    misconfigured_nodes::TIMEOUT,
+};
+
+const FOREIGN: &str = "does not continue this node's";
+const METADATA: &str = "__cluster_metadata-0";
+const BOTH: &str = "broker,controller";
+const SNAPSHOTS: &str = "metadata.log.max.record.bytes.between.snapshots=1";
+
+struct Hosts {
+    dir: tempfile::TempDir,
+    ports: Ports,
+}
+
+impl Hosts {
+    fn new() -> Self {
+        Self {
+            dir: tempfile::tempdir().unwrap(),
+            ports: Ports::free(),
+        }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn data(&self, host: u8) -> PathBuf {
+        self.path(&format!("data{host}"))
+    }
+
+    fn static_voters(&self, count: u8) -> String {
+        let voters = (1..=count).map(|id| format!("{id}@127.0.0.{id}:{}", self.ports.controllers));
+        format!(
+            "controller.quorum.voters={}",
+            voters.collect::<Vec<_>>().join(",")
+        )
+    }
+
+    /// Writes a node's file. Its bootstrap server is host 1.
+    fn configure(&self, host: u8, roles: &str, more: &[&str]) {
+        let Ports {
+            clients,
+            controllers,
+        } = self.ports;
+        let mut listeners = vec![format!("PLAINTEXT://127.0.0.{host}:{clients}")];
+        listeners
+            .extend((roles == BOTH).then(|| format!("CONTROLLER://127.0.0.{host}:{controllers}")));
+        let file = format!(
+            "node.id={host}\nprocess.roles={roles}\nlisteners={}\nlog.dirs=data{host}\n\
+             controller.listener.names=CONTROLLER\nottla.cluster.id=same\n\
+             controller.quorum.bootstrap.servers=127.0.0.1:{controllers}\n\
+             ottla.reserve.bytes=0\n{}\n",
+            listeners.join(","),
+            more.join("\n")
+        );
+        fs::write(self.path(&format!("{host}.properties")), file).unwrap();
+    }
+
+    fn command(&self, words: &str) -> Command {
+        let mut command = Command::new(binary());
+        command.args(words.split(' ')).current_dir(self.dir.path());
+        command
+    }
+
+    fn ask(&self, host: u8, words: &str) {
+        let words = format!("{words} -b 127.0.0.{host}:{}", self.ports.clients);
+        assert_ok(&self.command(&words).output().unwrap());
+    }
+
+    fn wait_until_healthy(&self, host: u8) {
+        self.ask(host, "cluster health --wait 60s");
+    }
+
+    fn format_standalone(&self) {
+        let words = "storage format -t same -c 1.properties --standalone";
+        assert_ok(&self.command(words).output().unwrap());
+    }
+
+    fn spawn(&self, host: u8) -> std::process::Child {
+        let mut command = self.command(&format!("server {host}.properties"));
+        fs::write(errors_of(&self.data(host)), "").unwrap();
+        piped(&mut command, &self.data(host));
+        command.spawn().unwrap()
+    }
+
+    fn start(&self, host: u8) -> Process {
+        Process::of(self.spawn(host), &self.data(host), self.ports.clients)
+    }
+
+    #[track_caller]
+    fn assert_refuses(&self, host: u8, reason: &str) {
+        let node = Process::unready(self.spawn(host), &self.data(host), self.ports.clients);
+        assert_exits(node, reason);
+    }
+
+    /// Replaces the directory `to` with a copy of `from`.
+    fn copy(&self, from: &str, to: &str) {
+        let _ = fs::remove_dir_all(self.path(to));
+        let paths = [from, to].map(|name| self.path(name));
+        assert_ok(&Command::new("cp").arg("-a").args(paths).output().unwrap());
+    }
+
+    fn log(&self, host: u8) -> Vec<u8> {
+        fs::read(
+            self.data(host)
+                .join(METADATA)
+                .join("00000000000000000000.log"),
+        )
+        .unwrap_or_default()
+    }
+
+    /// Creates a topic on hosts 1 to `count`. The last one records its log as committed.
+    fn create(&self, topic: &str, count: u8) {
+        self.wait_until_healthy(count);
+        self.ask(
+            count,
+            &format!("topic create {topic} --replication-factor {count}"),
+        );
+        assert!(wait(|| self
+            .data(count)
+            .join(format!("{topic}-0/partition.metadata"))
+            .exists()));
+        let batches = ottla_wire::records::batches(self.log(count).into());
+        let end = batches
+            .map_while(Result::ok)
+            .last()
+            .map_or(0, |it| it.next_offset());
+        let file = self.data(count).join(METADATA).join("ottla-committed");
+        assert!(
+            count == 1
+                || wait(|| fs::read(&file).is_ok_and(|it| it[2..10] >= end.to_be_bytes()[..]))
+        );
+    }
+
+    /// The only controller and a broker, with the topic `orders`.
+    fn pair(&self) -> [Process; 2] {
+        self.configure(1, BOTH, &[&self.static_voters(1)]);
+        self.configure(2, "broker", &[&self.static_voters(1)]);
+        let nodes = [1, 2].map(|host| self.start(host));
+        self.create("orders", 2);
+        nodes
+    }
+
+    /// A dynamic quorum that has grown to three. `alone` is a copy of its founder from before.
+    fn grown(&self) -> [Process; 3] {
+        (1..=3).for_each(|host| self.configure(host, BOTH, &[]));
+        self.format_standalone();
+        let first = self.start(1);
+        self.create("early", 1);
+        first.kill();
+        self.copy("data1", "alone");
+        let nodes = [1, 2, 3].map(|host| self.start(host));
+        for host in [2, 3] {
+            self.wait_until_healthy(host);
+            self.ask(
+                1,
+                &format!("cluster add-controller --config {host}.properties"),
+            );
+        }
+        self.create("orders", 3);
+        nodes
+    }
+
+    /// Starts both nodes of [`Hosts::pair`], the controller on the volume `right`.
+    fn assert_pair_recovers(&self) {
+        assert!(self.data(2).join("orders-0").exists());
+        self.copy("right", "data1");
+        let _nodes = [1, 2].map(|host| self.start(host));
+        self.create("afterwards", 2);
+        self.ask(2, "topic describe orders");
+    }
+}
+
+#[track_caller]
+fn assert_ok(output: &Output) {
+    assert!(output.status.success(), "{output:?}");
+}
+
+fn wait(is_done: impl Fn() -> bool) -> bool {
+    let end = Instant::now() + TIMEOUT;
+    while !is_done() && Instant::now() < end {
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    is_done()
+}
+
+#[track_caller]
+fn assert_exits(node: Process, reason: &str) {
+    assert!(wait(|| node.errors().contains(reason)), "{}", node.errors());
+    assert!(!node.wait_for_exit().success());
+}
+
+#[test]
+fn broker_takes_nothing_from_a_controller_on_an_empty_volume_and_recovers() {
+    let hosts = Hosts::new();
+    let [controller, broker] = hosts.pair();
+    controller.kill();
+    fs::rename(hosts.data(1), hosts.path("right")).unwrap();
+    let files = || {
+        (
+            hosts.log(2),
+            fs::read(hosts.data(2).join(METADATA).join("quorum-state")).unwrap(),
+        )
+    };
+    let before = files();
+    // The foreign log is shorter, then longer in the same epoch, then a later epoch's snapshot.
+    let controller = hosts.start(1);
+    assert_exits(broker, FOREIGN);
+    hosts.wait_until_healthy(1);
+    hosts.ask(1, "topic create orders --partitions 30");
+    hosts.assert_refuses(2, FOREIGN);
+    controller.kill();
+    hosts.configure(1, BOTH, &[&hosts.static_voters(1), SNAPSHOTS]);
+    drop(hosts.start(1));
+    let controller = hosts.start(1);
+    ["a", "b", "c"]
+        .iter()
+        .for_each(|topic| hosts.create(topic, 1));
+    hosts.assert_refuses(2, FOREIGN);
+    assert!(files() == before);
+    controller.kill();
+    hosts.assert_pair_recovers();
+
+    // Now the foreign log has an earlier epoch than the broker's.
+    fs::remove_dir_all(hosts.data(1)).unwrap();
+    let _controller = hosts.start(1);
+    hosts.assert_refuses(2, FOREIGN);
+}
+
+#[test]
+fn broker_without_a_metadata_log_follows_only_a_log_that_knows_its_partitions() {
+    let hosts = Hosts::new();
+    drop(hosts.pair());
+    fs::rename(hosts.data(1), hosts.path("right")).unwrap();
+    fs::remove_dir_all(hosts.data(2).join(METADATA)).unwrap();
+    let controller = hosts.start(1);
+    hosts.create("orders", 1);
+    // The first attempt leaves nothing behind that would convince the second.
+    (0..2).for_each(|_| hosts.assert_refuses(2, FOREIGN));
+    controller.kill();
+    hosts.assert_pair_recovers();
+}
+
+#[test]
+fn killed_broker_refuses_a_restored_controller_until_the_loss_is_accepted() {
+    let hosts = Hosts::new();
+    let [controller, broker] = hosts.pair();
+    controller.freeze();
+    hosts.copy("data1", "backup");
+    controller.kill();
+    let controller = hosts.start(1);
+    hosts.create("later", 2);
+    drop([broker, controller]);
+    hosts.copy("backup", "data1");
+    let _controller = hosts.start(1);
+    hosts.assert_refuses(2, FOREIGN);
+    assert!(hosts.data(2).join("later-0").exists());
+    fs::remove_dir_all(hosts.data(2).join(METADATA)).unwrap();
+    let _broker = hosts.start(2);
+    hosts.create("afterwards", 2);
+}
+
+#[test]
+fn only_controller_without_its_metadata_log_refuses_until_a_brokers_copy_replaces_it() {
+    let hosts = Hosts::new();
+    drop(hosts.pair());
+    fs::remove_dir_all(hosts.data(1).join(METADATA)).unwrap();
+    hosts.assert_refuses(1, "has no metadata log");
+    hosts.copy("data1", "right");
+    hosts.copy(&format!("data2/{METADATA}"), &format!("right/{METADATA}"));
+    hosts.assert_pair_recovers();
+}
+
+#[test]
+fn founder_on_an_empty_reformatted_or_restored_volume_stops_and_the_others_continue() {
+    let hosts = Hosts::new();
+    let [first, _second, _third] = hosts.grown();
+    assert!(first.terminate().success());
+    fs::rename(hosts.data(1), hosts.path("right")).unwrap();
+    hosts.assert_refuses(1, "--standalone");
+    hosts.format_standalone();
+    hosts.assert_refuses(1, "leads a cluster of its own");
+    hosts.copy("alone", "data1");
+    // Each start raises its epoch, until that passes the cluster's.
+    (0..4).for_each(|_| hosts.assert_refuses(1, "restored or wrong volume"));
+    hosts.copy("right", "data1");
+    let _first = hosts.start(1);
+    hosts.create("afterwards", 3);
+}
+
+/// Kills all nodes, damages the first one's volume and starts it first, once for each damage.
+fn assert_voter_rejoins(hosts: &Hosts, mut nodes: [Process; 3]) {
+    nodes[0].freeze();
+    hosts.copy("data1", "older");
+    let metadata = hosts.data(1).join(METADATA);
+    let damages: [&dyn Fn(); 3] = [
+        &|| fs::remove_file(metadata.join("quorum-state")).unwrap(),
+        &|| fs::remove_dir_all(&metadata).unwrap(),
+        &|| hosts.copy("older", "data1"),
+    ];
+    for (round, damage) in damages.iter().enumerate() {
+        drop(nodes);
+        damage();
+        nodes = [1, 2, 3].map(|host| hosts.start(host));
+        (1..=3).for_each(|host| hosts.wait_until_healthy(host));
+        hosts.create(&format!("round{round}"), 3);
+        hosts.ask(1, "topic describe orders");
+    }
+}
+
+#[test]
+fn dynamic_voter_that_lost_its_vote_its_log_or_recent_records_rejoins() {
+    let hosts = Hosts::new();
+    assert_voter_rejoins(&hosts, hosts.grown());
+}
+
+#[test]
+fn static_voter_that_lost_its_vote_its_log_or_recent_records_rejoins_from_a_snapshot() {
+    let hosts = Hosts::new();
+    (1..=3).for_each(|host| hosts.configure(host, BOTH, &[&hosts.static_voters(3), SNAPSHOTS]));
+    let nodes = [1, 2, 3].map(|host| hosts.start(host));
+    (1..=3).for_each(|host| hosts.wait_until_healthy(host));
+    hosts.create("orders", 3);
+    assert_voter_rejoins(&hosts, nodes);
+}
+
+#[test]
+fn voter_runs_neither_twice_nor_without_the_controller_role() {
+    let hosts = Hosts::new();
+    let [_first, _second, third] = hosts.grown();
+    third.kill();
+    hosts.copy("data3", "data4");
+    let third = hosts.start(3);
+    hosts.configure(4, BOTH, &["node.id=3"]);
+    hosts.assert_refuses(4, "already running at 127.0.0.3");
+    third.kill();
+    hosts.configure(3, "broker", &[]);
+    hosts.assert_refuses(3, "process.roles lacks controller");
+    hosts.ask(1, "cluster remove-controller 3");
+    let _third = hosts.start(3);
+    hosts.create("afterwards", 3);
+}
+
+#[test]
+fn container_founds_a_dynamic_quorum_only_after_the_format_that_it_names() {
+    let hosts = Hosts::new();
+    let Ports {
+        clients,
+        controllers,
+    } = hosts.ports;
+    let command = |words| {
+        let mut command = hosts.command(words);
+        let listeners =
+            format!("PLAINTEXT://127.0.0.1:{clients},CONTROLLER://127.0.0.1:{controllers}");
+        command.envs([
+            ("KAFKA_PROCESS_ROLES", BOTH),
+            ("KAFKA_NODE_ID", "1"),
+            ("KAFKA_LOG_DIRS", "data1"),
+            ("KAFKA_LISTENERS", &listeners),
+            ("KAFKA_CONTROLLER_LISTENER_NAMES", "CONTROLLER"),
+            (
+                "KAFKA_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS",
+                &format!("localhost:{controllers}"),
+            ),
+        ]);
+        piped(&mut command, &hosts.data(1));
+        Process::unready(command.spawn().unwrap(), &hosts.data(1), clients)
+    };
+    assert_exits(command("server"), "--from-env");
+    assert_exits(
+        command("storage format --from-env -t x"),
+        "initial controllers are not specified",
+    );
+    let format = command("storage format --from-env -t 5L6g3nShT-eMCtK--X86sw --standalone");
+    assert!(format.wait_for_exit().success());
+    let _node = command("server");
+    hosts.create("orders", 1);
+}
