@@ -32,6 +32,8 @@ mod auto_join;
 #[doc(hidden)]
 pub mod continuity;
 mod empty_voter;
+#[doc(hidden)]
+pub mod first_election;
 mod history;
 mod invariants;
 #[doc(hidden)]

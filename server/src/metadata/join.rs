@@ -26,8 +26,8 @@ use super::{
 use crate::{
     quorum::{
         AutoJoinSettings, LocalState, METADATA_PARTITION_DIR, QUORUM_STATE, Quorum, QuorumSettings,
-        QuorumState, RaftManager, Voters, is_running, metadata_partition, read_committed,
-        stored_topics,
+        QuorumState, RaftManager, Voters, find_founded, is_running, metadata_partition,
+        read_committed, stored_topics,
     },
     storage::{Leadership, PartitionHandle, Storage},
 };
@@ -178,6 +178,12 @@ async fn check_voter<I: Io>(
     // A majority may have removed this voter meanwhile, which only the leader's log tells.
     if !local.is_controller && !has_majority_without(&keys, me.id) {
         return Err(StartError::VoterWithoutRole);
+    }
+    if keys.len() == 1
+        && local.election.epoch == 0
+        && let Some(server) = find_founded(io, quorum).await
+    {
+        return Err(StartError::AlreadyFounded(server));
     }
     if is_running(io, quorum, voter).await {
         let address = format!("{}:{}", voter.endpoint.host, voter.endpoint.port);

@@ -101,6 +101,12 @@ pub enum StartError {
         "this voter is already running at {0}: a copy of a node needs its own node.id and an empty volume"
     )]
     DuplicateVoter(String),
+    /// The node would found a cluster, but this bootstrap server has one with the same id.
+    #[error(
+        "this node is formatted to found a cluster that already runs at {0}: mount its own volume, \
+         or format an empty one with `ottla storage format --no-initial-controllers`"
+    )]
+    AlreadyFounded(String),
     /// A controller's directory is empty, and it is unknown whether its cluster exists.
     #[error(
         "{path} has no meta.properties: is its volume mounted? To found a new cluster, run \

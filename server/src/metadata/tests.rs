@@ -12,7 +12,7 @@ use ottla_core::{
     controller::{Request, Response},
     metadata::{ConfigResource, MetadataDelta, MetadataImage, SupportedVersions},
 };
-use ottla_io::{Clock, Disk, real::RealIo};
+use ottla_io::{Clock, Disk, Listener as _, Net as _, real::RealIo};
 use ottla_wire::{
     Str, Uuid,
     messages::{
@@ -310,7 +310,11 @@ fn no_op_request_completes_while_partitions_are_being_created() {
 fn controller_handles_requests_while_its_node_opens_partitions_at_startup() {
     run(|io, dir| async move {
         let listeners = "listeners=PLAINTEXT://127.0.0.1:9092,CONTROLLER://127.0.0.1:9093";
-        let clustered = [listeners, "controller.listener.names=CONTROLLER"];
+        // The node probes its own address at start-up.
+        let listener = io.net().listen(([127, 0, 0, 1], 0).into()).await;
+        let unused = listener.unwrap().local_addr().unwrap();
+        let voters = format!("controller.quorum.voters=1@{unused}");
+        let clustered = [listeners, "controller.listener.names=CONTROLLER", &voters];
         let node = start(&io, &config(&dir, &clustered)).await;
         let metadata = &node.metadata;
         // Wait until the node has registered itself as a controller.

@@ -6,6 +6,7 @@ use futures_util::future::{Either, select};
 use ottla_client::Peer;
 use ottla_core::quorum::{ElectionState, Input, Output, ReplicaKey, Request};
 use ottla_io::Io;
+use ottla_wire::ErrorCode;
 
 use super::{Leader, Quorum, QuorumState, metadata_partition, wire};
 use crate::{buggify, storage::Leadership};
@@ -15,6 +16,9 @@ const LOG_WAIT: Duration = Duration::from_millis(100);
 
 /// The back-off before retrying a `quorum-state` write on a full disk.
 const FULL_DISK_WAIT: Duration = Duration::from_millis(100);
+
+/// How often a granted pre-vote checks whether the other voters have responded.
+const GRANT_WAIT: Duration = Duration::from_millis(5);
 
 /// Runs until the quorum stops or `quorum-state` cannot be written.
 pub(super) async fn run<I: Io>(quorum: Quorum<I>) {
@@ -130,6 +134,7 @@ impl<I: Io> Quorum<I> {
 
     fn publish_leader(&self, epoch: i32, id: Option<i32>, leadership: Leadership) {
         self.state().members.on_leader_change();
+        self.state().first_election.take_if(|_| id.is_some());
         let new = Leader { epoch, id };
         if *self.shared.leader.borrow() != new {
             tracing::info!(
@@ -221,12 +226,41 @@ impl<I: Io> Quorum<I> {
         }
     }
 
+    /// Whether a pre-vote that was just granted counts.
+    async fn grant_counts(&self) -> bool {
+        let (io, timeout) = (&self.shared.io, self.settings().timing.election);
+        let arrived = io.now().monotonic;
+        loop {
+            let counts = match &mut self.state().first_election {
+                Some(first) => first.counts(io.now().monotonic, arrived, timeout),
+                None => Some(true),
+            };
+            match counts {
+                Some(counts) => return counts,
+                None => io.sleep(GRANT_WAIT).await,
+            }
+        }
+    }
+
     fn send(&self, peer: Peer<I>, to: ReplicaKey, request: Request) {
+        let is_pre_vote = matches!(request, Request::Vote { pre_vote: true, .. });
+        if is_pre_vote && let Some(first) = &mut self.state().first_election {
+            first.on_request(to.id);
+        }
         let quorum = self.clone();
         let call = async move {
             let answer = wire::send_request(&peer, &quorum.shared.settings, to, &request).await;
+            if is_pre_vote && let Some(first) = &mut quorum.state().first_election {
+                first.on_outcome(
+                    to.id,
+                    matches!(answer, Ok((it, ErrorCode::None)) if !it.accepted),
+                );
+            }
             match answer {
                 Ok((answer, code)) => {
+                    if is_pre_vote && answer.accepted && !quorum.grant_counts().await {
+                        return;
+                    }
                     quorum.log_rejection(to.id, code);
                     let (voter, answer) = (to, quorum.screen(&request, answer));
                     quorum.step(Input::Answered {

@@ -52,7 +52,7 @@ use ottla_core::{
     partition::{Ticket, TopicPartition},
     quorum::{
         Election, ElectionResponse, ElectionState, Input, LogEnd, Membership, Output, ReplicaKey,
-        Request, Timing, VoterHistory,
+        Request, Timing, VoterHistory, first_election::FirstElection,
     },
     time::{Instant, Now},
 };
@@ -66,7 +66,7 @@ pub(crate) use self::{
     auto_join::AutoJoinSettings,
     committed_file::read_committed,
     continuity::stored_topics,
-    duplicate::is_running,
+    duplicate::{find_founded, is_running},
     membership::VOTER_WITHOUT_ROLE,
     records::{encode_batch, encode_control, leader_change, quorum_records, voters_records},
     snapshot::{PART_SUFFIX, SnapshotContents, write_snapshot},
@@ -204,6 +204,8 @@ struct State {
     snapshot: Option<SnapshotId>,
     mismatches: Mismatches,
     foreign: Foreign,
+    /// `None` once this node has known a leader.
+    first_election: Option<FirstElection>,
     /// An observer's election state, which is written once its leader is verified.
     unwritten: Option<ElectionState>,
 }
@@ -267,6 +269,7 @@ impl<I: Io> Quorum<I> {
                 mismatches: Mismatches::default(),
                 foreign: Foreign::default(),
                 unwritten: None,
+                first_election: Some(FirstElection::default()),
             }),
             wakeup: Notify::new(),
             leader_unknown: Notify::new(),

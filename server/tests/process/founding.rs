@@ -83,8 +83,8 @@ impl Hosts {
         self.ask(host, "cluster health --wait 60s");
     }
 
-    fn format_standalone(&self) {
-        let words = "storage format -t same -c 1.properties --standalone";
+    fn format_standalone(&self, host: u8) {
+        let words = &format!("storage format -t same -c {host}.properties --standalone");
         assert_ok(&self.command(words).output().unwrap());
     }
 
@@ -156,7 +156,7 @@ impl Hosts {
     /// A dynamic quorum that has grown to three. `alone` is a copy of its founder from before.
     fn grown(&self) -> [Process; 3] {
         (1..=3).for_each(|host| self.configure(host, BOTH, &[]));
-        self.format_standalone();
+        self.format_standalone(1);
         let first = self.start(1);
         self.create("early", 1);
         first.kill();
@@ -290,7 +290,7 @@ fn founder_on_an_empty_reformatted_or_restored_volume_stops_and_the_others_conti
     assert!(first.terminate().success());
     fs::rename(hosts.data(1), hosts.path("right")).unwrap();
     hosts.assert_refuses(1, "--standalone");
-    hosts.format_standalone();
+    hosts.format_standalone(1);
     hosts.assert_refuses(1, "leads a cluster of its own");
     hosts.copy("alone", "data1");
     // Each start raises its epoch, until that passes the cluster's.
@@ -334,6 +334,39 @@ fn static_voter_that_lost_its_vote_its_log_or_recent_records_rejoins_from_a_snap
     (1..=3).for_each(|host| hosts.wait_until_healthy(host));
     hosts.create("orders", 3);
     assert_voter_rejoins(&hosts, nodes);
+}
+
+#[test]
+fn restored_voter_and_lagging_voter_do_not_outvote_the_reachable_complete_one() {
+    let hosts = Hosts::new();
+    let [first, second, third] = hosts.grown();
+    assert!(third.terminate().success());
+    second.freeze();
+    hosts.copy("data2", "older");
+    second.kill();
+    let second = hosts.start(2);
+    let words = format!("topic create later -b {}", first.address());
+    assert!(wait(|| hosts.command(&words).output().is_ok()
+        && (1..=2).any(|it| hosts.data(it).join("later-0").exists())));
+    drop([first, second]);
+    hosts.copy("older", "data2");
+    // The incomplete voters tend to ask first.
+    hosts.configure(1, BOTH, &["controller.quorum.election.timeout.ms=1900"]);
+    let _nodes = [1, 2, 3].map(|host| hosts.start(host));
+    (1..=3).for_each(|host| hosts.wait_until_healthy(host));
+    hosts.ask(3, "topic describe later");
+}
+
+#[test]
+fn second_node_formatted_as_a_founder_refuses_beside_its_bootstrap_server() {
+    let hosts = Hosts::new();
+    for host in [1, 2] {
+        hosts.configure(host, BOTH, &[]);
+        hosts.format_standalone(host);
+    }
+    let _first = hosts.start(1);
+    hosts.wait_until_healthy(1);
+    hosts.assert_refuses(2, "already runs at 127.0.0.1");
 }
 
 #[test]

@@ -183,6 +183,9 @@ fn controller_removes_its_old_disk_only_after_that_voter_has_stopped_fetching() 
     // A new leader has seen no fetch, so the timeout starts again.
     assert!(!is_inactive(2, 20_000, -1));
     assert!(is_inactive(2, 22_001, -1));
+    // The leader's clock steps back, and then ahead. At worst the voter is removed, as in Kafka.
+    assert!(!is_inactive(2, 1_000, 23_000));
+    assert!(is_inactive(2, 900_000, 23_000));
 }
 
 #[test]
