@@ -51,6 +51,7 @@ use crate::{
     client::{Client, ClientConfig, ConnectionKind, Retry, TopicError},
     coordinator::GroupError,
     error::{BrokerError, ConnectError, RequestError},
+    metadata::Broker,
     offsets::PartitionError,
 };
 
@@ -58,12 +59,15 @@ use crate::{
 #[derive(Debug)]
 pub struct Admin<I: Io> {
     pub(crate) client: Client<I>,
+    /// The broker for the requests that any broker can handle; see [`Admin::through`].
+    broker: Option<i32>,
 }
 
 impl<I: Io> Clone for Admin<I> {
     fn clone(&self) -> Self {
         Self {
             client: self.client.clone(),
+            broker: self.broker,
         }
     }
 }
@@ -140,7 +144,23 @@ impl<I: Io> Admin<I> {
     /// Creates an admin client that uses the connections of `client`.
     #[must_use]
     pub fn with_client(client: Client<I>) -> Self {
-        Self { client }
+        Self {
+            client,
+            broker: None,
+        }
+    }
+
+    /// A clone that uses `broker` for every request that any broker can handle. Its reads then come
+    /// from one copy of the metadata. It does not retry after a connection error.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn through(&self, broker: &Broker) -> Self {
+        let client = self.client.clone();
+        client.update_broker_address(broker.id, &broker.host, broker.port.into());
+        Self {
+            client,
+            broker: Some(broker.id),
+        }
     }
 
     /// Closes the connections, which all clones share.
@@ -154,6 +174,12 @@ impl<I: Io> Admin<I> {
         &self,
         build: impl Fn(i16) -> R + Send + Sync,
     ) -> Result<(i16, R::Response), AdminError> {
+        if let Some(broker) = self.broker {
+            let call = self
+                .client
+                .call(broker, ConnectionKind::Main, i16::MAX, &build);
+            return Ok(call.await?);
+        }
         let mut retry = Retry::new(&self.client);
         loop {
             match self.client.call_any(i16::MAX, &build).await {

@@ -312,6 +312,18 @@ impl<I: Io> Admin<I> {
             };
             names.iter().map(entry).collect::<Vec<_>>()
         });
+        if let Some(broker) = self.broker {
+            let request = |_| ottla_wire::messages::MetadataRequest {
+                topics,
+                allow_auto_topic_creation: false,
+                ..Default::default()
+            };
+            let kind = crate::client::ConnectionKind::Main;
+            let (_, response) = self.client.call(broker, kind, i16::MAX, request).await?;
+            // A broker that has just started returns no topics and no brokers.
+            let is_ready = !response.brokers.is_empty();
+            return is_ready.then_some(response).ok_or(RequestError::NotReady);
+        }
         let mut retry = crate::client::Retry::new(&self.client);
         loop {
             match self.client.fetch_metadata(topics.clone(), false).await {

@@ -164,10 +164,15 @@ fn ongoing(topic: &TopicImage, indexes: Option<&[i32]>) -> Option<OngoingTopicRe
 fn start_reassignment<'a>(partition: &'a PartitionImage, replicas: &[i32]) -> Target<'a> {
     let mut target = Target::of(partition);
     // An adding replica that is not in the new target is dropped immediately, unless the partition
-    // may depend on its records.
+    // may depend on its records. One that is kept counts as an original replica from then on,
+    // because Apache Kafka never completes a reassignment that adds and removes the same replica.
+    let is_abandoned = |id: &i32| partition.adding_replicas.contains(id) && !replicas.contains(id);
+    let originals = partition.replicas.len() - partition.adding_replicas.len();
+    let remaining = partition.isr.iter().filter(|id| !is_abandoned(id));
+    let is_degraded = partition.leader().is_none() || remaining.count() < originals;
     let is_needed = |id: &i32| {
         !partition.adding_replicas.contains(id)
-            || partition.is_in_sync(*id)
+            || is_degraded && partition.is_in_sync(*id)
             || partition.eligible_leader_replicas.contains(id)
             || partition.last_known_elr.contains(id)
     };
@@ -187,6 +192,9 @@ fn start_reassignment<'a>(partition: &'a PartitionImage, replicas: &[i32]) -> Ta
     target.adding.sort_unstable();
     target.removing.sort_unstable();
     target.replicas = [replicas, &target.removing].concat();
+    target
+        .isr
+        .retain(|id| replicas.contains(id) || is_needed(id));
     target
 }
 
@@ -224,6 +232,7 @@ mod tests {
     use alloc::{boxed::Box, vec};
 
     use ottla_wire::Uuid;
+    use proptest::{collection, prelude::*, sample::subsequence};
 
     use super::*;
 
@@ -285,6 +294,40 @@ mod tests {
         (lost.leader, lost.isr) = (-1, Box::new([]));
         lost.last_known_elr = Box::new([6]);
         assert!(start_reassignment(&lost, &[4, 5, 7]).replicas.contains(&6));
+    }
+
+    proptest! {
+        #[test]
+        fn cancelling_after_any_new_targets_restores_the_original_replicas(
+            steps in collection::vec((subsequence(vec![5, 4, 3, 2, 1], 1..4), 3..6), 1..5),
+        ) {
+            let mut partition = PartitionImage::held_by(&[1, 2]);
+            for (mut replicas, caught_up) in steps {
+                // Broker 9 never catches up, so no reassignment completes.
+                replicas.push(9);
+                partition = after(&partition, start_reassignment(&partition, &replicas));
+                prop_assert!(partition.is_in_sync(partition.leader) && !partition.recovering);
+                prop_assert!(partition.isr.iter().all(|id| partition.has_replica(*id)));
+                let mut target = Target::of(&partition);
+                if replicas.contains(&caught_up) && !partition.is_in_sync(caught_up) {
+                    target.isr.push(caught_up);
+                }
+                target.election = Election::Preferred;
+                partition = after(&partition, target);
+            }
+            let mut restored = after(&partition, cancellation(&partition).unwrap());
+            restored.replicas.sort_unstable();
+            prop_assert_eq!(&*restored.replicas, [1, 2]);
+        }
+    }
+
+    #[test]
+    fn new_target_keeps_an_in_sync_adding_replica_while_an_original_one_lags() {
+        let before = PartitionImage::held_by(&[1, 2]);
+        let mut moving = after(&before, start_reassignment(&before, &[3, 4]));
+        moving.isr = Box::new([1, 3]);
+        let redirected = after(&moving, start_reassignment(&moving, &[1, 4]));
+        assert_eq!(*redirected.isr, [1, 3]);
     }
 
     #[test]

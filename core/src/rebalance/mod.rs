@@ -12,12 +12,17 @@
 //! Among equal moves the planner prefers the one that spreads a topic, which is only a heuristic.
 //! It counts replicas, and does not know their sizes or traffic.
 
+mod ongoing;
 mod solver;
 #[cfg(test)]
 mod tests;
+#[doc(hidden)]
+pub mod throttle;
 
 use alloc::{collections::BTreeMap, string::String, vec, vec::Vec};
 
+#[doc(hidden)]
+pub use self::ongoing::replan;
 use self::solver::{Item, Solver};
 
 /// What a plan may do with a broker.

@@ -206,7 +206,7 @@ const TOPIC_RISKS: [(&str, &str); 4] = [
     ),
     (
         "has the throttle of a finished reassignment",
-        "remove it with `ottla cluster rebalance --cancel`",
+        "remove it with `ottla cluster rebalance --cancel`, or with `ottla config` if another tool set it",
     ),
 ];
 

@@ -5,20 +5,28 @@
 
 mod execute;
 mod plan;
+mod progress;
+mod removal;
 mod throttle;
+mod view;
 
-use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
+use std::{
+    collections::BTreeSet,
+    io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _},
+};
 
 use clap::Args;
-use ottla_client::admin::Admin;
 use ottla_io::real::RealIo;
 
-use self::plan::{Goal, Plan};
+use self::{
+    execute::Execution,
+    plan::{Goal, Plan},
+    view::View,
+};
 use super::{
     connection::Session,
-    health::{State, Survey},
-    tool::{self, Failure},
-    units, voters,
+    tool::{self, Failure, counted},
+    units,
 };
 
 /// At this rate one fetch response uses up many minutes of the quota, so a lower one is a mistake.
@@ -29,7 +37,7 @@ pub(super) struct RebalanceArgs {
     /// Balance only the partitions of this topic, ignoring all others; may be repeated.
     #[arg(long, short)]
     topic: Vec<String>,
-    /// Cancel all reassignments in progress, and remove the throttle.
+    /// Cancel all reassignments in progress, and remove the throttle of an earlier run.
     #[arg(long, conflicts_with_all = ["topic", "throttle", "dry_run", "json"])]
     cancel: bool,
     #[command(flatten)]
@@ -79,15 +87,24 @@ pub(super) async fn rebalance(
     session: &Session,
     args: &RebalanceArgs,
 ) -> Result<(), Failure> {
-    let admin = session.admin()?;
+    let (view, goal) = (View::read(io, session).await?, Goal::Balance(&args.topic));
+    let mut run = Execution::new(io, session, goal, args.options.throttle);
     if args.cancel {
-        return execute::cancel(&admin, || confirm(args.options.yes)).await;
+        let moves = counted(view.moving.len(), "reassignment");
+        tool::print(&format!("plan: cancel {moves}"))?;
+        confirm(args.options.yes || view.moving.is_empty())?;
+        return run.cancel(&view).await;
     }
-    let plan = Plan::new(io, session, &admin, Goal::Balance(&args.topic)).await?;
-    if !args.options.review(&plan, &[])? {
+    let exists = |name: &&String| view.topics.iter().any(|topic| topic.name == name.as_str());
+    if let Some(name) = args.topic.iter().find(|name| !exists(name)) {
+        return Err(Failure::new(format!("topic {name} does not exist"))
+            .hint("`ottla topic list` shows the topics"));
+    }
+    let plan = Plan::new(&view, goal, &BTreeSet::new())?;
+    let Some(view) = args.options.review(&run, view, &plan, &[]).await? else {
         return Ok(());
-    }
-    execute::run(io, &admin, &plan, args.options.throttle).await?;
+    };
+    run.supervise(async |run| run.converge(view).await).await?;
     tool::print("the replicas and leaders are balanced")
 }
 
@@ -96,97 +113,51 @@ pub(super) async fn decommission(
     session: &Session,
     args: &DecommissionArgs,
 ) -> Result<(), Failure> {
-    let (admin, mut leaving) = (session.admin()?, args.brokers.clone());
+    let mut leaving = args.brokers.clone();
     leaving.sort_unstable();
     leaving.dedup();
-    let plan = Plan::new(io, session, &admin, Goal::Drain(&leaving)).await?;
-    let voters = voters_among(&plan.survey, &leaving)?;
-    let registered = admin.registered_brokers().await?.brokers;
-    let fenced = registered.iter().filter(|it| it.is_fenced);
-    let is_stopped = |id: &i32| leaving.contains(id) && plan.survey.nodes[id].state == State::Down;
-    let stopped: Vec<i32> = fenced.map(|it| it.broker.id).filter(is_stopped).collect();
-    let removals = voters
+    let (view, goal) = (View::read(io, session).await?, Goal::Drain(&leaving));
+    if let Some(id) = leaving
         .iter()
-        .map(|id| format!("remove node {id} from the voter set"));
-    let steps = removals.chain(stopped.iter().map(|id| format!("unregister broker {id}")));
-    if !args.options.review(&plan, &steps.collect::<Vec<_>>())? {
+        .find(|id| !view.survey.nodes.contains_key(id))
+    {
+        return Err(Failure::new(format!("the cluster has no node {id}"))
+            .hint("`ottla cluster health` shows the nodes"));
+    }
+    let plan = Plan::new(&view, goal, &BTreeSet::new())?;
+    let steps = removal::steps(&view, &leaving)?;
+    let run = Execution::new(io, session, goal, args.options.throttle);
+    let Some(view) = args.options.review(&run, view, &plan, &steps).await? else {
         return Ok(());
-    }
-    execute::run(io, &admin, &plan, args.options.throttle).await?;
-    check_empty(&admin, &plan, &leaving).await?;
-    for id in voters {
-        voters::remove(io, &admin, id).await?;
-    }
-    for id in leaving {
-        if stopped.contains(&id) {
-            let unregistered = admin.unregister_broker(id).await;
-            unregistered.map_err(|error| tool::named(&format!("broker {id}"), error))?;
-            tool::print(&format!("broker {id} is unregistered"))?;
-        } else if registered.iter().any(|it| it.broker.id == id) {
-            let next = "stop it, then run this command again to unregister it";
-            tool::print(&format!("broker {id} has no replicas; {next}"))?;
-        } else {
-            tool::print(&format!(
-                "node {id} has no replicas, and is not listed as a broker"
-            ))?;
-        }
-    }
-    Ok(())
-}
-
-/// The leaving nodes that can and must be removed from the voter set.
-fn voters_among(survey: &Survey, leaving: &[i32]) -> Result<Vec<i32>, Failure> {
-    let Some(quorum) = &survey.quorum else {
-        return Ok(Vec::new());
     };
-    let ids = quorum.voters.iter().map(|voter| voter.id);
-    let ids: Vec<i32> = ids.filter(|id| leaving.contains(id)).collect();
-    if ids.is_empty() {
-        return Ok(ids);
-    }
-    if voters::is_static(quorum) {
-        tool::warn(&format!(
-            "node {} stays a voter, because controller.quorum.voters lists it; while it is stopped, \
-             it counts as a failed controller",
-            tool::ids(&ids)
-        ));
-        return Ok(Vec::new());
-    }
-    voters::check_majority(quorum, &ids)?;
-    Ok(ids)
-}
-
-/// Fails if a leaving broker has a partition that was created after the plan.
-async fn check_empty(admin: &Admin<RealIo>, plan: &Plan, leaving: &[i32]) -> Result<(), Failure> {
-    for topic in admin.list_topics().await? {
-        let planned = plan.partition_counts.get(&topic.name).copied().unwrap_or(0);
-        let mut new = topic.partitions.iter().skip(planned);
-        if new.any(|it| it.replicas.iter().any(|id| leaving.contains(id))) {
-            let message = format!(
-                "a leaving broker has new partitions of topic {}",
-                topic.name
-            );
-            return Err(Failure::new(message).hint("run this command again to move them"));
-        }
-    }
-    Ok(())
+    run.supervise(async |run| removal::run(run, view, &leaving).await)
+        .await
 }
 
 impl Options {
-    /// Prints the plan and the `steps` that follow it. Returns whether to run it.
-    fn review(&self, plan: &Plan, steps: &[String]) -> Result<bool, Failure> {
+    /// Prints the plan and the `steps` that follow it. Returns the view to start from, unless the
+    /// plan is only to be shown.
+    async fn review(
+        &self,
+        run: &Execution<'_>,
+        view: View,
+        plan: &Plan,
+        steps: &[String],
+    ) -> Result<Option<View>, Failure> {
+        plan.warn();
         if self.json {
-            return tool::print_json(&plan.to_json()).map(|()| false);
+            return tool::print_json(&plan.to_json()).map(|()| None);
         }
-        plan.print(self.throttle, self.dry_run)?;
+        plan.print(&view, self.throttle, self.dry_run)?;
         for step in steps {
             tool::print(&format!("then: {step}"))?;
         }
-        let has_work = !plan.is_empty() || !steps.is_empty();
-        if has_work && !self.dry_run {
-            confirm(self.yes)?;
+        if self.dry_run || self.yes || plan.is_empty() && steps.is_empty() {
+            return Ok((!self.dry_run).then_some(view));
         }
-        Ok(!self.dry_run)
+        confirm(false)?;
+        // The question may have been open for hours.
+        run.view().await.map(Some)
     }
 }
 

@@ -2,42 +2,32 @@
 //!
 //! A throttle has two parts: each topic's lists of throttled replicas, and the brokers' rates. The
 //! rates are set cluster-wide, which needs no request to a broker that may be down.
-//!
-//! The lists are set before the rates and removed after them. Lists that name replicas therefore
-//! show that the rates belong to a reassignment, also after an interrupted run. A list of `*` is an
-//! operator's permanent throttle, and is never changed.
+//! [`ottla_core::rebalance::throttle`] separates these values from the operator's.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use ottla_client::{
-    ErrorCode, Str,
-    admin::{Admin, ConfigAlteration, ConfigResource, ConfigSource, ResourceType},
+    ErrorCode, Str, TopicPartition,
+    admin::{ConfigAlteration, ConfigResource, ConfigSource, ResourceType},
 };
-use ottla_io::real::RealIo;
+use ottla_core::rebalance::throttle::{ClusterRate, Configs, ReplicaList, SIDES, rate_key};
 
-use super::plan::Move;
+use super::{plan::Move, view::View};
 use crate::cli::tool::{self, Failure};
 
-/// The leader's side, then the follower's.
+/// In the order of [`SIDES`].
 const LIST_KEYS: [&str; 2] = [
     "leader.replication.throttled.replicas",
     "follower.replication.throttled.replicas",
 ];
-const RATE_KEYS: [&str; 2] = [
-    "leader.replication.throttled.rate",
-    "follower.replication.throttled.rate",
-];
 
+type Lists = BTreeMap<Str, [ReplicaList; 2]>;
+
+/// The throttle as it was read. It is read again for each change.
 pub(super) struct Throttle<'a> {
-    admin: &'a Admin<RealIo>,
-    /// The topics and keys of the lists that name replicas.
-    lists: BTreeSet<(Str, &'static str)>,
-    /// The topics and keys of the lists that are `*`.
-    permanent: BTreeSet<(Str, &'static str)>,
-    /// The operator's cluster-wide rates, which are restored at the end.
-    previous_rates: BTreeMap<Str, Str>,
-    /// Whether the cluster-wide rates belong to a reassignment.
-    owns_rates: bool,
+    view: &'a View,
+    lists: Lists,
+    rates: [ClusterRate; 2],
 }
 
 fn cluster() -> ConfigResource {
@@ -47,52 +37,62 @@ fn cluster() -> ConfigResource {
     }
 }
 
+fn alteration(key: &str, value: Option<String>) -> ConfigAlteration {
+    match value {
+        Some(value) => ConfigAlteration::set(key, value),
+        None => ConfigAlteration::delete(key),
+    }
+}
+
 impl<'a> Throttle<'a> {
-    /// Reads the throttle that the cluster has now.
-    pub(super) async fn read(admin: &'a Admin<RealIo>) -> Result<Self, Failure> {
-        let topics = admin.list_topics().await?;
-        let topics: Vec<Str> = topics.into_iter().map(|topic| topic.name).collect();
-        let (mut lists, mut permanent) = (BTreeSet::new(), BTreeSet::new());
-        for (topic, entries) in admin
-            .describe_topic_configs(&topics, &LIST_KEYS.map(Str::from))
-            .await?
-        {
-            for key in LIST_KEYS {
-                let entry = entries.iter().flatten().find(|entry| entry.name == key);
-                match entry
-                    .and_then(|entry| entry.value.as_deref())
-                    .map(str::trim)
-                {
-                    None | Some("") => false,
-                    Some("*") => permanent.insert((topic.clone(), key)),
-                    Some(_) => lists.insert((topic.clone(), key)),
-                };
-            }
+    pub(super) async fn read(view: &'a View) -> Result<Self, Failure> {
+        let topics: Vec<Str> = view.topics.iter().map(|it| it.name.clone()).collect();
+        let keys = LIST_KEYS.map(Str::from);
+        let mut lists = Lists::new();
+        for (topic, entries) in view.admin.describe_topic_configs(&topics, &keys).await? {
+            let entries = match entries {
+                Err(error) if error.code == ErrorCode::UnknownTopicOrPartition => Vec::new(),
+                // This matters only if the topic moves.
+                Err(_) => continue,
+                Ok(entries) => entries,
+            };
+            let list = |key: &str| {
+                let entry = entries.iter().find(|entry| entry.name == key);
+                ReplicaList::parse(entry.and_then(|it| it.value.as_deref()).unwrap_or(""))
+            };
+            lists.insert(topic, LIST_KEYS.map(list));
         }
-        let (owns_rates, keys) = (!lists.is_empty(), RATE_KEYS.map(Str::from));
-        let rates = admin.describe_configs(&cluster(), Some(&keys)).await;
-        let rates = rates.map_err(|error| tool::named("the throttle", error))?;
-        let rates = rates.into_iter().filter(|_| !owns_rates);
-        Ok(Self {
-            admin,
-            lists,
-            permanent,
-            previous_rates: rates.filter_map(|it| Some((it.name, it.value?))).collect(),
-            owns_rates,
-        })
+        let entries = view.admin.describe_configs(&cluster(), None).await;
+        let entries = entries.map_err(|error| tool::named("the throttle", error))?;
+        let configs: Configs = entries
+            .iter()
+            .map(|it| (it.name.to_string(), it.value.as_ref().map(Str::to_string)))
+            .collect();
+        let rates = SIDES.map(|side| ClusterRate::read(side, &configs));
+        Ok(Self { view, lists, rates })
     }
 
-    /// Warns of the operator's rates, which this throttle replaces or cannot replace.
-    pub(super) async fn warn_of_other_rates(&self, brokers: impl Iterator<Item = i32>) {
-        for (key, rate) in &self.previous_rates {
-            tool::warn(&format!(
-                "{key}={rate} is replaced until the moves end; after an interruption, set it again"
-            ));
+    /// Whether a run has set the rates, and none has restored them.
+    pub(super) fn has_rates(&self) -> bool {
+        self.rates.iter().any(ClusterRate::is_replaced)
+    }
+
+    /// Sets the rates. Warns of the operator's rates, which they replace or cannot replace.
+    pub(super) async fn set_rates(&self, rate: u64) -> Result<(), Failure> {
+        let keys = SIDES.map(|side| Str::from(rate_key(side)));
+        for (key, side) in keys.iter().zip(&self.rates) {
+            if let Some(rate) = &side.operators {
+                tool::warn(&format!("{key}={rate} is replaced until the moves end"));
+            }
         }
-        let keys = RATE_KEYS.map(Str::from);
-        for id in brokers {
-            let resource = ConfigResource::broker(id);
-            let entries = self.admin.describe_configs(&resource, Some(&keys)).await;
+        self.alter_rates(Some(rate)).await?;
+        for id in self.view.log_dirs.keys() {
+            let resource = ConfigResource::broker(*id);
+            let entries = self
+                .view
+                .admin
+                .describe_configs(&resource, Some(&keys))
+                .await;
             let entries = entries.into_iter().flatten();
             for entry in entries.filter(|it| it.source == ConfigSource::DynamicBroker) {
                 let key = entry.name;
@@ -101,86 +101,98 @@ impl<'a> Throttle<'a> {
                 ));
             }
         }
+        Ok(())
     }
 
-    /// Throttles the replicas that `moves` copy.
-    pub(super) async fn apply(&mut self, moves: &[Move], rate: u64) -> Result<(), Failure> {
-        let mut lists: BTreeMap<(Str, &'static str), Vec<String>> = BTreeMap::new();
+    /// Lists the replicas that `moves` copy, in place of those of finished moves.
+    pub(super) async fn add(self, moves: &[Move]) -> Result<(), Failure> {
+        let mut lists = self.lists_of_moving(|name| moves.iter().all(|one| one.name != *name));
         for one in moves.iter().filter(|one| one.added().next().is_some()) {
+            let Some([leader, follower]) = lists.get_mut(&one.name.topic) else {
+                let message = format!("cannot read the throttle of topic {}", one.name.topic);
+                return Err(Failure::new(message));
+            };
+            let entry = |id| (one.name.partition, id);
             // Any replica may become the leader during the move.
             let sources = one.from.iter().copied().chain(one.added());
-            let sides = [sources.collect::<Vec<_>>(), one.added().collect()];
-            for (key, brokers) in LIST_KEYS.into_iter().zip(sides) {
-                let entries = brokers
-                    .iter()
-                    .map(|id| format!("{}:{id}", one.name.partition));
-                lists
-                    .entry((one.name.topic.clone(), key))
-                    .or_default()
-                    .extend(entries);
+            leader.own.extend(sources.map(entry));
+            follower.own.extend(one.added().map(entry));
+        }
+        self.alter_lists(&lists).await
+    }
+
+    /// Removes the throttle, except for the moving partitions that `keeps` selects. Returns whether
+    /// this has removed the last of it.
+    pub(super) async fn remove(
+        self,
+        keeps: impl Fn(&TopicPartition) -> bool,
+    ) -> Result<bool, Failure> {
+        let lists = self.lists_of_moving(&keeps);
+        let needs_rates = self.view.moving.keys().any(|name| {
+            let mut sides = lists.get(&name.topic).into_iter().flatten();
+            keeps(name) && sides.any(|list| list.covers(name.partition))
+        });
+        self.alter_lists(&lists).await?;
+        if self.has_rates() && !needs_rates {
+            self.alter_rates(None).await?;
+        }
+        Ok(!needs_rates && (self.has_rates() || lists != self.lists))
+    }
+
+    /// The moving partitions that a run has listed.
+    pub(super) fn listed(&self) -> impl Iterator<Item = &TopicPartition> {
+        self.view.moving.keys().filter(|name| {
+            let sides = self.lists.get(&name.topic).into_iter().flatten();
+            sides
+                .flat_map(|list| &list.own)
+                .any(|(index, _)| *index == name.partition)
+        })
+    }
+
+    /// The lists with the operator's entries, and those of the moves that `keeps` selects.
+    fn lists_of_moving(&self, keeps: impl Fn(&TopicPartition) -> bool) -> Lists {
+        let mut lists = self.lists.clone();
+        for (topic, sides) in &mut lists {
+            for list in sides {
+                list.own.retain(|(index, _)| {
+                    let name = TopicPartition::new(topic.clone(), *index);
+                    self.view.moving.contains_key(&name) && keeps(&name)
+                });
             }
         }
-        if lists.is_empty() {
-            return Ok(());
-        }
-        lists.retain(|list, _| !self.permanent.contains(list));
-        self.lists.extend(lists.keys().cloned());
-        let sets = lists.into_iter();
-        let sets =
-            sets.map(|((topic, key), list)| (topic, ConfigAlteration::set(key, list.join(","))));
-        self.alter_topics(sets).await?;
-        self.owns_rates = true;
-        let sets = RATE_KEYS.map(|key| ConfigAlteration::set(key, rate.to_string()));
-        self.alter_rates(&sets).await
+        lists
     }
 
-    /// Removes the throttle, except for the topics in `moving`. Returns whether there was one.
-    pub(super) async fn remove(&mut self, moving: &BTreeSet<Str>) -> Result<bool, Failure> {
-        let lists = std::mem::take(&mut self.lists).into_iter();
-        let (kept, removed): (BTreeSet<_>, _) =
-            lists.partition(|(topic, _)| moving.contains(topic));
-        self.lists = kept;
-        let removes_rates = self.owns_rates && self.lists.is_empty();
-        if removes_rates {
-            let restored = RATE_KEYS.map(|key| match self.previous_rates.get(key) {
-                Some(rate) => ConfigAlteration::set(key, rate.clone()),
-                None => ConfigAlteration::delete(key),
-            });
-            self.alter_rates(&restored).await?;
-            self.owns_rates = false;
-        }
-        let has_changed = removes_rates || !removed.is_empty();
-        let deletes = removed.into_iter();
-        let deletes = deletes.map(|(topic, key)| (topic, ConfigAlteration::delete(key)));
-        self.alter_topics(deletes).await?;
-        Ok(has_changed)
-    }
-
-    async fn alter_rates(&self, alterations: &[ConfigAlteration]) -> Result<(), Failure> {
+    async fn alter_rates(&self, rate: Option<u64>) -> Result<(), Failure> {
+        let changes = self.rates.iter().flat_map(|side| side.change(rate));
+        let changes: Vec<_> = changes
+            .map(|(key, value)| alteration(&key, value))
+            .collect();
         let altered = self
+            .view
             .admin
-            .alter_configs(&cluster(), alterations, false)
+            .alter_configs(&cluster(), &changes, false)
             .await;
         altered.map_err(|error| tool::named("the throttle", error))
     }
 
-    async fn alter_topics(
-        &self,
-        alterations: impl Iterator<Item = (Str, ConfigAlteration)>,
-    ) -> Result<(), Failure> {
-        let mut by_topic: BTreeMap<Str, Vec<ConfigAlteration>> = BTreeMap::new();
-        for (topic, alteration) in alterations {
-            by_topic.entry(topic).or_default().push(alteration);
+    async fn alter_lists(&self, lists: &Lists) -> Result<(), Failure> {
+        let mut changes: BTreeMap<Str, Vec<ConfigAlteration>> = BTreeMap::new();
+        for ((topic, after), before) in lists.iter().zip(self.lists.values()) {
+            for ((key, after), before) in LIST_KEYS.into_iter().zip(after).zip(before) {
+                if after.value() != before.value() {
+                    let change = alteration(key, after.value());
+                    changes.entry(topic.clone()).or_default().push(change);
+                }
+            }
         }
-        for (topic, result) in self.admin.alter_topic_configs(&by_topic).await? {
+        for (topic, result) in self.view.admin.alter_topic_configs(&changes).await? {
             // A topic may be deleted at any time.
             if let Err(error) = result
                 && error.code != ErrorCode::UnknownTopicOrPartition
             {
-                return Err(tool::named(
-                    &format!("the throttle of topic {topic}"),
-                    error.into(),
-                ));
+                let what = format!("the throttle of topic {topic}");
+                return Err(tool::named(&what, error.into()));
             }
         }
         Ok(())
