@@ -33,6 +33,9 @@ const PARTITIONS_PER_REQUEST: usize = 1_000;
 /// The most waves beyond those of the first plan. It ends a run that other clients keep undoing.
 const EXTRA_WAVES_MAX: usize = 20;
 
+/// How often a run plans again after a wave failed to start, as it does if a broker has just died.
+const START_RETRIES_MAX: usize = 3;
+
 /// How often the whole cluster is read during a wave.
 const VIEW_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -106,14 +109,19 @@ impl<'a> Execution<'a> {
     pub(super) async fn converge(&mut self, mut view: View) -> Result<View, Failure> {
         let mut plan = Plan::new(&view, self.goal, &self.own)?;
         let mut waves = 0..plan.moves.len().div_ceil(WAVE) + EXTRA_WAVES_MAX;
-        let mut done = Amount::default();
+        let (mut done, mut retries) = (Amount::default(), 0..START_RETRIES_MAX);
         while !plan.moves.is_empty() {
             if waves.next().is_none() {
                 return Err(Failure::new("the cluster changes faster than its replicas move")
                     .hint("run this command again; cordoned.log.dirs keeps new partitions off a broker"));
             }
             let (wave, later) = plan.moves.split_at(plan.moves.len().min(WAVE));
-            self.start(&view, wave, &plan.moves).await?;
+            if let Err(failure) = self.start(&view, wave, &plan.moves).await {
+                retries.next().ok_or(failure)?;
+                view = self.view().await?;
+                plan = Plan::new(&view, self.goal, &self.own)?;
+                continue;
+            }
             let progress = Progress::new(self.io.now().monotonic, done, wave, &plan.moves);
             view = self.wait(view, wave, progress).await?;
             done = done.plus(
@@ -152,8 +160,8 @@ impl<'a> Execution<'a> {
             // A rate that the operator sets during the run also holds for the later waves.
             let is_set = self.has_set_rates && throttle.has_rates();
             if !is_set && wave.iter().any(|one| one.added().next().is_some()) {
-                self.has_set_rates = true;
                 throttle.set_rates(rate).await?;
+                self.has_set_rates = true;
             }
             throttle.add(wave).await?;
         } else {
@@ -199,8 +207,12 @@ impl<'a> Execution<'a> {
                 () = self.io.sleep(VIEW_INTERVAL) => {}
                 () = poll => {}
             }
-            view = self.view().await?;
-            check_targets(&view, wave)?;
+            // A busy broker may not yet have applied the end of a move.
+            let attempt = async || {
+                let view = self.view().await?;
+                check_targets(&view, wave).map(|()| view)
+            };
+            view = retry(self.io, VIEW_INTERVAL, attempt).await?;
             let now = self.io.now().monotonic;
             if !is_blocked(&view, wave) {
                 unblocked_at = now;

@@ -87,7 +87,7 @@ pub(super) async fn rebalance(
     session: &Session,
     args: &RebalanceArgs,
 ) -> Result<(), Failure> {
-    let (view, goal) = (View::read(io, session).await?, Goal::Balance(&args.topic));
+    let (view, goal) = (View::first(io, session).await?, Goal::Balance(&args.topic));
     let mut run = Execution::new(io, session, goal, args.options.throttle);
     if args.cancel {
         let moves = counted(view.moving.len(), "reassignment");
@@ -116,7 +116,7 @@ pub(super) async fn decommission(
     let mut leaving = args.brokers.clone();
     leaving.sort_unstable();
     leaving.dedup();
-    let (view, goal) = (View::read(io, session).await?, Goal::Drain(&leaving));
+    let (view, goal) = (View::first(io, session).await?, Goal::Drain(&leaving));
     if let Some(id) = leaving
         .iter()
         .find(|id| !view.survey.nodes.contains_key(id))

@@ -135,6 +135,11 @@ impl<'a> Throttle<'a> {
         self.alter_lists(&lists).await?;
         if self.has_rates() && !needs_rates {
             self.alter_rates(None).await?;
+            for (side, rate) in SIDES.into_iter().zip(&self.rates) {
+                if let Some(rate) = &rate.operators {
+                    tool::print(&format!("your {}={rate} is in effect", rate_key(side)))?;
+                }
+            }
         }
         Ok(!needs_rates && (self.has_rates() || lists != self.lists))
     }

@@ -30,6 +30,9 @@ const CATCH_UP_POLLS: usize = 8;
 /// How long a broker may take to apply metadata that it has replicated. It is usually milliseconds.
 const APPLY_ALLOWANCE: Duration = Duration::from_millis(500);
 
+/// How long the quorum may take to replace a leader that has just stopped.
+const ELECTION_ALLOWANCE: Duration = Duration::from_secs(5);
+
 const DOWN: &str = "down or fenced";
 
 pub(super) struct View {
@@ -63,6 +66,15 @@ pub(super) async fn retry<T>(
 }
 
 impl View {
+    /// The first view of a command. It waits for an election, but not for an unreachable cluster.
+    pub(super) async fn first(io: &RealIo, session: &Session) -> Result<Self, Failure> {
+        session.probing_admin()?.registered_brokers().await?;
+        retry(io, ELECTION_ALLOWANCE, async || {
+            Self::read(io, session).await
+        })
+        .await
+    }
+
     pub(super) async fn read(io: &RealIo, session: &Session) -> Result<Self, Failure> {
         let probing = session.probing_admin()?;
         let (source, committed) = current_broker(io, &probing).await?;
