@@ -35,9 +35,9 @@ use crate::{
 use clocks::Clocks;
 
 const USAGE: &str = "usage: cargo xtask interop [--against ADDRESS | --install] [--full | SUITE...]
-suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, takeover, security, authorization, secure-takeover, compaction, transactions, groups, group-errors, monitoring, console, dev-examples, dev-faults, kills, power-loss, picture, loader, hadoop, lake, tiered";
+suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, procedures, rebalance, takeover, security, authorization, secure-takeover, compaction, transactions, groups, group-errors, monitoring, console, dev-examples, dev-faults, kills, power-loss, picture, loader, hadoop, lake, tiered";
 
-const SUITES: [&str; 30] = [
+const SUITES: [&str; 32] = [
     "python",
     "franz",
     "sarama",
@@ -51,6 +51,8 @@ const SUITES: [&str; 30] = [
     KAFKA_DIR,
     CONFIGS,
     CLUSTER,
+    PROCEDURES,
+    REBALANCE,
     TAKEOVER,
     SECURITY,
     AUTHORIZATION,
@@ -71,7 +73,7 @@ const SUITES: [&str; 30] = [
 ];
 
 /// The suites that run only with `--full` or by name. CI has no time for them.
-const SLOW: [&str; 20] = [
+const SLOW: [&str; 22] = [
     TIERED,
     POWER_LOSS,
     DEV_FAULTS,
@@ -91,6 +93,8 @@ const SLOW: [&str; 20] = [
     KILLS,
     PICTURE,
     CLUSTER,
+    PROCEDURES,
+    REBALANCE,
     CONFIGS,
 ];
 
@@ -117,6 +121,10 @@ const CONFIGS: &str = "configs";
 const QUICKSTART: &str = "quickstart";
 /// Runs Kafka's scripts against three nodes under steady load.
 const CLUSTER: &str = "cluster";
+/// Runs docs/operations.md under load, with a network namespace for each node.
+const PROCEDURES: &str = "procedures";
+/// Changes the cluster during `ottla cluster rebalance` and `decommission`.
+const REBALANCE: &str = "rebalance";
 /// Migrates an Apache Kafka cluster to Ottla, node by node.
 const TAKEOVER: &str = "takeover";
 /// Runs clients and Kafka's tools with TLS and SASL, and the commands of docs/security.md.
@@ -144,7 +152,7 @@ const DEV_FAULTS: &str = "dev-faults";
 /// Tiers a topic of three nodes to SeaweedFS, and replaces a node. It needs `micromamba`.
 const TIERED: &str = "tiered";
 /// The suites that start their own nodes. They take the binary and a directory.
-const WITH_OWN_NODES: [&str; 16] = [
+const WITH_OWN_NODES: [&str; 18] = [
     TIERED,
     DEV_EXAMPLES,
     DEV_FAULTS,
@@ -157,6 +165,8 @@ const WITH_OWN_NODES: [&str; 16] = [
     KAFKA_DIR,
     CONFIGS,
     CLUSTER,
+    PROCEDURES,
+    REBALANCE,
     TAKEOVER,
     SECURITY,
     AUTHORIZATION,
@@ -165,7 +175,7 @@ const WITH_OWN_NODES: [&str; 16] = [
 const GO_PROGRAMS: &str =
     "./franz ./sarama ./secured ./copier ./commits ./member ./groups ./writer";
 /// The suites that need Python packages.
-const WITH_PACKAGES: [&str; 15] = [
+const WITH_PACKAGES: [&str; 17] = [
     TIERED,
     LAKE,
     DEV_EXAMPLES,
@@ -177,6 +187,8 @@ const WITH_PACKAGES: [&str; 15] = [
     COMPACTION,
     "python",
     CLUSTER,
+    PROCEDURES,
+    REBALANCE,
     TAKEOVER,
     HADOOP,
     SECURITY,

@@ -14,8 +14,6 @@ import socket
 import subprocess
 import sys
 
-from operations import Nodes
-
 BOOTSTRAP, ALL = sys.argv[1], len(sys.argv) > 2
 HERE = pathlib.Path(__file__).absolute().parent.parent
 ROOT = HERE.parent.parent
@@ -173,7 +171,6 @@ PAGES = {
     "README.md": [broker, tools, None, simulator],
     "docs/quickstart.md": [*CLIENTS, hdfs, load, spark],
     "docs/loading.md": [load, spark, spark, None],
-    "docs/operations.md": Nodes(PLACE, going).snippets(),
     # The bug that is planted on this page is planted by hand.
     "docs/simulation.md": [simulator, None, application],
     # The first is a workflow for GitHub.
