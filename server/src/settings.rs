@@ -194,6 +194,9 @@ fn storage(config: &BrokerConfig, layers: &Layers<'_>) -> StorageSettings {
         cluster_id: config.cluster_id.clone(),
         recovery_threads_per_data_dir: config.get_usize("num.recovery.threads.per.data.dir").max(1),
         checkpoint_interval: config.get_ms("log.flush.offset.checkpoint.interval.ms"),
+        high_watermark_interval: config
+            .get_ms("replica.high.watermark.checkpoint.interval.ms")
+            .max(std::time::Duration::from_millis(1)),
         delete_delay: config.get_ms("log.segment.delete.delay.ms"),
         default_config: partition_config(layers, &Entries::new()),
         metadata_config,

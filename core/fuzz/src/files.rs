@@ -92,6 +92,10 @@ fn summary_file(data: &[u8]) {
     let summaries = summary::parse(data);
     let file = summary::format(&summaries);
     assert_eq!(summary::parse(&file), summaries);
+    let owner = summary::Owner::default();
+    _ = summary::SegmentSummary::parse_all(data, owner);
+    _ = ottla_core::log::missing::Gap::parse_all(data, owner);
+    _ = ottla_core::log::confirmed::parse(data);
 }
 
 /// On an undamaged segment, reading one batch at a time returns the same bytes as one large read.

@@ -27,6 +27,8 @@ pub enum FileName {
     PartitionMetadata,
     /// Summaries of the sealed segments ([`super::summary`]). Kafka has no such file.
     Summaries,
+    /// The ranges of records that the log has lost. Kafka has no such file.
+    MissingRecords,
 }
 
 /// A suffix that marks a file as being in transition.
@@ -52,7 +54,10 @@ impl FileName {
             | Self::TimeIndex(base)
             | Self::TxnIndex(base)
             | Self::ProducerSnapshot(base) => Some(base),
-            Self::LeaderEpochCheckpoint | Self::PartitionMetadata | Self::Summaries => None,
+            Self::LeaderEpochCheckpoint
+            | Self::PartitionMetadata
+            | Self::Summaries
+            | Self::MissingRecords => None,
         }
     }
 
@@ -72,6 +77,7 @@ impl FileName {
             "leader-epoch-checkpoint" => Self::LeaderEpochCheckpoint,
             "partition.metadata" => Self::PartitionMetadata,
             "ottla-segments" => Self::Summaries,
+            "ottla-missing-records" => Self::MissingRecords,
             _ => {
                 let (digits, extension) = name.split_once('.')?;
                 if digits.len() != 20 || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
@@ -109,6 +115,7 @@ impl fmt::Display for FileName {
             Self::LeaderEpochCheckpoint => f.write_str("leader-epoch-checkpoint"),
             Self::PartitionMetadata => f.write_str("partition.metadata"),
             Self::Summaries => f.write_str("ottla-segments"),
+            Self::MissingRecords => f.write_str("ottla-missing-records"),
         }
     }
 }
@@ -147,6 +154,7 @@ mod tests {
             (FileName::LeaderEpochCheckpoint, "leader-epoch-checkpoint"),
             (FileName::PartitionMetadata, "partition.metadata"),
             (FileName::Summaries, "ottla-segments"),
+            (FileName::MissingRecords, "ottla-missing-records"),
         ];
         for (file, name) in names {
             assert_eq!(file.to_string(), name);

@@ -13,11 +13,17 @@ mod append;
 pub mod checkpoint;
 pub mod cleaner;
 mod config;
+#[doc(hidden)]
+pub mod confirmed;
+#[doc(hidden)]
+pub mod derived;
 mod effect;
 pub mod epochs;
 mod files;
 pub mod find;
 pub mod index;
+#[doc(hidden)]
+pub mod missing;
 pub mod moving;
 mod producers;
 pub mod read;
@@ -44,6 +50,7 @@ pub use config::{LogConfig, TimestampType};
 pub use effect::Effect;
 pub use files::{FileName, FileSuffix};
 pub use find::{TimeAnswer, TimePlan, TimeTarget};
+pub use missing::MissingRecords;
 pub use producers::{BatchMetadata, CompletedTxn, ProducerEntry, ProducerError, Producers};
 pub use read::{AbortedPlan, OffsetOutOfRange, ReadPlan, Start};
 pub use recovery::{Cut, Listed, Recovered, Recovery, RecoveryError, RecoveryInput, Step};
@@ -96,10 +103,13 @@ pub struct Log {
     seed: u64,
     /// Bytes of all segments but the active one.
     sealed_bytes: u64,
-    /// The number of entries in the summary file.
+    /// The number of sealed segments in the summary file.
     summaries: u64,
-    /// Whether a sealed segment lacks a summary.
+    /// Whether the summary file differs from the sealed segments.
     summaries_missing: bool,
+    owner: summary::Owner,
+    /// Where records are missing, lowest first.
+    gaps: Vec<missing::Gap>,
     cleaned: cleaner::Progress,
 }
 
@@ -133,6 +143,8 @@ impl Log {
             sealed_bytes: 0,
             summaries: 0,
             summaries_missing: false,
+            owner: summary::Owner::default(),
+            gaps: Vec::new(),
             cleaned: cleaner::Progress::default(),
         }
     }

@@ -265,6 +265,11 @@ impl Producers {
         }
     }
 
+    /// Whether a known producer has ended a transaction.
+    pub(super) fn has_seen_markers(&self) -> bool {
+        self.entries.values().any(|it| it.coordinator_epoch >= 0)
+    }
+
     /// All producers, by id.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (i64, &ProducerEntry)> {
         self.entries.iter().map(|(&id, entry)| (id, entry))

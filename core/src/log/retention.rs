@@ -5,12 +5,7 @@
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
-use super::{
-    Effect, FileName, Log, Segment,
-    append::Undo,
-    roll,
-    summary::{self, Summary},
-};
+use super::{Effect, FileName, Log, Segment, append::Undo, roll};
 use crate::{
     marks,
     time::{Duration, Timestamp},
@@ -119,6 +114,10 @@ impl Log {
             count += 1;
             bytes += segment.size;
         }
+        if count > 0 || self.summaries_missing {
+            // A summary without its segment would look like a loss.
+            out.push(self.replace_summaries(&self.sealed_summaries()[count..]));
+        }
         self.delete_oldest(count, out);
         self.delete_snapshots_within_sealed(out);
         if rolled {
@@ -195,21 +194,11 @@ impl Log {
             self.sync_txn_index_entry(out);
             self.push_snapshot(self.log_end, out);
         }
-        if core::mem::take(&mut self.summaries_missing) {
-            out.push(self.all_summaries());
+        match self.summaries_missing {
+            true => out.push(self.replace_summaries(&self.sealed_summaries())),
+            false => self.push_active_summary(out),
         }
         out.push(Effect::SyncDir);
-    }
-
-    /// Rewrites the summary file.
-    fn all_summaries(&mut self) -> Effect {
-        let sealed = self.segments.iter().rev().skip(1).rev();
-        let summaries: Vec<Summary> = sealed.map(Summary::of).collect();
-        self.summaries = summaries.len() as u64;
-        Effect::Replace {
-            file: FileName::Summaries,
-            contents: summary::format(&summaries).into(),
-        }
     }
 
     fn is_too_old(

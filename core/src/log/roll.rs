@@ -6,11 +6,9 @@
 
 use alloc::vec::Vec;
 
-use bytes::Bytes;
-
-use super::{Effect, FileName, Log, Segment, snapshot, summary::Summary};
+use super::{Effect, FileName, Log, Segment, snapshot};
 use crate::{
-    limits::{self, SEGMENT_SUMMARY_BYTES, TXN_INDEX_ENTRY_BYTES},
+    limits::{self, TXN_INDEX_ENTRY_BYTES},
     marks,
     random::SplitMix,
     time::Timestamp,
@@ -141,6 +139,7 @@ impl Log {
         // Group commit syncs the log file itself.
         out.extend(sync_segment(self.active()).skip(1));
         self.sync_txn_index_entry(out);
+        self.push_active_summary(out);
         self.push_snapshot(offset, out);
         out.push(Effect::SyncDir);
         Some(offset)
@@ -186,27 +185,6 @@ impl Log {
                 at,
                 pieces,
             });
-        }
-    }
-
-    /// Appends the summary of the segment being sealed. It is not synced.
-    fn push_summary(&mut self, out: &mut Vec<Effect>) {
-        let entry = Summary::of(self.active()).encode();
-        out.push(Effect::Write {
-            file: FileName::Summaries,
-            at: self.summaries * SEGMENT_SUMMARY_BYTES as u64,
-            pieces: alloc::vec![Bytes::copy_from_slice(&entry)],
-        });
-        self.summaries += 1;
-    }
-
-    /// Durably truncates the summary file to `count` entries, because the segments of later entries
-    /// may be rewritten.
-    pub(super) fn truncate_summaries(&mut self, count: u64, out: &mut Vec<Effect>) {
-        if count < self.summaries {
-            let (file, len) = (FileName::Summaries, count * SEGMENT_SUMMARY_BYTES as u64);
-            out.extend([Effect::Truncate { file, len }, Effect::Sync(file)]);
-            self.summaries = count;
         }
     }
 

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     batch::{self, BatchHeader},
-    limits::{SCAN_CHUNK_BYTES, SEGMENT_OFFSETS_MAX},
+    limits::{BATCH_HEADER_BYTES, SCAN_CHUNK_BYTES, SEGMENT_OFFSETS_MAX},
 };
 
 /// A read for the driver to execute. It returns exactly `len` bytes unless the file ends earlier.
@@ -145,6 +145,24 @@ impl Scan {
             bytes,
             position,
         }
+    }
+
+    /// Whether the damage just reported is a file that was cut short. A corrupt length field looks
+    /// the same, except that the next batch follows.
+    pub(super) fn ends_inside_batch(&self, reason: Damage) -> bool {
+        let Damage::Torn { left, .. } = reason else {
+            return false;
+        };
+        let rest = self
+            .chunk
+            .get((self.at - self.chunk_at) as usize..)
+            .unwrap_or_default();
+        let Ok((header, _)) = header_at(rest) else {
+            return true;
+        };
+        let next = (header.last_offset() + 1).to_be_bytes();
+        let is_next = |bytes: &[u8]| bytes.starts_with(&next) && header_at(bytes).is_ok();
+        left <= self.chunk_bytes as u64 && !rest.windows(BATCH_HEADER_BYTES).any(is_next)
     }
 
     fn need(&mut self, len: usize, left: u64) -> Scanned {

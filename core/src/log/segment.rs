@@ -7,7 +7,12 @@ use alloc::vec::Vec;
 
 use super::{
     FileName,
-    index::{Entry as _, Lookup, Tail, offset::OffsetEntry, time::TimeEntry, txn::AbortedTxn},
+    index::{
+        Entry as _, Lookup, Tail,
+        offset::OffsetEntry,
+        time::TimeEntry,
+        txn::{self, AbortedTxn},
+    },
     read::Start,
 };
 use crate::{limits::TXN_INDEX_ENTRY_BYTES, time::Timestamp};
@@ -34,6 +39,8 @@ pub struct Segment {
     /// The number of transaction index entries. `aborted` caches those of the active segment.
     pub(super) aborted_count: u64,
     pub(super) aborted: Vec<AbortedTxn>,
+    /// The checksum of all transaction index entries.
+    pub(super) aborted_sum: u32,
 }
 
 /// A segment's state before an append, for rollback.
@@ -68,6 +75,7 @@ impl Segment {
             times: Tail::new(),
             aborted_count: 0,
             aborted: Vec::new(),
+            aborted_sum: 0,
         }
     }
 
@@ -151,8 +159,9 @@ impl Segment {
         self.offsets.undo_to(saved.offsets);
         self.times.undo_to(saved.times);
         let undone = self.aborted_count - saved.aborted;
-        self.aborted
-            .truncate(self.aborted.len().saturating_sub(undone as usize));
+        let kept = self.aborted.len().saturating_sub(undone as usize);
+        self.aborted_sum ^= txn::checksum(&self.aborted[kept..]);
+        self.aborted.truncate(kept);
         self.aborted_count = saved.aborted;
         self.lengths()
     }
@@ -231,6 +240,20 @@ impl Segment {
     pub(super) fn push_aborted(&mut self, entry: AbortedTxn) {
         self.aborted.push(entry);
         self.aborted_count += 1;
+        self.aborted_sum ^= txn::checksum(&[entry]);
+    }
+
+    /// Replaces all transaction index entries.
+    pub(super) fn set_aborted(&mut self, entries: Vec<AbortedTxn>) {
+        (self.aborted_count, self.aborted_sum) = (entries.len() as u64, txn::checksum(&entries));
+        self.aborted = entries;
+    }
+
+    /// Whether a scan from the last offset index entry passes the largest timestamp.
+    pub(super) fn has_largest_in_tail(&self) -> bool {
+        self.offsets
+            .last()
+            .is_none_or(|last| last.offset <= self.largest.offset)
     }
 
     /// Evicts cached index entries below `written`. Only the first `times` time index entries may

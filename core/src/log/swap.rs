@@ -10,11 +10,12 @@
 //! | delete the old segments | completes the swap |
 //! | rename each log into place, in ascending order | completes the swap |
 //! | rename the indexes into place | completes the swap |
+//! | rewrite the summaries | checks the indexes against the segments |
 
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::{Effect, FileName, Log, Segment, cleaner::CompactionConfig};
+use super::{Effect, FileName, Log, Segment, cleaner::CompactionConfig, summary::SegmentSummary};
 
 /// New segments, whose files are durable under `.cleaned` names, and the offsets that they replace.
 #[derive(Clone, Debug)]
@@ -64,8 +65,6 @@ impl Log {
             Effect::Sync(summaries),
             Effect::SyncDir
         ];
-        (self.summaries, self.summaries_missing) = (0, true);
-        self.undo.iter_mut().for_each(|undo| undo.summaries = 0);
         let (first, later) = swap.segments.split_first()?;
         let mark = |segment: &Segment| segment.existing_files().rev().map(Effect::MarkAsSwap);
         if !later.is_empty() {
@@ -75,12 +74,20 @@ impl Log {
         // A replay from an earlier snapshot could wait for a marker that is now gone.
         let snapshots = self.snapshots.range(..swap.replaced.end);
         let snapshots = snapshots.map(|offset| FileName::ProducerSnapshot(*offset));
-        let old = self.segments.range(replaced).flat_map(Segment::files);
+        let old = self
+            .segments
+            .range(replaced.clone())
+            .flat_map(Segment::files);
         steps.extend([
             Effect::Delete(snapshots.chain(old).collect()),
             Effect::SyncDir,
         ]);
         super::recovery::unmark_swaps(swap.files(), &mut steps);
+        let mut sealed = self.sealed_summaries();
+        sealed.splice(replaced, swap.segments.iter().map(SegmentSummary::of));
+        steps.push(self.replace_summaries(&sealed));
+        // The swap may yet be abandoned.
+        self.summaries_missing = true;
         Some(Effect::Swap(steps))
     }
 

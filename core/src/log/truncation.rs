@@ -107,6 +107,7 @@ impl Log {
         ) = (offset, offset, offset, 0);
         self.producers = Producers::default();
         self.undo.clear();
+        self.forget_missing_from(i64::MIN, out);
         self.recent.clear();
         if self.epochs.truncate_from_end(i64::MIN) {
             out.push(self.epochs_effect());
@@ -223,10 +224,9 @@ impl Truncation {
             let len = segment.aborted_count * TXN_INDEX_ENTRY_BYTES as u64;
             return read_all(FileName::TxnIndex(segment.base), len);
         }
-        segment
-            .aborted
-            .retain(|entry| entry.last_offset < self.offset);
-        segment.aborted_count = segment.aborted.len() as u64;
+        let mut aborted = core::mem::take(&mut segment.aborted);
+        aborted.retain(|entry| entry.last_offset < self.offset);
+        segment.set_aborted(aborted);
         let start = segment
             .offsets
             .last()
@@ -242,6 +242,13 @@ impl Truncation {
     /// Removes everything from `position` on, including later segments.
     fn truncate_at(&self, log: &mut Log, position: u64, out: &mut Vec<Effect>) {
         let at = log.segment_at(self.offset);
+        // A sealed segment may become active again and regrow to the same lengths.
+        let kept = log
+            .summaries
+            .saturating_sub((log.segments.len() - 1 - at) as u64);
+        // The active segment may have an entry too.
+        log.summaries += 1;
+        log.truncate_summaries(kept, out);
         let later = log.snapshots.split_off(&(self.offset + 1));
         let mut files: Vec<_> = later.into_iter().map(FileName::ProducerSnapshot).collect();
         // Delete newest first and sync after each deletion. A power loss may keep any subset of
@@ -253,9 +260,6 @@ impl Truncation {
         if !files.is_empty() {
             out.extend([Effect::Delete(files), Effect::SyncDir]);
         }
-        // A sealed segment may become active again and regrow to the same lengths.
-        log.truncate_summaries(0, out);
-        log.summaries_missing = log.segments.len() > 1;
         let segment = log.active_mut();
         segment.size = position;
         segment.since_index = 0;
@@ -277,6 +281,7 @@ impl Truncation {
         log.written = self.offset;
         log.log_start = log.log_start.min(self.offset);
         log.recent.clear();
+        log.forget_missing_from(self.offset, out);
         if log.epochs.truncate_from_end(self.offset) {
             out.push(log.epochs_effect());
         }

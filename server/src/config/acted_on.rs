@@ -178,6 +178,7 @@ const ACTED_ON: &[&str] = &[
     "replica.fetch.min.bytes",
     "replica.fetch.response.max.bytes",
     "replica.fetch.wait.max.ms",
+    "replica.high.watermark.checkpoint.interval.ms",
     "replica.lag.time.max.ms",
     "replica.selector.class",
     "security.inter.broker.protocol",

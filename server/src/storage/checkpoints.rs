@@ -3,17 +3,23 @@
 
 use std::{
     io::{self, ErrorKind},
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, Weak, atomic::Ordering},
 };
 
 use ottla_core::{
-    log::checkpoint::{self, Offsets},
+    log::{
+        checkpoint::{self, Offsets},
+        confirmed::{self, CONFIRMED_FILE, Confirmed, ConfirmedOffsets},
+    },
     partition::TopicPartition,
     replica::{CheckpointedState, Input},
 };
 use ottla_io::{Disk, Io};
 
-use super::{OpenError, directory::Directory, hosted_partition::HostedPartition};
+use super::{
+    OpenError, Shared, directory::Directory, hosted_partition::HostedPartition,
+    partition_dirs::METADATA_TOPIC,
+};
 
 const RECOVERY_POINT: &str = "recovery-point-offset-checkpoint";
 const LOG_START: &str = "log-start-offset-checkpoint";
@@ -29,6 +35,7 @@ pub(super) struct Checkpoints {
     log_starts: Offsets,
     high_watermarks: Offsets,
     first_dirty_offsets: Offsets,
+    pub(super) confirmed: Arc<ConfirmedOffsets>,
 }
 
 /// The checkpoint files that a write covers.
@@ -36,6 +43,7 @@ pub(super) struct Checkpoints {
 pub(super) enum CheckpointFiles {
     All,
     RecoveryPoints,
+    HighWatermarks,
 }
 
 impl Checkpoints {
@@ -74,11 +82,50 @@ impl<I: Io> Directory<I> {
         self.has_cleaner_checkpoint
             .store(!first_dirty_offsets.is_empty(), Ordering::Relaxed);
         Ok(Checkpoints {
+            confirmed: Arc::new(self.read_confirmed(io).await?),
             first_dirty_offsets,
             recovery_points: self.read_offsets(io, RECOVERY_POINT).await?,
             log_starts: self.read_offsets(io, LOG_START).await?,
             high_watermarks: self.read_offsets(io, HIGH_WATERMARK).await?,
         })
+    }
+
+    async fn read_confirmed(&self, io: &I) -> Result<ConfirmedOffsets, OpenError> {
+        let path = self.path.join(CONFIRMED_FILE);
+        let offsets = match io.disk().read(&path).await {
+            Ok(contents) => confirmed::parse(&contents),
+            Err(error) if error.kind() == ErrorKind::NotFound => Some(ConfirmedOffsets::new()),
+            Err(source) => return Err(OpenError::Io { path, source }),
+        };
+        self.confirmed.lock().await.clone_from(&offsets);
+        Ok(offsets.unwrap_or_default())
+    }
+
+    /// Writes `ottla-offsets` if an entry has changed.
+    async fn write_confirmed(
+        &self,
+        io: &I,
+        log_states: &[(&Arc<HostedPartition<I>>, CheckpointedState)],
+    ) -> io::Result<()> {
+        let mut offsets = ConfirmedOffsets::new();
+        for (hosted, state) in log_states {
+            let entry = Confirmed {
+                log_start: state.log_start,
+                first_dirty: state.first_dirty,
+            };
+            if entry != Confirmed::default() {
+                let topic_id = hosted.topic.id().unwrap_or_default();
+                offsets.insert((topic_id.as_u128(), hosted.name.partition), entry);
+            }
+        }
+        let mut written = self.confirmed.lock().await;
+        if written.take().as_ref() != Some(&offsets) {
+            io.disk()
+                .replace(&self.path.join(CONFIRMED_FILE), confirmed::format(&offsets))
+                .await?;
+        }
+        *written = Some(offsets);
+        Ok(())
     }
 
     async fn read_offsets(&self, io: &I, name: &str) -> Result<Offsets, OpenError> {
@@ -148,8 +195,12 @@ impl<I: Io> Directory<I> {
         let names = match which {
             CheckpointFiles::All => &NAMES[..],
             CheckpointFiles::RecoveryPoints => &[RECOVERY_POINT],
+            CheckpointFiles::HighWatermarks => &[HIGH_WATERMARK],
         };
         for name in names {
+            if *name == LOG_START {
+                self.write_confirmed(io, &log_state).await?;
+            }
             let offset = |log_state: &CheckpointedState| match *name {
                 RECOVERY_POINT => Some(log_state.recovery_point),
                 // A log that starts at 0 needs no entry.
@@ -188,5 +239,40 @@ impl<I: Io> Directory<I> {
             }
         }
         Ok(())
+    }
+}
+
+/// Writes a directory's high watermarks whenever they have changed. After a crash, they tell a
+/// follower which records were committed.
+pub(super) async fn high_watermark_loop<I: Io>(storage: Weak<Shared<I>>, io: I, index: usize) {
+    let mut written = Vec::new();
+    while let Some(interval) = storage
+        .upgrade()
+        .map(|it| it.settings.high_watermark_interval)
+    {
+        io.sleep(interval).await;
+        let Some(shared) = storage.upgrade() else {
+            return;
+        };
+        // The metadata log grows even in an idle cluster.
+        let here: Vec<_> = shared
+            .partitions()
+            .values()
+            .filter(|it| it.directory == index && it.hosted.name.topic.as_ref() != METADATA_TOPIC)
+            .map(|it| Arc::clone(&it.hosted))
+            .collect();
+        let current: Vec<_> = here
+            .into_iter()
+            .map(|it| it.state().replica.log_state().high_watermark)
+            .collect();
+        // The periodic write of all checkpoints reports errors.
+        if current != written
+            && shared
+                .checkpoint(index, CheckpointFiles::HighWatermarks)
+                .await
+                .is_ok()
+        {
+            written = current;
+        }
     }
 }

@@ -16,6 +16,7 @@ use std::{
 use ottla_core::{
     limits::PARTITION_REOPEN_DELAY_MAX,
     log::checkpoint::{self, MetaProperties},
+    log::confirmed::ConfirmedOffsets,
     partition::TopicPartition,
     replica::CheckpointedState,
     time::Instant,
@@ -134,6 +135,8 @@ pub(super) struct Directory<I: Io> {
     pub(super) checkpoint_generation: AtomicU64,
     /// Whether `cleaner-offset-checkpoint` may have entries.
     pub(super) has_cleaner_checkpoint: AtomicBool,
+    /// The contents of `ottla-offsets`, unless they are invalid or a write has failed.
+    pub(super) confirmed: tokio::sync::Mutex<Option<ConfirmedOffsets>>,
     /// Notified when a partition's crash recovery could start later than its checkpointed recovery
     /// point.
     pub(super) anchor_advanced: Arc<Notify>,
@@ -232,6 +235,7 @@ impl<I: Io> Directory<I> {
             checkpoint_lock: tokio::sync::Mutex::default(),
             checkpoint_generation: AtomicU64::new(0),
             has_cleaner_checkpoint: AtomicBool::new(false),
+            confirmed: Default::default(),
             anchor_advanced: Arc::default(),
             journal: Arc::new(DirectoryJournal::new(path, settings.journal_bytes)),
             stale: Mutex::default(),

@@ -217,7 +217,17 @@ async fn open<I: Io>(
     let (flush, recovery_point) = (config.flush, log_state.recovery_point);
     let location = hosted.location();
     location.files.forget_all(location.number);
-    match recovery::open(&location, &hosted.name, hosted.node_id, config, log_state).await {
+    let origin = (hosted.topic, log_state.first_dirty);
+    match recovery::open(
+        &location,
+        &hosted.name,
+        origin,
+        hosted.node_id,
+        config,
+        log_state,
+    )
+    .await
+    {
         Ok(partition) => {
             let mut state = hosted.state();
             state.step_replica(&hosted.io, replica::Input::Opened(Box::new(partition)));

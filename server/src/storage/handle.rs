@@ -15,7 +15,7 @@ use ottla_core::{
     batch::Batches,
     limits::LOG_END_SYNC_TIMEOUT,
     log::{
-        AbortedPlan, FileName, Start,
+        AbortedPlan, FileName, Start, derived,
         index::{
             Search,
             offset::OffsetEntry,
@@ -339,6 +339,8 @@ impl<I: Io> PartitionHandle<I> {
             .state()
             .take_read_position(plan.from, plan.segment);
         let is_sequential = cached.is_some();
+        let is_lookup = !is_sequential && matches!(plan.start, Start::Lookup { .. });
+        let (mut unchecked, mut disproved) = (is_lookup.then(|| self.file_versions()), None);
         let mut position = match cached {
             Some(position) => position,
             None => self.position(plan.start).await?,
@@ -350,6 +352,13 @@ impl<I: Io> PartitionHandle<I> {
             .await?;
         loop {
             let bytes = file.read_at(position, len).await?;
+            if let Some(versions) = unchecked.take()
+                && position > 0
+                && !derived::starts_at_or_before(&bytes, plan.from)
+            {
+                (position, len, disproved) = (0, plan.read_len(0, interval), Some(versions));
+                continue;
+            }
             match read::trim(&bytes, position, plan)? {
                 Trimmed::Batches {
                     bytes,
@@ -365,6 +374,9 @@ impl<I: Io> PartitionHandle<I> {
                         if is_sequential {
                             file.expect_read(end, plan.read_len(end, interval));
                         }
+                    }
+                    if let Some(versions) = disproved {
+                        Box::pin(self.hosted.distrust_indexes(plan.segment, versions)).await;
                     }
                     return Ok(Some(bytes));
                 }

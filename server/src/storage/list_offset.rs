@@ -7,7 +7,7 @@ use ottla_core::{
     batch::read_timestamps,
     limits::LOOKUP_BATCH_BYTES_MAX,
     log::{
-        FileName,
+        FileName, Start, derived,
         find::{self, TimeAnswer, TimePlan, TimeTarget},
         read::{Damage, Damaged},
     },
@@ -156,6 +156,7 @@ impl<I: Io> PartitionHandle<I> {
     }
 
     async fn search_file(&self, plan: TimePlan) -> Result<Option<(i64, i64)>, ReadError> {
+        let versions = self.file_versions();
         let entry = match plan.search() {
             Some((index, search)) => self.hosted.search(index, search).await?,
             None => None,
@@ -167,8 +168,24 @@ impl<I: Io> PartitionHandle<I> {
             .hosted
             .open(FileName::Log(plan.segment), OpenMode::Read)
             .await?;
-        self.search_batches(plan, (position, Bytes::new()), Some(&file))
-            .await
+        let left = plan.end.saturating_sub(position);
+        let bytes = file
+            .read_at(position, left.min(FIRST_READ_BYTES as u64) as usize)
+            .await?;
+        let is_lookup = position > 0 && matches!(start, Start::Lookup { .. });
+        let entry = entry.filter(|it| it.offset == offset);
+        let is_disproved = is_lookup && !derived::starts_at_or_before(&bytes, offset)
+            || entry.is_some_and(|it| derived::disproves_time_entry(&bytes, it, left));
+        let from = if is_disproved {
+            (0, Bytes::new())
+        } else {
+            (position, bytes)
+        };
+        let found = self.search_batches(plan, from, Some(&file)).await?;
+        if is_disproved {
+            Box::pin(self.hosted.distrust_indexes(plan.segment, versions)).await;
+        }
+        Ok(found)
     }
 
     /// Searches from `position`, where `bytes` start. Further bytes come from `file`.

@@ -69,6 +69,29 @@ impl<I: Io> HostedPartition<I> {
         Ok(search.found())
     }
 
+    /// Makes the next recovery rebuild the indexes of a segment, in which a lookup that began at
+    /// these file versions found a wrong entry. Until then, such lookups scan the segment.
+    pub(super) async fn distrust_indexes(&self, segment: i64, (reopens, generation): (u64, u64)) {
+        {
+            let replica = &self.state().replica;
+            if replica.reopen_count() != reopens
+                || replica.is_swapping()
+                || replica.has_swapped_since(generation, segment)
+            {
+                return;
+            }
+        }
+        let name =
+            FileName::OffsetIndex(segment).with_suffix(ottla_core::log::FileSuffix::Unfinished);
+        let (disk, path) = (self.io.disk(), self.location().dir.join(name));
+        if disk.read(&path).await.is_err() && disk.open(&path, OpenMode::Create).await.is_ok() {
+            tracing::warn!(
+                partition = %self.name, segment,
+                "an index does not match its segment; the next start rebuilds it"
+            );
+        }
+    }
+
     /// Pauses file changes once those in flight complete. Appends are still accepted, and
     /// acknowledged later. Returns `None` if the log is offline or its reopen count differs from
     /// `reopen_count`.

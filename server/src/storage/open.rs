@@ -14,6 +14,7 @@ use std::{
 use futures_util::future::{Either, select};
 use ottla_core::{
     limits,
+    log::confirmed::ConfirmedOffsets,
     partition::{PartitionConfig, TopicPartition},
     replica::{CheckpointedState, Replica, Start},
 };
@@ -245,6 +246,15 @@ impl<I: Io> Shared<I> {
             let task = checkpoint_loop(Weak::clone(&self.me), self.io.clone(), index);
             let task = self.io.spawn("checkpoints", task);
             self.background().push(task);
+            if self.settings.is_shared {
+                let task = super::checkpoints::high_watermark_loop(
+                    Weak::clone(&self.me),
+                    self.io.clone(),
+                    index,
+                );
+                self.background()
+                    .push(self.io.spawn("high-watermarks", task));
+            }
         }
         let cleaner = Arc::clone(&self.cleaner);
         let task = super::cleaner::run(Weak::clone(&self.me), self.io.clone(), cleaner);
@@ -393,6 +403,7 @@ impl<I: Io> Shared<I> {
         log_state: CheckpointedState,
     ) {
         let recovery_job = RecoveryJob {
+            confirmed: Arc::default(),
             log_state,
             location: self.location(&name, directory),
             config: self.settings.default_config.clone(),
@@ -417,6 +428,7 @@ impl<I: Io> Shared<I> {
         };
         RecoveryJob {
             log_state: checkpoints[found.directory].log_state(topic, *partition, clean),
+            confirmed: Arc::clone(&checkpoints[found.directory].confirmed),
             location: self.location(&found.name, found.directory),
             config: config.clone(),
             node_id: self.settings.node_id,
@@ -427,6 +439,7 @@ impl<I: Io> Shared<I> {
 
 /// The inputs for one partition's recovery.
 struct RecoveryJob<I: Io> {
+    confirmed: Arc<ConfirmedOffsets>,
     found: FoundPartition,
     log_state: CheckpointedState,
     location: LogLocation<I>,
@@ -443,10 +456,14 @@ impl<I: Io> RecoveryJob<I> {
             location,
             config,
             node_id,
+            confirmed,
         } = self;
         location.journal.hold(location.number);
         let topic = recovery::identity(&location).await;
-        let machine = recovery::open(&location, &name, node_id, config.clone(), log_state).await;
+        let origin = (topic, log_state.first_dirty);
+        let log_state = recovery::confirm(&location, (&name, topic), log_state, &confirmed).await;
+        let machine =
+            recovery::open(&location, &name, origin, node_id, config.clone(), log_state).await;
         let start = match machine {
             Ok(_) if topic == StoredTopicId::Unreadable => {
                 tracing::error!(
@@ -505,7 +522,7 @@ async fn checkpoint_loop<I: Io>(storage: Weak<Shared<I>>, io: I, index: usize) {
         drop(shared);
         match which {
             CheckpointFiles::All => due = io.now().monotonic.after(interval),
-            CheckpointFiles::RecoveryPoints => {
+            CheckpointFiles::RecoveryPoints | CheckpointFiles::HighWatermarks => {
                 io.sleep(interval / limits::CHECKPOINTS_PER_INTERVAL_MAX)
                     .await
             }

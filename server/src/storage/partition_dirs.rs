@@ -9,7 +9,7 @@ use std::{
 
 use futures_util::FutureExt;
 use ottla_core::{
-    log::{FileName, Log, checkpoint},
+    log::{FileName, Log, checkpoint, summary::Owner},
     partition::{Input, Partition, PartitionConfig, TopicPartition},
     replica::{CheckpointedState, Replica, Start},
 };
@@ -194,7 +194,7 @@ impl<I: Io> Shared<I> {
                 effect_executor::perform(&location, effect).await?;
             }
             disk.sync_dir(root).await?;
-            Ok(log)
+            Ok(log.owned_by(Owner::new(&topic_id.to_string(), name.partition)))
         }
         .await;
         let log = match created {

@@ -13,7 +13,8 @@ use ottla_core::{
     limits,
     log::{
         Effect, FileName, Listed, Log, Recovered, Recovery, RecoveryError, RecoveryInput, Request,
-        Step, TruncationStep, checkpoint, moving::MOVE_MARKER_FILE, read::Damaged,
+        Step, TruncationStep, checkpoint, confirmed::ConfirmedOffsets, moving::MOVE_MARKER_FILE,
+        read::Damaged, summary::Owner,
     },
     partition::{FlushPolicy, Partition, PartitionConfig, TopicPartition},
     replica::{CheckpointedState, OpenFailure},
@@ -128,10 +129,39 @@ async fn list_without_journal<I: Io>(
     Ok(list(io, dir).await?)
 }
 
+/// Corrects the checkpointed offsets that no second file confirms.
+pub(super) async fn confirm<I: Io>(
+    location: &LogLocation<I>,
+    (name, topic): (&TopicPartition, StoredTopicId),
+    mut log_state: CheckpointedState,
+    confirmed: &ConfirmedOffsets,
+) -> CheckpointedState {
+    let key = (topic.id().unwrap_or_default().as_u128(), name.partition);
+    let confirmed = confirmed.get(&key).copied().unwrap_or_default();
+    log_state.first_dirty = log_state.first_dirty.min(confirmed.first_dirty);
+    let checkpointed = log_state.log_start;
+    if checkpointed != confirmed.log_start {
+        let path = location.path(FileName::LeaderEpochCheckpoint);
+        let file = read_identity(&location.io, &path).await.unwrap_or_default();
+        let epochs = checkpoint::parse_epochs(&file).unwrap_or_default();
+        log_state.log_start =
+            confirmed.agreed_log_start(checkpointed, epochs.first().map(|it| it.start_offset));
+    }
+    if checkpointed != log_state.log_start {
+        tracing::warn!(
+            partition = %name, checkpointed, log_start = log_state.log_start,
+            "ignored a checkpointed log start offset that the other files contradict"
+        );
+    }
+    log_state
+}
+
 /// Recovers a partition's log, truncates it if required, and returns its machine.
+/// `compacted_below` is its unconfirmed offset in `cleaner-offset-checkpoint`.
 pub(super) async fn open<I: Io>(
     location: &LogLocation<I>,
     name: &TopicPartition,
+    (topic, compacted_below): (StoredTopicId, i64),
     node_id: i32,
     config: PartitionConfig,
     log_state: CheckpointedState,
@@ -141,6 +171,7 @@ pub(super) async fn open<I: Io>(
     if files.iter().any(|file| file.name == MOVE_MARKER_FILE) {
         moving::ensure_marked_active(&location.io, &location.dir).await?;
     }
+    let owner = Owner::new(&topic.id().unwrap_or_default().to_string(), name.partition);
     let mut recovery = Recovery::new(RecoveryInput {
         config: config.log.clone(),
         files,
@@ -149,7 +180,9 @@ pub(super) async fn open<I: Io>(
         clean: log_state.clean,
         now: now.wall,
         seed: location.io.random_u64(),
-    });
+    })
+    .of_partition(owner, compacted_below)
+    .before_truncation(log_state.cut_to);
     let (mut effects, mut read) = (Vec::new(), None);
     let recovered = loop {
         let step = recovery.step(read.take(), &mut effects);
@@ -170,6 +203,11 @@ pub(super) async fn open<I: Io>(
         // follower truncates fully and restarts if its leader's log ends before its own starts.
         let offset = offset.max(log_state.log_start);
         truncate(location, &mut log, offset).await?;
+    }
+    if let Some(offset) = log_state.cut_to {
+        // An empty log needs no truncation, but it is refilled from there too.
+        log.forget_missing_from(offset, &mut effects);
+        perform_all(location, &mut effects).await?;
     }
     log.restore_first_dirty(log_state.first_dirty);
     let mut partition = Partition::open(node_id, log, config, log_state.high_watermark);
@@ -275,6 +313,12 @@ fn report<I: Io>(
             "truncated a torn tail that was never synced: the log ends at offset {}", cut.offset
         );
     }
+    if let Some(missing) = recovered.log.missing_records() {
+        tracing::error!(
+            partition = %name, %dir, from = missing.from, to = missing.to,
+            "the log lacks records that it once had: segment files were removed or shortened"
+        );
+    }
     if let Some(log_end) = recovered.discarded {
         tracing::warn!(
             partition = %name, %dir, log_end, log_start = recovered.log.log_start(),
@@ -285,6 +329,11 @@ fn report<I: Io>(
         tracing::debug!(
             partition = %name, log_end = recovered.log.log_end(), bytes_checked = recovered.bytes_checked,
             indexes_rebuilt = recovered.indexes_rebuilt, "recovered after an unclean shutdown"
+        );
+    } else if recovered.indexes_rebuilt > 0 {
+        tracing::warn!(
+            partition = %name, %dir, segments = recovered.indexes_rebuilt,
+            "rebuilt indexes that were missing or did not match their segments"
         );
     }
 }

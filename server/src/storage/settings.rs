@@ -27,6 +27,8 @@ pub struct StorageSettings {
     pub recovery_threads_per_data_dir: usize,
     /// `log.flush.offset.checkpoint.interval.ms`. It also applies to the other checkpoints.
     pub checkpoint_interval: Duration,
+    /// `replica.high.watermark.checkpoint.interval.ms`. It applies only in a cluster.
+    pub high_watermark_interval: Duration,
     /// `log.segment.delete.delay.ms`: how long a deleted segment's files stay for running reads.
     pub delete_delay: Duration,
     /// Whether this node is part of a cluster, so that its partitions may have other replicas.
@@ -61,6 +63,7 @@ impl StorageSettings {
             format_if_empty: true,
             recovery_threads_per_data_dir: 2,
             checkpoint_interval: Duration::from_secs(60),
+            high_watermark_interval: Duration::from_secs(5),
             delete_delay: Duration::from_secs(60),
             is_shared: false,
             reserve_bytes: 0,

@@ -16,6 +16,7 @@ use ottla_wire::{
 
 use super::*;
 
+mod derived;
 mod faults;
 mod journal;
 mod moves;

@@ -115,6 +115,19 @@ fn damage_is_located_and_the_other_batches_are_still_read() {
         &|it| it.fill(0xff),
         "leader-epoch-checkpoint",
     );
+    let times = SEGMENT.replace(".log", ".timeindex");
+    damage(&times, &|it| it.clear(), "lacks the largest timestamp");
+    damage(&times, &|it| it[3] ^= 1, "does not match the segment");
+    damage(
+        "t-0/leader-epoch-checkpoint",
+        &|it| it.clear(),
+        "lacks the leader epoch of offset 0",
+    );
+    damage(
+        "log-start-offset-checkpoint",
+        &|it| *it = b"0\n1\nt 0 2\n".to_vec(),
+        "starts at offset 0, not 2",
+    );
     damage("meta.properties", &|it| it.clear(), "meta.properties");
     assert_eq!(storage(&node, "verify missing").0, 1);
 }

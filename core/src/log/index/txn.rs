@@ -61,6 +61,13 @@ impl AbortedTxn {
     }
 }
 
+/// A checksum that is combined with XOR, so that entries can be added and removed.
+pub(in crate::log) fn checksum(entries: &[AbortedTxn]) -> u32 {
+    // CRCs are linear: without the product, equal changes to two entries would cancel out.
+    let of = |entry: &AbortedTxn| crc32fast::hash(&entry.encode()).wrapping_mul(0x9e37_79b1);
+    entries.iter().fold(0, |sum, entry| sum ^ of(entry))
+}
+
 /// Decodes a complete index file.
 ///
 /// # Errors

@@ -11,7 +11,8 @@
 //! - entries must increase and point inside the file;
 //! - the first batch scanned must match its index entry, and a batch must start at the anchor;
 //! - the last retained entry of each index must match the log, because a torn entry above the
-//!   anchor may look like one below it.
+//!   anchor may look like one below it;
+//! - the scan, or else the segment's summary, must show that the time index is complete.
 //!
 //! If a check fails, recovery reads the whole segment, like any later one.
 
@@ -30,6 +31,7 @@ use crate::{
         index::{Tail, offset, time, txn},
         read::header_at,
         scan::{Request, Scan, Scanned},
+        summary::SegmentSummary,
     },
     time::Timestamp,
 };
@@ -43,6 +45,8 @@ pub(super) struct Anchor {
     pub(super) first_last_offset: Option<i64>,
     /// Whether the offset, time and transaction index files have no entries above the anchor.
     pub(super) ended: [bool; 3],
+    /// Whether a summary shows that the transaction index is complete below the anchor.
+    pub(super) is_summarised: bool,
 }
 
 /// The result of one step of the anchor search.
@@ -67,6 +71,8 @@ pub(super) struct AnchorSearch {
     anchor: Anchor,
     segment: Segment,
     part: Part,
+    /// A summary that was written at or after the anchor.
+    summary: Option<SegmentSummary>,
     /// Index entries still to be verified against the log.
     checks: Vec<EntryCheck>,
     scan: Option<Scan>,
@@ -119,15 +125,19 @@ impl AnchorSearch {
             .get(at + 1)
             .map_or(i64::MAX, |next| next.segment.base);
         let (offset, _) = directory.newest_snapshot(recovery_point.min(end - 1))?;
-        (offset > base && directory.has_indexes(base)).then(|| Self {
+        (segments[at].checked && offset > base && directory.has_indexes(base)).then(|| Self {
             at,
             anchor: Anchor {
                 offset,
                 first_last_offset: None,
                 ended: [false; 3],
+                is_summarised: false,
             },
             segment: Segment::new(base, now),
             part: Part::Offsets,
+            summary: segments[at]
+                .summary
+                .filter(|it| it.is_sealed || it.last.offset + 1 >= offset),
             checks: Vec::new(),
             scan: None,
         })
@@ -242,12 +252,20 @@ impl AnchorSearch {
                         expected: Expected::MaxTimestamp(last.timestamp),
                     });
                 }
-                Some(Some(Part::Aborted))
+                let is_summarised = self.summary.is_some_and(|summary| {
+                    summary.largest == segment.largest
+                        || time::entries(bytes, segment.base).any(|it| it == summary.largest)
+                });
+                (segment.has_largest_in_tail() || is_summarised).then_some(Some(Part::Aborted))
             }
             Part::Aborted => {
-                segment.aborted = txn::decode_all(bytes).ok()?;
-                segment.aborted.retain(|entry| entry.last_offset < below);
-                segment.aborted_count = segment.aborted.len() as u64;
+                let mut entries = txn::decode_all(bytes).ok()?;
+                self.anchor.is_summarised = self.summary.is_some_and(|summary| {
+                    entries.retain(|it| summary.is_sealed || it.last_offset <= summary.last.offset);
+                    txn::checksum(&entries) == summary.aborted_sum
+                });
+                entries.retain(|entry| entry.last_offset < below);
+                segment.set_aborted(entries);
                 self.anchor.ended[2] = segment.encode_aborted_from(0).len() as u64 == len;
                 self.checks
                     .extend(segment.aborted.last().map(|last| EntryCheck {

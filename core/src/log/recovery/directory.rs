@@ -22,6 +22,8 @@ pub(super) struct Directory {
     swaps: BTreeMap<FileName, u64>,
     leftovers: Vec<(FileName, FileSuffix)>,
     replaced: Vec<FileName>,
+    /// Segments with an `.index.tmp` file: a rebuild was interrupted, or a lookup asked for one.
+    unfinished: BTreeSet<i64>,
     /// The log end offset, once known.
     pub(super) log_end: Option<i64>,
 }
@@ -54,7 +56,12 @@ impl Directory {
             );
             swaps.retain(|file, _| !incomplete(file));
         }
+        let unfinished = leftovers.iter().filter_map(|name| match name {
+            (FileName::OffsetIndex(base), FileSuffix::Unfinished) => Some(*base),
+            _ => None,
+        });
         Self {
+            unfinished: unfinished.collect(),
             files,
             swaps,
             leftovers,
@@ -65,6 +72,11 @@ impl Directory {
 
     pub(super) fn len(&self, file: FileName) -> Option<u64> {
         self.files.get(&file).copied()
+    }
+
+    /// A read of a whole optional file, unless it is empty or longer than `max`.
+    pub(super) fn read_of(&self, file: FileName, max: u64) -> Option<Request> {
+        super::read_whole_file(file, self.len(file).filter(|len| *len > 0)?, max).ok()
     }
 
     /// Base offsets of the log files, ascending.
@@ -81,6 +93,7 @@ impl Directory {
     pub(super) fn has_indexes(&self, base: i64) -> bool {
         self.files.contains_key(&FileName::OffsetIndex(base))
             && self.files.contains_key(&FileName::TimeIndex(base))
+            && !self.unfinished.contains(&base)
     }
 
     pub(super) fn snapshots(&self) -> BTreeSet<i64> {
@@ -139,8 +152,9 @@ impl Directory {
         self.replaced.extend(replaced.map(|(file, _)| file));
     }
 
-    /// Renames `.swap` files into place, and removes leftovers and orphaned indexes.
-    pub(super) fn finish(&mut self, out: &mut Vec<Effect>) {
+    /// Renames `.swap` files into place, and removes leftovers and orphaned indexes. The indexes
+    /// of the segments in `evidence` stay until the loss is recorded.
+    pub(super) fn finish(&mut self, evidence: &BTreeSet<i64>, out: &mut Vec<Effect>) {
         if !self.swaps.is_empty() {
             // A killed process may not have synced the renames that make the swap complete.
             out.push(Effect::SyncDir);
@@ -162,22 +176,22 @@ impl Directory {
         to_remove.extend(self.replaced.drain(..).map(|file| file.to_string()));
         let swaps = core::mem::take(&mut self.swaps);
         self.files.extend(&swaps);
-        let logs: BTreeSet<i64> = self.logs().collect();
-        let orphan = |file: &FileName| match file {
-            FileName::OffsetIndex(base) | FileName::TimeIndex(base) | FileName::TxnIndex(base) => {
-                !logs.contains(base)
-            }
-            _ => false,
-        };
-        to_remove.extend(
-            self.files
-                .keys()
-                .filter(|file| orphan(file))
-                .map(ToString::to_string),
-        );
-        self.files.retain(|file, _| !orphan(file));
+        // A `.deleted` log explains its orphaned indexes, so they go first.
+        self.remove_orphans(|base| !evidence.contains(&base), out);
         remove(to_remove, out);
         unmark_swaps(swaps.into_keys(), out);
+    }
+
+    /// Removes the indexes of the selected segments that have no log file.
+    pub(super) fn remove_orphans(&mut self, select: impl Fn(i64) -> bool, out: &mut Vec<Effect>) {
+        let logs: BTreeSet<i64> = self.logs().collect();
+        let orphans = self.files.extract_if(.., |file, _| match *file {
+            FileName::OffsetIndex(base) | FileName::TimeIndex(base) | FileName::TxnIndex(base) => {
+                !logs.contains(&base) && select(base)
+            }
+            _ => false,
+        });
+        remove(orphans.map(|(file, _)| file.to_string()).collect(), out);
     }
 }
 

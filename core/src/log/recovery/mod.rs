@@ -14,23 +14,26 @@
 //! - Everything below the recovery point was durable, so corruption there is an error
 //!   ([`RecoveryError::Damaged`], [`RecoveryError::EndsBelow`]) and never causes truncation.
 //!
-//! Producer state is rebuilt from the newest usable snapshot and the batches after it. A missing or
-//! invalid index is rebuilt from its segment. As in Kafka, `.deleted` and `.cleaned` files are
-//! removed, and `.swap` files replace the segments that they span.
+//! Producer state is rebuilt from the newest usable snapshot and the batches after it. An index, a
+//! snapshot or a leader epoch checkpoint that is missing, or that disagrees with a summary or with
+//! a batch that recovery reads, is rebuilt from the log. As in Kafka, `.deleted` and `.cleaned`
+//! files are removed, and `.swap` files replace the segments that they span.
 //!
 //! | phase | reads | next phase |
 //! | --- | --- | --- |
 //! | `Swaps` | each `.swap` log in full | `Epochs` |
 //! | `Epochs` | `leader-epoch-checkpoint` | `Summaries` |
-//! | `Summaries` | `ottla-segments`: the index tails of sealed segments | `Tails` |
-//! | `Tails` | the last index entries of segments without a summary | `Anchor` or `End` |
-//! | `Anchor` | the indexes of the segment that contains the recovery point | `End` |
-//! | `End` | of the last segment, unless it is rebuilt: first batch header, transaction index, batches after the last index entry | `Snapshots` |
-//! | `Snapshots` | producer snapshots, newest first, until one is valid | `Pass` |
-//! | `Pass` | segments to verify, index or replay | done |
+//! | `Summaries` | `ottla-segments`: the index tails of sealed segments | `Gaps` |
+//! | `Gaps` | `ottla-missing-records` | `Inspect` |
+//! | `Inspect` | what [`inspect`] needs to check each segment's indexes | `Anchor` or `Snapshots` |
+//! | `Anchor` | the indexes of the segment that contains the recovery point | `Snapshots` |
+//! | `Snapshots` | producer snapshots, newest first, until one is valid | `Pass`, or `Inspect` for more |
+//! | `Pass` | segments to verify, index or replay | done, or `Snapshots` if a batch disproves a file |
 
 mod anchor;
 mod directory;
+mod gaps;
+mod inspect;
 mod pass;
 mod summaries;
 
@@ -49,22 +52,21 @@ use bytes::Bytes;
 use self::{
     anchor::{Anchor, AnchorSearch, AnchorStep},
     directory::{Directory, SwapScan},
+    inspect::{Depth, Inspection},
     pass::Pass,
 };
 use super::{
-    Effect, FileName, Log, LogConfig, Producers, Segment, checkpoint,
+    Effect, FileName, Log, LogConfig, ProducerEntry, Producers, Segment, checkpoint, derived,
     epochs::LeaderEpochs,
-    index::{self, Tail},
-    read::{Damage, Damaged, header_at},
-    scan::{Request, Scan, Scanned},
+    missing::{Evidence, Gap},
+    read::{Damage, Damaged},
+    scan::Request,
     snapshot,
-    summary::Summary,
+    summary::{Owner, SegmentSummary},
 };
 use crate::{
-    limits::{
-        BATCH_HEADER_BYTES, CHECKPOINT_BYTES_MAX, OFFSET_INDEX_ENTRY_BYTES,
-        PRODUCER_SNAPSHOT_BYTES_MAX, TIME_INDEX_ENTRY_BYTES, TXN_INDEX_ENTRY_BYTES,
-    },
+    batch::BatchHeader,
+    limits::{CHECKPOINT_BYTES_MAX, PRODUCER_SNAPSHOT_BYTES_MAX, TXN_INDEX_ENTRY_BYTES},
     marks,
     time::Timestamp,
 };
@@ -160,7 +162,7 @@ pub enum RecoveryError {
         /// The offset below which the log was durable.
         recovery_point: i64,
     },
-    /// The leader epoch checkpoint is malformed.
+    /// Not returned: a malformed leader epoch checkpoint is rebuilt.
     #[error("leader-epoch-checkpoint: {0}")]
     Epochs(checkpoint::ParseError),
     /// A file exceeds the size limit for its type.
@@ -197,10 +199,24 @@ pub struct Recovery {
     directory: Directory,
     segments: Vec<RecoveringSegment>,
     epochs: LeaderEpochs,
-    epochs_on_file: usize,
+    /// Where the first epoch on file starts. It advances with the log start offset.
+    first_epoch_start: i64,
+    /// Whether the main pass reads the leader epochs from all segments.
+    rebuilds_epochs: bool,
     epochs_changed: bool,
     /// The entries of the summary file.
-    summaries: Vec<Summary>,
+    summaries: Vec<SegmentSummary>,
+    owner: Owner,
+    first_dirty: i64,
+    evidence: Evidence,
+    recorded_gaps: Vec<Gap>,
+    accepts_lost_tail: bool,
+    /// The offset to which the log will be truncated.
+    truncation: Option<i64>,
+    /// Whether an anchor is still to be looked for.
+    seeks_anchor: bool,
+    /// Whether anything read so far shows that a transaction has ended in this log.
+    has_transactions: bool,
     pending_read: Option<Request>,
     phase: Phase,
     bytes_checked: u64,
@@ -217,8 +233,22 @@ struct RecoveringSegment {
     /// If set, it is rebuilt only from the anchor on, and `segment` holds the state below the
     /// anchor.
     anchor: Option<Anchor>,
-    /// Its index tails came from the summary file.
+    summary: Option<SegmentSummary>,
+    /// Its offset and time index agree with the summary.
     summarised: bool,
+    /// Its transaction index agrees with the summary or with all batches.
+    has_valid_aborted: bool,
+    /// The inspection that it still needs.
+    pending: Option<Depth>,
+    /// Whether an inspection has read its tail, and the last batch there.
+    is_scanned: bool,
+    last_batch: Option<BatchHeader>,
+    /// The offset after its last batch, if that was read.
+    end: Option<i64>,
+    /// The largest offset in its index files, or -1.
+    last_indexed: i64,
+    /// Its file ended inside a batch that had been durable.
+    is_short: bool,
 }
 
 #[derive(Debug)]
@@ -226,27 +256,12 @@ enum Phase {
     Swaps(SwapScan),
     Epochs,
     Summaries,
-    Tails { at: usize, part: Part },
+    Gaps,
+    Inspect(Box<Inspection>),
     Anchor(Box<AnchorSearch>),
-    End(End),
     Snapshots,
     Pass(Box<Pass>),
     Done,
-}
-
-/// Which index's tail is read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
-    Offsets,
-    Times,
-}
-
-/// The next read from the last segment.
-#[derive(Debug)]
-enum End {
-    FirstHeader,
-    Aborted,
-    Scan(Box<Scan>),
 }
 
 /// The outcome of one step of a phase.
@@ -269,6 +284,7 @@ impl Recovery {
             now,
             seed,
         } = input;
+        let evidence = Evidence::new(&files);
         let directory = Directory::new(files);
         let swaps = directory.swap_scan();
         Self {
@@ -281,13 +297,52 @@ impl Recovery {
             directory,
             segments: Vec::new(),
             epochs: LeaderEpochs::default(),
-            epochs_on_file: 0,
+            first_epoch_start: 0,
+            rebuilds_epochs: false,
             epochs_changed: false,
             summaries: Vec::new(),
+            owner: Owner::default(),
+            first_dirty: 0,
+            evidence,
+            recorded_gaps: Vec::new(),
+            accepts_lost_tail: false,
+            truncation: None,
+            seeks_anchor: false,
+            has_transactions: false,
             pending_read: None,
             phase: Phase::Swaps(swaps),
             bytes_checked: 0,
         }
+    }
+
+    /// Sets the partition whose summaries are valid, and its offset in `cleaner-offset-checkpoint`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_partition(self, owner: Owner, first_dirty: i64) -> Self {
+        Self {
+            owner,
+            first_dirty,
+            ..self
+        }
+    }
+
+    /// Opens a log that ends below its recovery point, and reports that in
+    /// [`Log::missing_records`] instead of failing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn accept_lost_tail(self) -> Self {
+        Self {
+            accepts_lost_tail: true,
+            ..self
+        }
+    }
+
+    /// Announces a truncation. If it makes a sealed segment active, that segment's indexes are
+    /// rebuilt first, because entries that nothing has checked would decide what remains.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn before_truncation(self, truncation: Option<i64>) -> Self {
+        Self { truncation, ..self }
     }
 
     /// Continues with the bytes that the previous step requested.
@@ -307,11 +362,11 @@ impl Recovery {
         loop {
             let outcome = match &mut self.phase {
                 Phase::Swaps(_) => self.swaps(read.take(), out)?,
-                Phase::Epochs => self.epochs(read.take())?,
+                Phase::Epochs => self.epochs(read.take()),
                 Phase::Summaries => self.summaries(read.take()),
-                Phase::Tails { .. } => self.tails(read.take()),
+                Phase::Gaps => self.load_gaps(read.take()),
+                Phase::Inspect(_) => self.inspect(read.take()),
                 Phase::Anchor(_) => self.anchor(read.take())?,
-                Phase::End(_) => self.end(read.take())?,
                 Phase::Snapshots => self.snapshots(read.take(), out)?,
                 Phase::Pass(_) => self.pass(read.take(), out)?,
                 Phase::Done => PhaseOutcome::Again,
@@ -352,28 +407,40 @@ impl Recovery {
         if let Some(span) = swaps.span() {
             self.directory.replace_span(span);
         }
-        self.directory.finish(out);
+        self.directory.finish(&self.evidence.orphans, out);
         self.phase = Phase::Epochs;
         Ok(PhaseOutcome::Again)
     }
 
-    fn epochs(&mut self, read: Option<Bytes>) -> Result<PhaseOutcome, RecoveryError> {
+    fn epochs(&mut self, read: Option<Bytes>) -> PhaseOutcome {
         let file = FileName::LeaderEpochCheckpoint;
         if let Some(bytes) = read {
-            let entries = checkpoint::parse_epochs(&bytes).map_err(RecoveryError::Epochs)?;
-            self.epochs_on_file = entries.len();
-            self.epochs = LeaderEpochs::new(entries);
-            self.epochs_changed = self.epochs.entries().len() != self.epochs_on_file;
-        } else if let Some(len) = self.directory.len(file) {
-            return Ok(PhaseOutcome::Read(read_whole_file(
-                file,
-                len,
-                CHECKPOINT_BYTES_MAX as u64,
-            )?));
+            match checkpoint::parse_epochs(&bytes) {
+                Ok(entries) => {
+                    self.first_epoch_start = entries.first().map_or(0, |it| it.start_offset);
+                    self.seeks_anchor = !self.clean && !entries.is_empty();
+                    self.epochs = LeaderEpochs::new(entries.iter().copied());
+                    self.epochs_changed = self.epochs.entries() != entries;
+                }
+                Err(_) => self.discard_epochs(),
+            }
+        } else if let Some(request) = self.directory.read_of(file, CHECKPOINT_BYTES_MAX as u64) {
+            return PhaseOutcome::Read(request);
         }
         self.find_segments();
         self.phase = Phase::Summaries;
-        Ok(PhaseOutcome::Again)
+        PhaseOutcome::Again
+    }
+
+    fn discard_epochs(&mut self) {
+        self.epochs = LeaderEpochs::default();
+        (self.rebuilds_epochs, self.epochs_changed) = (true, true);
+        self.drop_anchor();
+    }
+
+    fn drop_anchor(&mut self) {
+        self.seeks_anchor = false;
+        self.segments.iter_mut().for_each(|it| it.anchor = None);
     }
 
     /// Lists the segments. After a crash those from the recovery point on are rebuilt.
@@ -389,59 +456,38 @@ impl Recovery {
                 / TXN_INDEX_ENTRY_BYTES as u64;
             let missing = segment.size > 0 && !self.directory.has_indexes(base);
             let checked = !self.clean && at >= first_checked;
+            let is_cut = |(offset, next): (i64, &i64)| base < offset && offset < *next;
+            let is_unsealed = self.truncation.zip(bases.get(at + 1)).is_some_and(is_cut);
+            self.has_transactions |= segment.has_txn_index();
             self.segments.push(RecoveringSegment {
                 segment,
-                rebuild: missing || checked,
+                rebuild: missing || checked || is_unsealed,
                 checked,
                 anchor: None,
+                summary: None,
                 summarised: false,
+                has_valid_aborted: false,
+                pending: Some(Depth::Summary),
+                is_scanned: false,
+                last_batch: None,
+                end: None,
+                last_indexed: -1,
+                is_short: false,
             });
         }
     }
 
-    /// Reads the last entry of each index, and marks invalid indexes for rebuilding.
-    fn tails(&mut self, read: Option<Bytes>) -> PhaseOutcome {
-        let Phase::Tails { at, part } = self.phase else {
-            return PhaseOutcome::Again;
-        };
-        let Some(found) = self.segments.get_mut(at) else {
-            let search = AnchorSearch::new(
-                &self.segments,
-                &self.directory,
-                self.recovery_point,
-                self.now,
-            );
-            self.phase = match search.filter(|_| !self.clean && self.epochs_on_file > 0) {
-                Some(search) => Phase::Anchor(Box::new(search)),
-                None => Phase::End(End::FirstHeader),
-            };
-            return PhaseOutcome::Again;
-        };
-        let (base, next_part, next_at) = match part {
-            Part::Offsets => (found.segment.base, Part::Times, at),
-            Part::Times => (found.segment.base, Part::Offsets, at + 1),
-        };
-        let (file, entry) = match part {
-            Part::Offsets => (FileName::OffsetIndex(base), OFFSET_INDEX_ENTRY_BYTES),
-            Part::Times => (FileName::TimeIndex(base), TIME_INDEX_ENTRY_BYTES),
-        };
-        let len = self.directory.len(file).unwrap_or(0);
-        if !found.rebuild && !found.summarised {
-            if read.is_none() && len >= entry as u64 {
-                return PhaseOutcome::Read(Request {
-                    file,
-                    mark: None,
-                    at: len - entry as u64,
-                    len: entry,
-                });
-            }
-            found.load_index_tail(part, len, &read.unwrap_or_default());
+    fn after_inspection(&mut self) -> Phase {
+        if !core::mem::take(&mut self.seeks_anchor) {
+            return Phase::Snapshots;
         }
-        self.phase = Phase::Tails {
-            at: next_at,
-            part: next_part,
-        };
-        PhaseOutcome::Again
+        let search = AnchorSearch::new(
+            &self.segments,
+            &self.directory,
+            self.recovery_point,
+            self.now,
+        );
+        search.map_or(Phase::Snapshots, |it| Phase::Anchor(Box::new(it)))
     }
 
     /// Reads the indexes of the segment that holds the recovery point, up to the anchor.
@@ -462,104 +508,7 @@ impl Recovery {
                 self.segments[at].anchor = Some(anchor);
             }
         }
-        self.phase = Phase::End(End::FirstHeader);
-        Ok(PhaseOutcome::Again)
-    }
-
-    fn end(&mut self, read: Option<Bytes>) -> Result<PhaseOutcome, RecoveryError> {
-        let Phase::End(end) = &mut self.phase else {
-            return Ok(PhaseOutcome::Again);
-        };
-        let Some(found) = self
-            .segments
-            .last_mut()
-            .filter(|found| !found.rebuild && found.segment.size > 0)
-        else {
-            if let Some(found) = self.segments.last().filter(|found| !found.rebuild) {
-                self.directory.log_end = Some(found.segment.base);
-            }
-            self.phase = Phase::Snapshots;
-            return Ok(PhaseOutcome::Again);
-        };
-        let segment = &mut found.segment;
-        match end {
-            End::FirstHeader => {
-                let Some(bytes) = read else {
-                    let len = BATCH_HEADER_BYTES;
-                    return Ok(PhaseOutcome::Read(Request {
-                        file: FileName::Log(segment.base),
-                        mark: None,
-                        at: 0,
-                        len,
-                    }));
-                };
-                segment.first_timestamp = header_at(&bytes)
-                    .ok()
-                    .map(|(header, _)| header.max_timestamp);
-                *end = End::Aborted;
-            }
-            End::Aborted => {
-                let file = FileName::TxnIndex(segment.base);
-                let len = self.directory.len(file).unwrap_or(0);
-                let bytes = match read {
-                    None if len > 0 => {
-                        return Ok(PhaseOutcome::Read(read_whole_file(
-                            file,
-                            len,
-                            PRODUCER_SNAPSHOT_BYTES_MAX,
-                        )?));
-                    }
-                    None => Bytes::new(),
-                    Some(bytes) => bytes,
-                };
-                match index::txn::decode_all(&bytes) {
-                    Ok(aborted) => {
-                        segment.aborted_count = aborted.len() as u64;
-                        segment.aborted = aborted;
-                    }
-                    Err(_) => found.rebuild = true,
-                }
-                let last = found.segment.offsets.last();
-                let (at, next) = last.map_or((0, found.segment.base), |last| {
-                    (u64::from(last.position), found.segment.base)
-                });
-                *end = End::Scan(Box::new(Scan::new(
-                    found.segment.base,
-                    None,
-                    at,
-                    found.segment.size,
-                    next,
-                )));
-            }
-            End::Scan(scan) => {
-                if let Some(bytes) = read {
-                    scan.supply(bytes);
-                }
-                loop {
-                    match scan.next() {
-                        Scanned::Need(request) => return Ok(PhaseOutcome::Read(request)),
-                        Scanned::Batch { header, bytes, .. } => {
-                            self.bytes_checked += bytes.len() as u64;
-                            segment.update_largest_timestamp(
-                                header.max_timestamp,
-                                header.last_offset(),
-                            );
-                        }
-                        Scanned::Damaged { .. } => {
-                            // The main pass decides whether this is a torn tail or corruption.
-                            found.rebuild = true;
-                            break;
-                        }
-                        Scanned::End => {
-                            segment.size = scan.at;
-                            self.directory.log_end = Some(scan.next_offset);
-                            break;
-                        }
-                    }
-                }
-                self.phase = Phase::Snapshots;
-            }
-        }
+        self.phase = Phase::Snapshots;
         Ok(PhaseOutcome::Again)
     }
 
@@ -576,8 +525,8 @@ impl Recovery {
         });
         let below = first_rebuilt.or(self.directory.log_end).unwrap_or(i64::MAX);
         let newest = self.directory.newest_snapshot(below);
-        let (from, producers) = match (newest, read) {
-            (None, _) => (None, Producers::default()),
+        let (from, entries) = match (newest, read) {
+            (None, _) => (None, Vec::new()),
             (Some((offset, len)), None) if len <= PRODUCER_SNAPSHOT_BYTES_MAX => {
                 return Ok(PhaseOutcome::Read(read_whole_file(
                     FileName::ProducerSnapshot(offset),
@@ -586,52 +535,51 @@ impl Recovery {
                 )?));
             }
             (Some((offset, _)), bytes) => match snapshot::parse(&bytes.unwrap_or_default()) {
-                Ok(entries) => {
-                    let expiration = self.config.producer_id_expiration;
-                    (
-                        Some(offset),
-                        Producers::from_snapshot(entries, self.now, expiration),
-                    )
-                }
-                Err(_) => {
-                    marks::PRODUCER_SNAPSHOT_BROKEN.reach();
-                    self.directory
-                        .remove(FileName::ProducerSnapshot(offset), out);
-                    // An anchor is unusable without its snapshot.
-                    self.segments
-                        .iter_mut()
-                        .for_each(|found| found.anchor = None);
-                    return Ok(PhaseOutcome::Again);
-                }
+                Ok(entries) => (Some(offset), entries),
+                Err(_) => return Ok(self.discard_snapshot(offset, out)),
             },
         };
+        let expiration = self.config.producer_id_expiration;
+        let producers = Producers::from_snapshot(entries.iter().copied(), self.now, expiration);
+        self.has_transactions |= entries.iter().any(|(_, it)| it.coordinator_epoch >= 0);
+        if self.plan_inspection(from) {
+            self.phase = Phase::Inspect(Box::default());
+            return Ok(PhaseOutcome::Again);
+        }
         let first = self.segments.first().map_or(0, |found| found.segment.base);
         let from = from.unwrap_or(first);
-        self.phase = Phase::Pass(Box::new(Pass::new(from, producers)));
+        let mut last_batches = self.segments.iter().filter_map(|it| it.last_batch.as_ref());
+        if last_batches.any(|it| self.disproves_snapshot(it, from, &entries)) {
+            return Ok(self.discard_snapshot(from, out));
+        }
+        self.phase = Phase::Pass(Box::new(Pass::new(from, producers, entries)));
         Ok(PhaseOutcome::Again)
     }
-}
 
-impl RecoveringSegment {
-    fn load_index_tail(&mut self, part: Part, len: u64, tail: &[u8]) {
-        let segment = &mut self.segment;
-        match part {
-            Part::Offsets => match index::offset::check_tail(len, tail, segment.base) {
-                Ok(last) if last.is_none_or(|last| u64::from(last.position) < segment.size) => {
-                    segment.offsets = Tail::in_file(len / OFFSET_INDEX_ENTRY_BYTES as u64, last);
-                }
-                _ => self.rebuild = true,
-            },
-            Part::Times => match index::time::check_tail(len, tail, segment.base) {
-                Ok(last) => {
-                    segment.times = Tail::in_file(len / TIME_INDEX_ENTRY_BYTES as u64, last);
-                    if let Some(last) = last {
-                        segment.largest = last;
-                    }
-                }
-                Err(_) => self.rebuild = true,
-            },
+    /// Whether the batch is the last before the snapshot at `offset`, and disagrees with it.
+    fn disproves_snapshot(
+        &self,
+        header: &BatchHeader,
+        offset: i64,
+        entries: &[(i64, ProducerEntry)],
+    ) -> bool {
+        if !(header.base_offset..=header.last_offset()).contains(&(offset - 1)) {
+            return false;
         }
+        let expiration = i64::try_from(self.config.producer_id_expiration.as_millis());
+        let expired_before = self.now.0.saturating_sub(expiration.unwrap_or(i64::MAX));
+        !derived::snapshot_matches((offset, entries), header, expired_before)
+    }
+
+    /// Removes a snapshot, and continues with the previous one.
+    fn discard_snapshot(&mut self, offset: i64, out: &mut Vec<Effect>) -> PhaseOutcome {
+        marks::PRODUCER_SNAPSHOT_BROKEN.reach();
+        self.directory
+            .remove(FileName::ProducerSnapshot(offset), out);
+        // An anchor is unusable without its snapshot.
+        self.drop_anchor();
+        self.phase = Phase::Snapshots;
+        PhaseOutcome::Again
     }
 }
 

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     batch::{BatchHeader, EndTxnMarker, Origin},
     log::{
-        Effect, FileName, Log, Producers, Segment,
+        Effect, FileName, Log, ProducerEntry, Producers, Segment, derived,
         epochs::EpochEntry,
         index::txn::AbortedTxn,
         producers::ProducerUndo,
@@ -31,6 +31,8 @@ pub(super) struct Pass {
     /// Batches from this offset on are replayed into the producer state.
     from: i64,
     producers: Producers,
+    /// The entries of the snapshot at `from`.
+    snapshot: Vec<(i64, ProducerEntry)>,
     at: usize,
     scan: Option<Scan>,
     next_offset: i64,
@@ -43,10 +45,15 @@ pub(super) struct Pass {
 }
 
 impl Pass {
-    pub(super) fn new(from: i64, producers: Producers) -> Self {
+    pub(super) fn new(
+        from: i64,
+        producers: Producers,
+        snapshot: Vec<(i64, ProducerEntry)>,
+    ) -> Self {
         Self {
             from,
             producers,
+            snapshot,
             at: 0,
             scan: None,
             next_offset: 0,
@@ -144,7 +151,7 @@ impl Recovery {
             let end = self.segments.get(pass.at + 1).map(|next| next.segment.base);
             let end = end.or(self.directory.log_end).unwrap_or(i64::MAX);
             let found = &mut self.segments[pass.at];
-            if !found.rebuild && end <= pass.from {
+            if !found.rebuild && !self.rebuilds_epochs && end <= pass.from {
                 pass.at += 1;
                 continue;
             }
@@ -184,42 +191,16 @@ impl Recovery {
                     bytes,
                     position,
                 } => {
+                    let follows_batch = pass.next_offset > 0;
                     pass.next_offset = scan.next_offset;
-                    if found.rebuild && header.base_offset >= self.recovery_point {
-                        marks::WRITTEN_AGAIN.reach();
-                        // A sync that failed before the crash may have left these bytes only in the
-                        // page cache, marked clean. A sync persists them only after a rewrite.
-                        out.push(Effect::Write {
-                            file: FileName::Log(found.segment.base),
-                            at: position,
-                            pieces: alloc::vec![bytes.clone()],
-                        });
+                    if self.disproves_snapshot(&header, pass.from, &pass.snapshot) {
+                        return Ok(self.discard_snapshot(pass.from, out));
                     }
-                    self.bytes_checked += bytes.len() as u64;
-                    pass.seen_batch = true;
-                    let aborted = pass.replay(self.now, &header, &bytes);
-                    let indexed = found
-                        .anchor
-                        .is_some_and(|anchor| header.base_offset < anchor.offset);
-                    if indexed {
-                        let (last, size) = (header.last_offset(), bytes.len() as u64);
-                        found
-                            .segment
-                            .push_indexed_batch(last, header.max_timestamp, size);
-                    } else if found.rebuild {
-                        let interval = u64::from(self.config.index_interval_bytes);
-                        let last = header.last_offset();
-                        found.segment.push_batch(
-                            last,
-                            header.max_timestamp,
-                            bytes.len() as u64,
-                            interval,
-                        );
-                        aborted
-                            .into_iter()
-                            .for_each(|aborted| found.segment.push_aborted(aborted));
-                        self.assign_epoch_of(&header);
+                    if !self.accepts_batch(pass.at, &header, (position, follows_batch)) {
+                        self.phase = Phase::Snapshots;
+                        return Ok(PhaseOutcome::Again);
                     }
+                    self.on_batch(&mut pass, &header, &bytes, position, out);
                 }
                 Scanned::End => self.end_segment(&mut pass, out),
                 Scanned::Damaged { position, reason } => {
@@ -228,6 +209,75 @@ impl Recovery {
             }
         }
         Ok(PhaseOutcome::Done(Box::new(self.finish(*pass, out)?)))
+    }
+
+    /// Checks the leader epochs and the anchored time index against a batch of the segment `at`.
+    /// If either is wrong, the pass must start again.
+    fn accepts_batch(
+        &mut self,
+        at: usize,
+        header: &BatchHeader,
+        (position, follows_batch): (u64, bool),
+    ) -> bool {
+        // The checkpoint may lag after a crash, but an epoch's start is known only if the batch
+        // before it was read.
+        let follows_segment = at == 0 || self.segments[at - 1].last_batch.is_some();
+        if self.rebuilds_epochs || follows_batch || position == 0 && follows_segment {
+            self.assign_epoch_of(header);
+        }
+        if !self.rebuilds_epochs && !derived::epochs_match(&self.epochs, self.log_start, header) {
+            self.discard_epochs();
+            return false;
+        }
+        let found = &mut self.segments[at];
+        let is_newer = header.max_timestamp > found.segment.largest.timestamp;
+        found
+            .anchor
+            .take_if(|it| is_newer && header.base_offset < it.offset)
+            .is_none()
+    }
+
+    /// Replays a batch, and indexes it if its segment is being rebuilt.
+    fn on_batch(
+        &mut self,
+        pass: &mut Pass,
+        header: &BatchHeader,
+        bytes: &Bytes,
+        position: u64,
+        out: &mut Vec<Effect>,
+    ) {
+        let found = &mut self.segments[pass.at];
+        if found.rebuild && header.base_offset >= self.recovery_point {
+            marks::WRITTEN_AGAIN.reach();
+            // A sync that failed before the crash may have left these bytes only in the
+            // page cache, marked clean. A sync persists them only after a rewrite.
+            out.push(Effect::Write {
+                file: FileName::Log(found.segment.base),
+                at: position,
+                pieces: alloc::vec![bytes.clone()],
+            });
+        }
+        self.bytes_checked += bytes.len() as u64;
+        pass.seen_batch = true;
+        let aborted = pass.replay(self.now, header, bytes);
+        let indexed = found
+            .anchor
+            .is_some_and(|anchor| header.base_offset < anchor.offset);
+        if indexed {
+            let (last, size) = (header.last_offset(), bytes.len() as u64);
+            found
+                .segment
+                .push_indexed_batch(last, header.max_timestamp, size);
+        } else if found.rebuild {
+            let interval = u64::from(self.config.index_interval_bytes);
+            let last = header.last_offset();
+            found
+                .segment
+                .push_batch(last, header.max_timestamp, bytes.len() as u64, interval);
+            aborted
+                .into_iter()
+                .for_each(|aborted| found.segment.push_aborted(aborted));
+        }
     }
 
     fn assign_epoch_of(&mut self, header: &BatchHeader) {
@@ -273,6 +323,7 @@ impl Recovery {
         pass.seen_batch = false;
         pass.at += 1;
         pass.next_offset = pass.next_offset.max(found.segment.base);
+        found.end = Some(pass.next_offset);
         if !found.rebuild {
             return;
         }
@@ -355,7 +406,24 @@ impl Recovery {
             }
             _ => offset,
         };
-        if self.clean || !self.segments[pass.at].rebuild || lowest < self.recovery_point {
+        let is_sealed = pass.at + 1 < self.segments.len();
+        let found = &mut self.segments[pass.at];
+        // A roll syncs the segment before it creates the next, whatever the checkpoint says.
+        let was_rolled = is_sealed && found.summary.is_some_and(|it| it.is_sealed);
+        let was_durable = self.clean || !found.rebuild || lowest < self.recovery_point;
+        let may_be_short = is_sealed || self.accepts_lost_tail && offset < self.recovery_point;
+        let is_short = found.rebuild
+            && may_be_short
+            && pass
+                .scan
+                .as_ref()
+                .is_some_and(|it| it.ends_inside_batch(reason));
+        if is_short && (was_durable || was_rolled) {
+            found.is_short = true;
+            self.end_segment(pass, out);
+            return Ok(());
+        }
+        if was_durable || was_rolled {
             let damaged = Damaged {
                 segment,
                 position,
@@ -396,24 +464,18 @@ impl Recovery {
             cut,
             ..
         } = pass;
-        let mut segments: VecDeque<Segment> =
-            self.segments.drain(..).map(|found| found.segment).collect();
         let known = self
             .directory
             .log_end
             .filter(|_| cut.is_none())
             .unwrap_or(next_offset);
-        let mut log_end = known.max(segments.back().map_or(0, Segment::base_offset));
+        let mut log_end = known.max(self.segments.last().map_or(0, |it| it.segment.base));
         let log_start = self
             .log_start
-            .max(segments.front().map_or(0, Segment::base_offset));
-        // Records missing below the log start offset are not a loss.
-        if log_end < self.recovery_point && log_start < self.recovery_point {
-            return Err(RecoveryError::EndsBelow {
-                log_end,
-                recovery_point: self.recovery_point,
-            });
-        }
+            .max(self.segments.first().map_or(0, |it| it.segment.base));
+        let gaps = self.find_gaps((log_start, log_end), out)?;
+        let mut segments: VecDeque<Segment> =
+            self.segments.drain(..).map(|found| found.segment).collect();
         let mut producers = producers;
         let mut discarded = None;
         if segments.is_empty() || log_end < log_start {
@@ -443,7 +505,6 @@ impl Recovery {
         let mut epochs = core::mem::take(&mut self.epochs);
         let cut_epochs = epochs.truncate_from_end(log_end) | epochs.truncate_from_start(log_start);
         let sealed_bytes = segments.iter().rev().skip(1).map(Segment::size).sum();
-        let (valid_summaries, summaries_missing) = self.valid_summaries(&segments);
         let unclean_segment = segments
             .back()
             .filter(|_| !self.clean)
@@ -463,11 +524,13 @@ impl Recovery {
             unclean_segment,
             seed: self.seed,
             sealed_bytes,
-            summaries: self.summaries.len() as u64,
-            summaries_missing,
+            summaries: 0,
+            summaries_missing: false,
+            owner: self.owner,
+            gaps,
             cleaned: Default::default(),
         };
-        log.truncate_summaries(valid_summaries, out);
+        self.keep_valid_summaries(&mut log, out);
         if self.epochs_changed || cut_epochs {
             out.push(log.epochs_effect());
         }

@@ -28,6 +28,7 @@ pub(super) struct Fixture {
     pub(super) gone: Vec<Bytes>,
     /// The reads of the last recovery.
     pub(super) reads: Vec<Request>,
+    pub(super) accepts_lost_tail: bool,
 }
 
 pub(super) fn small_config() -> LogConfig {
@@ -68,6 +69,7 @@ impl Fixture {
             model: Vec::new(),
             gone: Vec::new(),
             reads: Vec::new(),
+            accepts_lost_tail: false,
         }
     }
 
@@ -154,6 +156,9 @@ impl Fixture {
             now: self.now,
             seed: 7,
         });
+        if self.accepts_lost_tail {
+            recovery = recovery.accept_lost_tail();
+        }
         self.reads.clear();
         let mut read = None;
         loop {

@@ -2,6 +2,7 @@
 
 mod anchors;
 mod compaction;
+mod derived;
 mod disk;
 mod durability;
 mod fixture;

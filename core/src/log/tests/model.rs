@@ -147,6 +147,7 @@ impl Run {
     pub(super) fn mark_written(&mut self) {
         self.fixture.write();
         self.fixture.check();
+        assert_eq!(self.fixture.log.missing_records(), None);
         self.written = (
             self.fixture.model.len(),
             format!("{:?}", self.fixture.log),

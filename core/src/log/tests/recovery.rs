@@ -267,6 +267,8 @@ fn flipped_bit_above_the_recovery_point_truncates_and_drops_later_segments() {
     );
     let position = fixture.model[0].len() * 2;
     fixture.disk.bytes_mut(&first.to_string())[position + 70] ^= 1;
+    // As in a directory of Kafka, which does not sync a segment before it starts the next.
+    fixture.disk.remove(&FileName::Summaries.to_string());
     let all = fixture.log.size();
     let cut = reopen(&mut fixture, durable, false).cut.unwrap();
     assert_eq!(

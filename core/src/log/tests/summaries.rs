@@ -52,7 +52,7 @@ fn largest(fixture: &Fixture) -> Vec<i64> {
 
 fn entries(fixture: &Fixture) -> usize {
     let file = fixture.disk.bytes(&FileName::Summaries.to_string());
-    summary::parse(file).len()
+    summary::SegmentSummary::parse_all(file, summary::Owner::default()).len()
 }
 
 #[test]

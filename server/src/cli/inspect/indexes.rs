@@ -17,6 +17,12 @@ pub(super) struct SegmentLayout {
     pub(super) batches: Vec<(u32, i64)>,
     /// The offset after the last batch.
     pub(super) end: i64,
+    /// Each new largest timestamp, with the first offset of its batch.
+    pub(super) peaks: Vec<(i64, i64)>,
+    /// Whether a roll or a clean stop has completed the indexes.
+    pub(super) is_complete: bool,
+    /// Whether the transaction index matches the batches.
+    pub(super) has_valid_aborted: bool,
 }
 
 /// An index without the zeros that Kafka preallocates for an active segment.
@@ -75,11 +81,13 @@ pub(super) fn lines(
             let id = checkpoint::parse_partition_metadata(bytes).map_err(|it| it.to_string())?;
             Ok(Box::new(std::iter::once(format!("topic id {id}"))))
         }
-        FileName::Log(_) | FileName::Summaries => Err("this file has no entries to list".into()),
+        FileName::Log(_) | FileName::Summaries | FileName::MissingRecords => {
+            Err("this file has no entries to list".into())
+        }
     }
 }
 
-/// Checks that an offset or time index agrees with its segment.
+/// Checks that an index agrees with its segment.
 pub(super) fn check(file: FileName, bytes: &[u8], segment: &SegmentLayout) -> Result<(), String> {
     let mut previous = None;
     match file {
@@ -98,13 +106,28 @@ pub(super) fn check(file: FileName, bytes: &[u8], segment: &SegmentLayout) -> Re
         }),
         FileName::TimeIndex(base) => time_entries(bytes, base).try_for_each(|(time, offset)| {
             let fits = (base..segment.end.max(base.saturating_add(1))).contains(&offset);
-            match fits && previous.replace(time) <= Some(time) {
+            let peak = segment.peaks.binary_search_by_key(&time, |it| it.0);
+            // A lookup skips the batches before the offset, so none of them may be newer.
+            let is_peak =
+                peak.is_ok_and(|at| segment.peaks.get(at + 1).is_none_or(|next| offset < next.1));
+            match fits && is_peak && previous.replace(time) <= Some(time) {
                 true => Ok(()),
                 false => Err(format!(
                     "timestamp {time} at offset {offset} does not match the segment"
                 )),
             }
         }),
+        FileName::TxnIndex(_) if !segment.has_valid_aborted => {
+            Err("it does not match the segment's aborted transactions".into())
+        }
+        _ => Ok(()),
+    }?;
+    match (file, segment.peaks.last()) {
+        (FileName::TimeIndex(_), Some(&(largest, _)))
+            if segment.is_complete && previous.unwrap_or(0) < largest =>
+        {
+            Err(format!("it lacks the largest timestamp, {largest}"))
+        }
         _ => Ok(()),
     }
 }

@@ -5,6 +5,7 @@
 
 mod dump;
 mod files;
+mod history;
 mod indexes;
 mod report;
 mod scan;

@@ -8,15 +8,22 @@ use std::{
 
 use clap::Args;
 use indicatif::ProgressBar;
+use ottla_core::batch::{BatchHeader, EndTxnMarker};
 use ottla_core::log::{
     FileName, FileSuffix,
     checkpoint::{self, Offsets},
+    confirmed::{self, CONFIRMED_FILE, ConfirmedOffsets},
+    derived::{self, AbortedCheck},
+    index::txn,
+    missing::Gap,
+    snapshot,
 };
 use ottla_wire::records::{BatchView, RecordIter};
 use serde_json::json;
 
 use super::{
     files::{self, LogDir, PartitionDir, Selection},
+    history::{self, History},
     indexes::{self, SegmentLayout},
     report::{Level, Report},
     scan::{self, Content, Scan},
@@ -25,7 +32,8 @@ use crate::cli::tool::{self, Failure, counted};
 
 const RECOVERY_POINTS: &str = "recovery-point-offset-checkpoint";
 const HIGH_WATERMARKS: &str = "replication-offset-checkpoint";
-const OTHER_CHECKPOINTS: [&str; 2] = ["log-start-offset-checkpoint", "cleaner-offset-checkpoint"];
+const LOG_STARTS: &str = "log-start-offset-checkpoint";
+const FIRST_DIRTY: &str = "cleaner-offset-checkpoint";
 
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArgs {
@@ -73,6 +81,9 @@ struct DirState {
     was_stopped_cleanly: bool,
     recovery_points: Offsets,
     high_watermarks: Offsets,
+    log_starts: Offsets,
+    first_dirty: Offsets,
+    confirmed: ConfirmedOffsets,
 }
 
 impl DirState {
@@ -88,6 +99,8 @@ impl DirState {
                 report.add(Level::Warning, &dir.path, "meta.properties is missing");
             }
         }
+        let parse = |bytes: &[u8]| confirmed::parse(bytes).ok_or("its checksum does not match");
+        let confirmed = parse_file(dir, CONFIRMED_FILE, parse, report);
         let mut offsets = |name| {
             // Kafka creates these files empty.
             let parse = |bytes: &[u8]| match bytes {
@@ -97,25 +110,22 @@ impl DirState {
             let parsed = parse_file(dir, name, parse, report);
             parsed.ok().flatten().unwrap_or_default()
         };
-        for name in OTHER_CHECKPOINTS
-            .into_iter()
-            .filter(|_| selection.is_log_dir)
-        {
-            offsets(name);
-        }
         Self {
             was_stopped_cleanly: !dir.is_live && dir.path.join(".kafka_cleanshutdown").exists(),
             recovery_points: offsets(RECOVERY_POINTS),
             high_watermarks: offsets(HIGH_WATERMARKS),
+            log_starts: offsets(LOG_STARTS),
+            first_dirty: offsets(FIRST_DIRTY),
+            confirmed: confirmed.ok().flatten().unwrap_or_default(),
         }
     }
 }
 
 /// Parses a file of the log directory; `None` if it is missing. An error has been reported.
-fn parse_file<T>(
+fn parse_file<T, E: ToString>(
     dir: &LogDir,
     name: &str,
-    parse: impl Fn(&[u8]) -> Result<T, checkpoint::ParseError>,
+    parse: impl Fn(&[u8]) -> Result<T, E>,
     report: &mut Report,
 ) -> Result<Option<T>, ()> {
     let path = dir.path.join(name);
@@ -140,6 +150,16 @@ struct Check<'a> {
     durable_end: i64,
     /// The offset after the last batch so far.
     next_offset: Option<i64>,
+    /// The base offset of the previous segment.
+    previous_base: i64,
+    history: History,
+    log_start: i64,
+    first_dirty: i64,
+    aborted: AbortedCheck,
+    /// The first offset whose leader epoch the checkpoint does not have.
+    wrong_epoch_at: Option<i64>,
+    /// The offset of each producer snapshot, and the batch before it.
+    before_snapshots: BTreeMap<i64, Option<BatchHeader>>,
 }
 
 impl<'a> Check<'a> {
@@ -150,6 +170,37 @@ impl<'a> Check<'a> {
         let key = key.map(|(topic, number)| (topic.to_owned(), number));
         let offset = |offsets: &Offsets| key.as_ref().and_then(|it| offsets.get(it).copied());
         let recovery_point = offset(&state.recovery_points).unwrap_or(0);
+        let first_dirty = offset(&state.first_dirty).unwrap_or(0);
+        let history = History::read(dir, first_dirty);
+        let checkpointed = offset(&state.log_starts).unwrap_or(0);
+        let confirmed = key
+            .as_ref()
+            .and_then(|it| state.confirmed.get(&(history.topic_id.as_u128(), it.1)));
+        let log_start = confirmed
+            .copied()
+            .unwrap_or_default()
+            .agreed_log_start(checkpointed, history.first_epoch_start());
+        let first = dir
+            .files
+            .iter()
+            .find_map(|it| files::segment_base(it))
+            .unwrap_or(0);
+        if log_start.max(first) != checkpointed.max(first) {
+            let level = if state.was_stopped_cleanly {
+                Level::Error
+            } else {
+                Level::Warning
+            };
+            let message = format!("{name} starts at offset {log_start}, not {checkpointed}");
+            report.add(level, &dir.log_dir.path.join(LOG_STARTS), message);
+        }
+        let snapshots = dir
+            .files
+            .iter()
+            .filter_map(|it| match FileName::parse(it)? {
+                (FileName::ProducerSnapshot(offset), None) => Some((offset, None)),
+                _ => None,
+            });
         Self {
             dir,
             report,
@@ -157,6 +208,17 @@ impl<'a> Check<'a> {
             recovery_point,
             durable_end: recovery_point.max(offset(&state.high_watermarks).unwrap_or(0)),
             next_offset: None,
+            previous_base: 0,
+            // Without checkpoints, only the leader epochs show where the log starts.
+            log_start: history
+                .first_epoch_start()
+                .filter(|_| offset(&state.recovery_points).is_none())
+                .unwrap_or(log_start),
+            history,
+            first_dirty,
+            aborted: AbortedCheck::default(),
+            wrong_epoch_at: None,
+            before_snapshots: snapshots.collect(),
         }
     }
 
@@ -203,6 +265,145 @@ impl<'a> Check<'a> {
             let message = format!("the log ends at offset {end}, but was synced up to {synced}");
             self.report.add(Level::Error, &dir.path, message);
         }
+        if only.is_none() && !dir.log_dir.is_live {
+            self.check_history(end);
+        }
+        Ok(())
+    }
+
+    /// Reports a derived file that is wrong about `offset`. A crash explains that above the
+    /// recovery point.
+    fn add_wrong(&mut self, file: FileName, offset: i64, why: &str) {
+        let (level, remedy) = match offset >= self.recovery_point && !self.was_stopped_cleanly {
+            true => (Level::Warning, "the next start rebuilds it"),
+            false => (
+                Level::Error,
+                "delete this file, and the next start rebuilds it",
+            ),
+        };
+        self.add(level, &file.to_string(), format!("{why}; {remedy}"));
+    }
+
+    /// Checks the files that describe the whole log, which ends at `end`.
+    fn check_history(&mut self, end: i64) {
+        let first = self
+            .dir
+            .files
+            .iter()
+            .find_map(|it| files::segment_base(it))
+            .unwrap_or(0);
+        let deleted_below = self
+            .history
+            .first_epoch_start()
+            .unwrap_or(0)
+            .max(self.log_start);
+        let mut gaps = std::mem::take(&mut self.history.gaps);
+        gaps.extend(self.history.evidence.before(first, deleted_below));
+        gaps.retain(|gap| !gap.is_passed(self.log_start.max(first)));
+        for Gap { records, .. } in gaps {
+            let (from, last) = (records.from, records.to - 1);
+            self.report.add(
+                Level::Error,
+                &self.dir.path,
+                format!("the records at offsets {from} to {last} are missing"),
+            );
+        }
+        if let Some(offset) = self.wrong_epoch_at {
+            self.add_wrong(
+                FileName::LeaderEpochCheckpoint,
+                offset,
+                &format!("it lacks the leader epoch of offset {offset}"),
+            );
+        }
+        if !self.history.has_valid_summaries {
+            let message = "it is damaged or belongs to another topic; the next start rebuilds it";
+            self.add(Level::Warning, &FileName::Summaries.to_string(), message);
+        }
+        for (file, offset) in [
+            (FIRST_DIRTY, self.first_dirty),
+            (HIGH_WATERMARKS, self.durable_end),
+        ] {
+            if offset > end.max(self.recovery_point) {
+                self.report.add(
+                    Level::Warning,
+                    &self.dir.path,
+                    format!("the log ends at offset {end}, but {file} has {offset}"),
+                );
+            }
+        }
+    }
+
+    /// Compares a batch with the derived files.
+    fn on_batch(&mut self, header: &BatchHeader, content: &Content, layout: &mut SegmentLayout) {
+        if let Content::Batch(batch) = content {
+            self.aborted
+                .on_batch(header, EndTxnMarker::parse(header, batch.shared()));
+        }
+        if header.max_timestamp > layout.peaks.last().map_or(-1, |it| it.0) {
+            layout
+                .peaks
+                .push((header.max_timestamp, header.base_offset));
+        }
+        if !derived::epochs_match(&self.history.epochs, self.log_start, header) {
+            self.wrong_epoch_at.get_or_insert(header.base_offset);
+        }
+        if let Some(before) = self.before_snapshots.get_mut(&header.next_offset()) {
+            *before = Some(*header);
+        }
+    }
+
+    /// Starts the comparison of a segment with its indexes.
+    fn begin_segment(&mut self, base: i64, is_last: bool) -> SegmentLayout {
+        let file = self
+            .dir
+            .read(&FileName::TxnIndex(base).to_string())
+            .unwrap_or_default();
+        self.aborted
+            .begin_segment(txn::decode_all(&file).unwrap_or_default());
+        SegmentLayout {
+            end: base,
+            is_complete: !is_last || self.was_stopped_cleanly,
+            ..SegmentLayout::default()
+        }
+    }
+
+    /// Reports an intact segment's indexes that are absent, or differ from its summary.
+    fn end_segment(&mut self, base: i64, mut layout: SegmentLayout) -> SegmentLayout {
+        layout.has_valid_aborted = self.aborted.is_valid();
+        let indexes = [FileName::OffsetIndex(base), FileName::TimeIndex(base)];
+        let aborted = (!layout.has_valid_aborted).then_some(FileName::TxnIndex(base));
+        for name in indexes.iter().chain(&aborted).map(FileName::to_string) {
+            if layout.end > base && self.dir.files.binary_search(&name).is_err() {
+                self.add(
+                    Level::Warning,
+                    &name,
+                    "it is missing; the next start rebuilds it",
+                );
+            }
+        }
+        let len_of = |file: FileName| history::len_of(self.dir, &file.to_string());
+        let key = (true, base, len_of(FileName::Log(base)));
+        let summary = self
+            .history
+            .summaries
+            .iter()
+            .find(|it| (it.is_sealed, it.base, it.size) == key);
+        if summary.is_some_and(|it| !it.has_index_lengths(indexes.map(len_of))) {
+            let message = "this or the time index changed its length; the next start rebuilds both";
+            self.add(Level::Warning, &indexes[0].to_string(), message);
+        }
+        layout
+    }
+
+    fn check_snapshot(&self, file: FileName, bytes: &[u8]) -> Result<(), String> {
+        // The expiration time is unknown here, so any producer may be absent.
+        if let FileName::ProducerSnapshot(offset) = file
+            && let Some(Some(last)) = self.before_snapshots.get(&offset)
+            && let Ok(entries) = snapshot::parse(bytes)
+            && !derived::snapshot_matches((offset, &entries), last, i64::MAX)
+        {
+            return Err("it does not match the batch before it".into());
+        }
         Ok(())
     }
 
@@ -217,7 +418,7 @@ impl<'a> Check<'a> {
         let mut groups: BTreeMap<Option<i64>, Vec<FileName>> = BTreeMap::new();
         for name in self.dir.files.iter().filter(is_selected) {
             match FileName::parse(name) {
-                Some((FileName::Summaries, _)) => {}
+                Some((FileName::Summaries | FileName::MissingRecords, _)) => {}
                 Some((file, None)) => groups.entry(file.base_offset()).or_default().push(file),
                 Some((FileName::Log(_), Some(FileSuffix::Swap))) => {
                     self.add(
@@ -259,10 +460,7 @@ impl<'a> Check<'a> {
         self.report.segments += 1;
         self.report.bytes += segment.bytes.len() as u64;
         self.check_continuity(&name, base);
-        let mut layout = SegmentLayout {
-            batches: Vec::new(),
-            end: base,
-        };
+        let mut layout = self.begin_segment(base, is_last);
         let (mut is_intact, mut from_journal) = (true, 0);
         for piece in Scan::new(segment.bytes.clone(), base) {
             let (at, size, end) = (piece.position, piece.size, layout.end);
@@ -294,6 +492,7 @@ impl<'a> Check<'a> {
                 self.add(Level::Error, &name, message);
                 is_intact = false;
             }
+            self.on_batch(&header, &piece.content, &mut layout);
             layout.batches.push((at as u32, end));
             layout.end = header.next_offset();
             self.report.batches += 1;
@@ -309,10 +508,16 @@ impl<'a> Check<'a> {
             self.add(Level::Warning, &name, message);
         }
         self.next_offset = Some(layout.end);
-        is_intact.then_some(layout)
+        is_intact.then(|| self.end_segment(base, layout))
     }
 
     fn check_continuity(&mut self, name: &str, base: i64) {
+        let previous = std::mem::replace(&mut self.previous_base, base);
+        if let Some(end) = self.next_offset
+            && let Some(gap) = self.history.evidence.after(previous, (end, base), -1)
+        {
+            return self.history.gaps.push(gap);
+        }
         match self.next_offset {
             Some(end) if end > base => {
                 self.add(
@@ -360,23 +565,14 @@ impl<'a> Check<'a> {
             .map_err(|it| it.to_string())
             .and_then(|bytes| {
                 indexes::lines(file, &bytes).map(drop)?;
+                self.check_snapshot(file, &bytes)?;
                 segment.map_or(Ok(()), |segment| indexes::check(file, &bytes, segment))
             });
         let Err(why) = checked else { return };
         let end = segment.map(|it| it.end).or(file.base_offset());
-        match end {
-            Some(end) if end >= self.recovery_point && !self.was_stopped_cleanly => {
-                self.add(
-                    Level::Warning,
-                    &name,
-                    format!("{why}; the next start rebuilds it"),
-                );
-            }
-            _ if matches!(file, FileName::OffsetIndex(_) | FileName::TimeIndex(_)) => {
-                let message = format!("{why}; delete this file, and the next start rebuilds it");
-                self.add(Level::Error, &name, message);
-            }
-            _ => self.add(Level::Error, &name, why),
+        match file {
+            FileName::PartitionMetadata => self.add(Level::Error, &name, why),
+            _ => self.add_wrong(file, end.unwrap_or(-1), &why),
         }
     }
 }

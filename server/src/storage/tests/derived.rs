@@ -1,0 +1,92 @@
+//! Checkpoints and indexes that are wrong although they are well-formed.
+
+use super::*;
+
+#[test]
+fn wrong_log_start_checkpoint_neither_deletes_nor_restores_records() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
+        let partition = storage
+            .create(name(), TOPIC, PartitionConfig::default(), 0)
+            .await
+            .unwrap();
+        for value in ["a", "b", "c"] {
+            append(&partition, value).await;
+        }
+        assert_eq!(partition.delete_records(1).await, Ok(1));
+        storage.shutdown().await;
+        for (file, contents) in [
+            ("log-start-offset-checkpoint", "0\n1\norders 0 2\n"),
+            ("log-start-offset-checkpoint", "0\n1\norders 0 90\n"),
+            ("log-start-offset-checkpoint", ""),
+            ("ottla-offsets", ""),
+        ] {
+            io.disk()
+                .replace(&dir.join("data").join(file), contents.into())
+                .await
+                .unwrap();
+            let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
+            let partition = storage.get(&name()).unwrap();
+            assert_eq!(values(&partition, Isolation::LogEnd).await, ["b", "c"]);
+            storage.shutdown().await;
+        }
+    });
+}
+
+#[test]
+fn wrong_offset_index_entry_skips_no_record_and_is_rebuilt() {
+    run(|io, dir| async move {
+        let mut settings = settings(&dir);
+        settings.default_config.log.segment_bytes = 400;
+        settings.default_config.log.index_interval_bytes = 1;
+        let storage = Storage::open(io.clone(), settings.clone()).await.unwrap();
+        let partition = storage
+            .create(name(), TOPIC, settings.default_config.clone(), 0)
+            .await
+            .unwrap();
+        for _ in 0..8 {
+            append(&partition, "a").await;
+        }
+        storage.shutdown().await;
+        let path = dir.join("data/orders-0/00000000000000000000.index");
+        let intact = io.disk().read(&path).await.unwrap();
+        let mut wrong = intact.to_vec();
+        // Offset 1 gets the position of offset 2.
+        wrong.copy_within(12..16, 4);
+        io.disk().replace(&path, wrong.into()).await.unwrap();
+        for _ in 0..2 {
+            let storage = Storage::open(io.clone(), settings.clone()).await.unwrap();
+            let partition = storage.get(&name()).unwrap();
+            let read = partition.read_from(1, 1, Isolation::LogEnd).await.unwrap();
+            assert_eq!(batches(read).next().unwrap().unwrap().base_offset(), 1);
+            storage.shutdown().await;
+        }
+        assert_eq!(io.disk().read(&path).await.unwrap(), intact);
+    });
+}
+
+#[test]
+fn high_watermark_in_a_cluster_is_checkpointed_at_its_own_interval() {
+    run(|io, dir| async move {
+        let settings = StorageSettings {
+            is_shared: true,
+            checkpoint_interval: Duration::from_hours(1),
+            high_watermark_interval: Duration::from_millis(1),
+            ..settings(&dir)
+        };
+        let storage = Storage::open(io.clone(), settings).await.unwrap();
+        let partition = storage
+            .create(name(), TOPIC, PartitionConfig::default(), 0)
+            .await
+            .unwrap();
+        append(&partition, "a").await;
+        let path = dir.join("data/replication-offset-checkpoint");
+        let read = async || io.disk().read(&path).await.unwrap_or_default();
+        let written = async { while read().await != "0\n1\norders 0 1\n" {} };
+        let timeout = pin!(io.sleep(Duration::from_mins(1)));
+        assert!(matches!(
+            select(pin!(written), timeout).await,
+            Either::Left(_)
+        ));
+    });
+}
