@@ -87,6 +87,7 @@ marks! {
         SEGMENT_DELETED_BELOW_START: "a segment below the log start offset is deleted",
         ACTIVE_SEGMENT_TOO_OLD: "the active segment rolls so that retention can delete it",
         LOG_START_WITHIN_BATCH: "the log start offset advances to the middle of a segment",
+        LOGS_COMPARED: "the controller elects a leader by comparing the replicas' logs",
         COMPACTED_LOG_COPIED_AGAIN: "a follower discards its log, because the leader has compacted past it",
         VERIFICATION_REPEATED: "a marker arrives while a transactional write is being verified",
         TRANSACTION_TIMED_OUT: "a coordinator aborts a transaction that timed out",

@@ -1,18 +1,21 @@
 //! The driver of [`ottla_core::broker_lifecycle`]. It sends the broker's registrations and
 //! heartbeats, and publishes the lease and the fencing state to the request handlers.
 
-use std::sync::Arc;
+mod address;
+
+use std::{net::SocketAddr, sync::Arc};
 
 use futures_util::future::OptionFuture;
 use ottla_core::{
     broker_lifecycle::{Input, Lifecycle, NodeStatus, Output, Settings},
-    controller::{Request, clock_field},
+    controller::{LogReports, Request, Succession, clock_field, log_reports_field},
     limits::CONTROLLED_SHUTDOWN_TIMEOUT,
     metadata::{Endpoint, SupportedVersions},
+    replica::leaderless::Leaderless,
 };
 use ottla_io::Io;
 use ottla_wire::{
-    Str, Uuid,
+    RawTaggedField, Str, Uuid,
     messages::{
         BrokerHeartbeatRequest, BrokerRegistrationRequest,
         broker_registration_request::{Feature, Listener},
@@ -27,6 +30,7 @@ use crate::{
     buggify,
     metadata::{ClusterSettings, Metadata, Published},
     recorder::Tap,
+    storage::Storage,
 };
 
 /// A handle to the task that registers this broker and sends its heartbeats.
@@ -44,7 +48,12 @@ struct LifecycleTask<I: Io> {
     metadata: Metadata<I>,
     machine: Lifecycle,
     tap: Tap,
+    storage: Storage<I>,
     endpoints: Vec<Endpoint>,
+    /// The advertised and the bound address of the inter-broker listener.
+    address: Option<(Endpoint, SocketAddr)>,
+    /// Signals a change only if it needs a heartbeat.
+    leaderless: watch::Receiver<Leaderless>,
     incarnation: Uuid,
     broker_changes: BrokerChanges,
     shutting_down: watch::Receiver<bool>,
@@ -52,16 +61,26 @@ struct LifecycleTask<I: Io> {
 }
 
 impl BrokerLifecycle {
-    /// Starts the task, which registers the broker with `endpoints`. `previous_epoch` is the last
-    /// broker epoch if no records were lost since, or -1.
+    /// Starts the task, which registers the broker with `endpoints`. `bound` is the address of the
+    /// inter-broker listener.
     pub(crate) fn start<I: Io>(
         io: &I,
         metadata: Metadata<I>,
         settings: ClusterSettings,
         endpoints: Vec<Endpoint>,
-        previous_epoch: i64,
-        tap: Tap,
+        bound: Option<SocketAddr>,
+        storage: Storage<I>,
     ) -> Self {
+        let (me, (changes, leaderless)) = (
+            metadata.cache.node_id(),
+            watch::channel(Leaderless::default()),
+        );
+        metadata.cache.add_listener(move |image, delta| {
+            changes.send_if_modified(|it| it.on_metadata(me, image, delta));
+        });
+        let advertised = endpoints
+            .iter()
+            .find(|it| *it.listener == *settings.inter_broker_listener);
         let (shutting_down, shutdown_receiver) = watch::channel(false);
         let (stopped_sender, stopped) = watch::channel(false);
         let (sender, registered) = watch::channel(None);
@@ -73,8 +92,11 @@ impl BrokerLifecycle {
             io: io.clone(),
             broker_changes: BrokerChanges(metadata.cache.subscribe()),
             metadata,
-            machine: Lifecycle::new(io.now().monotonic, timeouts, previous_epoch),
-            tap,
+            machine: Lifecycle::new(io.now().monotonic, timeouts, storage.clean_epoch()),
+            tap: storage.recorder().tap(None),
+            storage,
+            address: advertised.cloned().zip(bound),
+            leaderless,
             endpoints,
             incarnation: Uuid::ZERO,
             shutting_down: shutdown_receiver,
@@ -134,24 +156,20 @@ impl<I: Io> LifecycleTask<I> {
                         self.io.fill_random(&mut bytes);
                         self.incarnation = Uuid::from_random(bytes);
                     }
-                    Request::TakeIn(Box::new(self.registration(previous_epoch)))
+                    let succession = self.succession().await;
+                    let mut request = self.registration(previous_epoch);
+                    request.unknown_tagged_fields.extend(succession);
+                    Request::TakeIn(Box::new(request))
                 }
                 Some(Output::Heartbeat {
                     broker_epoch,
                     want_fence,
                     want_shut_down,
                 }) => Request::Heartbeat(BrokerHeartbeatRequest {
-                    broker_id: self.metadata.cache.node_id(),
                     broker_epoch,
-                    current_metadata_offset: self.metadata.cache.applied_offset(),
                     want_fence,
                     want_shut_down,
-                    cordoned_log_dirs: self
-                        .metadata
-                        .status
-                        .cordoned_log_dirs(&self.metadata.cache.image()),
-                    unknown_tagged_fields: vec![clock_field(self.io.now().wall)],
-                    ..Default::default()
+                    ..self.heartbeat()
                 }),
                 Some(Output::Stop) => return,
                 Some(Output::Rejected(error)) => {
@@ -188,8 +206,33 @@ impl<I: Io> LifecycleTask<I> {
             Ok(()) = self.shutting_down.changed() => Input::Tick,
             () = self.metadata.controller.moved() => Input::ControllerMoved,
             () = self.broker_changes.next() => Input::BrokersChanged,
+            Ok(()) = self.leaderless.changed() => Input::BrokersChanged,
             Some(()) = timer => Input::Tick,
         }
+    }
+
+    fn heartbeat(&mut self) -> BrokerHeartbeatRequest {
+        let leaderless = self.leaderless.borrow_and_update().clone();
+        let reports = log_reports_field(&self.storage.log_reports(&leaderless));
+        let Metadata { cache, status, .. } = &self.metadata;
+        BrokerHeartbeatRequest {
+            broker_id: cache.node_id(),
+            current_metadata_offset: cache.applied_offset(),
+            cordoned_log_dirs: status.cordoned_log_dirs(&cache.image()),
+            unknown_tagged_fields: vec![clock_field(self.io.now().wall), reports],
+            ..Default::default()
+        }
+    }
+
+    /// The evidence that no earlier process of this broker is running, if there is any.
+    async fn succession(&mut self) -> Option<RawTaggedField> {
+        let quorum = self.metadata.raft.quorum()?;
+        if quorum.is_leader() && quorum.voters().iter().count() == 1 {
+            return Some(Succession::OnlyController.field());
+        }
+        let (advertised, bound) = self.address.as_ref()?;
+        let is_own = address::is_own(&self.io, advertised, *bound).await;
+        is_own.then(|| Succession::ListensAt(&advertised.listener).field())
     }
 
     fn registration(&self, previous_broker_epoch: i64) -> BrokerRegistrationRequest {
@@ -216,7 +259,10 @@ impl<I: Io> LifecycleTask<I> {
             rack: registration.rack,
             log_dirs: registration.log_dirs,
             previous_broker_epoch,
-            unknown_tagged_fields: vec![clock_field(self.io.now().wall)],
+            unknown_tagged_fields: vec![
+                clock_field(self.io.now().wall),
+                log_reports_field(&LogReports::new()),
+            ],
             ..Default::default()
         }
     }

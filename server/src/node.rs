@@ -124,7 +124,7 @@ impl<I: Io> Broker<I> {
     async fn serve(self: Arc<Self>) -> Result<RunningBroker<I>, StartError> {
         match self.listen().await {
             Ok((network, endpoints)) => Ok(RunningBroker {
-                lifecycle: self.join(endpoints),
+                lifecycle: self.join(&network, endpoints),
                 broker: self,
                 network,
             }),
@@ -169,14 +169,19 @@ impl<I: Io> Broker<I> {
     }
 
     /// On a cluster node, starts replication and registers the broker with the controller.
-    fn join(self: &Arc<Self>, endpoints: Vec<Endpoint>) -> Option<BrokerLifecycle> {
+    fn join(
+        self: &Arc<Self>,
+        network: &Network,
+        endpoints: Vec<Endpoint>,
+    ) -> Option<BrokerLifecycle> {
         let cluster = self.settings.metadata.cluster.clone()?;
         let (io, metadata) = (&self.io, self.metadata.clone());
         replication::start(io, self.storage.clone(), metadata.clone(), &cluster);
-        let epoch = self.storage.clean_epoch();
+        let mut listeners = self.settings.net.listeners.iter().zip(network.addresses());
+        let bound = listeners.find(|(it, _)| *it.name == *cluster.inter_broker_listener);
+        let (bound, storage) = (bound.map(|(_, address)| *address), self.storage.clone());
         let is_broker = cluster.roles.broker;
-        let tap = self.storage.recorder().tap(None);
-        is_broker.then(|| BrokerLifecycle::start(io, metadata, cluster, endpoints, epoch, tap))
+        is_broker.then(|| BrokerLifecycle::start(io, metadata, cluster, endpoints, bound, storage))
     }
 
     /// Binds the listeners. An advertised port of 0 is replaced with the bound port.

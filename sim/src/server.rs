@@ -244,6 +244,8 @@ struct State {
     /// The number of recovery truncations recorded so far.
     truncations: u32,
     is_formatted: bool,
+    /// Whether another machine has had this node's id. One of the two may then exit.
+    has_copy: bool,
     /// The flight recording before the last power loss, which tears most of it.
     earlier_recording: Option<RecordingFile>,
 }
@@ -305,6 +307,37 @@ impl Server {
             }
         };
         nodes.iter().map(server).collect()
+    }
+
+    /// A new machine with a snapshot of this node's disk, and its configuration at another address.
+    pub(crate) fn copy(&self) -> Self {
+        let name = format!(
+            "{}-copy{}",
+            self.node.name(),
+            self.world.clock().now() / 1_000_000
+        );
+        let node = self.world.add_node(&name, 0);
+        node.disk().restore(self.node.disk().snapshot());
+        let overrides = self.overrides.lock();
+        let mut overrides = overrides.unwrap_or_else(PoisonError::into_inner).clone();
+        let [old, new] = [&self.node, &node].map(|it| format!("//{}:", it.address()));
+        overrides
+            .values_mut()
+            .for_each(|it| *it = it.replace(&old, &new));
+        self.with(|state| state.has_copy = true);
+        let state = State {
+            is_formatted: true,
+            has_copy: true,
+            ..State::default()
+        };
+        Self {
+            node,
+            overrides: Arc::new(Mutex::new(overrides)),
+            state: Arc::new(Mutex::new(state)),
+            lifecycle_lock: Arc::default(),
+            observer: None,
+            ..self.clone()
+        }
     }
 
     /// Whether the node has the broker role and serves clients.
@@ -421,7 +454,8 @@ impl Server {
     /// Records a violation unless a disk fault can explain why the server exited or failed to
     /// start. A successful restart does not excuse the failure.
     fn check_exit_reason(&self, reason: &str) {
-        if self.node.disk().may_have_failed() {
+        let is_duplicate = self.with(|state| state.has_copy) && reason.contains("node.id");
+        if self.node.disk().may_have_failed() || is_duplicate {
             return;
         }
         let name = self.node.name();

@@ -1,13 +1,17 @@
 //! Broker registrations, liveness probes and changes to the voter set.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
+use ottla_core::{
+    partition::{LossAlert, TopicPartition},
+    replica::loss_alerts,
+};
 use ottla_io::Io;
 use ottla_wire::{
     Str, Uuid,
     messages::{
-        AddRaftVoterRequest, DescribeClusterRequest, MetadataRequest, RemoveRaftVoterRequest,
-        add_raft_voter_request::Listener,
+        AddRaftVoterRequest, DescribeClusterRequest, DescribeLogDirsRequest, MetadataRequest,
+        RemoveRaftVoterRequest, add_raft_voter_request::Listener,
     },
 };
 
@@ -113,6 +117,22 @@ impl<I: Io> Admin<I> {
         };
         let call = client.call_within(broker.id, ConnectionKind::Main, i16::MAX, timeout, request);
         Ok(call.await?.1.cluster_id.as_ref().map(Str::detach))
+    }
+
+    /// The replicas on a broker that have lost records, or whose leader has. Apache Kafka reports
+    /// none.
+    #[doc(hidden)]
+    pub async fn loss_alerts(
+        &self,
+        broker: i32,
+    ) -> Result<BTreeMap<TopicPartition, LossAlert>, AdminError> {
+        let request = |_| DescribeLogDirsRequest {
+            topics: Some(Vec::new()),
+            ..Default::default()
+        };
+        let response = self.call_broker(broker, request).await?;
+        BrokerError::check(response.error_code, None)?;
+        Ok(loss_alerts::decode(&response.unknown_tagged_fields))
     }
 
     /// Adds a running controller to the voter set (KIP-853). `directory_id` identifies its metadata

@@ -53,7 +53,8 @@ pub enum Input {
     DataLoss,
     /// The active controller has changed, or the connection to it has closed.
     ControllerMoved,
-    /// A broker has registered, was fenced or unfenced, or has started controlled shutdown.
+    /// A broker has registered, was fenced or unfenced, or has started controlled shutdown. Also
+    /// passed when this broker has a log to report.
     BrokersChanged,
 }
 

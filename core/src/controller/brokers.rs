@@ -1,7 +1,10 @@
 //! Broker registration, heartbeats, sessions and fencing (KIP-631), and the leader changes that
 //! they cause.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
 
 use ottla_wire::{
     ErrorCode, Str, Uuid,
@@ -17,6 +20,7 @@ use super::{
     Controller, Decision, RequestError, Response, SelfRegistration,
     activation::NOT_REGISTERED,
     clocks::{self, WRONG_CLOCK},
+    identity,
     leadership::{Election, Target},
     placement::default_directory,
 };
@@ -54,6 +58,10 @@ pub(super) struct Sessions {
     /// The log end offset at activation. A broker fenced earlier has seen its fencing once it
     /// reaches this offset.
     activation_offset: i64,
+    /// The brokers that were fenced or have shut down since their last heartbeat. A recording has
+    /// them in the snapshot's trailer.
+    #[serde(skip)]
+    pub(super) given_up: BTreeSet<i32>,
 }
 
 /// A change in a broker's state that affects its partitions.
@@ -88,6 +96,7 @@ impl Controller {
         self.sessions = Sessions {
             all: others.map(|id| (id, session)).collect(),
             activation_offset,
+            given_up: BTreeSet::new(),
         };
     }
 
@@ -134,6 +143,7 @@ impl Controller {
             // Retry later in case the append is rejected.
             session.expires_at = now.monotonic.after(FENCING_RETRY_DELAY);
         }
+        self.sessions.given_up.insert(id);
         tracing::warn!(broker = id, "broker session expired; fencing the broker");
         let records = self.fence(id);
         let end = self.next_offset + i64::try_from(records.len()).unwrap_or(i64::MAX);
@@ -147,7 +157,26 @@ impl Controller {
         self.image.broker(id).is_some_and(|broker| !broker.fenced)
     }
 
-    fn session_timeout(&self) -> Duration {
+    /// When the broker's session with this controller expires or has expired.
+    pub(super) fn session_end(&self, id: i32) -> Option<Instant> {
+        self.sessions.all.get(&id).map(|session| session.expires_at)
+    }
+
+    /// Whether another process with the id of `request` may be running; see [`identity`].
+    fn is_duplicate(&self, now: Now, request: &BrokerRegistrationRequest) -> bool {
+        let id = request.broker_id;
+        let (Some(registered), Some(session)) = (self.image.broker(id), self.sessions.all.get(&id))
+        else {
+            return false;
+        };
+        let has_ended = session.expires_at <= now.monotonic
+            || registered.fenced && self.sessions.given_up.contains(&id);
+        let is_replaced = (session.is_disconnected || !registered.is_active())
+            && identity::is_successor(self.settings.node_id, registered, request);
+        !has_ended && !is_replaced
+    }
+
+    pub(super) fn session_timeout(&self) -> Duration {
         let ms = self.with_layers(|layers| layers.broker_value("broker.session.timeout.ms"));
         match ms {
             Some(Value::Integer(ms)) => Duration::from_millis(ms.max(1).cast_unsigned()),
@@ -174,20 +203,7 @@ impl Controller {
                 response: Response::Registered { broker_epoch },
             });
         }
-        // If the request shares a log directory with a disconnected registration, the same broker
-        // has restarted.
-        let is_restarted = registered_broker.is_some_and(|registered_broker| {
-            let mut log_dirs = registered_broker.log_dirs.iter();
-            log_dirs.any(|id| request.log_dirs.contains(id))
-        });
-        let alive = |session: &Session| {
-            let is_superseded = session.is_disconnected && is_restarted;
-            session.expires_at > now.monotonic && !is_superseded
-        };
-        let is_duplicate = registered_broker
-            .is_some_and(|registered_broker| registered_broker.is_active())
-            && self.sessions.all.get(&id).is_some_and(alive);
-        if is_duplicate {
+        if self.is_duplicate(now, &request) {
             return Err(DUPLICATE);
         }
         let clock_skew_ms = clocks::ahead(&request.unknown_tagged_fields, now.wall);
@@ -211,7 +227,10 @@ impl Controller {
         let clean_shutdown = registered_broker.is_some_and(|registered_broker| {
             registered_broker.epoch == request.previous_broker_epoch
         });
-        let mut records = self.changes_on_registration(now, id, clean_shutdown, &request.log_dirs);
+        let session = self.renew_session(now, id, -1);
+        (session.shutdown_offset, session.clock_skew_ms) = (None, clock_skew_ms);
+        self.on_log_reports(id, &request.unknown_tagged_fields);
+        let mut records = self.changes_on_registration(id, clean_shutdown, &request.log_dirs);
         let registered = self.register_broker(registration(request));
         let before = i64::try_from(records.len()).unwrap_or(i64::MAX);
         let mut broker_epoch = 0;
@@ -224,8 +243,6 @@ impl Controller {
             }
             record => record,
         }));
-        let session = self.renew_session(now, id, -1);
-        (session.shutdown_offset, session.clock_skew_ms) = (None, clock_skew_ms);
         Ok(Decision {
             records,
             response: Response::Registered { broker_epoch },
@@ -244,6 +261,7 @@ impl Controller {
     fn renew_session(&mut self, now: Now, id: i32, metadata_offset: i64) -> &mut Session {
         let due = now.monotonic.after(self.session_timeout());
         let catch_up_offset = self.sessions.activation_offset;
+        self.sessions.given_up.remove(&id);
         let session = self.sessions.all.entry(id).or_insert(Session {
             expires_at: due,
             catch_up_offset,
@@ -279,6 +297,8 @@ impl Controller {
             catch_up_offset,
             ..
         } = *session;
+        self.on_log_reports(id, &request.unknown_tagged_fields);
+        self.on_leader_alive(id);
         let is_caught_up =
             metadata_offset >= epoch && (!was_fenced || metadata_offset + 1 >= catch_up_offset);
         let wants_to_serve = !request.want_shut_down && !request.want_fence;
@@ -300,14 +320,17 @@ impl Controller {
             let last = self.next_offset + i64::try_from(records.len()).unwrap_or(i64::MAX) - 1;
             self.renew_session(now, id, metadata_offset).shutdown_offset = Some(last);
             records
-        } else if wants_to_serve
-            || shutdown_offset.is_some_and(|at| self.lowest_metadata_offset(id) < at)
-        {
+        } else if wants_to_serve {
+            self.recover_partitions(id)
+        } else if shutdown_offset.is_some_and(|at| self.lowest_metadata_offset(id) < at) {
             Vec::new()
         } else {
             (is_fenced, should_shut_down) = (true, request.want_shut_down);
             self.fence(id)
         };
+        if should_shut_down || is_fenced && !was_fenced {
+            self.sessions.given_up.insert(id);
+        }
         records.extend(cordoned);
         let response = BrokerHeartbeatResponse {
             is_caught_up,
@@ -405,26 +428,14 @@ impl Controller {
 
     /// The partition changes for a broker that registers again, which removes it from the ISR.
     ///
-    /// After an unclean shutdown it may have lost the tail of its log. It still stays in the ISR if
-    /// this controller has no contact with any other candidate. Otherwise, after a cluster-wide
-    /// power loss, the last broker to return would be elected regardless of its data. A replica
-    /// whose directory is missing has no records.
+    /// After an unclean shutdown it leaves the ELR too, even if it syncs every write: its disk may
+    /// be an older copy. A replica whose directory is missing has no records.
     fn changes_on_registration(
         &self,
-        now: Now,
         id: i32,
         clean_shutdown: bool,
         log_dirs: &[Uuid],
     ) -> Vec<MetadataRecord> {
-        let connected_session = |replica: &i32| {
-            let session = self.sessions.all.get(replica);
-            session.filter(|session| *replica != id && !session.is_disconnected)
-        };
-        let is_connected = |replica: &i32| connected_session(replica).is_some();
-        // An ELR member is often down, with an expired session.
-        let has_live_session = |replica: &i32| {
-            connected_session(replica).is_some_and(|session| session.expires_at > now.monotonic)
-        };
         let mut records = Vec::new();
         for topic in self.image.topics() {
             for (&index, partition) in &topic.partitions {
@@ -444,20 +455,12 @@ impl Controller {
                 if !is_dir_missing && !partition.is_in_sync(id) && !is_unsafe_elr_member {
                     continue;
                 }
-                let mut target = Target::of(partition);
+                let mut target = Target::of(partition).without(id);
                 if is_dir_missing || !clean_shutdown {
                     target.unclean_broker = Some(id);
                 }
                 if is_dir_missing {
                     target.moved = Some((id, Uuid::LOST_DIR));
-                }
-                let has_others = partition.isr.iter().any(is_connected)
-                    || partition
-                        .eligible_leader_replicas
-                        .iter()
-                        .any(has_live_session);
-                if is_dir_missing || clean_shutdown || has_others {
-                    target = target.without(id);
                 }
                 let may_lead = |replica: i32| replica != id && self.is_active(replica);
                 records.extend(self.change_partition(topic, index, target, may_lead));
@@ -533,9 +536,11 @@ impl Controller {
             _ => 1,
         };
         let min_isr = min_isr.clamp(1, target.replicas.len().max(1));
+        let compare =
+            |target: &Target<'_>| self.compare_logs((topic.id, index), target, min_isr, &may_lead);
         let min_isr = self.image.elr_enabled().then_some(min_isr);
         let directory = |id| default_directory(&self.image, id);
-        let mut change = target.change(min_isr, may_lead, directory)?;
+        let mut change = target.comparing_change(min_isr, &may_lead, directory, compare)?;
         if !self.image.supports_directory_assignment() {
             // This record version has no directories field.
             change.directories = None;

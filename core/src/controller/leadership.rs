@@ -3,14 +3,21 @@
 //! The leader is elected from the ISR. With eligible leader replicas (ELR, KIP-966) the ISR may
 //! become empty. Records are committed only while the ISR has `min.insync.replicas` members, so a
 //! replica that left as it shrank below that size has all of them, and may be elected too. If the
-//! ELR is also empty, the last known leader is elected when it returns. Any other replica is
-//! elected only with `unclean.leader.election.enable`.
+//! ELR is also empty, the replicas' logs are compared ([`recovery`](super::recovery)). Any other
+//! election is unclean, and needs `unclean.leader.election.enable` or an operator's request.
+//!
+//! Without ELR, the last member stays in the ISR. If it may have lost records, the leaderless
+//! partition is marked as recovering, and its logs are compared too. Apache Kafka's controllers
+//! elect the last leader in both cases.
 
 use alloc::vec::Vec;
 
 use ottla_wire::{Uuid, metadata::PartitionChangeRecord};
 
-use crate::metadata::PartitionImage;
+use crate::{
+    marks,
+    metadata::{PartitionImage, unclean_election_field},
+};
 
 /// The `leader` value of a leaderless partition.
 const NO_LEADER: i32 = -1;
@@ -34,7 +41,7 @@ pub(crate) enum Election {
 /// The intended state of a partition, from which its leader is derived.
 #[derive(Clone, Debug)]
 pub(crate) struct Target<'a> {
-    partition: &'a PartitionImage,
+    pub(crate) partition: &'a PartitionImage,
     /// The replicas, preferred leader first.
     pub(crate) replicas: Vec<i32>,
     /// The replicas that a reassignment adds.
@@ -52,10 +59,26 @@ pub(crate) struct Target<'a> {
     pub(crate) election: Election,
 }
 
-/// The elected leader, and whether it may lack committed records.
-struct Elected {
-    leader: i32,
-    unclean: bool,
+/// The result of comparing the replicas' logs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Comparison {
+    /// The electable replica that has all committed records.
+    pub(crate) complete: Option<i32>,
+    /// The available replica with the most records.
+    pub(crate) longest: Option<i32>,
+    /// A running broker has yet to report.
+    pub(crate) is_pending: bool,
+}
+
+/// The reason why a replica is elected.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Grounds {
+    /// It is in the ISR or the ELR.
+    Complete,
+    /// Its log won the comparison.
+    Recovered,
+    /// The user accepts a loss.
+    Unclean,
 }
 
 impl<'a> Target<'a> {
@@ -86,32 +109,59 @@ impl<'a> Target<'a> {
         moved.map_or_else(|| self.partition.directory(id), |(_, to)| Some(to))
     }
 
-    /// The record that applies this target, or `None` if nothing changes. `min_isr` is the
-    /// effective `min.insync.replicas` if ELR is enabled. `may_lead` returns whether a broker is
-    /// active, and `directory` where it puts a new replica.
+    pub(crate) fn is_lost(&self, id: i32) -> bool {
+        self.directory(id) == Some(Uuid::LOST_DIR)
+    }
+
+    /// Like [`Target::comparing_change`], if no broker has reported its log.
+    #[cfg(test)]
     pub(crate) fn change(
-        mut self,
+        self,
         min_isr: Option<usize>,
         may_lead: impl Fn(i32) -> bool,
         directory: impl Fn(i32) -> Uuid,
     ) -> Option<PartitionChangeRecord> {
+        self.comparing_change(min_isr, may_lead, directory, |_| Comparison::default())
+    }
+
+    /// The record that applies this target, or `None` if nothing changes. `min_isr` is the
+    /// effective `min.insync.replicas` if ELR is enabled. `may_lead` returns whether a broker is
+    /// active, and `directory` where it puts a new replica.
+    pub(crate) fn comparing_change(
+        mut self,
+        min_isr: Option<usize>,
+        may_lead: impl Fn(i32) -> bool,
+        directory: impl Fn(i32) -> Uuid,
+        compare: impl FnOnce(&Self) -> Comparison,
+    ) -> Option<PartitionChangeRecord> {
         let current = self.partition;
+        if current.has_unverified_isr() {
+            self.isr.clear();
+        }
         self.complete_reassignment();
         // An empty ISR means that ELR was enabled. The ELR stays valid until a leader is elected,
         // even if the feature has been disabled since.
         let elr_min_isr = min_isr.or_else(|| current.isr.is_empty().then_some(1));
         let mut eligible = self.eligible(elr_min_isr);
-        let elected = self.elect(elr_min_isr.is_some(), &eligible, may_lead);
+        // Without ELR, the last ISR is kept: only its members may have all committed records.
+        let keeps_isr = min_isr.is_none() || current.has_unverified_isr();
+        let is_unclean = |id: &i32| self.unclean_broker == Some(*id);
+        let is_unverified = current.has_unverified_isr() || current.isr.iter().all(is_unclean);
+        let needs_recovery =
+            self.isr.is_empty() && eligible.is_empty() && (is_unverified || !keeps_isr);
+        let elected = self.elect(needs_recovery, &eligible, may_lead, compare);
+        let (leader, grounds) = elected.unwrap_or((NO_LEADER, Grounds::Complete));
         let mut change = PartitionChangeRecord::default();
-        if elected.leader != current.leader {
-            change.leader = elected.leader;
-            if elected.unclean || eligible.contains(&elected.leader) {
-                self.isr = Vec::from([elected.leader]);
-                eligible.retain(|replica| *replica != elected.leader);
+        if leader != current.leader {
+            change.leader = leader;
+            if grounds != Grounds::Complete || eligible.contains(&leader) {
+                self.isr = Vec::from([leader]);
+                eligible.retain(|replica| *replica != leader && grounds == Grounds::Complete);
+                self.recovering = grounds == Grounds::Unclean;
             }
-            if elected.unclean {
-                eligible.clear();
-                self.recovering = true;
+            if grounds == Grounds::Unclean {
+                let field = unclean_election_field(current.leader_epoch + 1);
+                change.unknown_tagged_fields.push(field);
             }
         } else if current.replicas.iter().any(|r| !self.replicas.contains(r)) {
             // Bump the leader epoch, so that a removed replica notices its removal.
@@ -121,19 +171,29 @@ impl<'a> Target<'a> {
             // Records can now be committed without the ELR members.
             eligible.clear();
         }
-        if min_isr.is_none() && self.isr.is_empty() {
-            // Keep the last ISR, whose members are the only ones known to have all committed
-            // records.
+        if keeps_isr && self.isr.is_empty() {
             self.isr = current.isr.to_vec();
         }
+        if leader == NO_LEADER && !self.isr.is_empty() {
+            self.recovering = needs_recovery;
+        }
         let last_known = self.last_known(elr_min_isr.is_some(), &change);
+        change.eligible_leader_replicas = changed(eligible, &current.eligible_leader_replicas);
+        change.last_known_elr = changed(last_known, &current.last_known_elr);
+        self.add_differences(change, directory)
+    }
+
+    fn add_differences(
+        self,
+        mut change: PartitionChangeRecord,
+        directory: impl Fn(i32) -> Uuid,
+    ) -> Option<PartitionChangeRecord> {
+        let current = self.partition;
         let directories = self.replicas.iter();
         let directories =
             directories.map(|&id| self.directory(id).unwrap_or_else(|| directory(id)));
         let directories: Vec<Uuid> = directories.collect();
         change.isr = changed(self.isr, &current.isr);
-        change.eligible_leader_replicas = changed(eligible, &current.eligible_leader_replicas);
-        change.last_known_elr = changed(last_known, &current.last_known_elr);
         change.directories = changed(directories, &current.directories);
         change.replicas = changed(self.replicas, &current.replicas);
         change.adding_replicas = changed(self.adding, &current.adding_replicas);
@@ -171,7 +231,7 @@ impl<'a> Target<'a> {
 
     /// The new ELR: the replicas outside the ISR that have all committed records.
     fn eligible(&self, min_isr: Option<usize>) -> Vec<i32> {
-        if min_isr.is_none_or(|min| self.isr.len() >= min) {
+        if min_isr.is_none_or(|min| self.isr.len() >= min) || self.partition.has_unverified_isr() {
             return Vec::new();
         }
         let current = self.partition;
@@ -185,13 +245,13 @@ impl<'a> Target<'a> {
 
     fn elect(
         &self,
-        elr_enabled: bool,
+        needs_recovery: bool,
         eligible: &[i32],
-        may_lead: impl Fn(i32) -> bool,
-    ) -> Elected {
+        is_up: impl Fn(i32) -> bool,
+        compare: impl FnOnce(&Self) -> Comparison,
+    ) -> Option<(i32, Grounds)> {
         let current = self.partition;
-        let is_up = may_lead;
-        let may_lead = |id: i32| is_up(id) && self.directory(id) != Some(Uuid::LOST_DIR);
+        let may_lead = |id: i32| is_up(id) && !self.is_lost(id);
         let preferred = self
             .replicas
             .first()
@@ -206,34 +266,32 @@ impl<'a> Target<'a> {
             candidates.find(|id| clean.contains(id) && may_lead(*id))
         });
         if let Some(leader) = clean {
-            return Elected {
-                leader,
-                unclean: false,
-            };
+            return Some((leader, Grounds::Complete));
         }
-        let has_no_candidates = elr_enabled && self.isr.is_empty() && eligible.is_empty();
-        let last_known = match *current.last_known_elr {
-            [replica]
-                if has_no_candidates && self.replicas.contains(&replica) && may_lead(replica) =>
-            {
-                Some(replica)
-            }
-            _ => None,
-        };
+        if !needs_recovery && matches!(self.election, Election::Online | Election::Preferred) {
+            return None;
+        }
+        let logs = compare(self);
+        // A reassignment that is cancelled may leave only replicas that were never complete.
+        let keeps_replicas = current.replicas.iter().all(|id| self.replicas.contains(id));
+        if let Some(leader) = logs.complete.filter(|_| needs_recovery && keeps_replicas) {
+            marks::LOGS_COMPARED.reach();
+            return Some((leader, Grounds::Recovered));
+        }
         let first = |may_lead: &dyn Fn(i32) -> bool| {
             let mut replicas = self.replicas.iter().copied();
             replicas.find(|id| may_lead(*id))
         };
         let fallback = match self.election {
             Election::Online | Election::Preferred => None,
-            Election::Unclean => first(&may_lead),
-            Election::Forced => first(&may_lead).or_else(|| first(&is_up)),
+            Election::Unclean if needs_recovery && logs.is_pending => None,
+            Election::Unclean => logs.longest.or_else(|| first(&may_lead)),
+            Election::Forced => logs
+                .longest
+                .or_else(|| first(&may_lead))
+                .or_else(|| first(&is_up)),
         };
-        let unclean = last_known.or(fallback);
-        Elected {
-            leader: unclean.unwrap_or(NO_LEADER),
-            unclean: unclean.is_some(),
-        }
+        fallback.map(|leader| (leader, Grounds::Unclean))
     }
 
     /// The new `last_known_elr`: the last leader, while the partition is leaderless.
@@ -416,9 +474,6 @@ mod tests {
             let mut partition = PartitionImage::held_by(&[1, 2, 3, 4]);
             let (mut records, mut up) = ([0; 5], [true; 5]);
             let mut committed = 0;
-            // Stop checking after an unclean election, since the last known leader may have lost
-            // records.
-            let mut is_clean = true;
             for step in steps {
                 if let Step::SetMinIsr(number) = step {
                     let retained = retained_elr(&partition);
@@ -443,7 +498,6 @@ mod tests {
                             target.unclean_broker = Some(id);
                             let may_lead = |replica| replica != id && up[replica as usize];
                             if let Some(change) = target.change(Some(min_isr), may_lead, directory) {
-                                is_clean &= change.leader_recovery_state != RECOVERING;
                                 partition.merge(&change);
                             }
                             target = Target::of(&partition);
@@ -464,11 +518,7 @@ mod tests {
                 }
                 let change = target.change(Some(min_isr), |id| up[id as usize], directory);
                 if let Some(change) = change {
-                    is_clean &= change.leader_recovery_state != RECOVERING;
                     partition.merge(&change);
-                }
-                if !is_clean {
-                    break;
                 }
                 if let Some(leader) = partition.leader() {
                     prop_assert!(up[leader as usize] && partition.is_in_sync(leader));

@@ -26,6 +26,7 @@ mod configs;
 mod directories;
 mod elect_leaders;
 mod features;
+mod identity;
 mod invariants;
 pub(crate) mod leadership;
 mod names;
@@ -37,6 +38,7 @@ mod random;
 mod reachability;
 mod reassign;
 mod recorded;
+mod recovery;
 mod request;
 mod resource_configs;
 mod scram;
@@ -57,9 +59,13 @@ use serde::{Deserialize, Serialize};
 pub use activation::{SelfRegistration, broker_features};
 pub use clocks::clock_field;
 pub use directories::{LAST_IN_SYNC, intact_replica_field};
+#[doc(hidden)]
+pub use identity::Succession;
 pub use names::{InvalidTopicName, is_internal, validate_topic_name};
 pub use random::Seed;
 pub use reachability::Reachability;
+#[doc(hidden)]
+pub use recovery::{LogReport, LogReports, LogSummary, log_reports_field};
 pub use request::{ApiError, ProducerIdBlock, Request, RequestError, Response};
 pub use resource_configs::{CLIENT_METRICS_KEYS, GROUP_KEYS, ResourceConfigKey};
 pub use tokens::token_owner;
@@ -124,6 +130,9 @@ pub struct Controller {
     elections: balance::PeriodicElections,
     activation: activation::Activation,
     token_sweep_at: Instant,
+    /// A recording has it in the snapshot's trailer.
+    #[serde(skip)]
+    recovery: recovery::Recovery,
 }
 
 impl Controller {
@@ -145,6 +154,7 @@ impl Controller {
             elections: balance::PeriodicElections::default(),
             activation: activation::Activation::default(),
             token_sweep_at: Instant::default(),
+            recovery: recovery::Recovery::default(),
         }
     }
 
@@ -194,6 +204,7 @@ impl Controller {
         out: &mut Vec<Output>,
     ) -> Result<(), ReplayError> {
         let sampled = crate::probe::ENABLED.then(|| (self.abstract_state(), probe::kind(&input)));
+        self.recovery.now = now.monotonic;
         match input {
             Input::Replay { offset, record } => self.replay(offset, record)?,
             Input::BecameLeader {
@@ -203,6 +214,7 @@ impl Controller {
             } => {
                 self.activate(epoch, log_end, &bootstrap, out)?;
                 self.open_sessions(now);
+                self.recovery = recovery::Recovery::starting_at(now.monotonic);
                 self.elections = balance::PeriodicElections::starting_at(now.monotonic);
             }
             Input::Request {
@@ -378,6 +390,10 @@ impl Controller {
             Request::ElectAfterRestart { broker_id, from } => {
                 self.elect_after_restart(broker_id, from.as_ref())
             }
+            Request::TakeOffline {
+                broker_id,
+                partitions,
+            } => self.take_offline(broker_id, &partitions),
             Request::TakeIn(request) => self.on_broker_registration(now, *request)?,
             Request::Heartbeat(request) => self.heartbeat(now, &request)?,
             Request::AlterPartition {
@@ -464,6 +480,7 @@ impl Controller {
         let mut delta = MetadataDelta::default();
         let mut undo = Vec::with_capacity(records.len());
         for record in &records {
+            self.track_complete_replicas(record);
             match self.image.replay(record, &mut delta) {
                 Ok(step) => undo.push(step),
                 Err(error) => {

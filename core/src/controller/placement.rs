@@ -98,6 +98,7 @@ pub(super) fn new_partition(image: &MetadataImage, replicas: &[i32]) -> Option<P
         recovering: false,
         leader_epoch: 0,
         partition_epoch: 0,
+        unclean_epoch: None,
     })
 }
 

@@ -1,11 +1,23 @@
 //! What the flight recorder needs to know about the controller beyond its serialized state.
 
+use alloc::collections::BTreeSet;
+
 use ottla_wire::Str;
 
-use super::{Controller, Request};
+use super::{Controller, Request, recovery::Recovery};
 use crate::security::TokenSigner;
 
 impl Controller {
+    /// The state that follows the serialized controller in a snapshot. Recordings of the first
+    /// layout lack it.
+    pub(crate) fn trailer(&self) -> (&Recovery, &BTreeSet<i32>) {
+        (&self.recovery, &self.sessions.given_up)
+    }
+
+    pub(crate) fn restore_trailer(&mut self, trailer: (Recovery, BTreeSet<i32>)) {
+        (self.recovery, self.sessions.given_up) = trailer;
+    }
+
     /// The offsets of the last committed record and of the last appended one.
     pub(crate) fn last_offsets(&self) -> (i64, i64) {
         (self.committed, self.next_offset - 1)

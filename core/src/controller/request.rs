@@ -114,6 +114,14 @@ pub enum Request {
     RenewToken(Box<(RenewDelegationTokenRequest, Principal)>),
     /// Shorten the life of a delegation token at the request of a principal.
     ExpireToken(Box<(ExpireDelegationTokenRequest, Principal)>),
+    /// Leave the partitions whose logs a standalone node has lost without a leader.
+    #[doc(hidden)]
+    TakeOffline {
+        /// The standalone node.
+        broker_id: i32,
+        /// The topic names and partition indexes.
+        partitions: Vec<(Str, i32)>,
+    },
 }
 
 impl Request {
@@ -127,6 +135,7 @@ impl Request {
                 | Self::AlterPartition { .. }
                 | Self::AssignReplicas(_)
                 | Self::UnregisterBroker { .. }
+                | Self::TakeOffline { .. }
         )
     }
 }

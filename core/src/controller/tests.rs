@@ -35,6 +35,7 @@ mod duplicates;
 mod durable;
 mod eligible;
 mod random;
+mod recovery;
 mod registration;
 mod security;
 mod stored_configs;

@@ -35,5 +35,6 @@ pub use replay::{ReplayError, Undo};
 pub use security::QuotaEntity;
 pub(crate) use security::quota_record;
 pub use snapshot::record_version;
+pub(crate) use topics::unclean_election_field;
 pub use topics::{PartitionImage, TopicImage};
 pub use transaction::TransactionBuffer;

@@ -8,7 +8,7 @@ use crate::{
     config::{Entries, Layers, Value, topic_key},
     limits::SNAPSHOT_INTERVAL_BYTES,
     log::{LogConfig, TimestampType, cleaner::CompactionConfig, remote::RemoteConfig},
-    partition::{FlushPolicy, PartitionConfig, TopicCompression},
+    partition::{FlushPolicy, LossConsent, PartitionConfig, TopicCompression},
     replication::Policy,
     time::Duration,
 };
@@ -77,7 +77,16 @@ pub fn partition_config(layers: &Layers<'_>, overrides: &Entries) -> PartitionCo
         retention_check_interval: check,
         file_delete_delay: Some(millis(integer("file.delete.delay.ms"))),
         remote,
+        consent: consent(layers, overrides),
         ..PartitionConfig::default()
+    }
+}
+
+fn consent(layers: &Layers<'_>, overrides: &Entries) -> LossConsent {
+    let is_enabled = value(layers, "unclean.leader.election.enable", overrides);
+    LossConsent {
+        allows_unclean_elections: is_enabled == Some(Value::Boolean(true)),
+        ..LossConsent::default()
     }
 }
 

@@ -144,7 +144,9 @@ impl PartitionImage {
             directories,
             eligible_leader_replicas: elr(&self.eligible_leader_replicas),
             last_known_elr: elr(&self.last_known_elr),
-            ..Default::default()
+            unknown_tagged_fields: Vec::from_iter(
+                self.unclean_epoch.map(super::unclean_election_field),
+            ),
         }
     }
 }

@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 
 use ottla_wire::metadata::{PartitionChangeRecord, PartitionRecord};
-use ottla_wire::{Str, Uuid};
+use ottla_wire::{RawTaggedField, Str, Uuid};
 use serde::{Deserialize, Serialize};
 
 /// A topic and its partitions.
@@ -55,8 +55,8 @@ pub struct PartitionImage {
     pub adding_replicas: Box<[i32]>,
     /// Replicas outside the ISR that are known to have all committed records (KIP-966).
     pub eligible_leader_replicas: Box<[i32]>,
-    /// The last leader of a leaderless partition. It is elected if the ISR and ELR are both empty
-    /// (KIP-966).
+    /// The last leader of a leaderless partition. Kafka's controllers elect it if the ISR and the
+    /// ELR are both empty (KIP-966).
     pub last_known_elr: Box<[i32]>,
     /// The leader; -1 if there is none.
     pub leader: i32,
@@ -66,6 +66,11 @@ pub struct PartitionImage {
     pub leader_epoch: i32,
     /// Incremented on every change to the partition.
     pub partition_epoch: i32,
+    /// The leader epoch of the last unclean election that the user asked for. The controller does
+    /// not read it, so recordings omit it.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub unclean_epoch: Option<i32>,
 }
 
 impl PartitionImage {
@@ -111,6 +116,31 @@ impl PartitionImage {
         self.directory(broker) == Some(Uuid::LOST_DIR)
     }
 
+    /// Whether the last ISR member, which stays in the ISR without ELR, may have lost records.
+    pub(crate) fn has_unverified_isr(&self) -> bool {
+        self.leader().is_none() && self.recovering && !self.isr.is_empty()
+    }
+
+    /// Whether `change` elects a leader that may lack committed records.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unclean_election(&self, change: &PartitionChangeRecord) -> bool {
+        let (leader, state) = (change.leader, change.leader_recovery_state);
+        let was_complete =
+            self.is_in_sync(leader) || self.eligible_leader_replicas.contains(&leader);
+        unclean_epoch(&change.unknown_tagged_fields).is_some()
+            || leader >= 0 && !was_complete && (state == 1 || state < 0 && self.recovering)
+    }
+
+    /// Like [`PartitionImage::is_unclean_election`], except for the last leader that Kafka's
+    /// controllers elect by themselves.
+    pub(crate) fn is_requested_unclean_election(&self, change: &PartitionChangeRecord) -> bool {
+        let is_automatic = self.eligible_leader_replicas.is_empty()
+            && *self.last_known_elr == [change.leader]
+            && unclean_epoch(&change.unknown_tagged_fields).is_none();
+        self.is_unclean_election(change) && !is_automatic
+    }
+
     /// A partition with all replicas in the ISR, led by the first.
     #[cfg(test)]
     pub(crate) fn held_by(replicas: &[i32]) -> Self {
@@ -126,6 +156,7 @@ impl PartitionImage {
             recovering: false,
             leader_epoch: 0,
             partition_epoch: 0,
+            unclean_epoch: None,
         }
     }
 
@@ -146,6 +177,7 @@ impl PartitionImage {
             recovering: record.leader_recovery_state == 1,
             leader_epoch: record.leader_epoch,
             partition_epoch: record.partition_epoch,
+            unclean_epoch: unclean_epoch(&record.unknown_tagged_fields),
         };
         // Records from before KIP-858 name no directories.
         if partition.directories.is_empty() {
@@ -161,6 +193,9 @@ impl PartitionImage {
     /// Applies a change record. The leader epoch is bumped whenever the record names a leader, even
     /// the current one.
     pub(crate) fn merge(&mut self, change: &PartitionChangeRecord) {
+        if self.is_requested_unclean_election(change) {
+            self.unclean_epoch = Some(self.leader_epoch + 1);
+        }
         if let Some(replicas) = &change.replicas {
             if change.directories.is_none() {
                 self.directories = replicas
@@ -201,3 +236,20 @@ impl PartitionImage {
 
 /// The `leader` value of a record that does not change the leader.
 const NO_LEADER_CHANGE: i32 = -2;
+
+/// The tag of [`unclean_election_field`], far from the tags that Kafka assigns.
+const UNCLEAN_ELECTION_TAG: u32 = 0x6f78;
+
+/// The tagged field of a partition record or change that has [`PartitionImage::unclean_epoch`].
+/// Kafka ignores it.
+pub(crate) fn unclean_election_field(leader_epoch: i32) -> RawTaggedField {
+    RawTaggedField {
+        tag: UNCLEAN_ELECTION_TAG,
+        data: leader_epoch.to_be_bytes().to_vec().into(),
+    }
+}
+
+fn unclean_epoch(fields: &[RawTaggedField]) -> Option<i32> {
+    let field = fields.iter().find(|it| it.tag == UNCLEAN_ELECTION_TAG)?;
+    Some(i32::from_be_bytes(*field.data.first_chunk()?))
+}

@@ -2,6 +2,7 @@
 
 use ottla_wire::records::Compression;
 
+use super::LossConsent;
 use crate::{
     log::{LogConfig, remote::RemoteConfig},
     replication::Policy,
@@ -75,6 +76,9 @@ pub struct PartitionConfig {
     pub unwritten_bytes_max: usize,
     /// Tiered storage.
     pub remote: RemoteConfig,
+    /// The losses that the user has accepted.
+    #[doc(hidden)]
+    pub consent: LossConsent,
 }
 
 impl Default for PartitionConfig {
@@ -91,6 +95,7 @@ impl Default for PartitionConfig {
             file_delete_delay: None,
             unwritten_bytes_max: crate::limits::PARTITION_UNWRITTEN_BYTES_MAX,
             remote: RemoteConfig::default(),
+            consent: LossConsent::default(),
         }
     }
 }

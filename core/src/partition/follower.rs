@@ -6,7 +6,7 @@
 //! flight, so a response either matches the log or is stale.
 //!
 //! If the logs have diverged, the follower reopens and truncates its log, using the same path as
-//! after a failed write. The truncated records were never committed.
+//! after a failed write. It truncates committed records only after an unclean election (`loss.rs`).
 //!
 //! If the leader has compacted records that the follower lacks, one of them may be a tombstone for
 //! a key that the follower has. The follower then discards its log and copies the leader's
@@ -130,6 +130,7 @@ impl Partition {
         if self.awaits_producer_state() {
             return;
         }
+        let offset = self.lost.map_or(offset, |lost| lost.from.min(offset));
         let fetch = ReplicaFetch {
             leader,
             epoch: self.replication.epoch(),
@@ -168,6 +169,10 @@ impl Partition {
             return;
         }
         self.fetch_state = FetchState::AwaitingSync;
+        self.is_keeping_committed = false;
+        if let Some(lost) = self.lost {
+            return self.repair(now, lost, &leader, out);
+        }
         match leader.found {
             Found::Records(records) => {
                 let durable = self.durable_end();
@@ -203,21 +208,37 @@ impl Partition {
                 self.copy_epoch
                     .take_if(|_| self.log.log_end() >= high_watermark);
             }
-            Found::Parted(end) => {
-                let own = self
-                    .log
-                    .epochs()
-                    .end_offset_for(end.leader_epoch, to.offset);
-                let own = own.map_or(self.log.log_start(), |own| own.end_offset);
-                self.truncate_to(now, own.min(end.end_offset), leader.log_start, out);
-            }
+            Found::Parted(end) => self.on_divergence(now, end, leader.log_start, out),
             Found::OutOfRange { .. } if leader.log_start > to.offset => {
                 self.truncate_fully_and_start_at(leader.log_start, out);
             }
             Found::Snapshot => self.truncate_fully_and_start_at(leader.log_start, out),
+            Found::OutOfRange { log_end } if self.keeps_committed(log_end, leader.log_start) => {
+                self.back_off(now)
+            }
             Found::OutOfRange { log_end } => self.truncate_to(now, log_end, leader.log_start, out),
         }
         self.maybe_fetch(out);
+    }
+
+    /// Handles a leader whose log has other records, or none, after `end`.
+    fn on_divergence(&mut self, now: Now, end: EpochEnd, log_start: i64, out: &mut Vec<Output>) {
+        let own = self
+            .log
+            .epochs()
+            .end_offset_for(end.leader_epoch, self.log.log_end());
+        let own = own.map_or(self.log.log_start(), |own| own.end_offset);
+        let offset = own.min(end.end_offset);
+        // A leader that copied a compacted log does not know the epochs that were compacted away.
+        let lacking = if self.config.log.compact {
+            end.end_offset
+        } else {
+            offset
+        };
+        match self.keeps_committed(lacking, log_start) {
+            true => self.back_off(now),
+            false => self.truncate_to(now, offset, log_start, out),
+        }
     }
 
     /// Whether the local log ends inside the first batch of `records`. If so, the logs diverged,

@@ -21,6 +21,7 @@ mod error_codes;
 mod follower;
 mod invariants;
 mod isr;
+mod loss;
 pub(crate) mod probe;
 mod query;
 mod remote;
@@ -45,6 +46,8 @@ use follower::FetchState;
 pub use follower::{Found, LeaderLog, ReplicaFetch};
 use isr::Isr;
 pub use isr::{IsrAnswer, IsrChange};
+#[doc(hidden)]
+pub use loss::{LossAlert, LossConsent};
 pub use query::{FetchQuery, Fetched};
 pub use remote::{RemoteInput, RemoteTask};
 pub use transactional::TransactionInput;
@@ -57,9 +60,9 @@ pub use verification::{Claim, Marker, ProducerIdAndEpoch, Verification, Verifica
 
 pub use crate::batch::Origin;
 use crate::{
-    log::{Effect, Log},
+    log::{Effect, Log, MissingRecords},
     marks,
-    replication::{Replication, TransitionError},
+    replication::{Policy, Replication, TransitionError},
     time::{Instant, Now},
 };
 
@@ -326,6 +329,10 @@ pub struct Partition {
     fetch_state: FetchState,
     /// The leader epoch in which this follower is copying the log from its start.
     copy_epoch: Option<i32>,
+    /// The records that the log has lost, until they are fetched again or the loss is accepted.
+    lost: Option<MissingRecords>,
+    /// The last response of a leader would have truncated committed records.
+    is_keeping_committed: bool,
     swap: Option<PendingSwap>,
     verifications: transactional::Verifications,
     isr: Isr,
@@ -377,6 +384,11 @@ impl Partition {
             retention_due: None,
             fetch_state: FetchState::NotFollowing,
             copy_epoch: None,
+            // Snapshots replace the start of the metadata log, and its replay rejects a gap.
+            lost: log
+                .missing_records()
+                .filter(|_| config.policy != Policy::Majority),
+            is_keeping_committed: false,
             swap: None,
             verifications: Default::default(),
             isr: Isr::default(),
@@ -575,6 +587,7 @@ impl Partition {
             return self.enforce_min_isr(out);
         }
         self.stop_following(out);
+        self.is_keeping_committed = false;
         let replicas = self.replication.replicas().iter();
         let members = replicas
             .filter(|replica| replica.counts)
@@ -613,6 +626,7 @@ impl Partition {
         self.retention_due = Some(self.retention_due.map_or(due, |known| known.min(due)));
         let awaited_producer_state = self.awaits_producer_state();
         self.config = config;
+        self.maybe_accept_loss(out);
         self.remote
             .manifest
             .take_if(|_| !self.config.remote.is_readable());
@@ -645,7 +659,9 @@ impl Partition {
         if self.retention_due.is_some_and(|due| due <= now.monotonic) {
             self.retention_due = Some(now.monotonic.after(self.config.retention_check_interval));
             self.log.expire_producers(now.wall);
-            self.retain(now, out);
+            if self.lost.is_none() {
+                self.retain(now, out);
+            }
         }
     }
 

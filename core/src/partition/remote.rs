@@ -137,7 +137,7 @@ impl Partition {
     /// A follower's log starts after the producers' earlier batches, so it needs their state before
     /// it appends. This depends only on the files, and so also holds after a crash.
     pub(super) fn awaits_producer_state(&self) -> bool {
-        self.config.remote.is_readable() && self.log.lacks_producer_state()
+        self.config.remote.is_readable() && self.log.lacks_producer_state() && self.lost.is_none()
     }
 
     /// The retention of the local log, if it differs from the topic's. A follower deletes only what

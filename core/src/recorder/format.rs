@@ -34,6 +34,10 @@ pub(super) const VERSION: u16 = 1;
 /// Identifies the definitions of the recorded types. See `build.rs`.
 pub(super) const LAYOUT: u64 = include!(concat!(env!("OUT_DIR"), "/layout.rs"));
 
+/// The layout id of commit cb0bf6a7. Today's types extend it only by enum variants at the end, and
+/// by trailers of snapshots.
+pub(super) const RELEASED_LAYOUT: u64 = 2_616_878_362_036_110_376;
+
 const RELEASE_BYTES: usize = 16;
 
 /// The smallest block.

@@ -136,7 +136,7 @@ impl Recorded for Controller {
     }
 
     fn write_state(&self, to: &mut Writer<'_>) {
-        to.put(self);
+        to.put(&(self, self.trailer()));
     }
 
     fn write_input(&self, input: &Self::Input, to: &mut Writer<'_>) {
@@ -308,7 +308,14 @@ impl Machine {
     pub(super) fn restore(kind: MachineKind, state: &[u8]) -> Result<Self, Unreadable> {
         Ok(match kind {
             MachineKind::Quorum => Self::Quorum(read(state)?),
-            MachineKind::Controller => Self::Controller(read(state)?),
+            MachineKind::Controller => {
+                let (mut controller, trailer) = postcard::take_from_bytes::<Box<Controller>>(state)
+                    .map_err(|_| Unreadable::Invalid)?;
+                if !trailer.is_empty() {
+                    controller.restore_trailer(read(trailer)?);
+                }
+                Self::Controller(controller)
+            }
             MachineKind::BrokerLifecycle => Self::Lifecycle(read(state)?),
             MachineKind::GroupCoordinator => Self::Group(read(state)?),
             MachineKind::TransactionCoordinator => Self::Transaction(read(state)?),

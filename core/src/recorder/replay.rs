@@ -5,7 +5,7 @@ use alloc::{collections::BTreeMap, format, string::String, sync::Arc, vec::Vec};
 use super::{
     Counts, Difference, MachineName, Note, Report, Run, RunReport, Stream,
     entry::{self, Entry, GapReason, Head, NO_HASH, Position},
-    format::LAYOUT,
+    format::{LAYOUT, RELEASED_LAYOUT},
     machines::{self, Machine, Pending, Unreadable},
     read,
 };
@@ -63,7 +63,7 @@ pub(super) fn replay_with(
     let mut report = Report::default();
     for (run, blocks) in read::runs(file, &mut report.problems) {
         let mut result = RunReport {
-            is_foreign: run.layout != LAYOUT,
+            is_foreign: ![LAYOUT, RELEASED_LAYOUT].contains(&run.layout),
             run,
             span: None,
             is_shut_down: false,
@@ -192,7 +192,8 @@ impl Replay<'_> {
 
     fn on_snapshot(&mut self, at: Position, state: &[u8]) {
         let replayed = self.take(at);
-        let is_same = replayed.map(|it| it.state() == state);
+        // A snapshot of an earlier layout has no trailer.
+        let is_same = replayed.map(|it| it.state().starts_with(state));
         if is_same == Some(false) {
             let what = "the state before the input differs from the recorded snapshot";
             self.differ(at, what, [None, None]);

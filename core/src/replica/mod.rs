@@ -8,6 +8,10 @@
 pub mod assignments;
 mod disk_health;
 mod invariants;
+#[doc(hidden)]
+pub mod leaderless;
+#[doc(hidden)]
+pub mod loss_alerts;
 pub mod recovery_election;
 mod role;
 #[cfg(test)]
@@ -22,7 +26,7 @@ pub use types::{Action, CheckpointedState, Fault, Input, OpenFailure, Output, St
 
 use crate::{
     limits::{PARTITION_REOPEN_DELAY_MAX, PARTITION_REOPEN_DELAY_MIN},
-    partition::{self, FlushPolicy, Partition, PartitionConfig, QueryError},
+    partition::{self, FlushPolicy, LossAlert, Partition, PartitionConfig, QueryError},
     time::{Duration, Instant, Now},
 };
 
@@ -313,6 +317,7 @@ impl Replica {
         match self.state {
             State::Failed | State::Closed { .. } => Some(Fault::Offline),
             State::Reopening(reopen) if reopen.has_failed => Some(Fault::Offline),
+            _ if self.has_lost_records() => Some(Fault::Offline),
             _ if self.is_fenced => Some(Fault::Fenced),
             _ => self.disk.fault(now, is_low_on_space),
         }
@@ -420,7 +425,19 @@ impl Replica {
             partition::Input::Configure(ref config) => {
                 self.config = PartitionConfig::clone(config);
                 self.is_configured = true;
+                let had_lost_records = self.has_lost_records();
                 self.step_partition(now, input, out);
+                if had_lost_records && !self.has_lost_records() {
+                    out(Output::FaultChanged);
+                }
+            }
+            partition::Input::LeaderAnswered { .. } => {
+                let alert = |this: &Self| this.partition().and_then(Partition::loss_alert);
+                let before = alert(self);
+                self.step_partition(now, input, out);
+                if alert(self) != before && alert(self) == Some(LossAlert::LeaderLacksRecords) {
+                    out(Output::KeptCommittedRecords);
+                }
             }
             partition::Input::Changed { .. } => {
                 self.step_partition(now, input, out);
@@ -506,8 +523,9 @@ impl Replica {
             return;
         }
         self.state = State::OPEN;
+        let had_lost_records = self.has_lost_records();
         self.partition = Some(partition);
-        if reopen.has_failed {
+        if reopen.has_failed || had_lost_records || self.has_lost_records() {
             out(Output::FaultChanged);
         }
         if self.is_configured {
@@ -550,6 +568,10 @@ impl Replica {
         } else {
             out(Output::PauseRejected);
         }
+    }
+
+    fn has_lost_records(&self) -> bool {
+        self.partition().is_some_and(Partition::has_lost_records)
     }
 
     fn written_end(&self) -> Option<i64> {

@@ -89,7 +89,8 @@ impl Replica {
         epoch.is_some()
     }
 
-    /// Passes the role to the partition, if there is one. A fenced leader detaches instead.
+    /// Passes the role to the partition, if there is one. A leader that is fenced or has lost
+    /// records detaches instead.
     pub(super) fn apply_role(&mut self, now: Now, out: &mut impl FnMut(Output)) {
         let Some(role) = &self.role else {
             return;
@@ -97,7 +98,7 @@ impl Replica {
         self.is_fenced =
             matches!(role, Role::Leader { epoch, .. } if self.fenced_epoch >= Some(*epoch));
         let input = match *role {
-            Role::Leader { epoch, .. } if self.is_fenced => {
+            Role::Leader { epoch, .. } if self.is_fenced || self.has_lost_records() => {
                 out(Output::FaultChanged);
                 Input::Detach { epoch }
             }

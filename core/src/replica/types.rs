@@ -86,6 +86,8 @@ pub enum Output {
     PauseRejected,
     /// A swap of segments has begun or ended. The driver drops the cached file positions.
     SegmentsChanged,
+    /// The follower has begun to keep committed records that its leader lacks.
+    KeptCommittedRecords,
 }
 
 /// What the driver task does next.
@@ -115,7 +117,7 @@ pub enum Action {
 /// Why a replica cannot lead or follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The replica's files cannot be read or written.
+    /// The replica's files cannot be read or written, or some are missing.
     Offline,
     /// The replica lost records as leader or resigned. It must be elected again before it leads.
     Fenced,
@@ -156,7 +158,7 @@ impl CheckpointedState {
     pub(super) fn of(partition: &Partition) -> Self {
         let offsets = partition.offsets();
         Self {
-            recovery_point: partition.recovery_point(),
+            recovery_point: partition.lost_end().unwrap_or(partition.recovery_point()),
             log_start: offsets.log_start,
             high_watermark: offsets.high_watermark,
             first_dirty: partition.log().cleaning_progress().first_dirty,

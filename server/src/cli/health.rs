@@ -12,6 +12,7 @@ use ottla_client::{
     Broker, ClientConfig, ErrorCode, RequestError, Str, Topic, TopicPartition,
     admin::{Admin, AdminError, ControllerListener, QuorumDescription, QuorumReplica},
 };
+use ottla_core::partition::LossAlert;
 use ottla_io::{Clock as _, real::RealIo};
 use serde::Serialize;
 
@@ -30,6 +31,9 @@ const FETCH_AGE_MAX_MS: i64 = 3_000;
 
 /// The most brokers that are probed at once, which bounds the sockets in use.
 const PROBES_MAX: usize = 256;
+
+/// The most partitions that one problem names.
+const NAMED_PARTITIONS_MAX: usize = 5;
 
 /// The result of [`check`].
 #[derive(Clone, Debug, Serialize)]
@@ -186,14 +190,19 @@ pub(super) fn client_config() -> ClientConfig {
 pub(super) async fn check(io: &RealIo, admin: &Admin<RealIo>) -> Result<Health, Failure> {
     let mut survey = Survey::of_brokers(io, admin).await?;
     let topics = step(io, admin.list_topics()).await?;
+    let (losses, unchecked) = losses(io, admin, &survey).await;
     // This comes after the other requests, because it blocks a connection if there is no leader.
     survey.add_quorum(io, admin).await;
     survey.add_replicas(&topics);
     let mut health = Health {
         cluster_id: survey.cluster_id,
         healthy: false,
-        problems: Vec::from_iter(survey.quorum_problem),
-        unchecked: Vec::from_iter(survey.quorum_unchecked),
+        problems: survey.quorum_problem.into_iter().chain(losses).collect(),
+        unchecked: survey
+            .quorum_unchecked
+            .into_iter()
+            .chain(unchecked)
+            .collect(),
         nodes: survey.nodes.into_values().collect(),
         quorum: survey.quorum.as_ref().and_then(summarize),
         topics: topics.len(),
@@ -205,6 +214,46 @@ pub(super) async fn check(io: &RealIo, admin: &Admin<RealIo>) -> Result<Health, 
     health.add_partitions(io, admin, &topics).await;
     health.list_problems();
     Ok(health)
+}
+
+/// The problems of replicas that have lost records or whose leader has, and what was not checked.
+async fn losses(
+    io: &RealIo,
+    admin: &Admin<RealIo>,
+    survey: &Survey,
+) -> (Vec<String>, Option<String>) {
+    let up = survey.nodes.values().filter(|node| node.state == State::Up);
+    let ask = |id: i32| async move { (id, step(io, admin.loss_alerts(id)).await) };
+    let requests: Vec<_> = up.map(|node| ask(node.id)).collect();
+    let responses: Vec<_> = stream::iter(requests).buffered(PROBES_MAX).collect().await;
+    let (mut problems, mut unchecked) = (Vec::new(), None);
+    for (id, alerts) in responses {
+        let alerts = alerts.unwrap_or_else(|failure| {
+            unchecked = Some(format!("lost records on node {id}: {}", failure.message()));
+            BTreeMap::new()
+        });
+        for (alert, what) in [
+            (
+                LossAlert::MissingRecords,
+                "is missing records that it once had",
+            ),
+            (
+                LossAlert::LeaderLacksRecords,
+                "keeps committed records that the leader lacks",
+            ),
+        ] {
+            let names = alerts.iter().filter(|(_, it)| **it == alert);
+            let mut names: Vec<String> = names.map(|(name, _)| name.to_string()).collect();
+            if names.len() > NAMED_PARTITIONS_MAX {
+                let more = names.split_off(NAMED_PARTITIONS_MAX).len();
+                names.push(format!("and {more} more"));
+            }
+            if !names.is_empty() {
+                problems.push(format!("node {id} {what}: {}", names.join(", ")));
+            }
+        }
+    }
+    (problems, unchecked)
 }
 
 async fn step<T: Send>(

@@ -44,10 +44,14 @@ enum OnlineCommand {
     /// Elects the preferred replica as leader, for the given partitions or for all.
     Elect {
         /// Partitions, as TOPIC:PARTITION.
+        #[arg(group = "which")]
         partitions: Vec<String>,
+        /// With --unclean: every partition that has no leader.
+        #[arg(long, group = "which", requires = "unclean")]
+        all: bool,
         /// Run an unclean election: if no replica with all committed records is available, elect
-        /// another one. The records that it lacks are lost.
-        #[arg(long, requires = "partitions")]
+        /// the most complete one. The records that it lacks are lost.
+        #[arg(long, requires = "which")]
         unclean: bool,
     },
     /// Reassigns partitions to other brokers. The partitions stay available.
@@ -83,6 +87,7 @@ pub(crate) fn run(args: PartitionArgs) -> ExitCode {
             OnlineCommand::Elect {
                 partitions,
                 unclean,
+                ..
             } => elect(&admin, &partitions, unclean).await,
             OnlineCommand::Reassign { moves, cancel } => reassign(&admin, &moves, &cancel).await,
             OnlineCommand::Moves { json } => list_reassignments(&admin, json).await,
@@ -100,7 +105,10 @@ async fn elect(admin: &Admin<RealIo>, named: &[String], unclean: bool) -> Result
     let requested = (!partitions.is_empty()).then_some(&partitions[..]);
     let results = admin.elect_leaders(election, requested).await?;
     if results.is_empty() {
-        return tool::print("all partitions have their preferred leaders\n");
+        return tool::print(match unclean {
+            true => "all partitions have leaders\n",
+            false => "all partitions have their preferred leaders\n",
+        });
     }
     report(results, "has a new leader")
 }

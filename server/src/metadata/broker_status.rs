@@ -17,8 +17,9 @@ use tokio::sync::{Notify, watch};
 pub struct BrokerStatus {
     /// The registration that this node started with.
     pub(super) registration: SelfRegistration,
-    /// The incarnation id of the current registration attempt; zero before the first.
-    incarnation: Mutex<Uuid>,
+    /// The incarnation ids of this process, from the one in the image to that of the current
+    /// registration attempt.
+    incarnations: Mutex<Vec<Uuid>>,
     /// Notified when the broker must register again.
     reregister: Notify,
     unfenced: watch::Sender<bool>,
@@ -31,7 +32,7 @@ impl BrokerStatus {
     pub(super) fn new(registration: SelfRegistration, is_standalone: bool) -> Self {
         Self {
             registration,
-            incarnation: Mutex::new(Uuid::ZERO),
+            incarnations: Mutex::default(),
             reregister: Notify::new(),
             unfenced: watch::channel(is_standalone).0,
             lease: AtomicU64::new(if is_standalone { u64::MAX } else { 0 }),
@@ -72,7 +73,9 @@ impl BrokerStatus {
 
     /// Makes `incarnation` the current incarnation id, and returns the registration to send.
     pub(crate) fn registration(&self, incarnation: Uuid) -> SelfRegistration {
-        *self.incarnation() = incarnation;
+        let mut incarnations = self.incarnations();
+        incarnations.push(incarnation);
+        incarnations.dedup();
         SelfRegistration {
             incarnation,
             ..self.registration.clone()
@@ -82,7 +85,20 @@ impl BrokerStatus {
     /// Whether the image contains the registration of the current incarnation.
     pub(crate) fn is_registered(&self, image: &MetadataImage) -> bool {
         let broker = image.broker(self.registration.broker_id);
-        broker.is_some_and(|broker| broker.incarnation == *self.incarnation())
+        broker.is_some_and(|broker| self.incarnations().last() == Some(&broker.incarnation))
+    }
+
+    /// Whether another process has registered with this broker's id. The image must have contained
+    /// a registration of this process before.
+    pub(crate) fn is_displaced(&self, image: &MetadataImage) -> bool {
+        let mut incarnations = self.incarnations();
+        let broker = image.broker(self.registration.broker_id);
+        let Some(broker) = broker.filter(|_| !incarnations.is_empty()) else {
+            return false;
+        };
+        let own = incarnations.iter().position(|it| *it == broker.incarnation);
+        incarnations.drain(..own.unwrap_or(0));
+        own.is_none()
     }
 
     /// This broker's cordoned log directories; `None` until the metadata version supports them.
@@ -119,8 +135,8 @@ impl BrokerStatus {
         self.failed.subscribe()
     }
 
-    fn incarnation(&self) -> MutexGuard<'_, Uuid> {
-        self.incarnation
+    fn incarnations(&self) -> MutexGuard<'_, Vec<Uuid>> {
+        self.incarnations
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }

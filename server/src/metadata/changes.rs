@@ -45,6 +45,7 @@ pub(super) struct PartitionChange {
     topic: Str,
     index: i32,
     before: PartitionImage,
+    is_unclean: bool,
     /// The leader afterwards; -1 for none.
     pub(super) leader: i32,
     leader_epoch: i32,
@@ -198,6 +199,7 @@ impl PartitionChange {
                 .replicas
                 .clone()
                 .filter(|it| **it != *before.replicas),
+            is_unclean: before.is_unclean_election(record),
             before: before.clone(),
         };
         let is_in_isr = change.shrinks_isr() || change.expands_isr();
@@ -210,10 +212,7 @@ impl PartitionChange {
 
     /// Whether the new leader may lack committed records.
     pub(super) fn is_unclean(&self) -> bool {
-        self.changes_leader()
-            && self.leader >= 0
-            && !self.before.is_in_sync(self.leader)
-            && !self.before.eligible_leader_replicas.contains(&self.leader)
+        self.is_unclean
     }
 
     pub(super) fn shrinks_isr(&self) -> bool {

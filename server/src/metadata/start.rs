@@ -363,7 +363,20 @@ async fn register<I: Io>(
             .await??
         {
             Response::Elected { next: Some(next) } => from = Some(next),
-            _ => return Ok(()),
+            _ => break,
         }
     }
+    let missing = driver.publisher.storage.missing_replicas().into_iter();
+    let partitions: Vec<_> = missing
+        .map(|it| ((&*it.topic).into(), it.partition))
+        .collect();
+    if !partitions.is_empty() {
+        driver
+            .call(Request::TakeOffline {
+                broker_id,
+                partitions,
+            })
+            .await??;
+    }
+    Ok(())
 }

@@ -2,7 +2,10 @@
 //! `ottla_partitions_...` gauges that are 0 in a healthy cluster. A comment gives Kafka's name for
 //! each gauge.
 
-use ottla_core::metadata::{MetadataImage, PartitionImage};
+use ottla_core::{
+    metadata::{MetadataImage, PartitionImage},
+    partition::LossAlert,
+};
 use ottla_io::Io;
 
 use super::{Exposition, logs};
@@ -81,6 +84,20 @@ pub(crate) fn write<I: Io>(metadata: &Metadata<I>, storage: &Storage<I>, out: &m
         "ottla_replicas_offline",
         help,
         offline + storage.offline_replicas().len(),
+    );
+    let alerts = storage.loss_alerts();
+    let count = |alert| alerts.values().filter(|it| **it == alert).count();
+    let help = "Replicas on this node that lack records which they once had";
+    out.gauge(
+        "ottla_replicas_missing_records",
+        help,
+        count(LossAlert::MissingRecords),
+    );
+    let help = "Followers on this node that keep committed records which their leader lacks";
+    out.gauge(
+        "ottla_replicas_ahead_of_leader",
+        help,
+        count(LossAlert::LeaderLacksRecords),
     );
     // LogFlushRateAndTimeMs
     let help = "Time from a partition's request for a sync to its completion";

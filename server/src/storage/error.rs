@@ -117,8 +117,8 @@ pub enum CreateError {
         /// The partition that was to be created.
         name: TopicPartition,
     },
-    /// The replica is in a log directory that was offline at startup, or in two log directories.
-    #[error("{name} is in an offline log directory, or in two log directories")]
+    /// The replica was missing at startup, or in an offline log directory, or in two.
+    #[error("{name} is missing, in an offline log directory, or in two log directories")]
     Lost {
         /// The partition that was to be created.
         name: TopicPartition,

@@ -343,6 +343,10 @@ impl ReplicaState {
             },
             replica::Output::FaultChanged => self.outbox.placing.mark_dirty(&self.name),
             replica::Output::SegmentsChanged => self.read_positions.clear(),
+            replica::Output::KeptCommittedRecords => tracing::error!(
+                partition = %self.name,
+                "the leader lacks committed records, and no unclean election was requested; keeping them and staying out of the ISR"
+            ),
             replica::Output::PauseRejected => self.pause_request = None,
         };
         self.replica.step(now, input, &mut perform);

@@ -23,6 +23,7 @@ mod journal;
 mod list_offset;
 mod log_location;
 mod meters;
+mod missing;
 mod moving;
 mod offline_dirs;
 mod open;
@@ -138,6 +139,7 @@ struct Shared<I: Io> {
     settings: StorageSettings,
     directories: Vec<Directory<I>>,
     offline: OfflineLogDirs,
+    missing: missing::MissingReplicas,
     reserves: Arc<Reserves>,
     files: Arc<OpenFiles<I>>,
     partitions: Mutex<BTreeMap<TopicPartition, PartitionEntry<I>>>,
@@ -282,7 +284,14 @@ impl<I: Io> Storage<I> {
         if self.shared.closed.load(Ordering::Acquire) {
             return Err(CreateError::Closed);
         }
-        if self.is_replica_offline(&name) {
+        let is_missing = self.shared.missing.has(&name);
+        if is_missing {
+            let is_follower = matches!(leadership, Leadership::Elsewhere { .. });
+            if !config.consent.allows_empty_replica(is_follower) {
+                return Err(CreateError::Lost { name });
+            }
+            self.shared.release_missing(&name);
+        } else if self.is_replica_offline(&name) {
             let resolved = Box::pin(self.shared.resolve_duplicate(&name, topic_id)).await;
             resolved.map_err(|source| CreateError::Io {
                 path: PathBuf::from(name.to_string()),
@@ -297,14 +306,18 @@ impl<I: Io> Storage<I> {
             Some(handle) if handle.hosted.topic == StoredTopicId::Unreadable => {
                 return Err(CreateError::Unidentified { name });
             }
-            None if self.is_replica_offline(&name) => return Err(CreateError::Lost { name }),
+            None if !is_missing && self.is_replica_offline(&name) => {
+                return Err(CreateError::Lost { name });
+            }
             found => {
                 if found.is_some() {
                     // Creating the new partition renames the old directory as stray.
                     self.remove_partition(&name).await;
                 }
                 let created = self.shared.create_partition(&name, topic_id, config);
-                self.handle(created.await?)
+                let created = created.await?;
+                self.shared.forget_offline(&name);
+                self.handle(created)
             }
         };
         self.set_leadership(&name, leadership);
@@ -322,8 +335,10 @@ impl<I: Io> Storage<I> {
             let discarded = self.shared.discard(&dir, delay).await;
             self.shared.forget_renamed(index, name, discarded)?;
         }
-        self.shared.offline.forget(name);
-        let Some(hosted) = self.remove_partition(name).await else {
+        self.shared.forget_offline(name);
+        let hosted = self.remove_partition(name).await;
+        self.shared.unlist(name).await;
+        let Some(hosted) = hosted else {
             return Ok(!duplicates.is_empty());
         };
         let location = hosted.location();
@@ -341,8 +356,10 @@ impl<I: Io> Storage<I> {
         for &(index, _) in &duplicates {
             self.shared.rename_as_stray_in(index, name).await?;
         }
-        self.shared.offline.forget(name);
-        let Some(hosted) = self.remove_partition(name).await else {
+        self.shared.forget_offline(name);
+        let hosted = self.remove_partition(name).await;
+        self.shared.unlist(name).await;
+        let Some(hosted) = hosted else {
             return Ok(!duplicates.is_empty());
         };
         self.shared.rename_as_stray(&hosted.location().dir).await?;
@@ -427,9 +444,12 @@ impl<I: Io> Storage<I> {
         }
     }
 
-    /// The broker epoch of the last shutdown, if it was clean in all directories. Otherwise -1: the
-    /// broker may have lost unsynced records.
+    /// The broker epoch of the last shutdown, if it was clean in all directories and no records are
+    /// missing. Otherwise -1: the broker may have lost records.
     pub fn clean_epoch(&self) -> i64 {
+        if self.shared.missing.has_found_loss() {
+            return -1;
+        }
         let epochs = self.shared.directories.iter();
         epochs
             .map(|directory| directory.clean_epoch)

@@ -67,6 +67,10 @@ impl OfflineLogDirs {
         any_offline
     }
 
+    pub(super) fn insert(&self, name: &TopicPartition) {
+        self.replicas().insert(name.clone());
+    }
+
     /// Called when this broker stops hosting the replica.
     pub(super) fn forget(&self, name: &TopicPartition) {
         self.replicas().remove(name);

@@ -1,7 +1,7 @@
 //! Opens the log directories and recovers their partitions.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     path::{Path, PathBuf},
     pin::pin,
     sync::{
@@ -83,6 +83,7 @@ impl<I: Io> Storage<I> {
             cluster_id,
             directories,
             offline,
+            missing: Default::default(),
             reserves,
             files,
             partitions: Default::default(),
@@ -267,7 +268,7 @@ impl<I: Io> Shared<I> {
         checkpoints: &[Checkpoints],
     ) -> Result<(Vec<FoundPartition>, Vec<FoundCopy>), OpenError> {
         let mut found: BTreeMap<TopicPartition, usize> = BTreeMap::new();
-        let mut copies = Vec::new();
+        let (mut copies, mut seen) = (Vec::new(), BTreeSet::new());
         for (index, directory) in self.directories.iter().enumerate() {
             let failed = |source| OpenError::Io {
                 path: directory.path.clone(),
@@ -280,6 +281,7 @@ impl<I: Io> Shared<I> {
                     }
                     continue;
                 }
+                seen.extend(partition_dirs::owner(&entry.name));
                 match partition_dirs::parse(&entry.name) {
                     DirKind::Other => {}
                     DirKind::Deleted => {
@@ -312,6 +314,7 @@ impl<I: Io> Shared<I> {
                 }
             }
         }
+        self.find_missing(checkpoints, &seen);
         for (index, directory) in self.directories.iter().enumerate() {
             let unopened = directory.unopened();
             let is_here = |name: &_| found.get(name) == Some(&index) || unopened.contains_key(name);
@@ -326,19 +329,21 @@ impl<I: Io> Shared<I> {
         Ok((found, copies))
     }
 
-    /// Retains the checkpoint entries of a partition that is not opened.
-    fn retain_checkpoint(
+    /// Retains the checkpoint entries of a partition that is not opened. Returns the number under
+    /// which it holds the journal.
+    pub(super) fn retain_checkpoint(
         &self,
         name: &TopicPartition,
         directory: usize,
         checkpoints: &Checkpoints,
-    ) {
+    ) -> u64 {
         let log_state = checkpoints.log_state(&name.topic, name.partition, false);
         let directory = &self.directories[directory];
         directory.unopened().insert(name.clone(), log_state);
         // The partition may be opened later, so this process leaves the journal as it is.
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         directory.journal.hold(number);
+        number
     }
 
     /// Recovers the partitions, several of each directory at once.
@@ -382,6 +387,7 @@ impl<I: Io> Shared<I> {
             });
         }
         for (hosted, directory) in recovered {
+            self.check_for_loss(&hosted);
             self.install(hosted, directory);
         }
         let took = self.io.now().monotonic.since(started);

@@ -55,6 +55,12 @@ pub(super) fn parse(name: &str) -> DirKind {
     partition(name).map_or(DirKind::Other, DirKind::Partition)
 }
 
+/// The partition of a directory, also if that is being moved or deleted.
+pub(super) fn owner(name: &str) -> Option<TopicPartition> {
+    let renamed = strip_id_suffix(name, DELETE).or_else(|| strip_id_suffix(name, FUTURE));
+    partition(renamed.unwrap_or(name))
+}
+
 fn partition(name: &str) -> Option<TopicPartition> {
     let (topic, partition) = name.rsplit_once('-')?;
     let number = partition.parse::<i32>().ok()?;
@@ -213,13 +219,19 @@ impl<I: Io> Shared<I> {
             }
         };
         let node_id = self.settings.node_id;
-        let start = Start::Created(Partition::open(node_id, log, config.clone(), 0));
+        let mut partition = Partition::open(node_id, log, config.clone(), 0);
+        if self.missing.has(name) {
+            partition.replace_missing();
+        }
+        let start = Start::Created(partition);
         let replica = Replica::new(start, config.clone(), CheckpointedState::default());
         let topic = StoredTopicId::Topic(topic_id);
         let hosted = HostedPartition::new(name.clone(), topic, location, replica, node_id);
         let configure = Input::Configure(Box::new(config));
         hosted.state().step(&self.io, configure);
         self.install(Arc::clone(&hosted), directory);
+        // Once a checkpoint lists the partition, the next start notices if it is missing.
+        self.directories[directory].anchor_advanced.notify_one();
         Ok(hosted)
     }
 

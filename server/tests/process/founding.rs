@@ -16,31 +16,31 @@ use crate::{
 
 const FOREIGN: &str = "does not continue this node's";
 const METADATA: &str = "__cluster_metadata-0";
-const BOTH: &str = "broker,controller";
+pub(crate) const BOTH: &str = "broker,controller";
 const SNAPSHOTS: &str = "metadata.log.max.record.bytes.between.snapshots=1";
 
-struct Hosts {
+pub(crate) struct Hosts {
     dir: tempfile::TempDir,
-    ports: Ports,
+    pub(crate) ports: Ports,
 }
 
 impl Hosts {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             dir: tempfile::tempdir().unwrap(),
             ports: Ports::free(),
         }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    fn data(&self, host: u8) -> PathBuf {
+    pub(crate) fn data(&self, host: u8) -> PathBuf {
         self.path(&format!("data{host}"))
     }
 
-    fn static_voters(&self, count: u8) -> String {
+    pub(crate) fn static_voters(&self, count: u8) -> String {
         let voters = (1..=count).map(|id| format!("{id}@127.0.0.{id}:{}", self.ports.controllers));
         format!(
             "controller.quorum.voters={}",
@@ -49,7 +49,7 @@ impl Hosts {
     }
 
     /// Writes a node's file. Its bootstrap server is host 1.
-    fn configure(&self, host: u8, roles: &str, more: &[&str]) {
+    pub(crate) fn configure(&self, host: u8, roles: &str, more: &[&str]) {
         let Ports {
             clients,
             controllers,
@@ -68,18 +68,18 @@ impl Hosts {
         fs::write(self.path(&format!("{host}.properties")), file).unwrap();
     }
 
-    fn command(&self, words: &str) -> Command {
+    pub(crate) fn command(&self, words: &str) -> Command {
         let mut command = Command::new(binary());
         command.args(words.split(' ')).current_dir(self.dir.path());
         command
     }
 
-    fn ask(&self, host: u8, words: &str) {
+    pub(crate) fn ask(&self, host: u8, words: &str) {
         let words = format!("{words} -b 127.0.0.{host}:{}", self.ports.clients);
         assert_ok(&self.command(&words).output().unwrap());
     }
 
-    fn wait_until_healthy(&self, host: u8) {
+    pub(crate) fn wait_until_healthy(&self, host: u8) {
         self.ask(host, "cluster health --wait 60s");
     }
 
@@ -95,18 +95,18 @@ impl Hosts {
         command.spawn().unwrap()
     }
 
-    fn start(&self, host: u8) -> Process {
+    pub(crate) fn start(&self, host: u8) -> Process {
         Process::of(self.spawn(host), &self.data(host), self.ports.clients)
     }
 
     #[track_caller]
-    fn assert_refuses(&self, host: u8, reason: &str) {
+    pub(crate) fn assert_refuses(&self, host: u8, reason: &str) {
         let node = Process::unready(self.spawn(host), &self.data(host), self.ports.clients);
         assert_exits(node, reason);
     }
 
     /// Replaces the directory `to` with a copy of `from`.
-    fn copy(&self, from: &str, to: &str) {
+    pub(crate) fn copy(&self, from: &str, to: &str) {
         let _ = fs::remove_dir_all(self.path(to));
         let paths = [from, to].map(|name| self.path(name));
         assert_ok(&Command::new("cp").arg("-a").args(paths).output().unwrap());
@@ -122,7 +122,7 @@ impl Hosts {
     }
 
     /// Creates a topic on hosts 1 to `count`. The last one records its log as committed.
-    fn create(&self, topic: &str, count: u8) {
+    pub(crate) fn create(&self, topic: &str, count: u8) {
         self.wait_until_healthy(count);
         self.ask(
             count,
@@ -188,7 +188,7 @@ fn assert_ok(output: &Output) {
     assert!(output.status.success(), "{output:?}");
 }
 
-fn wait(is_done: impl Fn() -> bool) -> bool {
+pub(crate) fn wait(is_done: impl Fn() -> bool) -> bool {
     let end = Instant::now() + TIMEOUT;
     while !is_done() && Instant::now() < end {
         std::thread::sleep(Duration::from_millis(20));

@@ -28,6 +28,7 @@ mod dynamic_configs;
 mod founding;
 mod kills;
 mod large_requests;
+mod lost_replicas;
 mod manual;
 mod membership;
 mod misconfigured_nodes;

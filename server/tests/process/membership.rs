@@ -73,6 +73,16 @@ fn offsets_topic_waits_for_its_configured_replication_factor() {
 }
 
 #[test]
+fn offsets_topic_is_not_created_with_fewer_replicas_while_a_broker_is_down() {
+    let (dir, voter) = (tempfile::tempdir().unwrap(), Ports::free());
+    let first = start(&dir.path().join("node1"), voter, voter.clients, &[]);
+    start_broker(dir.path(), voter, 2, None).terminate();
+    assert_eq!(find_coordinator(&first), ErrorCode::CoordinatorNotAvailable);
+    let key = "offsets.topic.replication.factor";
+    real::run(|io| async move { wait_for_log(&io, &first, key).await }).unwrap();
+}
+
+#[test]
 fn refused_connection_fences_only_a_broker_that_was_reachable() {
     let (dir, voter) = (tempfile::tempdir().unwrap(), Ports::free());
     // No session expires during the test, so only a probe can fence a broker.

@@ -322,3 +322,14 @@ fn recordings_of_three_nodes_explain_a_leader_change_or_name_the_node_that_can()
         "{group}"
     );
 }
+
+/// The fixture has two runs of one node, which created a topic and shut down cleanly.
+#[test]
+fn recording_of_an_earlier_release_replays_whole() {
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/released");
+    let report = ok(&fixtures, "replay recording-cb0bf6a7");
+    assert!(
+        report.contains("81 inputs replayed with identical outputs"),
+        "{report}"
+    );
+}

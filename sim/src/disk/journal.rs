@@ -11,7 +11,7 @@ use super::state::Change;
 /// An entry's token, segment and position.
 type Key = (Token, i64, u64);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct DurableEntries {
     /// The length and the entries of each durable write of frames, by inode and position.
     frames: BTreeMap<(u64, u64), (u64, Vec<Key>)>,

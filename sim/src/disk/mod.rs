@@ -24,6 +24,7 @@ mod power_loss;
 mod state;
 mod survival;
 mod syncs;
+mod volume;
 mod worst_case;
 
 use std::{

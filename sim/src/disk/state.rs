@@ -17,6 +17,7 @@ use crate::random::SimRandom;
 /// The inode number of the root directory.
 pub(super) const ROOT: u64 = 1;
 
+#[derive(Clone)]
 pub(super) struct DiskState {
     pub(super) inodes: BTreeMap<u64, Inode>,
     pub(super) unsynced_entries: Vec<(u64, DirectoryChange)>,
@@ -40,12 +41,13 @@ pub(super) struct DiskState {
     pub(super) syncfs_disabled: bool,
 }
 
+#[derive(Clone)]
 pub(super) enum Inode {
     File(FileImages),
     Directory(DirectoryImages),
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct FileImages {
     /// The contents in the page cache.
     pub(super) cached: Vec<u8>,
@@ -59,13 +61,14 @@ pub(super) struct FileImages {
     pub(super) cold_from: Option<u64>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct DirectoryImages {
     pub(super) cached: BTreeMap<String, u64>,
     pub(super) durable: BTreeMap<String, u64>,
 }
 
 /// An unsynced change to a file.
+#[derive(Clone)]
 pub(super) enum Change {
     Write { at: u64, bytes: Bytes },
     Truncate { len: u64 },

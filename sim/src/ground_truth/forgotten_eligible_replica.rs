@@ -46,7 +46,7 @@ pub(super) fn find(
             && now.directory(id) != Some(Uuid::LOST_DIR)
             && !now.last_known_elr.contains(&id)
     };
-    // The ISR of a leaderless partition may keep a member that has restarted uncleanly.
+    // Without ELR, the ISR of a leaderless partition keeps a member that has restarted uncleanly.
     let is_trusted = |id: &i32| before.leader().is_some() || !before.is_in_sync(*id);
     let mut replicas = now.replicas.iter().copied().filter(is_trusted);
     replicas.find(|id| is_candidate(before, *id) && !is_candidate(now, *id) && is_unchanged(*id))

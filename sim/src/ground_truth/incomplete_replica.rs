@@ -50,6 +50,39 @@ impl Commits {
         self.scans.retain(|(node, _), _| *node != id);
     }
 
+    /// Whether two other replicas, or one in the ISR or the ELR, hold each partition of node `id`.
+    pub(super) fn survive_without(
+        &mut self,
+        cluster: &Cluster,
+        partitions: &Partitions,
+        id: i32,
+    ) -> bool {
+        partitions.iter().all(|(key, (dir, partition))| {
+            let committed = self.partitions.get(key).copied().unwrap_or_default();
+            let mut others = partition.replicas.to_vec();
+            others.retain(|it| *it != id && self.holds(cluster, *it, dir, committed));
+            let mut complete = partition
+                .isr
+                .iter()
+                .chain(&partition.eligible_leader_replicas);
+            committed.end == 0
+                || !partition.has_replica(id)
+                || others.len() > 1
+                || complete.any(|it| others.contains(it))
+        })
+    }
+
+    /// Whether a majority of the voters holds the committed metadata without node `id`.
+    pub(super) fn metadata_survives_without(&mut self, cluster: &Cluster, id: i32) -> bool {
+        let (committed, voters) = (
+            self.metadata,
+            self.voter_sets.last().cloned().unwrap_or_default(),
+        );
+        let holds =
+            |it: &&i32| **it != id && self.holds(cluster, **it, METADATA_PARTITION_DIR, committed);
+        voters.iter().filter(holds).count() * 2 > voters.len()
+    }
+
     pub(super) fn has_committed(&self, key: (Uuid, i32)) -> bool {
         self.partitions.get(&key).is_some_and(|it| it.end > 0)
     }

@@ -9,6 +9,7 @@ mod groups;
 mod incomplete_replica;
 mod invalid_metadata;
 mod minority_leader;
+mod mistakes;
 mod premature_claim;
 mod replay_divergence;
 mod tiering;
@@ -18,6 +19,7 @@ mod wrong_compaction;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
     sync::{Arc, Weak},
 };
 
@@ -48,7 +50,7 @@ use crate::{
 };
 
 /// The name and the guarantee of each invariant.
-pub(crate) const INVARIANTS: [(&str, &str); 13] = [
+pub(crate) const INVARIANTS: [(&str, &str); 14] = [
     (incomplete_replica::NAME, incomplete_replica::PROMISE),
     (
         forgotten_eligible_replica::NAME,
@@ -60,6 +62,7 @@ pub(crate) const INVARIANTS: [(&str, &str); 13] = [
     (replay_divergence::NAME, replay_divergence::PROMISE),
     (wrong_assignment::NAME, wrong_assignment::PROMISE),
     (wrong_compaction::NAME, wrong_compaction::PROMISE),
+    mistakes::DISPLACED_BROKER,
     tiering::WRONG_REMOTE_LOG,
     tiering::MISSING_OBJECT,
     tiering::UNTIERED_DELETION,
@@ -99,6 +102,8 @@ struct Server {
     broker: Weak<Broker<SimIo>>,
     /// Whether its disk was ever replaced.
     was_wiped: bool,
+    /// Whether an operator has changed its disk while other nodes held its records.
+    was_mishandled: bool,
 }
 
 impl Server {
@@ -156,6 +161,7 @@ pub(crate) struct GroundTruth {
     /// The partitions as of that offset.
     partitions: Partitions,
     broker_epochs: BTreeMap<i32, i64>,
+    registered_clones: BTreeSet<IpAddr>,
     commits: incomplete_replica::Commits,
     votes: minority_leader::Votes,
     assignments: wrong_assignment::Assignments,
@@ -171,6 +177,7 @@ impl GroundTruth {
             node,
             broker: Weak::new(),
             was_wiped: false,
+            was_mishandled: false,
         };
         Self {
             cluster: Cluster {
@@ -188,6 +195,7 @@ impl GroundTruth {
             may_miss_metadata: false,
             partitions: BTreeMap::new(),
             broker_epochs: BTreeMap::new(),
+            registered_clones: BTreeSet::new(),
             commits: incomplete_replica::Commits::default(),
             votes: minority_leader::Votes::default(),
             assignments: wrong_assignment::Assignments::default(),
@@ -417,6 +425,7 @@ impl GroundTruth {
                     .insert((topic.id, index), (dir, now.clone()));
             }
         }
+        self.check_registrations(image);
         self.models.on_image(image);
         self.tiers.on_image(image);
         self.broker_epochs = image.brokers().map(|it| (it.id, it.epoch)).collect();

@@ -155,6 +155,7 @@ impl Harness {
         let mut seen = 0;
         while seen < HEALTHY_RESPONSES {
             if clock.now() > unclean_election_at {
+                self.elect_after_mistake(&admin).await;
                 self.elect_unclean_after_wipe(&admin).await;
             }
             let topics = admin.list_topics().await.unwrap_or_default();
@@ -186,6 +187,29 @@ impl Harness {
         {
             pending.replace(format!("controller {id} has not rejoined the voters"));
             self.world().clock().sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Requests an unclean election where a mishandled leader could have committed records alone.
+    /// It has not, so no loss is excused.
+    async fn elect_after_mistake(&self, admin: &Admin<SimIo>) {
+        for topic in admin.list_topics().await.unwrap_or_default() {
+            let mut listed = self.scenario().topics.iter();
+            let listed = listed.find(|it| it.name == *topic.name);
+            let min_isr = listed.and_then(|it| it.config.get("min.insync.replicas"));
+            for one in topic.partitions.iter().filter(|it| it.leader.is_none()) {
+                let name = ottla_client::TopicPartition::new(topic.name.clone(), one.index);
+                let waits =
+                    probes::ground_truth(|it| it.awaits_mishandled_leader(&name.to_string()));
+                if waits == Some(true)
+                    && (one.replicas.len() == 1 || min_isr.is_some_and(|it| it == "1"))
+                {
+                    // The caller's loop retries on failure.
+                    let _ = admin
+                        .elect_leaders(ElectionType::Unclean, Some(&[name]))
+                        .await;
+                }
+            }
         }
     }
 

@@ -135,6 +135,14 @@ pub enum FaultKind {
     StoreTimeouts,
     /// The node's listings of the object store are outdated.
     StaleListings,
+    /// The node restarts without one of its files or partition directories.
+    RemoveFiles,
+    /// The node restarts on a snapshot of its disk from the start of the fault.
+    RestoreVolume,
+    /// The node runs on an empty disk, and then restarts on its own.
+    AbsentVolume,
+    /// A copy of the node runs at another address.
+    CloneNode,
 }
 
 /// Generates random faults from the seed: the `[chaos]` table.
@@ -327,8 +335,17 @@ impl FaultKind {
         use FaultKind as K;
         matches!(self, K::Stop | K::Wipe | K::Reconfigure)
             || self.is_disk_fault()
+            || Self::MISTAKES.contains(&self)
             || Self::OF_STORE.contains(&self)
     }
+
+    /// An operator's mistakes with one node.
+    pub(super) const MISTAKES: [Self; 4] = [
+        Self::RemoveFiles,
+        Self::RestoreVolume,
+        Self::AbsentVolume,
+        Self::CloneNode,
+    ];
 
     /// The faults of the object store.
     pub(super) const OF_STORE: [Self; 4] = [
@@ -383,6 +400,10 @@ impl FaultKind {
             Self::StoreErrors => "store-errors",
             Self::StoreTimeouts => "store-timeouts",
             Self::StaleListings => "stale-listings",
+            Self::RemoveFiles => "remove-files",
+            Self::RestoreVolume => "restore-volume",
+            Self::AbsentVolume => "absent-volume",
+            Self::CloneNode => "clone-node",
         }
     }
 }

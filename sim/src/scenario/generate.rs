@@ -306,6 +306,7 @@ impl Scenario {
         scenario.maybe_secure(seed);
         scenario.maybe_tier(seed);
         scenario.maybe_compact(seed);
+        scenario.maybe_add_mistakes(seed);
         scenario
     }
 

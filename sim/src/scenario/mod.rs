@@ -11,6 +11,7 @@ mod fault;
 mod focus;
 mod generate;
 mod groups;
+mod mistakes;
 mod motif;
 mod parameters;
 mod serialize;
@@ -287,6 +288,12 @@ impl Scenario {
             );
             return Err(reject(wrong));
         }
+        if FaultKind::MISTAKES.contains(&fault.fault)
+            && !(self.is_cluster() && self.expects_durability())
+        {
+            let wrong = "other nodes must hold the records; expected a cluster that syncs every write, without unclean elections or damage";
+            return Err(reject(wrong.to_owned()));
+        }
         let mut cluster = self.cluster.clone();
         cluster.config.extend(fault.with.config.clone());
         crate::server::check_settings(&cluster.config).map_err(reject)
@@ -347,7 +354,8 @@ impl Scenario {
             .chain(generated);
         let members = self.cluster.members();
         let voters = members.iter().filter(|member| member.is_controller);
-        voters.count() > 2 && !kinds.any(|kind| kind.is_damage())
+        voters.count() > 2
+            && !kinds.any(|kind| kind.is_damage() || FaultKind::MISTAKES.contains(kind))
     }
 
     /// The names of all servers, clients and application nodes, in that order.

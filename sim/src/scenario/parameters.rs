@@ -41,7 +41,8 @@ pub struct Parameters {
     /// The microseconds per second that the wall clock gains, for `clock-drift`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ppm: Option<i64>,
-    /// Limits `bit-rot` and `misdirected-write` to files whose path contains this string.
+    /// Limits `bit-rot` and `misdirected-write` to files whose path contains this string, and
+    /// `remove-files` to paths that end with it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub files: Option<String>,
     /// The number of bits that `bit-rot` flips.
@@ -63,6 +64,9 @@ pub struct Parameters {
     /// The event, on the sender or the receiver, at which `hold-message` delivers a message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub until: Option<ProtocolEvent>,
+    /// Whether all nodes go down for an operator's mistake, and return in a random order.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub all_nodes: bool,
 }
 
 /// Settings that can change across a restart without weakening the broker's guarantees.
@@ -99,6 +103,8 @@ impl Parameters {
             K::BitRot => &["files", "bits"],
             K::MisdirectedWrite => &["files"],
             K::Wipe => &["unregisters"],
+            K::RemoveFiles => &["files", "all_nodes"],
+            K::RestoreVolume | K::AbsentVolume | K::CloneNode => &["all_nodes"],
             K::Reconfigure => &["config"],
             K::HoldMessage => &["message", "until", "per_10000"],
             K::DropMessage => &["message", "per_10000"],
@@ -123,6 +129,7 @@ impl Parameters {
             ("config", !self.config.is_empty()),
             ("message", self.message.is_some()),
             ("until", self.until.is_some()),
+            ("all_nodes", self.all_nodes),
         ];
         all.into_iter()
             .filter_map(|(name, given)| given.then_some(name))

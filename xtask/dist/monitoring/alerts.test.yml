@@ -47,6 +47,18 @@ tests:
         exp_alerts:
           - exp_labels: {job: ottla, severity: critical}
             exp_annotations: {summary: "1 partitions have no leader. Start the brokers that were in their ISR."}
+  - name: OttlaCommittedRecordsAtRisk
+    interval: 1m
+    input_series:
+      - {series: 'ottla_replicas_ahead_of_leader{job="ottla",instance="a"}', values: 0x10 1x40}
+      - {series: 'ottla_replicas_missing_records{job="ottla",instance="a"}', values: 0x51}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: OttlaCommittedRecordsAtRisk}
+      - eval_time: 40m
+        alertname: OttlaCommittedRecordsAtRisk
+        exp_alerts:
+          - exp_labels: {job: ottla, instance: a, severity: critical}
+            exp_annotations: {summary: "1 replicas on a have lost records, or their leader has. Run ottla cluster health."}
   - name: OttlaUnderMinIsr
     interval: 1m
     input_series:

@@ -27,6 +27,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} partitions have no leader. Start the brokers that were in their ISR."
+      - alert: OttlaCommittedRecordsAtRisk
+        expr: ottla_replicas_ahead_of_leader + ottla_replicas_missing_records > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} replicas on {{ $labels.instance }} have lost records, or their leader has. Run ottla cluster health."
       - alert: OttlaUnderMinIsr
         expr: sum by (job) (ottla_partitions_under_min_isr) > 0
         for: 1m

@@ -15,7 +15,7 @@ use ottla_wire::{
         BrokerHeartbeatResponse, BrokerRegistrationRequest, ElectLeadersRequest,
         alter_partition_request::{BrokerState, PartitionData, TopicData},
         assign_replicas_to_dirs_request as assign_request,
-        broker_registration_request::Feature,
+        broker_registration_request::{Feature, Listener},
     },
     metadata::ConfigRecord,
 };
@@ -33,7 +33,10 @@ pub(super) const LAST: i32 = 1 + BROKERS;
 pub(super) struct Broker {
     pub(super) epoch: i64,
     incarnation: u64,
-    up: bool,
+    pub(super) up: bool,
+    /// The end offset of all its logs. `None` if it cannot report them, like Apache Kafka.
+    pub(super) log_end: Option<i64>,
+    pub(super) port: u16,
     last_heartbeat: Instant,
     wants_shutdown: bool,
 }
@@ -83,7 +86,7 @@ impl Cluster {
     }
 
     /// Appends a configuration record without validation.
-    fn configure(&mut self, of: ResourceType, resource: &str, key: &str, value: &str) {
+    pub(super) fn configure(&mut self, of: ResourceType, resource: &str, key: &str, value: &str) {
         let config = ConfigRecord {
             resource_type: of as i8,
             resource_name: resource.into(),
@@ -118,7 +121,8 @@ impl Cluster {
 
     /// Like `start`, with this log directory.
     pub(super) fn start_on(&mut self, id: i32, clean: bool, directory: Uuid) {
-        let now = self.now();
+        let (now, mut fields) = (self.now(), self.reports(id));
+        fields.push(Succession::ListensAt("PLAINTEXT").field());
         let broker = self.brokers.get_mut(&id).unwrap();
         broker.incarnation += 1;
         let request = BrokerRegistrationRequest {
@@ -127,6 +131,12 @@ impl Cluster {
             features: features(),
             previous_broker_epoch: if clean { broker.epoch } else { -1 },
             log_dirs: vec![directory],
+            listeners: vec![Listener {
+                name: "PLAINTEXT".into(),
+                port: broker.port,
+                ..Default::default()
+            }],
+            unknown_tagged_fields: fields,
             ..Default::default()
         };
         let result = self.fixture.call(Request::TakeIn(request.into()));
@@ -156,8 +166,33 @@ impl Cluster {
         }
     }
 
+    fn reports(&self, id: i32) -> Vec<RawTaggedField> {
+        let Some(end) = self.brokers[&id].log_end else {
+            return Vec::new();
+        };
+        let topic = self.fixture.controller.image().topic("t").unwrap();
+        let log = LogSummary {
+            start: 0,
+            high_watermark: 0,
+            end,
+            epochs: vec![(0, 0)],
+            is_intact: true,
+        };
+        let leaderless = topic.partitions.iter().filter(|(_, it)| it.leader < 0);
+        let reports = leaderless.map(|(index, it)| {
+            (
+                (topic.id, *index),
+                LogReport {
+                    leader_epoch: it.leader_epoch,
+                    log: Some(log.clone()),
+                },
+            )
+        });
+        vec![log_reports_field(&reports.collect())]
+    }
+
     pub(super) fn heartbeat(&mut self, id: i32) -> Option<BrokerHeartbeatResponse> {
-        let now = self.now();
+        let (now, unknown_tagged_fields) = (self.now(), self.reports(id));
         let broker = self.brokers.get_mut(&id).unwrap();
         if !broker.up {
             return None;
@@ -168,6 +203,7 @@ impl Cluster {
             broker_epoch: broker.epoch,
             current_metadata_offset: self.fixture.log.len() as i64 - 1,
             want_shut_down: broker.wants_shutdown,
+            unknown_tagged_fields,
             ..Default::default()
         };
         match self.fixture.call(Request::Heartbeat(request)).unwrap() {

@@ -19,7 +19,7 @@ fn set_min_isr(cluster: &mut Cluster, value: &str) {
     assert_eq!(error, 0, "{message}");
 }
 
-fn set_elr_level(cluster: &mut Cluster, level: i16) {
+pub(super) fn set_elr_level(cluster: &mut Cluster, level: i16) {
     let update = FeatureUpdateKey {
         feature: features::ELR_VERSION.into(),
         max_version_level: level,
@@ -143,7 +143,7 @@ fn elr_member_replaces_a_sole_leader_after_its_unclean_shutdown() {
 }
 
 #[test]
-fn sole_leader_is_re_elected_after_an_unclean_shutdown_if_the_elr_is_down() {
+fn sole_leader_waits_for_the_elr_after_an_unclean_shutdown() {
     let mut cluster = Cluster::new("2");
     let led = shrink_isrs_to_leader(&mut cluster, 2);
     (3..=LAST).for_each(|id| cluster.stop(id));
@@ -154,7 +154,7 @@ fn sole_leader_is_re_elected_after_an_unclean_shutdown_if_the_elr_is_down() {
     cluster.start(2, false);
     for (index, partition) in partitions_on(&cluster, 2) {
         if led.contains(&index) {
-            assert_eq!(partition.leader, 2, "{index}: {partition:?}");
+            assert_eq!(partition.leader, -1, "{index}: {partition:?}");
         }
     }
 }

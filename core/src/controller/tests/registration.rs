@@ -89,18 +89,19 @@ fn unregistered_broker_is_elected_again_only_with_its_original_disk() {
 }
 
 #[test]
-fn new_controller_rejects_a_duplicate_id_until_the_session_expires() {
+fn new_controller_rejects_a_clone_at_another_address_until_the_session_expires() {
     let mut cluster = Cluster::new("1");
     cluster.fixture.step(Input::AppendFailed);
     cluster.fixture.become_leader();
-    let (other_disk, epoch) = (Uuid::from_parts(8000, 1), cluster.brokers[&2].epoch);
-    cluster.start_on(2, false, other_disk);
+    let epoch = cluster.brokers[&2].epoch;
+    cluster.brokers.get_mut(&2).unwrap().port = 1;
+    cluster.start(2, false);
     assert_eq!(cluster.brokers[&2].epoch, epoch);
     assert!(!cluster.heartbeat(2).unwrap().is_fenced);
     cluster.check();
-    // Once the old session expires, a broker with another disk may take the id.
+    // Once the old session expires, a broker at another address may take the id.
     cluster.advance(TIMEOUT + Duration::from_secs(1), 2);
-    cluster.start_on(2, false, other_disk);
+    cluster.start(2, false);
     assert!(cluster.brokers[&2].epoch > epoch);
     cluster.check();
 }

@@ -139,7 +139,7 @@ impl<'a> Reconciler<'a> {
                         name,
                         topic_id,
                         role,
-                        config: config.clone(),
+                        config: self.with_consent(&config, partition),
                         directory: self.directory(partition),
                     });
                 } else if !partition.has_replica(self.node_id) && stored(&name).is_some() {
@@ -211,10 +211,13 @@ impl<'a> Reconciler<'a> {
         };
         for topic in topics {
             let config = self.config_of(topic);
-            actions.extend(self.assigned(topic).map(|(name, _)| Action::Configure {
-                name,
-                config: config.clone(),
-            }));
+            actions.extend(
+                self.assigned(topic)
+                    .map(|(name, partition)| Action::Configure {
+                        name,
+                        config: self.with_consent(&config, partition),
+                    }),
+            );
         }
     }
 
@@ -227,6 +230,20 @@ impl<'a> Reconciler<'a> {
         partitions
             .filter(|(_, partition)| partition.has_replica(self.node_id))
             .map(|(&index, partition)| (TopicPartition::new(topic.name.as_str(), index), partition))
+    }
+
+    /// The topic's configuration, with the losses that are accepted for this partition.
+    fn with_consent(
+        &self,
+        config: &PartitionConfig,
+        partition: &PartitionImage,
+    ) -> PartitionConfig {
+        let mut config = config.clone();
+        config.consent.unclean_epoch = partition.unclean_epoch;
+        config.consent.is_unclean_leader = partition.leader == self.node_id
+            && partition.unclean_epoch == Some(partition.leader_epoch);
+        config.consent.is_only_replica = self.is_standalone || partition.replicas.len() == 1;
+        config
     }
 
     fn config_of(&self, topic: &TopicImage) -> PartitionConfig {

@@ -20,6 +20,7 @@ use crate::{
 };
 
 mod in_sync;
+mod losses;
 mod responses;
 
 const COUNT: usize = 3;

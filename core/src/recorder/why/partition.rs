@@ -306,8 +306,10 @@ fn describe_leader(before: &PartitionImage, after: &PartitionImage) -> Option<St
     {
         if before.eligible_leader_replicas.contains(&new) {
             text += " It was an eligible leader replica.";
-        } else if after.recovering || before.leader().is_none() {
+        } else if after.recovering {
             text += " It was not in the ISR, so it may lack committed records.";
+        } else if before.leader().is_none() {
+            text += " No replica was in the ISR, and it had the most complete log.";
         }
     }
     Some(text)

@@ -46,6 +46,13 @@ impl Trigger {
                     () if !it.offline_log_dirs.is_empty() => "reported a failed log directory",
                     () if it.want_fence => "asked to be fenced",
                     () if it.want_shut_down => "asked for a controlled shutdown",
+                    () if controller
+                        .image()
+                        .broker(it.broker_id)
+                        .is_some_and(|it| !it.fenced) =>
+                    {
+                        "reported its log"
+                    }
                     () => "caught up with the metadata and was unfenced",
                 },
             ),
@@ -72,6 +79,9 @@ impl Trigger {
             }
             Request::UnregisterBroker { broker_id } => Self::Broker(*broker_id, "was unregistered"),
             Request::ElectAfterRestart { broker_id, .. } => Self::Broker(*broker_id, "restarted"),
+            Request::TakeOffline { broker_id, .. } => {
+                Self::Broker(*broker_id, "started without the log")
+            }
             Request::UnfenceBroker { broker_id } => Self::Broker(*broker_id, "was unfenced"),
             Request::ElectLeaders(it) => Self::Other(match it.election_type {
                 0 => "an ElectLeaders request asked for the preferred leader",

@@ -83,13 +83,17 @@ kinds! {
 }
 
 /// The faults that need the simulator's model of a disk, a clock or an object store.
-const SIMULATOR_ONLY: [&str; 12] = [
+const SIMULATOR_ONLY: [&str; 16] = [
+    "absent-volume",
     "bit-rot",
     "clock-drift",
+    "clone-node",
     "delayed-reads",
     "late-reads",
     "misdirected-write",
     "read-errors",
+    "remove-files",
+    "restore-volume",
     "slow-store",
     "stale-listings",
     "store-errors",

@@ -174,7 +174,8 @@ pub(crate) async fn ensure_topic<I: Io>(broker: &Arc<Broker<I>>, name: &'static 
         .iter()
         .all(|voter| voter.id == broker.metadata.cache.node_id());
     if is_default && is_alone {
-        let brokers = broker.metadata.cache.image().alive_brokers().count();
+        // A broker that is down counts, or the topic would keep too few replicas.
+        let brokers = broker.metadata.cache.image().brokers().count();
         let replicas = i16::try_from(brokers).unwrap_or(i16::MAX).max(1);
         topic.replication_factor = topic.replication_factor.min(replicas);
     }

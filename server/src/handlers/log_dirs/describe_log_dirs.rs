@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use ottla_core::replica::loss_alerts;
 use ottla_io::{Disk, Io};
 use ottla_wire::{
     ErrorCode, Str,
@@ -21,9 +22,24 @@ use crate::{broker::Broker, context::RequestContext, storage::TopicPartition};
 /// Describes every log directory. A null topic list selects all partitions.
 pub async fn handle<I: Io>(
     broker: &Arc<Broker<I>>,
-    _context: &RequestContext,
+    context: &RequestContext,
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
+    // Version 1 has no tagged fields.
+    let wants_alerts =
+        context.api_version >= 2 && request.topics.as_ref().is_some_and(Vec::is_empty);
+    let alerts = wants_alerts.then(|| loss_alerts::field(&broker.storage.loss_alerts()));
+    DescribeLogDirsResponse {
+        results: describe(broker, request).await,
+        unknown_tagged_fields: Vec::from_iter(alerts.flatten()),
+        ..Default::default()
+    }
+}
+
+async fn describe<I: Io>(
+    broker: &Broker<I>,
+    request: DescribeLogDirsRequest,
+) -> Vec<DescribeLogDirsResult> {
     let requested: Option<BTreeSet<(&str, i32)>> = request.topics.as_ref().map(|topics| {
         let partitions = topics.iter().flat_map(|topic| {
             let name = topic.topic.as_str();
@@ -117,8 +133,5 @@ pub async fn handle<I: Io>(
         usable_bytes: -1,
         ..Default::default()
     }));
-    DescribeLogDirsResponse {
-        results,
-        ..Default::default()
-    }
+    results
 }

@@ -124,6 +124,7 @@ async fn forward<I: Io>(
         Request::RegisterBroker(_)
         | Request::UnfenceBroker { .. }
         | Request::ElectAfterRestart { .. }
+        | Request::TakeOffline { .. }
         | Request::CreateAcls(_)
         | Request::DeleteAcls(_)
         | Request::AlterQuotas(_)

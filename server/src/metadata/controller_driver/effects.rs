@@ -109,7 +109,14 @@ impl<I: Io> Driver<I> {
             .controller
             .reach_brokers(&self.io, &delta.brokers);
         self.on_voters_committed(last_offset);
-        if self.is_live && !delta.is_empty() {
+        let Metadata { cache, status, .. } = &self.metadata;
+        if self.is_live && status.is_displaced(&cache.image()) {
+            // The roles in the image are now those of the other process.
+            let id = cache.node_id();
+            status.fail(format!(
+                "another process has registered as broker {id}; give each node its own node.id"
+            ));
+        } else if self.is_live && !delta.is_empty() {
             let trigger = Trigger::New(last_offset);
             self.start_change(Change { delta, trigger });
         } else if !self.is_live && self.is_registered() {

@@ -97,7 +97,7 @@ pub(super) struct Driver<I: Io> {
     pub(super) metadata: Metadata<I>,
     pub(super) controller: Controller,
     tap: Tap,
-    publisher: Publisher<I>,
+    pub(super) publisher: Publisher<I>,
     dir: PathBuf,
     last_timestamp: i64,
     /// The epoch in which this node is or was leader.

@@ -15,6 +15,7 @@ mod half_open;
 mod io_errors;
 mod messages;
 mod misdirect;
+mod mistakes;
 mod network_partition;
 mod pause;
 mod reconfigure;
@@ -46,6 +47,10 @@ impl Harness {
             K::PowerLoss => self.restart(&fault, restart::StopMode::PowerLoss).await,
             K::Stop => self.restart(&fault, restart::StopMode::Stop).await,
             K::Wipe => self.wipe(&fault).await,
+            K::RemoveFiles => self.remove_files(&fault).await,
+            K::RestoreVolume => self.restore_volume(&fault).await,
+            K::AbsentVolume => self.unmount_volume(&fault).await,
+            K::CloneNode => self.clone_node(&fault).await,
             K::Reconfigure => self.reconfigure(&fault).await,
             K::Reset => self.reset(&fault),
             K::HalfOpen => self.half_open(&fault),

@@ -1,0 +1,141 @@
+//! Chooses a leader by comparing the replicas' logs.
+//!
+//! Any one log may be an older copy, and nothing in it need show that. The rules therefore never
+//! rely on one replica while another may have more.
+//!
+//! | the replicas | result |
+//! | --- | --- |
+//! | one is about to report, or has just gone | no leader yet |
+//! | one has been away for long, and not all complete ones, at least two, have reported | no leader |
+//! | no complete one has reported, and as many as `min.insync.replicas` have no usable log | no leader |
+//! | the most complete log continues the last leader's | its replica |
+//! | it diverges from the last leader's | the side that can have committed records; no leader if both can |
+//! | the last leader cannot report, and fewer than two complete ones have | the last leader, as in Kafka |
+
+use alloc::vec::Vec;
+
+use super::report::LogSummary;
+
+/// What the controller knows about a replica's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Knowledge<'a> {
+    /// The broker is running, and has yet to report.
+    Pending,
+    /// The broker has had no session for a short time. It may be starting.
+    RecentlyAway,
+    /// The broker has had no session for longer.
+    Away,
+    /// The broker is running, but cannot report: it is Apache Kafka or an earlier release.
+    Silent,
+    /// The log is missing or unreadable, or the broker is unregistered.
+    NoLog,
+    Log(&'a LogSummary),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Candidate<'a> {
+    pub(super) id: i32,
+    pub(super) knowledge: Knowledge<'a>,
+    /// It had all committed records when the partition lost its leader.
+    pub(super) was_complete: bool,
+    pub(super) is_last_leader: bool,
+    pub(super) is_electable: bool,
+}
+
+/// A candidate with an intact log.
+type Reported<'a> = (&'a Candidate<'a>, &'a LogSummary);
+
+/// The replica that has all committed records, if it is known and electable. Each committed record
+/// was on at least `copies` replicas. Among equals, the first candidate wins.
+pub(super) fn choose(candidates: &[Candidate<'_>], copies: usize) -> Option<i32> {
+    let any = |knowledge| candidates.iter().any(|it| it.knowledge == knowledge);
+    if any(Knowledge::Pending) {
+        return None;
+    }
+    let mut logs: Vec<Reported<'_>> = (candidates.iter())
+        .filter_map(|it| match it.knowledge {
+            Knowledge::Log(log) if log.is_intact => Some((it, log)),
+            _ => None,
+        })
+        .collect();
+    logs.sort_by_key(|(it, _)| (!it.is_electable, !it.was_complete));
+    let witnesses = logs.iter().filter(|(it, _)| it.was_complete).count();
+    let silent = (candidates.iter().rev())
+        .filter(|it| it.knowledge == Knowledge::Silent && it.was_complete && it.is_electable)
+        .max_by_key(|it| it.is_last_leader);
+    let has_no_records = witnesses == 0 || logs.iter().all(|(_, log)| log.end == 0);
+    if let Some(silent) = silent
+        && (has_no_records || silent.is_last_leader && witnesses < 2)
+    {
+        return Some(silent.id);
+    }
+    let complete = candidates.iter().filter(|it| it.was_complete).count();
+    let unknown = candidates.len() - logs.len();
+    if any(Knowledge::RecentlyAway)
+        || any(Knowledge::Away) && witnesses < complete.max(2)
+        || witnesses == 0 && unknown >= copies
+    {
+        return None;
+    }
+    let (winner, _) = compare(logs, copies.saturating_sub(unknown))?;
+    winner.is_electable.then_some(winner.id)
+}
+
+/// The log with all committed records. At least `copies` of these logs were given each of them.
+fn compare(mut logs: Vec<Reported<'_>>, copies: usize) -> Option<Reported<'_>> {
+    let last_leader = logs.iter().copied().find(|(it, _)| it.is_last_leader);
+    let complete = || most_complete(logs.iter().filter(|(it, _)| it.was_complete));
+    let Some((_, base)) = last_leader.or_else(complete) else {
+        return most_complete(logs.iter());
+    };
+    if logs.iter().filter(|it| it.1.is_ahead_of(base)).count() == 1 {
+        // A stale replica must not restore deleted records for the sake of an uncommitted tail.
+        logs.retain(|(it, log)| {
+            let is_stale = !it.was_complete && log.start < base.start;
+            !(is_stale && log.is_ahead_of(base) && log.high_watermark <= base.end)
+        });
+    }
+    let best = most_complete(logs.iter())?;
+    let Some(divergence) = best.1.divergence_from(base) else {
+        return Some(best);
+    };
+    // Either `base` is an older copy with a tail that was truncated later, or a leader committed
+    // that tail without appending to it (Raft, figure 8).
+    logs.retain(|(_, log)| log.end > divergence && log.last_epoch() >= base.last_epoch());
+    let (older, newer): (Vec<Reported<'_>>, Vec<_>) =
+        (logs.iter()).partition(|(_, log)| log.last_epoch() == base.last_epoch());
+    let is_committed =
+        |side: &[Reported<'_>]| side.iter().any(|it| it.1.high_watermark > divergence);
+    let prefers_newer = match () {
+        () if is_committed(&older) => false,
+        () if is_committed(&newer) || older.len() < copies => true,
+        () if older.len() > 1 && newer.len() == 1 => false,
+        () if newer.iter().any(|(it, _)| it.was_complete) => true,
+        () if newer.len() > 1 => return None,
+        () => false,
+    };
+    match prefers_newer {
+        true => Some(best),
+        false => most_complete(older.iter()),
+    }
+}
+
+fn most_complete<'a: 'b, 'b>(logs: impl Iterator<Item = &'b Reported<'a>>) -> Option<Reported<'a>> {
+    let ahead = |best: Reported<'a>, it: Reported<'a>| match it.1.is_ahead_of(best.1) {
+        true => it,
+        false => best,
+    };
+    logs.copied().reduce(ahead)
+}
+
+/// For an unclean election: the candidate with the most records, if any has reported records.
+pub(super) fn longest<'a>(candidates: impl Iterator<Item = &'a Candidate<'a>>) -> Option<i32> {
+    let mut logs: Vec<Reported<'_>> = candidates
+        .filter_map(|it| match it.knowledge {
+            Knowledge::Log(log) if log.end > 0 => Some((it, log)),
+            _ => None,
+        })
+        .collect();
+    logs.sort_by_key(|(it, log)| (!log.is_intact, !it.is_electable));
+    most_complete(logs.iter()).map(|(it, _)| it.id)
+}

@@ -1,0 +1,121 @@
+//! The rules for a replica that has lost records, or whose leader has.
+//!
+//! | this replica | event | result |
+//! | --- | --- | --- |
+//! | has lost records | it is named leader | it does not lead, and is reported as offline |
+//! | has lost records | an unclean election chooses it | it leads with what it has |
+//! | has lost records, but not its last ones | it is the only replica | it leads: no offset is used twice |
+//! | has lost records | a leader has them | it truncates to the first lost one, and fetches |
+//! | has committed records | the leader lacks them | it keeps them, and retries its fetch |
+//! | has committed records | the leader lacks them after an unclean election | it truncates |
+
+use alloc::vec::Vec;
+
+use super::{Found, LeaderLog, Output, Partition};
+use crate::{log::MissingRecords, replication::Policy, time::Now};
+
+/// The losses of committed records that the user has accepted for a partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LossConsent {
+    /// `unclean.leader.election.enable`.
+    pub(crate) allows_unclean_elections: bool,
+    /// The leader epoch of the last unclean election.
+    pub(crate) unclean_epoch: Option<i32>,
+    /// That election is the last one, and chose this replica.
+    pub(crate) is_unclean_leader: bool,
+    pub(crate) is_only_replica: bool,
+}
+
+impl LossConsent {
+    /// Whether a replica whose directory is missing may be created again, empty. Until then the
+    /// operator can put the directory back.
+    #[must_use]
+    pub fn allows_empty_replica(self, is_follower: bool) -> bool {
+        is_follower || self.is_unclean_leader
+    }
+}
+
+/// A state of a replica that needs the operator's attention.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LossAlert {
+    /// The replica lacks records that it once had.
+    MissingRecords = 0,
+    /// The replica keeps committed records that its leader lacks.
+    LeaderLacksRecords = 1,
+}
+
+impl Partition {
+    /// Marks a new, empty partition as the replacement of a directory that was missing.
+    #[doc(hidden)]
+    pub fn replace_missing(&mut self) {
+        self.lost = Some(MissingRecords { from: 0, to: 0 });
+    }
+
+    /// Whether the log lacks records that it once had, and must not lead for that reason.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_lost_records(&self) -> bool {
+        self.lost.is_some()
+    }
+
+    /// What the operator must be told, if anything.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn loss_alert(&self) -> Option<LossAlert> {
+        match self.is_keeping_committed {
+            true => Some(LossAlert::LeaderLacksRecords),
+            false => self.lost.map(|_| LossAlert::MissingRecords),
+        }
+    }
+
+    /// The former log end offset, if the last records are lost. It stays in the checkpoint, so that
+    /// the next start finds the loss again.
+    pub(crate) fn lost_end(&self) -> Option<i64> {
+        let tail = self.lost.filter(|lost| lost.from >= self.log.log_end());
+        tail.map(|lost| lost.to)
+    }
+
+    /// Called when the configuration has changed.
+    pub(super) fn maybe_accept_loss(&mut self, out: &mut Vec<Output>) {
+        let (consent, is_tail) = (self.config.consent, self.lost_end().is_some());
+        let is_accepted = consent.is_unclean_leader || consent.is_only_replica && !is_tail;
+        if self.lost.take_if(|_| is_accepted).is_some() && is_tail {
+            // The reopen lowers the checkpoint.
+            self.reopen(self.log.log_end(), out);
+        }
+    }
+
+    /// Handles the response to a fetch at the first lost offset.
+    pub(super) fn repair(
+        &mut self,
+        now: Now,
+        lost: MissingRecords,
+        leader: &LeaderLog,
+        out: &mut Vec<Output>,
+    ) {
+        let leader_continues = match &leader.found {
+            Found::Records(records) => !records.is_empty(),
+            _ => leader.log_start > lost.from,
+        };
+        if !leader_continues && self.keeps_committed(lost.from, leader.log_start) {
+            self.back_off(now);
+        } else if lost.from < self.log.log_start() || self.config.log.compact && lost.from > 0 {
+            // The cleaner may have removed earlier records because of the lost ones.
+            self.truncate_fully_and_start_at(leader.log_start, out);
+        } else {
+            self.reopen(lost.from.min(self.log.log_end()), out);
+        }
+    }
+
+    /// Decides whether this follower keeps its log although the leader lacks its records from
+    /// `offset` on.
+    pub(super) fn keeps_committed(&mut self, offset: i64, leader_start: i64) -> bool {
+        let (consent, high_watermark) = (self.config.consent, self.replication.high_watermark());
+        let epoch = self.log.epochs().epoch_for_offset(high_watermark - 1);
+        let is_accepted = consent.allows_unclean_elections || consent.unclean_epoch > epoch;
+        self.is_keeping_committed = !is_accepted
+            && self.config.policy != Policy::Majority
+            && offset.max(leader_start).max(self.log.log_start()) < high_watermark;
+        self.is_keeping_committed
+    }
+}

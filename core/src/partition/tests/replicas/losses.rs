@@ -1,0 +1,52 @@
+//! A follower whose leader lacks committed records.
+
+use super::*;
+
+#[test]
+fn follower_truncates_committed_records_only_after_an_unclean_election() {
+    let consent = |allows_unclean_elections, unclean_epoch| LossConsent {
+        allows_unclean_elections,
+        unclean_epoch,
+        ..LossConsent::default()
+    };
+    let diverged = Found::Parted(EpochEnd {
+        leader_epoch: 0,
+        end_offset: 0,
+    });
+    for found in [diverged, Found::OutOfRange { log_end: 0 }] {
+        for (consent, truncates) in [
+            (consent(false, None), false),
+            // That election came before the record.
+            (consent(false, Some(0)), false),
+            (consent(false, Some(1)), true),
+            (consent(true, None), true),
+        ] {
+            let mut replicas = Replicas::new(2);
+            replicas.act(Action::Append(0, Acks::All));
+            replicas.run_until_converged();
+            let node = &mut replicas.nodes[1];
+            node.config.consent = consent;
+            node.step(Input::Configure(Box::new(node.config.clone())));
+            let to = node.partition.pending_fetch().unwrap();
+            let leader = LeaderLog {
+                log_start: 0,
+                high_watermark: 0,
+                found: found.clone(),
+            };
+            node.step(Input::LeaderAnswered { to, leader });
+            node.run_until_idle();
+            let expected = match truncates {
+                true => (0, None),
+                false => (1, Some(LossAlert::LeaderLacksRecords)),
+            };
+            assert_eq!(
+                (
+                    node.partition.offsets().log_end,
+                    node.partition.loss_alert()
+                ),
+                expected,
+                "{consent:?}"
+            );
+        }
+    }
+}

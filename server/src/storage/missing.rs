@@ -1,0 +1,177 @@
+//! Replicas that this broker should have and does not, and the alerts on lost records.
+//!
+//! A checkpoint lists a partition from shortly after its creation until just before its deletion.
+//! If no log directory has a listed partition at startup, the replica is offline, and keeps its
+//! checkpoint entry until the directory is back or [`LossConsent`] allows an empty one.
+//!
+//! [`LossConsent`]: ottla_core::partition::LossConsent
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use ottla_core::{
+    controller::{LogReport, LogReports},
+    partition::{LossAlert, Partition, TopicPartition},
+    replica::leaderless::Leaderless,
+};
+use ottla_io::Io;
+
+use super::{
+    Shared, Storage,
+    checkpoints::{CheckpointFiles, Checkpoints},
+    hosted_partition::{HostedPartition, StoredTopicId},
+    partition_dirs::METADATA_TOPIC,
+};
+
+#[derive(Debug, Default)]
+pub(super) struct MissingReplicas {
+    /// Each with its holds on journals: the index of a log directory, and a partition number.
+    replicas: Mutex<BTreeMap<TopicPartition, Vec<(usize, u64)>>>,
+    /// Whether any replica had lost records at startup.
+    has_found_loss: AtomicBool,
+}
+
+impl MissingReplicas {
+    fn replicas(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, Vec<(usize, u64)>>> {
+        self.replicas.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn has(&self, name: &TopicPartition) -> bool {
+        self.replicas().contains_key(name)
+    }
+
+    pub(super) fn has_found_loss(&self) -> bool {
+        self.has_found_loss.load(Ordering::Relaxed)
+    }
+}
+
+impl<I: Io> Shared<I> {
+    /// Finds the partitions that a checkpoint lists and `seen` lacks. `seen` includes those that
+    /// are being deleted or moved.
+    pub(super) fn find_missing(
+        &self,
+        checkpoints: &[Checkpoints],
+        seen: &BTreeSet<TopicPartition>,
+    ) {
+        for (index, directory) in self.directories.iter().enumerate() {
+            let checkpoints = &checkpoints[index];
+            for name in checkpoints
+                .names()
+                .filter(|it| !seen.contains(it))
+                .collect::<BTreeSet<_>>()
+            {
+                let state = checkpoints.log_state(&name.topic, name.partition, false);
+                let end = state.recovery_point.max(state.high_watermark);
+                if *name.topic == *METADATA_TOPIC || directory.was_clean && end == 0 {
+                    continue;
+                }
+                tracing::error!(
+                    partition = %name, dir = %directory.path.display(), checkpointed_end = end,
+                    "the partition's directory is missing; the replica is offline until it can fetch the records from a leader"
+                );
+                let number = self.retain_checkpoint(&name, index, checkpoints);
+                self.mark_missing(name, Some((index, number)));
+            }
+        }
+    }
+
+    /// Checks a partition that was recovered at startup.
+    pub(super) fn check_for_loss(&self, hosted: &HostedPartition<I>) {
+        let state = hosted.state();
+        let Some(partition) = state.partition() else {
+            return;
+        };
+        if partition.has_lost_records() {
+            self.missing.has_found_loss.store(true, Ordering::Relaxed);
+        }
+        let is_metadata = *hosted.name.topic == *METADATA_TOPIC;
+        let had_records = partition.log().log_end() > 0 || partition.has_lost_records();
+        if hosted.topic == StoredTopicId::Missing && had_records && !is_metadata {
+            tracing::error!(
+                partition = %hosted.name,
+                "partition.metadata is missing; the replica is offline until it can fetch the records from a leader"
+            );
+            self.mark_missing(hosted.name.clone(), None);
+        }
+    }
+
+    fn mark_missing(&self, name: TopicPartition, hold: Option<(usize, u64)>) {
+        self.offline.insert(&name);
+        self.missing.has_found_loss.store(true, Ordering::Relaxed);
+        self.missing
+            .replicas()
+            .entry(name)
+            .or_default()
+            .extend(hold);
+    }
+
+    /// Drops the checkpoint entries of a missing replica, before it is created again.
+    pub(super) fn release_missing(&self, name: &TopicPartition) {
+        let holds = self.missing.replicas().get_mut(name).map(std::mem::take);
+        for (index, number) in holds.into_iter().flatten() {
+            self.directories[index].journal.remove(number);
+            self.directories[index].forget(name);
+        }
+    }
+
+    /// Called when a replica that may be offline or missing was created or removed.
+    pub(super) fn forget_offline(&self, name: &TopicPartition) {
+        self.release_missing(name);
+        self.missing.replicas().remove(name);
+        self.offline.forget(name);
+    }
+
+    /// Removes a closed partition from the checkpoints, before its directory is renamed. A later
+    /// topic of the same name must not be taken for missing. A full disk must not block a deletion,
+    /// so a failed write is only repeated in the background.
+    pub(super) async fn unlist(&self, name: &TopicPartition) {
+        for (index, directory) in self.directories.iter().enumerate() {
+            let is_listed = directory.stale().contains(name);
+            if is_listed && self.checkpoint(index, CheckpointFiles::All).await.is_err() {
+                directory.anchor_advanced.notify_one();
+            }
+        }
+    }
+}
+
+impl<I: Io> Storage<I> {
+    /// The replicas whose directory is missing.
+    pub(crate) fn missing_replicas(&self) -> Vec<TopicPartition> {
+        self.shared.missing.replicas().keys().cloned().collect()
+    }
+
+    /// The replicas that have lost records, or whose leader has.
+    pub(crate) fn loss_alerts(&self) -> BTreeMap<TopicPartition, LossAlert> {
+        let hosted = self.iter().into_iter().filter_map(|it| {
+            let alert = it
+                .hosted
+                .state()
+                .partition()
+                .and_then(Partition::loss_alert);
+            Some((it.name().clone(), alert?))
+        });
+        let missing = self.missing_replicas().into_iter();
+        let missing = missing.map(|name| (name, LossAlert::MissingRecords));
+        hosted.chain(missing).collect()
+    }
+
+    /// The reports for unclean recovery.
+    pub(crate) fn log_reports(&self, partitions: &Leaderless) -> LogReports {
+        let report = |(topic_id, name, leader_epoch): (_, &TopicPartition, _)| {
+            let report = match self.get(name).filter(|it| it.hosted.is_of(topic_id)) {
+                Some(handle) => handle.hosted.state().replica.log_report(leader_epoch)?,
+                None => LogReport {
+                    leader_epoch,
+                    log: None,
+                },
+            };
+            Some(((topic_id, name.partition), report))
+        };
+        partitions.iter().filter_map(report).collect()
+    }
+}

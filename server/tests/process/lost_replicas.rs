@@ -1,0 +1,124 @@
+//! Brokers that return without some of their records.
+
+use std::fs;
+
+use crate::{
+    broker::Process,
+    founding::{BOTH, Hosts, wait},
+};
+
+const SEGMENT: &str = "data3/t-0/00000000000000000000.log";
+
+impl Hosts {
+    /// A controller with two more brokers, and the topic `t` on all three.
+    fn trio(&self, more: &str) -> [Process; 3] {
+        for (host, roles) in [(1, BOTH), (2, "broker"), (3, "broker")] {
+            self.configure(host, roles, &[&self.static_voters(1), more]);
+        }
+        let nodes = [1, 2, 3].map(|host| self.start(host));
+        self.create("t", 3);
+        nodes
+    }
+
+    /// What a command prints, with `input` as its standard input.
+    fn output(&self, words: &str, input: &str) -> String {
+        fs::write(self.path("input"), input).unwrap();
+        let mut command = self.command(&format!("{words} -b 127.0.0.1:{}", self.ports.clients));
+        command.stdin(fs::File::open(self.path("input")).unwrap());
+        let output = command.output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    }
+
+    #[track_caller]
+    fn assert_records(&self, expected: &str) {
+        self.wait_until_healthy(1);
+        let found = self.output("consume t --from-beginning --exit", "");
+        assert!(found.starts_with(expected), "{found}");
+    }
+
+    #[track_caller]
+    fn assert_health_reports(&self, problem: &str) {
+        let health = || self.output("cluster health", "");
+        assert!(wait(|| health().contains(problem)), "{}", health());
+    }
+}
+
+#[test]
+fn broker_with_a_wrong_disk_fetches_its_records_again_in_any_order_of_return() {
+    let hosts = Hosts::new();
+    let mut nodes = hosts.trio("min.insync.replicas=2");
+    let mistakes: [&dyn Fn(); 4] = [
+        &|| fs::remove_dir_all(hosts.path("data3/t-0")).unwrap(),
+        &|| fs::remove_file(hosts.path(SEGMENT)).unwrap(),
+        &|| fs::remove_file(hosts.path("data3/t-0/partition.metadata")).unwrap(),
+        &|| hosts.copy("backup", "data3"),
+    ];
+    let mut records = String::new();
+    for (round, mistake) in mistakes.iter().cycle().take(8).enumerate() {
+        hosts.output("produce t", &format!("{round}\n"));
+        records += &format!("{round}\n");
+        nodes.into_iter().for_each(Process::kill);
+        if round == 0 {
+            hosts.copy("data3", "backup");
+        }
+        mistake();
+        nodes = [[1, 3, 2], [1, 2, 3]][round / 4].map(|host| hosts.start(host));
+        hosts.assert_records(&records);
+    }
+}
+
+#[test]
+fn only_replica_stays_offline_until_its_directory_is_back_or_the_loss_is_accepted() {
+    for has_quorum in [true, false] {
+        let hosts = Hosts::new();
+        hosts.configure(1, BOTH, &[&hosts.static_voters(1)]);
+        if !has_quorum {
+            let file = format!(
+                "listeners=PLAINTEXT://127.0.0.1:{}\nlog.dirs=data1\n",
+                hosts.ports.clients
+            );
+            fs::write(hosts.path("1.properties"), file).unwrap();
+        }
+        let mut node = hosts.start(1);
+        hosts.ask(1, "topic create t");
+        hosts.output("produce t", "kept\n");
+        for is_put_back in [true, false] {
+            node.terminate();
+            fs::rename(hosts.path("data1/t-0"), hosts.path("aside")).unwrap();
+            hosts.start(1).terminate();
+            node = hosts.start(1);
+            hosts.assert_health_reports("node 1 is missing records that it once had: t-0");
+            if is_put_back {
+                node.terminate();
+                fs::rename(hosts.path("aside"), hosts.path("data1/t-0")).unwrap();
+                node = hosts.start(1);
+                hosts.assert_records("kept\n");
+            }
+        }
+        hosts.ask(1, "partition elect --unclean --all");
+        hosts.output("produce t", "new\n");
+        hosts.assert_records("new\n");
+    }
+}
+
+#[test]
+fn followers_keep_committed_records_that_a_cleanly_elected_leader_lacks() {
+    let hosts = Hosts::new();
+    let [_first, second, third] = hosts.trio("");
+    hosts.ask(1, "partition reassign t:0=3,2");
+    hosts.output("produce t", "one\n");
+    hosts.output("produce t", "two\n");
+    second.terminate();
+    third.terminate();
+    // Nothing shows the loss, and the clean shutdown marker is current.
+    fs::remove_dir_all(hosts.path("data3/t-0")).unwrap();
+    for name in ["recovery-point", "replication"] {
+        fs::remove_file(hosts.data(3).join(format!("{name}-offset-checkpoint"))).unwrap();
+    }
+    let [third, _second] = [3, 2].map(|host| hosts.start(host));
+    hosts.assert_health_reports("node 2 keeps committed records that the leader lacks: t-0");
+    third.terminate();
+    hosts.ask(1, "partition elect --unclean t:0");
+    let _third = hosts.start(3);
+    hosts.assert_records("one\ntwo\n");
+}

@@ -1,0 +1,57 @@
+//! What an operator does to a volume: copies it, replaces it, and removes files from it.
+
+use std::path::Path;
+
+use super::{
+    DiskDevice,
+    state::{DiskState, Inode},
+};
+
+/// A snapshot of a disk: what a power loss at that moment would have left.
+pub(crate) struct Volume(DiskState);
+
+impl DiskDevice {
+    pub(crate) fn snapshot(&self) -> Volume {
+        let mut copy = self.lock().clone();
+        copy.process_ended();
+        copy.power_lost();
+        Volume(copy)
+    }
+
+    /// Replaces the contents. No process may be running.
+    pub(crate) fn restore(&self, Volume(mut volume): Volume) {
+        let mut state = self.lock();
+        (volume.faults, volume.random) = (state.faults, state.random.clone());
+        volume.may_have_failed |= state.may_have_failed;
+        *state = volume;
+    }
+
+    /// The paths of everything in the log directories, each with whether it is a directory.
+    pub(crate) fn paths(&self) -> Vec<(String, bool)> {
+        let (state, mut paths) = (self.lock(), Vec::new());
+        let mut stack = vec![(String::new(), super::state::ROOT, 0)];
+        while let Some((path, number, depth)) = stack.pop() {
+            let inode = state.inodes.get(&number);
+            if let Some(Inode::Directory(directory)) = inode {
+                let children = directory.cached.iter();
+                stack.extend(children.map(|(name, it)| (format!("{path}/{name}"), *it, depth + 1)));
+            }
+            if depth > 1 {
+                paths.push((path, matches!(inode, Some(Inode::Directory(_)))));
+            }
+        }
+        paths
+    }
+
+    /// Durably removes a file or a directory.
+    pub(crate) fn remove(&self, path: &Path, is_dir: bool) -> std::io::Result<()> {
+        let mut state = self.lock();
+        match is_dir {
+            true => state.remove_dir_all(path)?,
+            false => state.remove_file(path)?,
+        }
+        let barrier = state.barrier();
+        state.sync_all_dirs(barrier);
+        Ok(())
+    }
+}

@@ -1,0 +1,72 @@
+//! What an operator's mistake may touch, and the invariant that a clone displaces no live broker.
+
+use std::net::IpAddr;
+
+use ottla_core::metadata::MetadataImage;
+use ottla_io::Clock;
+
+use super::GroundTruth;
+use crate::event::NodeId;
+
+pub(super) const DISPLACED_BROKER: (&str, &str) = (
+    "displaced_broker",
+    "No other machine registers with the id of a broker that holds a lease.",
+);
+
+impl GroundTruth {
+    /// Whether the other nodes hold all committed records of this node's partitions and, if asked,
+    /// of the metadata log.
+    pub(crate) fn is_redundant(&mut self, node: NodeId, with_metadata: bool) -> bool {
+        let is_known = self.expects_durability && !self.may_miss_metadata;
+        self.cluster
+            .id_of(node)
+            .filter(|_| is_known)
+            .is_some_and(|id| {
+                self.commits
+                    .survive_without(&self.cluster, &self.partitions, id)
+                    && (!with_metadata || self.commits.metadata_survives_without(&self.cluster, id))
+            })
+    }
+
+    /// An operator has changed a server's disk.
+    pub(crate) fn on_mishandled(&mut self, node: NodeId) {
+        if let Some(server) = self.server_mut(node) {
+            server.was_mishandled = true;
+        }
+        if let Some(id) = self.cluster.id_of(node) {
+            self.commits.on_wiped(id);
+        }
+    }
+
+    /// Whether the partition in this directory has no leader because its last one was mishandled.
+    pub(crate) fn awaits_mishandled_leader(&self, dir: &str) -> bool {
+        let was_mishandled =
+            |id: &i32| self.cluster.server(*id).is_some_and(|it| it.was_mishandled);
+        self.partitions.values().any(|(name, it)| {
+            name == dir && it.last_known_elr.iter().chain(&it.isr).any(was_mishandled)
+        })
+    }
+
+    /// Whether a clone at this address has registered.
+    pub(crate) fn is_registered(&self, clone: IpAddr) -> bool {
+        self.registered_clones.contains(&clone)
+    }
+
+    pub(super) fn check_registrations(&mut self, image: &MetadataImage) {
+        for broker in image.brokers() {
+            let own = self.cluster.server(broker.id).map(|it| it.node.address());
+            let address = broker.endpoints.first().and_then(|it| it.host.parse().ok());
+            let Some(clone) = address.filter(|_| address != own && self.cluster.servers.len() > 1)
+            else {
+                continue;
+            };
+            let original = self.cluster.running(broker.id);
+            if self.registered_clones.insert(clone)
+                && original.is_some_and(|it| it.metadata.status.is_leased(it.io.now().monotonic))
+            {
+                let detail = format!("{clone} has registered as the live broker {}", broker.id);
+                self.cluster.report(DISPLACED_BROKER.0, broker.id, detail);
+            }
+        }
+    }
+}

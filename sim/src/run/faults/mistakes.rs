@@ -1,0 +1,165 @@
+//! An operator's mistakes with one node: removed files, a restored or absent volume, and a clone.
+//!
+//! A disk is changed only if other nodes hold everything that was committed on it. These faults
+//! therefore excuse no loss. With `all_nodes`, the whole cluster goes down for the mistake, and the
+//! nodes return in a random order.
+
+use std::{path::Path, time::Duration};
+
+use futures_util::future::{join, join_all};
+use ottla::quorum::{METADATA_PARTITION_DIR, QUORUM_STATE};
+
+use super::Harness;
+use crate::{event::EventKind, probes, random::SimRandom, scenario::Fault, server::Server};
+
+/// How long a mistake waits for the other nodes to catch up, and how often it looks.
+const REDUNDANCY_TIMEOUT: Duration = Duration::from_secs(3);
+const REDUNDANCY_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A clone that has registered is ended before it can join an ISR. The checks know one disk a node.
+const CLONE_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+impl Harness {
+    pub(super) async fn remove_files(&self, fault: &Fault) {
+        let server = self.server(&fault.node);
+        let remove = |random: &mut SimRandom| {
+            let (disk, may_lose_metadata) = (server.node().disk(), is_redundant(server, true));
+            let mut paths = disk.paths();
+            paths.retain(|(path, _)| is_removable(path, may_lose_metadata));
+            // Most files are indexes.
+            match (&fault.with.files, random.index(3)) {
+                (Some(end), _) => paths.retain(|(path, _)| path.ends_with(end)),
+                (None, 0) => paths.retain(|(_, is_dir)| *is_dir),
+                (None, 1) => paths.retain(|(path, _)| path.ends_with(".log")),
+                (None, _) => {}
+            }
+            let (path, is_dir) = paths.get(random.index(paths.len().max(1)))?;
+            disk.remove(Path::new(path), *is_dir).ok()?;
+            Some(path.clone())
+        };
+        self.mishandle(fault, false, remove).await;
+    }
+
+    pub(super) async fn restore_volume(&self, fault: &Fault) {
+        let disk = self.server(&fault.node).node().disk();
+        let volume = disk.snapshot();
+        self.world().clock().sleep(fault.lasts.0).await;
+        let restore = |_: &mut SimRandom| {
+            disk.restore(volume);
+            Some("from an earlier moment".to_owned())
+        };
+        self.mishandle(fault, true, restore).await;
+    }
+
+    pub(super) async fn unmount_volume(&self, fault: &Fault) {
+        let (disk, mut own) = (self.server(&fault.node).node().disk(), None);
+        let unmount = |_: &mut SimRandom| {
+            own = Some(disk.snapshot());
+            disk.wipe();
+            Some("begins".to_owned())
+        };
+        self.mishandle(fault, true, unmount).await;
+        let Some(own) = own else { return };
+        self.world().clock().sleep(fault.lasts.0).await;
+        let mount = |_: &mut SimRandom| {
+            disk.restore(own);
+            Some("ends".to_owned())
+        };
+        self.mishandle(fault, true, mount).await;
+    }
+
+    pub(super) async fn clone_node(&self, fault: &Fault) {
+        let (server, clock) = (self.server(&fault.node), self.world().clock());
+        let clone = server.copy();
+        self.record_fault(fault, "starts");
+        clone.start();
+        let run = async {
+            let registers = async {
+                let address = clone.node().address();
+                while probes::ground_truth(|it| it.is_registered(address)) == Some(false) {
+                    clock.sleep(CLONE_POLL_INTERVAL).await;
+                }
+            };
+            self.with_timeout(fault.lasts.0 * 3, registers).await;
+            clone.kill();
+        };
+        let outage = async {
+            if fault.with.all_nodes {
+                clock.sleep(fault.lasts.0).await;
+                self.restart_around(fault, |_| {}).await;
+            }
+        };
+        join(run, outage).await;
+    }
+
+    /// Restarts the node, and lets `change` alter its disk meanwhile and describe what it did.
+    async fn mishandle(
+        &self,
+        fault: &Fault,
+        affects_metadata: bool,
+        change: impl FnOnce(&mut SimRandom) -> Option<String>,
+    ) {
+        let server = self.server(&fault.node);
+        let catches_up = async {
+            while !is_redundant(server, affects_metadata) {
+                self.world().clock().sleep(REDUNDANCY_POLL_INTERVAL).await;
+            }
+        };
+        self.with_timeout(REDUNDANCY_TIMEOUT, catches_up).await;
+        let mistake = |random: &mut SimRandom| {
+            let node = server.node().id();
+            let changed = is_redundant(server, affects_metadata).then(|| change(random));
+            let Some(detail) = changed.flatten() else {
+                let text = format!("{} finds nothing that other nodes hold too", fault.fault);
+                self.world().recorder().record(node, EventKind::Fault(text));
+                return;
+            };
+            self.record_fault(fault, &detail);
+            probes::ground_truth(|it| it.on_mishandled(node));
+        };
+        self.restart_around(fault, mistake).await;
+    }
+
+    /// Takes the node or all nodes down, and calls `before_start` just before the node returns.
+    async fn restart_around(&self, fault: &Fault, before_start: impl FnOnce(&mut SimRandom)) {
+        let (clock, target) = (self.world().clock(), self.server(&fault.node).node().id());
+        let mut random = self.world().random(&format!("mistake at {}", clock.now()));
+        let mut down = Vec::new();
+        for server in self.servers() {
+            if fault.with.all_nodes || server.node().id() == target {
+                let downtime = random.micros(0..=fault.lasts.0.as_micros() as u64);
+                down.push((downtime, server, server.lifecycle_lock().lock().await));
+            }
+        }
+        let servers = down.iter().map(|(_, server, _)| *server);
+        match random.index(5) {
+            0 => drop(join_all(servers.map(|it| self.stop_server(it))).await),
+            1 => servers.for_each(Server::kill),
+            _ => servers.for_each(Server::lose_power),
+        }
+        down.sort_by_key(|(downtime, ..)| *downtime);
+        let (since, mut before_start) = (clock.now(), Some(before_start));
+        for (downtime, server, _up) in down {
+            clock.sleep_until(since + downtime.as_nanos() as u64).await;
+            if let Some(before_start) = before_start.take_if(|_| server.node().id() == target) {
+                before_start(&mut random);
+            }
+            server.start();
+        }
+    }
+}
+
+fn is_redundant(server: &Server, with_metadata: bool) -> bool {
+    probes::ground_truth(|it| it.is_redundant(server.node().id(), with_metadata)) == Some(true)
+}
+
+/// Whether a node is meant to recover from the loss of this path without an operator.
+fn is_removable(path: &str, may_lose_metadata: bool) -> bool {
+    if path.contains(METADATA_PARTITION_DIR) {
+        let is_whole = path.ends_with(METADATA_PARTITION_DIR);
+        return may_lose_metadata && (is_whole || path.ends_with(QUORUM_STATE));
+    }
+    !["meta.properties", "bootstrap.checkpoint", "journal"]
+        .iter()
+        .any(|it| path.contains(it))
+}
