@@ -195,6 +195,12 @@ impl Log {
         gap.map(|it| it.records)
     }
 
+    /// The former log end offset, if recovery found the last records to be lost.
+    pub(crate) fn lost_end(&self) -> Option<i64> {
+        let last = self.gaps.last()?.records;
+        (last.from >= self.log_end).then_some(last.to)
+    }
+
     /// Forgets the losses from `offset` on, because the log continues there.
     #[doc(hidden)]
     pub fn forget_missing_from(&mut self, offset: i64, out: &mut Vec<Effect>) {

@@ -71,8 +71,8 @@ impl Partition {
     /// The former log end offset, if the last records are lost. It stays in the checkpoint, so that
     /// the next start finds the loss again.
     pub(crate) fn lost_end(&self) -> Option<i64> {
-        let tail = self.lost.filter(|lost| lost.from >= self.log.log_end());
-        tail.map(|lost| lost.to)
+        let is_replacement = self.lost?.to == 0;
+        self.log.lost_end().or(is_replacement.then_some(0))
     }
 
     /// Called when the configuration has changed.

@@ -75,6 +75,8 @@ pub(super) struct LogLocation<I: Io> {
     pub(super) directory: usize,
     /// Whether this is the metadata log.
     pub(super) is_metadata: bool,
+    /// Whether other nodes may have replicas.
+    pub(super) is_in_cluster: bool,
 }
 
 impl<I: Io> Clone for LogLocation<I> {
@@ -92,6 +94,7 @@ impl<I: Io> Clone for LogLocation<I> {
             journal: Arc::clone(&self.journal),
             directory: self.directory,
             is_metadata: self.is_metadata,
+            is_in_cluster: self.is_in_cluster,
         }
     }
 }

@@ -604,6 +604,7 @@ impl<I: Io> Shared<I> {
             reserves: Arc::clone(&self.reserves),
             journal: Arc::clone(&directory.journal),
             directory: index,
+            is_in_cluster: self.settings.is_shared,
             is_metadata: name.topic.as_ref() == partition_dirs::METADATA_TOPIC,
         }
     }

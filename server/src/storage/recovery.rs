@@ -183,6 +183,10 @@ pub(super) async fn open<I: Io>(
     })
     .of_partition(owner, compacted_below)
     .before_truncation(log_state.cut_to);
+    if location.is_in_cluster && !location.is_metadata {
+        // A leader may have the records.
+        recovery = recovery.accept_lost_tail();
+    }
     let (mut effects, mut read) = (Vec::new(), None);
     let recovered = loop {
         let step = recovery.step(read.take(), &mut effects);
