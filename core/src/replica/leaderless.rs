@@ -58,7 +58,8 @@ impl Replica {
             State::Failed => None,
             State::Reopening(reopen) if reopen.has_failed => None,
             State::Open { .. } if self.non_leader_epoch() == Some(leader_epoch) => {
-                self.partition().map(LogSummary::of)
+                let has_led = self.fenced_epoch == Some(leader_epoch - 1);
+                self.partition().map(|it| LogSummary::of(it, has_led))
             }
             _ => return None,
         };

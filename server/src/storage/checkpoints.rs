@@ -135,7 +135,12 @@ impl<I: Io> Directory<I> {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Offsets::new()),
             Err(source) => return Err(OpenError::Io { path, source }),
         };
-        Ok(checkpoint::parse_offsets(&contents).unwrap_or_else(|error| {
+        let offsets = checkpoint::parse_offsets(&contents);
+        if name == LOG_START && offsets.as_ref().is_ok_and(Offsets::is_empty) {
+            // The write of the recovery points syncs the directory, and with it this file's name.
+            self.has_no_log_starts.store(true, Ordering::Relaxed);
+        }
+        Ok(offsets.unwrap_or_else(|error| {
             tracing::warn!(path = %path.display(), %error, "corrupt checkpoint file; recovering all partitions of the directory in full");
             Offsets::new()
         }))
@@ -171,6 +176,26 @@ impl<I: Io> Directory<I> {
         if which == CheckpointFiles::All {
             self.stale().retain(|name| !stale.contains(name));
             *written = generation;
+        }
+        Ok(())
+    }
+
+    /// Replaces one file, unless it has no entries and gets none.
+    async fn write_file(&self, io: &I, name: &str, lines: Vec<(&str, i32, i64)>) -> io::Result<()> {
+        let is_empty = lines.is_empty();
+        let was_empty = match name {
+            FIRST_DIRTY => !self
+                .has_cleaner_checkpoint
+                .fetch_or(!is_empty, Ordering::Relaxed),
+            LOG_START => self.has_no_log_starts.swap(false, Ordering::Relaxed),
+            _ => false,
+        };
+        if !(was_empty && is_empty) {
+            let contents = checkpoint::format_offsets(lines.into_iter());
+            io.disk().replace(&self.path.join(name), contents).await?;
+        }
+        if name == LOG_START {
+            self.has_no_log_starts.store(is_empty, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -215,16 +240,7 @@ impl<I: Io> Directory<I> {
                 Some((name.topic.as_ref(), name.partition, offset(log_state)?))
             });
             let lines: Vec<_> = lines.collect();
-            // A directory that never had a compacted log needs no cleaner checkpoint.
-            if *name != FIRST_DIRTY
-                || self
-                    .has_cleaner_checkpoint
-                    .fetch_or(!lines.is_empty(), Ordering::Relaxed)
-                || !lines.is_empty()
-            {
-                let contents = checkpoint::format_offsets(lines.into_iter());
-                io.disk().replace(&self.path.join(name), contents).await?;
-            }
+            self.write_file(io, name, lines).await?;
             for (hosted, log_state) in &log_state {
                 match *name {
                     RECOVERY_POINT => {

@@ -135,6 +135,8 @@ pub(super) struct Directory<I: Io> {
     pub(super) checkpoint_generation: AtomicU64,
     /// Whether `cleaner-offset-checkpoint` may have entries.
     pub(super) has_cleaner_checkpoint: AtomicBool,
+    /// Whether `log-start-offset-checkpoint` is known to be valid and without entries.
+    pub(super) has_no_log_starts: AtomicBool,
     /// The contents of `ottla-offsets`, unless they are invalid or a write has failed.
     pub(super) confirmed: tokio::sync::Mutex<Option<ConfirmedOffsets>>,
     /// Notified when a partition's crash recovery could start later than its checkpointed recovery
@@ -234,6 +236,7 @@ impl<I: Io> Directory<I> {
             clean_epoch: -1,
             checkpoint_lock: tokio::sync::Mutex::default(),
             checkpoint_generation: AtomicU64::new(0),
+            has_no_log_starts: AtomicBool::new(false),
             has_cleaner_checkpoint: AtomicBool::new(false),
             confirmed: Default::default(),
             anchor_advanced: Arc::default(),

@@ -267,6 +267,10 @@ impl<I: Io> Storage<I> {
         config: impl Into<PartitionConfig> + Send,
         leader_epoch: i32,
     ) -> Result<PartitionHandle<I>, CreateError> {
+        if self.shared.missing.has(&name) {
+            // The caller asks for an empty partition.
+            self.shared.forget_offline(&name);
+        }
         let leadership = Leadership::alone(leader_epoch);
         self.open_replica(name, topic_id, config, leadership).await
     }

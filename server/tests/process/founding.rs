@@ -8,6 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ottla_io::{Clock, real};
+
 use crate::{
     broker::{Process, binary, errors_of, piped},
     cluster::Ports,
@@ -190,10 +192,13 @@ fn assert_ok(output: &Output) {
 
 pub(crate) fn wait(is_done: impl Fn() -> bool) -> bool {
     let end = Instant::now() + TIMEOUT;
-    while !is_done() && Instant::now() < end {
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    is_done()
+    let poll = |io: real::RealIo| async move {
+        while !is_done() && Instant::now() < end {
+            io.sleep(Duration::from_millis(20)).await;
+        }
+        is_done()
+    };
+    real::run(poll).unwrap()
 }
 
 #[track_caller]

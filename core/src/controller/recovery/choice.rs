@@ -5,6 +5,7 @@
 //!
 //! | the replicas | result |
 //! | --- | --- |
+//! | the last leader has not restarted, and synced every write | the last leader |
 //! | one is about to report, or has just gone | no leader yet |
 //! | one has been away for long, and not all complete ones, at least two, have reported | no leader |
 //! | no complete one has reported, and as many as `min.insync.replicas` have no usable log | no leader |
@@ -48,6 +49,10 @@ type Reported<'a> = (&'a Candidate<'a>, &'a LogSummary);
 /// The replica that has all committed records, if it is known and electable. Each committed record
 /// was on at least `copies` replicas. Among equals, the first candidate wins.
 pub(super) fn choose(candidates: &[Candidate<'_>], copies: usize) -> Option<i32> {
+    let has_led = |it: &&Candidate<'_>| matches!(it.knowledge, Knowledge::Log(log) if log.has_led && log.is_intact);
+    if let Some(leader) = candidates.iter().find(has_led).filter(|it| it.is_electable) {
+        return Some(leader.id);
+    }
     let any = |knowledge| candidates.iter().any(|it| it.knowledge == knowledge);
     if any(Knowledge::Pending) {
         return None;

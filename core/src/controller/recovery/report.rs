@@ -10,7 +10,7 @@ use bytes::{Buf, BufMut};
 use ottla_wire::{RawTaggedField, Uuid};
 use serde::{Deserialize, Serialize};
 
-use crate::partition::Partition;
+use crate::partition::{FlushPolicy, Partition};
 
 /// The field's tag, far from the tags that Kafka assigns. Another layout needs another tag.
 const LOG_REPORTS_TAG: u32 = 0x6f76;
@@ -40,12 +40,14 @@ pub struct LogSummary {
     pub(crate) epochs: Vec<(i32, i64)>,
     /// False if the broker knows that the log has lost records.
     pub(crate) is_intact: bool,
+    /// This process was the last leader and synced every write. A disk error ended its leadership,
+    /// so its disk cannot have been exchanged.
+    pub(crate) has_led: bool,
 }
 
 impl LogSummary {
     /// The summary of an open partition.
-    #[must_use]
-    pub fn of(partition: &Partition) -> Self {
+    pub(crate) fn of(partition: &Partition, has_led: bool) -> Self {
         let offsets = partition.offsets();
         let (start, end) = (offsets.log_start, offsets.log_end);
         let entries = partition.log().epochs().entries();
@@ -58,6 +60,7 @@ impl LogSummary {
             end,
             epochs: entries.map(|it| (it.epoch, it.start_offset)).collect(),
             is_intact: !partition.has_lost_records(),
+            has_led: has_led && partition.config().flush == FlushPolicy::Synced,
         }
     }
 
@@ -92,7 +95,7 @@ pub fn log_reports_field(reports: &LogReports) -> RawTaggedField {
         data.put_i32(report.leader_epoch);
         data.put_u8(report.log.is_some().into());
         let Some(log) = &report.log else { continue };
-        data.put_u8(log.is_intact.into());
+        data.put_slice(&[log.is_intact.into(), log.has_led.into()]);
         for offset in [log.start, log.high_watermark, log.end] {
             data.put_i64(offset);
         }
@@ -127,6 +130,7 @@ fn decode_one(data: &mut &[u8]) -> Result<((Uuid, i32), LogReport), bytes::TryGe
         0 => None,
         _ => Some(LogSummary {
             is_intact: data.try_get_u8()? != 0,
+            has_led: data.try_get_u8()? != 0,
             start: data.try_get_i64()?,
             high_watermark: data.try_get_i64()?,
             end: data.try_get_i64()?,

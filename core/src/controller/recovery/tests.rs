@@ -14,6 +14,7 @@ fn log(records: &[i32]) -> LogSummary {
         end: records.len() as i64,
         epochs,
         is_intact: true,
+        has_led: false,
     }
 }
 
@@ -100,7 +101,7 @@ fn reports_have_these_bytes_and_a_truncated_one_is_dropped() {
         &[1; 16],
         &[0, 0, 0, 2, 0, 0, 0, 7, 0],
         &[1; 16],
-        &[0, 0, 0, 3, 0, 0, 0, 7, 1, 1],
+        &[0, 0, 0, 3, 0, 0, 0, 7, 1, 1, 0],
         &[0; 23],
         &[1, 1, 0, 0, 0, 5],
         &[0; 8],

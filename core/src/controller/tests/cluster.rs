@@ -177,6 +177,7 @@ impl Cluster {
             end,
             epochs: vec![(0, 0)],
             is_intact: true,
+            has_led: false,
         };
         let leaderless = topic.partitions.iter().filter(|(_, it)| it.leader < 0);
         let reports = leaderless.map(|(index, it)| {

@@ -228,6 +228,7 @@ impl World {
         }
         for output in outputs {
             match output {
+                Output::KeptCommittedRecords => panic!("the topic allows unclean elections"),
                 Output::Partition(output) => self.on_partition_output(output),
                 Output::SegmentsChanged => {}
                 Output::FaultChanged => self.fault_changes += 1,
@@ -435,7 +436,8 @@ impl World {
 }
 
 /// The partition that recovery returns for these batches.
-fn open(file: &[Bytes], config: PartitionConfig, high_watermark: i64) -> Partition {
+fn open(file: &[Bytes], mut config: PartitionConfig, high_watermark: i64) -> Partition {
+    config.consent.allows_unclean_elections = true;
     let (now, mut effects) = (Now::default().wall, Vec::new());
     let mut log = Log::create(config.log.clone(), 0, now, 0, &mut effects);
     for batch in file {

@@ -82,7 +82,7 @@ fn deleted_partition_stays_stale_until_the_checkpoint_write_completes() {
         let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let config = PartitionConfig::default();
         storage.create(name(), TOPIC, config, 0).await.unwrap();
-        assert!(storage.delete(&name()).await.unwrap());
+        assert!(storage.remove_partition(&name()).await.is_some());
         let directory = &storage.shared.directories[0];
         let is_stale = || directory.stale().contains(&name());
         let hosted_partitions = || {

@@ -34,16 +34,12 @@ fn follower_truncates_committed_records_only_after_an_unclean_election() {
                 found: found.clone(),
             };
             node.step(Input::LeaderAnswered { to, leader });
-            node.run_until_idle();
             let expected = match truncates {
-                true => (0, None),
-                false => (1, Some(LossAlert::LeaderLacksRecords)),
+                true => (Some(0), None),
+                false => (None, Some(LossAlert::LeaderLacksRecords)),
             };
             assert_eq!(
-                (
-                    node.partition.offsets().log_end,
-                    node.partition.loss_alert()
-                ),
+                (node.reopen, node.partition.loss_alert()),
                 expected,
                 "{consent:?}"
             );
