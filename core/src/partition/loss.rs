@@ -58,7 +58,7 @@ impl Partition {
         self.lost.is_some()
     }
 
-    /// What the operator must be told, if anything.
+    /// The alert for this replica, if any.
     #[doc(hidden)]
     #[must_use]
     pub fn loss_alert(&self) -> Option<LossAlert> {

@@ -357,14 +357,11 @@ async fn register<I: Io>(
     let broker_id = settings.node_id;
     driver.call(Request::UnfenceBroker { broker_id }).await??;
     let mut from = None;
-    loop {
-        match driver
-            .call(Request::ElectAfterRestart { broker_id, from })
-            .await??
-        {
-            Response::Elected { next: Some(next) } => from = Some(next),
-            _ => break,
-        }
+    while let Response::Elected { next: Some(next) } = driver
+        .call(Request::ElectAfterRestart { broker_id, from })
+        .await??
+    {
+        from = Some(next);
     }
     let missing = driver.publisher.storage.missing_replicas().into_iter();
     let partitions: Vec<_> = missing

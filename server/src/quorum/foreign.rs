@@ -104,11 +104,11 @@ impl<I: Io> Quorum<I> {
         {
             return;
         }
-        let is_news = epoch > known.epoch || epoch == known.epoch && known.id.is_none();
+        let is_newer = epoch > known.epoch || epoch == known.epoch && known.id.is_none();
         let names_itself = self
             .address_of(id)
             .is_some_and(|(host, port)| peer.address() == (&host, port));
-        if is_news
+        if is_newer
             && names_itself
             && has_majority_without(&self.voters().keys(), id)
             && self

@@ -34,8 +34,8 @@ pub(super) async fn run(
     leaving: &[i32],
 ) -> Result<(), Failure> {
     let mut view = run.converge(view).await?;
-    if check_settled(&view, leaving).is_err() {
-        let attempt = async || check_settled(&run.view().await?, leaving);
+    if check_drained(&view, leaving).is_err() {
+        let attempt = async || check_drained(&run.view().await?, leaving);
         retry(run.io, GRACE_PERIOD, attempt).await?;
         view = run.converge(run.view().await?).await?;
     }
@@ -83,7 +83,7 @@ fn unreachable(view: &View, leaving: &[i32]) -> impl Iterator<Item = i32> {
 ///
 /// Metadata omits the topics that the client may not describe, but the log directories list them.
 /// For a broker that cannot list its own, such a topic on any broker is reason for doubt.
-fn check_settled(view: &View, leaving: &[i32]) -> Result<(), Failure> {
+fn check_drained(view: &View, leaving: &[i32]) -> Result<(), Failure> {
     if let Some(id) = unreachable(view, leaving).find(|id| !view.registered[id]) {
         let message = format!("broker {id} does not respond, but the controller has not fenced it");
         return Err(Failure::new(message).hint("stop it, then run this command again"));
