@@ -108,6 +108,16 @@ impl<I: Io> Quorum<I> {
         let names_itself = self
             .address_of(id)
             .is_some_and(|(host, port)| peer.address() == (&host, port));
+        // The election never follows a second leader of its epoch, so no fetch would compare logs.
+        let own = self.state().election.state();
+        if names_itself
+            && own.epoch == epoch
+            && own.leader.is_some_and(|leader| leader != id)
+            && let Ok(Comparison::Missing | Comparison::Rewritten) =
+                self.compare(peer, epoch, self.committed()).await
+        {
+            return self.on_foreign_leader(peer, epoch, id).await;
+        }
         if is_newer
             && names_itself
             && has_majority_without(&self.voters().keys(), id)
