@@ -134,6 +134,7 @@ fn most_complete<'a: 'b, 'b>(logs: impl Iterator<Item = &'b Reported<'a>>) -> Op
 }
 
 /// For an unclean election: the candidate with the most records, if any has reported records.
+/// A log with a gap gives way to one that has those records, because consumers would skip them.
 pub(super) fn longest<'a>(candidates: impl Iterator<Item = &'a Candidate<'a>>) -> Option<i32> {
     let mut logs: Vec<Reported<'_>> = candidates
         .filter_map(|it| match it.knowledge {
@@ -141,6 +142,17 @@ pub(super) fn longest<'a>(candidates: impl Iterator<Item = &'a Candidate<'a>>) -
             _ => None,
         })
         .collect();
+    let intact: Vec<_> = logs
+        .iter()
+        .map(|it| it.1)
+        .filter(|it| it.is_intact)
+        .collect();
+    let is_filled = |gap_end| {
+        intact
+            .iter()
+            .any(|it| it.start < gap_end && gap_end <= it.end)
+    };
+    logs.retain(|(_, log)| log.is_intact || !is_filled(log.start));
     logs.sort_by_key(|(it, log)| (!log.is_intact, !it.is_electable));
     most_complete(logs.iter()).map(|(it, _)| it.id)
 }

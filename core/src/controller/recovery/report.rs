@@ -33,6 +33,7 @@ pub struct LogReport {
 /// The extent of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogSummary {
+    /// The log start offset, or the end of the first gap if segments are missing.
     pub(crate) start: i64,
     pub(crate) high_watermark: i64,
     pub(crate) end: i64,
@@ -54,8 +55,12 @@ impl LogSummary {
         // A former leader has an entry for its epoch even if it appended nothing.
         let count = entries.partition_point(|it| it.start_offset < end || start == end && end > 0);
         let entries = entries[count.saturating_sub(EPOCHS_MAX)..count].iter();
+        let gap = partition
+            .log()
+            .missing_records()
+            .filter(|it| partition.has_lost_records() && it.from < end);
         Self {
-            start,
+            start: gap.map_or(start, |it| it.to),
             high_watermark: offsets.high_watermark,
             end,
             epochs: entries.map(|it| (it.epoch, it.start_offset)).collect(),

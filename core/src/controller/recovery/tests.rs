@@ -71,6 +71,27 @@ fn kafka_broker_that_led_last_is_elected_unless_two_complete_logs_are_known() {
 }
 
 #[test]
+fn unclean_election_takes_a_log_with_a_gap_only_if_no_other_has_those_records() {
+    let intact = log(&[0; 3]);
+    // A log that lost only its last records starts at 0.
+    for (start, expected) in [(0, 0), (2, 1), (3, 1), (4, 0)] {
+        let damaged = LogSummary {
+            start,
+            is_intact: false,
+            ..log(&[0; 6])
+        };
+        let candidates = [(0, &damaged), (1, &intact)].map(|(id, log)| Candidate {
+            id,
+            knowledge: Knowledge::Log(log),
+            was_complete: false,
+            is_last_leader: false,
+            is_electable: true,
+        });
+        assert_eq!(choice::longest(candidates.iter()), Some(expected));
+    }
+}
+
+#[test]
 fn stale_tail_does_not_restore_deleted_records() {
     use Knowledge::*;
     let (current, stale) = (
