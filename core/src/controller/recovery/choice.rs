@@ -10,7 +10,7 @@
 //! | one has been away for long, and not all complete ones, at least two, have reported | no leader |
 //! | no complete one has reported, and as many as `min.insync.replicas` have no usable log | no leader |
 //! | the most complete log continues the last leader's | its replica |
-//! | it diverges from the last leader's | the side that can have committed records; no leader if both can |
+//! | it diverges from the last leader's, or from two that agree | the side that can have committed records; no leader if both can |
 //! | the last leader cannot report, and fewer than two complete ones have | the last leader, as in Kafka |
 
 use alloc::vec::Vec;
@@ -82,8 +82,31 @@ pub(super) fn choose(candidates: &[Candidate<'_>], copies: usize) -> Option<i32>
     {
         return None;
     }
-    let (winner, _) = compare(logs, copies.saturating_sub(unknown))?;
+    let copies = copies.saturating_sub(unknown);
+    let (winner, _) = confirm(compare(logs.clone(), copies)?, &logs, copies)?;
     winner.is_electable.then_some(winner.id)
+}
+
+/// Checks `winner` against logs that agree on a record where it alone has another. It may be an
+/// older copy with a tail that was truncated later, even if that tail has the highest epoch.
+fn confirm<'a>(winner: Reported<'a>, logs: &[Reported<'a>], copies: usize) -> Option<Reported<'a>> {
+    let holders = |log: &LogSummary, offset| -> Vec<Reported<'a>> {
+        let epoch = log.epoch_at(offset);
+        let has_record = |it: &Reported<'_>| epoch.is_some() && it.1.epoch_at(offset) == epoch;
+        logs.iter().copied().filter(has_record).collect()
+    };
+    let starts = logs.iter().flat_map(|it| &it.1.epochs).map(|it| it.1);
+    for offset in starts.filter(|offset| *offset >= winner.1.high_watermark) {
+        let mut groups = logs.iter().map(|it| holders(it.1, offset));
+        if holders(winner.1, offset).len() == 1
+            && let Some(rivals) = groups.find(|group| group.len() > 1)
+        {
+            let refutes = |it: &Reported<'_>| it.0.was_complete || it.1.high_watermark > offset;
+            let is_uncommitted = copies > 1 || rivals.iter().any(refutes);
+            return compare(rivals, copies).filter(|_| is_uncommitted);
+        }
+    }
+    Some(winner)
 }
 
 /// The log with all committed records. At least `copies` of these logs were given each of them.
@@ -112,8 +135,9 @@ fn compare(mut logs: Vec<Reported<'_>>, copies: usize) -> Option<Reported<'_>> {
     let is_committed =
         |side: &[Reported<'_>]| side.iter().any(|it| it.1.high_watermark > divergence);
     let prefers_newer = match () {
+        () if is_committed(&newer) => true,
         () if is_committed(&older) => false,
-        () if is_committed(&newer) || older.len() < copies => true,
+        () if older.len() < copies => true,
         () if older.len() > 1 && newer.len() == 1 => false,
         () if newer.iter().any(|(it, _)| it.was_complete) => true,
         () if newer.len() > 1 => return None,

@@ -74,11 +74,21 @@ impl LogSummary {
         self.epochs.last().map(|(epoch, _)| *epoch)
     }
 
-    /// The offset from which this log has later epochs where `other` has records too.
+    /// The epoch of the record at `offset`, if the log has it and the summary covers it.
+    pub(super) fn epoch_at(&self, offset: i64) -> Option<i32> {
+        let (epoch, _) = self.epochs.iter().rfind(|(_, start)| *start <= offset)?;
+        (offset < self.end).then_some(*epoch)
+    }
+
+    /// An offset at which this log, which ends in a later epoch, has other records than `other`.
     pub(super) fn divergence_from(&self, other: &Self) -> Option<i64> {
-        let last = other.last_epoch()?;
-        let (_, start) = self.epochs.iter().find(|(epoch, _)| *epoch > last)?;
-        Some(*start).filter(|start| *start < other.end)
+        let &(last, last_start) = other.epochs.last()?;
+        let later = self.epochs.iter().position(|(epoch, _)| *epoch > last)?;
+        let start = match self.epochs[..later].last() {
+            Some((epoch, _)) if *epoch < last => self.epochs[later].1.min(last_start),
+            _ => self.epochs[later].1,
+        };
+        (start < other.end).then_some(start)
     }
 
     /// Raft's up-to-date rule. A log whose records are all deleted has only its end offset.
