@@ -195,6 +195,12 @@ impl Log {
         gap.map(|it| it.records)
     }
 
+    /// The losses that a consumer would skip without noticing, lowest first.
+    pub(crate) fn holes(&self) -> impl Iterator<Item = MissingRecords> {
+        let gaps = self.gaps.iter().map(|it| it.records);
+        gaps.filter(|it| it.to > self.log_start)
+    }
+
     /// The former log end offset, if recovery found the last records to be lost.
     pub(crate) fn lost_end(&self) -> Option<i64> {
         let last = self.gaps.last()?.records;

@@ -4,14 +4,14 @@
 //! | --- | --- | --- |
 //! | has lost records | it is named leader | it does not lead, and is reported as offline |
 //! | has lost records | an unclean election chooses it | it leads with what it has |
-//! | has lost records, but not its last ones | it is the only replica | it leads: no offset is used twice |
+//! | has lost records, but not its last ones | it is the only replica | it leads, because no offset is used twice; a fetch of the lost ones fails |
 //! | has lost records | a leader has them | it truncates to the first lost one, and fetches |
 //! | has committed records | the leader lacks them | it keeps them, and retries its fetch |
 //! | has committed records | the leader lacks them after an unclean election | it truncates |
 
 use alloc::vec::Vec;
 
-use super::{Found, LeaderLog, Output, Partition};
+use super::{FetchQuery, Found, LeaderLog, Output, Partition, QueryError};
 use crate::{log::MissingRecords, replication::Policy, time::Now};
 
 /// The losses of committed records that the user has accepted for a partition.
@@ -64,7 +64,27 @@ impl Partition {
     pub fn loss_alert(&self) -> Option<LossAlert> {
         match self.is_keeping_committed {
             true => Some(LossAlert::LeaderLacksRecords),
-            false => self.lost.map(|_| LossAlert::MissingRecords),
+            false => (self.lost.is_some()
+                || self.reports_holes() && self.log.holes().next().is_some())
+            .then_some(LossAlert::MissingRecords),
+        }
+    }
+
+    /// Only a partition's sole replica leads with lost records without the user's consent.
+    fn reports_holes(&self) -> bool {
+        self.config.consent.is_only_replica && !self.config.consent.allows_unclean_elections
+    }
+
+    /// Fails if a consumer would skip lost records without the user's consent.
+    pub(super) fn check_not_lost(&self, query: &FetchQuery) -> Result<(), QueryError> {
+        let offset = query.offset;
+        let is_lost = self
+            .log
+            .holes()
+            .any(|it| (it.from..it.to).contains(&offset));
+        match is_lost && query.isolation.needs_leader() && self.reports_holes() {
+            true => Err(QueryError::Corrupt { offset }),
+            false => Ok(()),
         }
     }
 

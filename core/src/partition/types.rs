@@ -235,7 +235,7 @@ pub enum QueryError {
     /// The partition was deleted: `UNKNOWN_TOPIC_OR_PARTITION`.
     #[error("the partition was deleted")]
     Gone,
-    /// A batch fails its checksum: `CORRUPT_MESSAGE`.
+    /// A batch fails its checksum, or its segment is missing: `CORRUPT_MESSAGE`.
     #[error("the batch at offset {offset} is corrupt")]
     Corrupt {
         /// The offset of the corrupt batch.

@@ -389,7 +389,12 @@ pub(super) async fn perform<I: Io>(location: &LogLocation<I>, effect: Effect) ->
         Effect::Create(name) => {
             // Create a new file instead of truncating: a reader may have the old one mapped.
             location.files.forget(location.number, name);
+            match location.open(name, OpenMode::CreateNew).await {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                created => return created.map(drop),
+            }
             remove_if_exists(&location.io, &location.path(name)).await?;
+            location.files.forget(location.number, name);
             location.open(name, OpenMode::Create).await.map(|_| ())
         }
         Effect::Write { file, at, pieces } => {

@@ -130,11 +130,16 @@ impl<I: Io> Shared<I> {
     /// topic of the same name must not be taken for missing. A full disk must not block a deletion,
     /// so a failed write is only repeated in the background.
     pub(super) async fn unlist(&self, name: &TopicPartition) {
-        for (index, directory) in self.directories.iter().enumerate() {
-            let is_listed = directory.stale().contains(name);
-            if is_listed && self.checkpoint(index, CheckpointFiles::All).await.is_err() {
-                directory.anchor_advanced.notify_one();
-            }
+        for index in 0..self.directories.len() {
+            self.unlist_in(index, name).await;
+        }
+    }
+
+    pub(super) async fn unlist_in(&self, index: usize, name: &TopicPartition) {
+        let directory = &self.directories[index];
+        let is_listed = directory.stale().contains(name);
+        if is_listed && self.checkpoint(index, CheckpointFiles::All).await.is_err() {
+            directory.anchor_advanced.notify_one();
         }
     }
 }

@@ -110,10 +110,18 @@ impl<I: Io> Shared<I> {
         name: &TopicPartition,
         directory: usize,
     ) -> io::Result<()> {
+        // The checkpoints go first: an entry without its directory would look like a loss.
+        let stale = self.directories[directory].stale().contains(name);
+        if stale {
+            self.checkpoint(directory, CheckpointFiles::All).await?;
+        }
         let is_metadata = name.topic.as_ref() == METADATA_TOPIC;
         let directories = self.directories.iter().enumerate();
         for (index, other) in directories.filter(|_| !is_metadata) {
             let dir = other.path.join(name.to_string());
+            if index != directory {
+                self.unlist_in(index, name).await;
+            }
             match self.free_name(&dir).await {
                 // A failing disk must not block creation on the others. Its leftovers are resolved
                 // when it is readable again.
@@ -122,10 +130,6 @@ impl<I: Io> Shared<I> {
                 }
                 freed => freed?,
             }
-        }
-        let stale = self.directories[directory].stale().contains(name);
-        if stale {
-            self.checkpoint(directory, CheckpointFiles::All).await?;
         }
         Ok(())
     }

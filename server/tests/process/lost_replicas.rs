@@ -122,3 +122,30 @@ fn followers_keep_committed_records_that_a_cleanly_elected_leader_lacks() {
     let _third = hosts.start(3);
     hosts.assert_records("one\ntwo\n");
 }
+
+#[test]
+fn consumer_skips_a_missing_segment_of_the_only_replica_only_after_the_loss_is_accepted() {
+    let hosts = Hosts::new();
+    hosts.configure(1, BOTH, &[&hosts.static_voters(1), "log.roll.ms=1"]);
+    let node = hosts.start(1);
+    hosts.create("t", 1);
+    for record in ["one\n", "two\n", "three\n"] {
+        hosts.output("produce t", record);
+    }
+    node.terminate();
+    for suffix in ["log", "index", "timeindex"] {
+        fs::remove_file(hosts.path(&format!("data1/t-0/{:020}.{suffix}", 1))).unwrap();
+    }
+    let _node = hosts.start(1);
+    hosts.assert_health_reports("node 1 is missing records that it once had: t-0");
+    let found = hosts.output("consume t --from-beginning --exit", "");
+    assert!(
+        found.starts_with("one\n") && !found.contains("three"),
+        "{found}"
+    );
+    hosts.ask(
+        1,
+        "topic alter t --config unclean.leader.election.enable=true",
+    );
+    hosts.assert_records("one\nthree\n");
+}

@@ -168,13 +168,11 @@ impl Log {
         }
     }
 
-    /// Appends the summary of the segment being sealed. It is synced only if its loss would make
-    /// recovery read the whole segment.
+    /// Appends the summary of the segment being sealed. It is synced, because it may become the
+    /// only evidence that the segment existed.
     pub(super) fn push_summary(&mut self, out: &mut Vec<Effect>) {
         out.push(self.write_summary(&SegmentSummary::of(self.active())));
-        if self.has_transactions() {
-            out.push(Effect::Sync(FileName::Summaries));
-        }
+        out.push(Effect::Sync(FileName::Summaries));
         self.summaries += 1;
     }
 
