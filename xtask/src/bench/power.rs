@@ -4,12 +4,13 @@
 //! The disks and the client are those of `cargo xtask chaos`. This benchmark only counts losses.
 //! That command checks the full guarantees with the simulator's checkers.
 
-use std::{fs, process::Command, rc::Rc};
+use std::{fs, process::Command, rc::Rc, time::Instant};
 
 use super::{
     clients::TOPIC,
     contenders::Contender,
     history::{RecordCounts, count_losses},
+    many_partitions::Cluster,
     report::Sample,
     run::Bench,
 };
@@ -65,7 +66,11 @@ impl Bench {
         producer.request_stop();
         brokers.iter_mut().for_each(Broker::kill);
         hosts.iter().try_for_each(|host| host.lose_power())?;
+        let start_time = Instant::now();
         let brokers = Broker::respawn_all(&brokers)?;
+        let mut cluster = Cluster::of(&brokers[0]);
+        cluster.topics.push(TOPIC.into());
+        let in_sync = cluster.wait(start_time, |_, in_sync| in_sync == 3)?;
         producer.end()?;
         let args = ["final", &bootstrap, TOPIC];
         let consumer = self.clients().start(Client::Librdkafka, read, &args, &[])?;
@@ -76,7 +81,10 @@ impl Bench {
                 Failure::Found("some partitions are unreadable after the restart".into())
             })?;
         let mut sample = Sample::of(lost as f64, &brokers[0]);
-        sample.also = vec![("acknowledged", acknowledged as f64)];
+        sample.also = vec![
+            ("ms until all ISRs are full", in_sync),
+            ("acknowledged", acknowledged as f64),
+        ];
         Ok(sample)
     }
 }
