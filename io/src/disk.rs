@@ -81,6 +81,12 @@ pub trait Disk: Clone + Send + Sync + 'static {
     /// Returns the entry at `path`, or `NotFound` if it does not exist.
     fn metadata(&self, path: &Path) -> impl Future<Output = Result<Entry>> + Send;
 
+    /// A number that a file keeps when it is renamed or written, and that a copy of it does not
+    /// have. 0 if the backend has none.
+    fn identity(&self, path: &Path) -> impl Future<Output = Result<u128>> + Send {
+        async move { self.metadata(path).await.map(|_| 0) }
+    }
+
     /// Bytes available to this process on the file system of `path`, or `u64::MAX` if the file
     /// system reports no size.
     fn free_space(&self, path: &Path) -> impl Future<Output = Result<u64>> + Send;

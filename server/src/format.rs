@@ -9,6 +9,7 @@ use ottla_io::{Disk, Io};
 use crate::{
     broker::StartError,
     metadata::{BootstrapSettings, InitialVoters, format_directory},
+    quorum::{CommitPoint, METADATA_PARTITION_DIR, QUORUM_STATE, QuorumState},
     settings::BrokerSettings,
     storage::{self, OpenError, StorageSettings},
 };
@@ -36,6 +37,31 @@ pub enum FormatError {
     /// A directory belongs to another cluster or node, or cannot be written.
     #[error(transparent)]
     Start(#[from] StartError),
+}
+
+/// Records whether a stopped node's metadata log may lack records that the node has acknowledged.
+///
+/// # Errors
+/// `NotFound` if the node has no metadata log, and `WouldBlock` if it is running.
+#[doc(hidden)]
+pub async fn mark_restored<I: Io>(
+    io: &I,
+    settings: &BrokerSettings,
+    is_restored: bool,
+) -> std::io::Result<()> {
+    let (disk, root) = (io.disk(), &settings.metadata.metadata_log_dir);
+    let dir = root.join(METADATA_PARTITION_DIR);
+    disk.metadata(&dir).await?;
+    let _lock = disk.lock(&root.join(storage::LOCK)).await?;
+    let path = dir.join(QUORUM_STATE);
+    let mut point = CommitPoint::default();
+    if is_restored {
+        point = CommitPoint::read(disk, &dir).await;
+        point.is_copy = true;
+    } else if let Some(state) = QuorumState::read(disk, &path).await? {
+        state.with_complete_log().write(disk, &path).await?;
+    }
+    point.write(disk, &dir).await
 }
 
 /// Reads the identity of each log directory, including the metadata log directory.

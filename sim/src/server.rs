@@ -602,6 +602,13 @@ impl Server {
         drop(old);
     }
 
+    /// Whether this server, as broker `id`, has loaded a metadata snapshot while it was serving.
+    pub(crate) fn has_skipped_records(&self, id: i32) -> bool {
+        self.observer
+            .as_ref()
+            .is_some_and(|it| it.has_skipped_records(id))
+    }
+
     fn with<T>(&self, update: impl FnOnce(&mut State) -> T) -> T {
         update(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }

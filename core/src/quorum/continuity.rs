@@ -85,6 +85,14 @@ pub fn has_majority_without(voters: &[ReplicaKey], id: i32) -> bool {
     voters.iter().filter(|voter| voter.id != id).count() > voters.len() / 2
 }
 
+/// Whether the sole voter `me`, which `leads` in that epoch if at all, has split from a quorum that
+/// has a leader in `epoch`, and `entry` for this node id. A node that has not led yet follows that
+/// leader if it is the same voter.
+#[must_use]
+pub fn has_split(me: ReplicaKey, leads: Option<i32>, entry: ReplicaKey, epoch: i32) -> bool {
+    entry != me || leads.is_some_and(|own| epoch >= own)
+}
+
 /// Whether a request belongs to the first election of a new cluster. A node that stores partitions
 /// knows that its cluster is not new.
 #[must_use]

@@ -1,5 +1,6 @@
 //! Voting rules for a voter that started with an empty log. It keeps its identity in a static
-//! quorum, and in a dynamic one if it keeps its directory id.
+//! quorum, and in a dynamic one if it keeps its directory id. The same rules apply to a voter on a
+//! copy of its log ([`super::start`]).
 //!
 //! A committed record is on a majority of the voters, and a new leader has it because one of them
 //! voted for that leader. This breaks if a voter returns with an empty disk and its old id: every
@@ -43,7 +44,7 @@ impl Election {
         if before.is_none() && !self.covers_lost_records(log) {
             tracing::warn!(
                 candidate = candidate.id,
-                "this controller started with an empty metadata log; it will not vote until all controllers are reachable or a leader is elected"
+                "this controller started with an empty or restored metadata log; it will not vote until all controllers are reachable or a leader is elected"
             );
         }
     }

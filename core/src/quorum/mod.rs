@@ -41,6 +41,8 @@ pub mod lineage;
 mod membership;
 pub(crate) mod probe;
 mod request;
+#[doc(hidden)]
+pub mod start;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -160,6 +162,12 @@ impl Election {
         };
         election.set_timeout(now, wait);
         election
+    }
+
+    /// Delays the first election. Call it before the first input.
+    #[doc(hidden)]
+    pub fn postpone(&mut self, delay: Duration) {
+        self.deadline = self.deadline.map(|deadline| deadline.after(delay));
     }
 
     /// The current epoch, vote and leader. They may not be durable yet.

@@ -64,6 +64,7 @@ impl Disk for HostDisk {
         fn remove_dir_all(path: &Path) -> ();
         fn list(path: &Path) -> Vec<Entry>;
         fn metadata(path: &Path) -> Entry;
+        fn identity(path: &Path) -> u128;
         fn free_space(path: &Path) -> u64;
         fn total_space(path: &Path) -> u64;
     }

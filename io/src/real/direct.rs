@@ -126,6 +126,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn write_is_complete_with_or_without_direct_io() {
+        for is_supported in [true, false] {
+            let (file, direct) = (tempfile::tempfile().unwrap(), DirectFile::default());
+            if !is_supported {
+                direct.file.set(None).unwrap();
+            }
+            let data: Bytes = (0..3 * BLOCK).map(|at| (at % 251) as u8).collect();
+            direct.write(&file, 7, std::slice::from_ref(&data)).unwrap();
+            let mut found = vec![0; data.len()];
+            std::os::unix::fs::FileExt::read_exact_at(&file, &mut found, 7).unwrap();
+            assert_eq!(found, data);
+        }
+    }
+
+    #[test]
     fn pieces_are_concatenated_in_a_block_aligned_buffer() {
         for padding in [0, 1, 4095] {
             let pieces = [&b"ab"[..], b"", b"cde"].map(Bytes::from_static);

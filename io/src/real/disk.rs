@@ -189,6 +189,19 @@ impl Disk for RealDisk {
         .await
     }
 
+    async fn identity(&self, path: &Path) -> Result<u128> {
+        let path = path.to_owned();
+        blocking(&self.runtime, move || {
+            // Inode numbers are reused. Device numbers change with a reboot, and change times with
+            // the `chown` that Kubernetes runs on each mount.
+            let file = fs::metadata(path)?;
+            let born = file.created().ok();
+            let born = born.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
+            Ok(born.unwrap_or_default().as_nanos() << 64 | u128::from(file.ino()))
+        })
+        .await
+    }
+
     async fn free_space(&self, path: &Path) -> Result<u64> {
         let path = path.to_owned();
         blocking(&self.runtime, move || {

@@ -1,11 +1,12 @@
 //! `ottla storage`: formats and inspects log directories, with the options of `kafka-storage.sh`.
 
 use std::{
+    io::ErrorKind,
     path::{Path, PathBuf},
     process::ExitCode,
 };
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use ottla::{
     BrokerSettings,
     config::BrokerConfig,
@@ -68,6 +69,17 @@ enum StorageCommand {
         #[arg(long, short, value_name = "FILE")]
         config: PathBuf,
     },
+    /// Tells a stopped controller whether its metadata log may be out of date.
+    Mark {
+        /// The state of the log.
+        state: LogState,
+        /// The node's server.properties.
+        #[arg(long, short, value_name = "FILE", required_unless_present = "from_env")]
+        config: Option<PathBuf>,
+        /// Apply KAFKA_* variables, as `ottla server --from-env` does.
+        #[arg(long)]
+        from_env: bool,
+    },
     /// Prints the batches and records in a stopped node's files. Changes nothing.
     Dump(inspect::DumpArgs),
     /// Checks a stopped node's files for damage. Changes nothing. Exits with status 1 if it finds
@@ -75,6 +87,14 @@ enum StorageCommand {
     Verify(inspect::VerifyArgs),
     /// Prints a random UUID, for use as a cluster id.
     RandomUuid,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum LogState {
+    /// It is from an earlier moment. The controller waits for a leader, or for all other voters.
+    Restored,
+    /// The controller votes at once. Later records that only absent voters have are lost.
+    Current,
 }
 
 /// The initial voters of a dynamic quorum, when controller.quorum.voters is not set (KIP-853).
@@ -251,10 +271,7 @@ pub(crate) fn run(args: StorageArgs) -> ExitCode {
                 add_scram,
                 ignore_formatted,
             } => {
-                let settings = match config {
-                    Some(file) if !from_env => settings(&file)?,
-                    file => BrokerSettings::new(&config_from_env(file).map_err(Failure::new)?),
-                };
+                let settings = settings_of(config, from_env)?;
                 // Formatting reports a directory that cannot be read.
                 let found = format::inspect(&io, &settings).await.unwrap_or_default();
                 let dir = &settings.metadata.metadata_log_dir;
@@ -270,6 +287,11 @@ pub(crate) fn run(args: StorageArgs) -> ExitCode {
                 format(&io, &settings, &cluster_id, &bootstrap, ignore_formatted).await
             }
             StorageCommand::Info { config } => info(&io, &config).await,
+            StorageCommand::Mark {
+                state,
+                config,
+                from_env,
+            } => mark(&io, &settings_of(config, from_env)?, state).await,
             StorageCommand::Dump(args) => inspect::dump(&args),
             StorageCommand::Verify(args) => inspect::verify(&args),
             StorageCommand::RandomUuid => {
@@ -279,6 +301,32 @@ pub(crate) fn run(args: StorageArgs) -> ExitCode {
             }
         }
     })
+}
+
+async fn mark(io: &RealIo, settings: &BrokerSettings, state: LogState) -> Result<(), Failure> {
+    let dir = settings.metadata.metadata_log_dir.display();
+    let marked = format::mark_restored(io, settings, state == LogState::Restored).await;
+    marked.map_err(|error| match error.kind() {
+        ErrorKind::NotFound => Failure::new(format!("{dir} has no metadata log")),
+        ErrorKind::WouldBlock => {
+            Failure::new(format!("{dir} is in use")).hint("stop the node first")
+        }
+        _ => Failure::new(format!("cannot mark the metadata log in {dir}: {error}")),
+    })?;
+    let state = match state {
+        LogState::Restored => "restored",
+        LogState::Current => "current",
+    };
+    tool::print(&format!("Marked the metadata log in {dir} as {state}.\n"))
+}
+
+fn settings_of(file: Option<PathBuf>, from_env: bool) -> Result<BrokerSettings, Failure> {
+    match file {
+        Some(file) if !from_env => settings(&file),
+        file => Ok(BrokerSettings::new(
+            &config_from_env(file).map_err(Failure::new)?,
+        )),
+    }
 }
 
 fn settings(file: &Path) -> Result<BrokerSettings, Failure> {

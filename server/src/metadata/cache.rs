@@ -40,6 +40,7 @@ pub struct MetadataCache {
     pub(super) image: RwLock<MetadataImage>,
     applied: AtomicI64,
     is_live: AtomicBool,
+    has_skipped_records: AtomicBool,
     has_quotas: AtomicBool,
     listeners: Mutex<Vec<MetadataListener>>,
     published: broadcast::Sender<Arc<Published>>,
@@ -59,6 +60,7 @@ impl MetadataCache {
             has_quotas: AtomicBool::new(has_quotas(&image)),
             image: RwLock::new(image),
             applied: AtomicI64::new(applied),
+            has_skipped_records: AtomicBool::new(false),
             is_live: AtomicBool::new(false),
             listeners: Mutex::default(),
             published: broadcast::channel(METADATA_DELTAS_WAITING_MAX).0,
@@ -172,6 +174,17 @@ impl MetadataCache {
     /// serve partitions that are not open yet.
     pub(crate) fn is_live(&self) -> bool {
         self.is_live.load(Ordering::Acquire)
+    }
+
+    /// Whether a snapshot has replaced the image while the broker was serving.
+    #[doc(hidden)]
+    pub fn has_skipped_records(&self) -> bool {
+        self.has_skipped_records.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn on_snapshot_loaded(&self) {
+        self.has_skipped_records
+            .store(self.is_live(), Ordering::Relaxed);
     }
 
     pub(super) fn set_live(&self) {

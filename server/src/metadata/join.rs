@@ -4,11 +4,15 @@
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use ottla_core::{
     metadata::MetadataImage,
-    quorum::{ElectionState, LogEnd, ReplicaKey, VoterHistory, continuity::has_majority_without},
+    quorum::{
+        ElectionState, LogEnd, ReplicaKey, VoterHistory,
+        start::{Refusal, Start, Trust},
+    },
 };
 use ottla_io::Io;
 use ottla_wire::{Str, Uuid};
@@ -25,9 +29,9 @@ use super::{
 };
 use crate::{
     quorum::{
-        AutoJoinSettings, LocalState, METADATA_PARTITION_DIR, QUORUM_STATE, Quorum, QuorumSettings,
-        QuorumState, RaftManager, Voters, find_founded, is_running, metadata_partition,
-        read_committed, stored_topics,
+        AutoJoinSettings, CommitPoint, LocalState, METADATA_PARTITION_DIR, QUORUM_STATE, Quorum,
+        QuorumSettings, QuorumState, RaftManager, Voters, find_founded, is_running,
+        metadata_partition, stored_topics,
     },
     storage::{Leadership, PartitionHandle, Storage},
 };
@@ -60,8 +64,18 @@ pub(super) async fn join<I: Io>(
         dir.join(QUORUM_STATE),
     );
     let voters = history.at(i64::MAX);
-    let local = local_state(&io, cluster, &storage, &log, &dir, stored, voters).await;
-    check_voter(&io, &quorum, &local, voters, log.log_end(), &dir).await?;
+    let local = local_state(
+        &io,
+        cluster,
+        &quorum,
+        (&storage, &log),
+        &dir,
+        stored,
+        voters,
+    )
+    .await?;
+    let mut publisher = Publisher::new(storage.clone(), Arc::clone(&settings));
+    publisher.has_skipped_records = log.log_end() == 0;
     let (quorum, voter_changes) = Quorum::start(
         io.clone(),
         quorum,
@@ -96,7 +110,7 @@ pub(super) async fn join<I: Io>(
         io.clone(),
         metadata.clone(),
         controller,
-        Publisher::new(storage, Arc::clone(&settings)),
+        publisher,
         dir,
         (loaded.timestamp, local.election.epoch),
     );
@@ -104,15 +118,43 @@ pub(super) async fn join<I: Io>(
     let running = driver.run(receiver, Some(member));
     io.spawn_detached("metadata", Box::pin(running));
     if cluster.roles.controller {
-        let own = controller_client::registration::request(&settings, random_uuid(&io));
-        let registering =
-            controller_client::registration::run(io.clone(), Arc::clone(&metadata.controller), own);
-        io.spawn_detached("own-registration", Box::pin(registering));
         let (is_named, joins) = (cluster.is_named, cluster.joins_quorum);
-        let auto_join = quorum.maintain_voter_entry(AutoJoinSettings { is_named, joins });
-        io.spawn_detached("auto-join", Box::pin(auto_join));
+        let entry = AutoJoinSettings { is_named, joins };
+        let announce = announce(io.clone(), metadata.clone(), quorum, entry);
+        io.spawn_detached("announce-controller", Box::pin(announce));
     }
     Ok(metadata)
+}
+
+/// How often a starting controller checks whether it has caught up.
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Maintains this controller's registration and voter entry, unless a live process has them.
+async fn announce<I: Io>(io: I, metadata: Metadata<I>, quorum: Quorum<I>, entry: AutoJoinSettings) {
+    let cache = &metadata.cache;
+    while cache.applied_offset() + 1 < quorum.first_high_watermark() {
+        if quorum.is_stopped() {
+            return;
+        }
+        io.sleep(CATCH_UP_POLL_INTERVAL).await;
+    }
+    let registered = {
+        let (image, settings) = (cache.image(), cache.settings());
+        let own = image
+            .controllers()
+            .filter(|it| it.controller_id == settings.node_id);
+        let endpoints = own.flat_map(|it| &it.end_points);
+        let endpoints = endpoints.filter(|it| it.name.as_str() == settings.controller.name);
+        endpoints.map(|it| (it.host.to_string(), it.port)).collect()
+    };
+    if quorum.stop_if_duplicate(registered).await {
+        return;
+    }
+    let own = controller_client::registration::request(cache.settings(), random_uuid(&io));
+    let registering =
+        controller_client::registration::run(io.clone(), Arc::clone(&metadata.controller), own);
+    io.spawn_detached("own-registration", Box::pin(registering));
+    io.spawn_detached("auto-join", Box::pin(quorum.maintain_voter_entry(entry)));
 }
 
 /// Only `ottla storage format` founds a dynamic quorum.
@@ -123,73 +165,79 @@ fn without_voters() -> BootstrapSettings {
     }
 }
 
+/// Decides how this node starts. Rejects a voter that would harm its cluster, or wait for ever.
 async fn local_state<I: Io>(
     io: &I,
     cluster: &ClusterSettings,
-    storage: &Storage<I>,
-    log: &PartitionHandle<I>,
+    quorum: &QuorumSettings,
+    (storage, log): (&Storage<I>, &PartitionHandle<I>),
     dir: &Path,
     stored: Option<ElectionState>,
     voters: &Voters,
-) -> LocalState {
+) -> Result<LocalState, StartError> {
     let (end, is_controller) = (
         log.durable_end().unwrap_or_default(),
         cluster.roles.controller,
     );
-    let committed = read_committed(io.disk(), dir).await;
+    let committed = CommitPoint::read(io.disk(), dir).await;
     let mut election = ElectionState::recover(stored, end, is_controller);
-    // A log that has lost segments is as incomplete as an empty one.
-    election.is_newcomer |= is_controller && log.log_end() < committed && voters.keys().len() != 1;
-    let has_partitions = !stored_topics(storage).is_empty();
-    LocalState {
-        election,
-        committed,
-        has_partitions,
+    let start = Start {
+        me: voters.canonical_key(quorum.me),
+        voters: &voters.keys(),
         is_controller,
-    }
-}
-
-/// Rejects a controller or voter that would harm its cluster, or wait for ever.
-async fn check_voter<I: Io>(
-    io: &I,
-    quorum: &QuorumSettings,
-    local: &LocalState,
-    voters: &Voters,
-    log_end: i64,
-    dir: &Path,
-) -> Result<(), StartError> {
-    let (me, keys) = (quorum.me, voters.keys());
-    let has_lost_log = log_end == 0 && local.has_partitions;
-    if has_lost_log {
-        tracing::warn!(
-            "this node has partitions but no metadata log; it waits for a leader whose log knows them"
-        );
-    } else if local.is_controller && keys.is_empty() {
-        tracing::info!(
-            "this controller waits to join a quorum; only `ottla storage format --standalone` founds one"
-        );
-    }
-    let Some(voter) = voters.find(me.id).filter(|_| voters.has(me)) else {
-        return Ok(());
+        is_local: quorum.endpoint.host == "localhost",
+        bootstrap_servers: quorum.bootstrap.len(),
+        has_partitions: !stored_topics(storage).is_empty(),
+        is_copy: committed.is_copy,
+        epoch: election.epoch,
+        log_end: log.log_end(),
+        committed: committed.offset,
     };
-    if has_lost_log && keys.len() == 1 {
-        return Err(StartError::MetadataLost(dir.to_owned()));
-    }
-    // A majority may have removed this voter meanwhile, which only the leader's log tells.
-    if !local.is_controller && !has_majority_without(&keys, me.id) {
-        return Err(StartError::VoterWithoutRole);
-    }
-    if keys.len() == 1
-        && local.election.epoch == 0
+    let trust = start
+        .trust(quorum.timing)
+        .map_err(|refusal| match refusal {
+            Refusal::MetadataLost => StartError::MetadataLost(dir.to_owned()),
+            Refusal::WithoutRole => StartError::VoterWithoutRole,
+        })?;
+    if start.founds_alone()
         && let Some(server) = find_founded(io, quorum).await
     {
         return Err(StartError::AlreadyFounded(server));
     }
-    if is_running(io, quorum, voter).await {
+    if let Some(voter) = voters.find(start.me.id).filter(|_| voters.has(quorum.me))
+        && is_running(io, quorum, voter).await
+    {
         let address = format!("{}:{}", voter.endpoint.host, voter.endpoint.port);
         return Err(StartError::DuplicateVoter(address));
     }
-    Ok(())
+    log_wait(&start, trust);
+    election.is_newcomer |= trust == Trust::Incomplete;
+    Ok(LocalState {
+        election,
+        committed,
+        listens_for: match trust {
+            Trust::AfterListening(time) => time,
+            Trust::Complete | Trust::Incomplete => Duration::ZERO,
+        },
+        has_partitions: start.has_partitions,
+        is_controller,
+    })
+}
+
+fn log_wait(start: &Start<'_>, trust: Trust) {
+    if start.has_lost_log() {
+        tracing::warn!(
+            "this node has partitions but no metadata log; it waits for a leader whose log knows them"
+        );
+    } else if start.is_controller && start.voters.is_empty() {
+        tracing::info!(
+            "this controller waits to join a quorum; only `ottla storage format --standalone` founds one"
+        );
+    } else if trust == Trust::Incomplete {
+        tracing::warn!(
+            "the metadata log was copied or restored, or has lost records; this controller waits for a leader or for all other voters. If no absent voter has later records, stop it and run `ottla storage mark current --config FILE`"
+        );
+    }
 }
 
 async fn open_log<I: Io>(

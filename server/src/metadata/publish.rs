@@ -42,6 +42,9 @@ pub(super) struct Publisher<I: Io> {
     pub(super) storage: Storage<I>,
     pub(super) settings: std::sync::Arc<MetadataSettings>,
     pub(super) transactions: TransactionBuffer,
+    /// Whether the next plan is for an image that this node has not reached record by record from
+    /// the one that its partitions belong to.
+    pub(super) has_skipped_records: bool,
 }
 
 impl<I: Io> Publisher<I> {
@@ -50,6 +53,7 @@ impl<I: Io> Publisher<I> {
             storage,
             settings,
             transactions: TransactionBuffer::default(),
+            has_skipped_records: false,
         }
     }
 
@@ -83,6 +87,7 @@ impl<I: Io> Publisher<I> {
         new: MetadataImage,
     ) -> MetadataDelta {
         self.transactions = TransactionBuffer::default();
+        self.has_skipped_records = true;
         let mut image = image.write().unwrap_or_else(PoisonError::into_inner);
         let delta = MetadataDelta::between(&image, &new);
         *image = new;
@@ -138,7 +143,10 @@ impl<I: Io> Publisher<I> {
         )
     }
 
-    fn execute(&self, io: &I, image: &MetadataImage, plan: Plan) -> Option<PartitionUpdate> {
+    fn execute(&self, io: &I, image: &MetadataImage, mut plan: Plan) -> Option<PartitionUpdate> {
+        if self.has_skipped_records {
+            plan.keep_records();
+        }
         let move_rate = log_dir_move_rate(image, self.settings.node_id);
         self.storage.limit_moves(move_rate);
         self.storage

@@ -97,9 +97,7 @@ pub enum StartError {
     #[error("{VOTER_WITHOUT_ROLE}")]
     VoterWithoutRole,
     /// Another process responds as this voter, at this address.
-    #[error(
-        "this voter is already running at {0}: a copy of a node needs its own node.id and an empty volume"
-    )]
+    #[error("{}", crate::quorum::already_running(.0))]
     DuplicateVoter(String),
     /// The node would found a cluster, but this bootstrap server has one with the same id.
     #[error(

@@ -83,7 +83,7 @@ impl<I: Io> Quorum<I> {
     pub(super) fn committed(&self) -> i64 {
         let (offsets, stored) = (
             self.shared.log.offsets_if_open(),
-            self.shared.local.committed,
+            self.shared.local.committed.offset,
         );
         offsets.map_or(0, |it| it.high_watermark.max(stored).min(it.log_end))
     }

@@ -1,5 +1,5 @@
 //! Detects at start-up that this voter, or the cluster that it would found, is already running.
-//! The node must not be listening yet, so that every response is from another process.
+//! The functions run before the node listens, so that every response is from another process.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use ottla_core::quorum::{LogEnd, ReplicaKey, Request};
 use ottla_io::Io;
 use ottla_wire::ErrorCode;
 
-use super::{QuorumSettings, Voter, unpersisted::NO_REPLICA, wire};
+use super::{Quorum, QuorumSettings, Voter, unpersisted::NO_REPLICA, wire};
 
 /// The longest delay of a start by an address that drops packets.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,6 +30,44 @@ pub(crate) async fn find_founded<I: Io>(io: &I, settings: &QuorumSettings) -> Op
     let mut epochs = join_all(probes).await.into_iter().zip(&settings.bootstrap);
     let (_, (host, port)) = epochs.find(|(epoch, _)| *epoch > Some(0))?;
     Some(format!("{host}:{port}"))
+}
+
+impl<I: Io> Quorum<I> {
+    /// Stops this node, and returns true, if another process responds as it at the `registered`
+    /// addresses or at that of its voter entry. Only the leader's log has the address of a copy
+    /// that started while this node was down.
+    pub(crate) async fn stop_if_duplicate(&self, mut registered: Vec<(String, u16)>) -> bool {
+        let (settings, voters) = (self.settings(), self.voters());
+        let entry = voters.find(settings.me.id).map(|it| &it.endpoint);
+        registered.extend(entry.map(|it| (it.host.clone(), it.port)));
+        registered.dedup();
+        registered.retain(|it| (&it.0, it.1) != (&settings.endpoint.host, settings.endpoint.port));
+        for (host, port) in registered {
+            let before = self.state().foreign.own_probes;
+            let me = voters.canonical_key(settings.me);
+            let epoch = epoch_at(&self.shared.io, settings, (&host, port), me).await;
+            // The address may be another name of this machine.
+            if epoch.is_some() && self.state().foreign.own_probes == before {
+                self.stop_for(already_running(&format!("{host}:{port}")));
+                return true;
+            }
+        }
+        false
+    }
+
+    pub(super) fn count_own_probe(&self, request: &Request) {
+        if matches!(request, Request::Vote { candidate, .. } if candidate.id == self.settings().me.id)
+        {
+            self.state().foreign.own_probes += 1;
+        }
+    }
+}
+
+/// Why a second process of a voter exits.
+pub(crate) fn already_running(address: &str) -> String {
+    format!(
+        "this voter is already running at {address}: a copy of a node needs its own node.id and an empty volume"
+    )
 }
 
 /// The epoch of the controller at `address`, if it accepts the cluster id and the key `to`.

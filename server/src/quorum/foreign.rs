@@ -4,14 +4,14 @@
 //! | --- | --- |
 //! | a foreign leader that is its own only voter, while the other voters are a majority | ignores that leader |
 //! | any other foreign leader | stops |
-//! | as sole voter and leader, another leader that counts it among its voters | stops |
+//! | as sole voter, a leader that counts it among its voters | stops, if it leads or has a new directory id |
 
 use ottla_client::Peer;
 use ottla_core::{
     marks,
     quorum::{
-        ElectionResponse, Request,
-        continuity::{Comparison, EarlierEpochs, founds_cluster, has_majority_without},
+        ElectionResponse, ReplicaKey, Request,
+        continuity::{Comparison, EarlierEpochs, founds_cluster, has_majority_without, has_split},
     },
 };
 use ottla_io::Io;
@@ -31,6 +31,8 @@ pub(super) struct Foreign {
     /// A voter that leads a cluster of its own.
     ignored: Option<Leader>,
     pub(super) earlier_epochs: EarlierEpochs,
+    /// The Vote requests received with this node's own key.
+    pub(super) own_probes: u64,
     is_checking_rival: bool,
     has_stopped: bool,
 }
@@ -56,7 +58,7 @@ impl<I: Io> Quorum<I> {
         ));
     }
 
-    fn stop_for(&self, why: String) {
+    pub(super) fn stop_for(&self, why: String) {
         self.state().foreign.has_stopped = true;
         self.stop_fetching();
         self.resign();
@@ -159,7 +161,8 @@ impl<I: Io> Quorum<I> {
     /// sole voter leads, so if that leader confirms its claim, this node has split from it.
     pub(crate) fn check_rival(&self, address: (String, u16)) {
         let epoch = self.shared.leader.borrow().epoch;
-        if !self.is_leader()
+        let leads = self.is_leader().then_some(epoch);
+        if !self.is_voter()
             || !self.others().is_empty()
             || std::mem::replace(&mut self.state().foreign.is_checking_rival, true)
         {
@@ -173,10 +176,16 @@ impl<I: Io> Quorum<I> {
                     .current_voters
                     .iter()
                     .find(|it| it.replica_id == me.id)
-                && (rival.leader_epoch >= epoch || entry.replica_directory_id != me.directory_id)
+                && let directory_id = entry.replica_directory_id
+                && has_split(
+                    me,
+                    leads,
+                    ReplicaKey { directory_id, ..me },
+                    rival.leader_epoch,
+                )
             {
                 quorum.stop_for(format!(
-                    "this node leads a cluster of its own, but is a voter of the cluster that \
+                    "this node has a cluster of its own, but is a voter of the cluster that \
                      controller {} leads: it runs on an empty, restored or wrong volume. Put the \
                      right volume back. If that is gone, list the other controllers in \
                      controller.quorum.bootstrap.servers, and format an empty volume with \

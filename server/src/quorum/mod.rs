@@ -64,9 +64,9 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 pub(crate) use self::{
     auto_join::AutoJoinSettings,
-    committed_file::read_committed,
+    committed_file::CommitPoint,
     continuity::stored_topics,
-    duplicate::{find_founded, is_running},
+    duplicate::{already_running, find_founded, is_running},
     membership::VOTER_WITHOUT_ROLE,
     records::{encode_batch, encode_control, leader_change, quorum_records, voters_records},
     snapshot::{PART_SUFFIX, SnapshotContents, write_snapshot},
@@ -132,8 +132,9 @@ pub struct QuorumSettings {
 pub(crate) struct LocalState {
     /// The persisted vote and epoch.
     pub(crate) election: ElectionState,
-    /// The offset in `ottla-committed`.
-    pub(crate) committed: i64,
+    pub(crate) committed: CommitPoint,
+    /// The delay of the first election.
+    pub(crate) listens_for: Duration,
     /// Whether the log directories have partitions of a topic.
     pub(crate) has_partitions: bool,
     /// Whether `process.roles` includes the controller.
@@ -243,7 +244,8 @@ impl<I: Io> Quorum<I> {
         let voters = members.voters();
         let (me, keys) = (voters.canonical_key(settings.me), voters.keys());
         let now = io.now().monotonic;
-        let election = Election::new(now, me, keys, local.election, settings.timing, seed);
+        let mut election = Election::new(now, me, keys, local.election, settings.timing, seed);
+        election.postpone(local.listens_for);
         let leader = Leader {
             epoch: local.election.epoch,
             id: None,
@@ -354,6 +356,7 @@ impl<I: Io> Quorum<I> {
     /// Handles an election request from another node. Returns `None` if this node cannot respond
     /// now.
     pub(crate) async fn handle_request(&self, request: Request) -> Option<ElectionResponse> {
+        self.count_own_probe(&request);
         if self.would_found_again(&request)
             && matches!(
                 request,

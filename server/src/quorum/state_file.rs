@@ -97,6 +97,14 @@ impl QuorumState {
         }
     }
 
+    /// The same state, without the mark of an empty voter.
+    pub(crate) fn with_complete_log(self) -> Self {
+        Self {
+            applied_offset: self.current_voters.is_some().then_some(0),
+            ..self
+        }
+    }
+
     /// The voter ids of a static quorum; empty for a dynamic one.
     pub fn voters(&self) -> impl Iterator<Item = i32> {
         self.current_voters

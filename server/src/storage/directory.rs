@@ -32,7 +32,7 @@ use super::{
 
 /// The file with the cluster id, node id and directory id.
 pub(crate) const META_PROPERTIES: &str = "meta.properties";
-const LOCK: &str = ".lock";
+pub(crate) const LOCK: &str = ".lock";
 const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 /// The file that formatting creates in the metadata directory.
 const BOOTSTRAP: &str = "bootstrap.checkpoint";

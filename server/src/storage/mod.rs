@@ -68,7 +68,7 @@ pub(crate) use self::{
     remote::{MarkTopic, Operation, PartitionTasks, Remote},
     verifications::{VerificationJob, Verifications},
 };
-pub(crate) use directory::{META_PROPERTIES, format_directory};
+pub(crate) use directory::{LOCK, META_PROPERTIES, format_directory};
 pub use error::{CreateError, MoveError, OpenError, ReadError};
 pub use handle::{PartitionHandle, ReadPlan};
 pub use moving::FutureReplica;

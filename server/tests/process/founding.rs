@@ -90,6 +90,11 @@ impl Hosts {
         assert_ok(&self.command(words).output().unwrap());
     }
 
+    fn mark(&self, host: u8, state: &str) {
+        let words = &format!("storage mark {state} -c {host}.properties");
+        assert_ok(&self.command(words).output().unwrap());
+    }
+
     fn spawn(&self, host: u8) -> std::process::Child {
         let mut command = self.command(&format!("server {host}.properties"));
         fs::write(errors_of(&self.data(host)), "").unwrap();
@@ -262,10 +267,16 @@ fn broker_without_a_metadata_log_follows_only_a_log_that_knows_its_partitions() 
 fn killed_broker_refuses_a_restored_controller_until_the_loss_is_accepted() {
     let hosts = Hosts::new();
     let [controller, broker] = hosts.pair();
+    hosts.create("moved", 2);
+    hosts.ask(1, "partition reassign moved:0=1");
+    assert!(wait(|| !hosts.data(2).join("moved-0").exists()));
     controller.freeze();
     hosts.copy("data1", "backup");
     controller.kill();
     let controller = hosts.start(1);
+    hosts.wait_until_healthy(2);
+    hosts.ask(2, "partition reassign moved:0=2");
+    assert!(wait(|| !hosts.data(1).join("moved-0").exists()));
     hosts.create("later", 2);
     drop([broker, controller]);
     hosts.copy("backup", "data1");
@@ -275,6 +286,13 @@ fn killed_broker_refuses_a_restored_controller_until_the_loss_is_accepted() {
     fs::remove_dir_all(hosts.data(2).join(METADATA)).unwrap();
     let _broker = hosts.start(2);
     hosts.create("afterwards", 2);
+    let names = fs::read_dir(hosts.data(2)).unwrap();
+    let names = names.map(|it| it.unwrap().file_name().into_string().unwrap());
+    assert_eq!(
+        names.filter(|it| it.ends_with("-stray")).count(),
+        2,
+        "later and moved"
+    );
 }
 
 #[test]
@@ -289,18 +307,19 @@ fn only_controller_without_its_metadata_log_refuses_until_a_brokers_copy_replace
 }
 
 #[test]
-fn founder_on_an_empty_reformatted_or_restored_volume_stops_and_the_others_continue() {
+fn founder_on_an_empty_or_reformatted_volume_stops_and_on_a_restored_one_rejoins() {
     let hosts = Hosts::new();
     let [first, _second, _third] = hosts.grown();
     assert!(first.terminate().success());
     fs::rename(hosts.data(1), hosts.path("right")).unwrap();
     hosts.assert_refuses(1, "--standalone");
     hosts.format_standalone(1);
-    hosts.assert_refuses(1, "leads a cluster of its own");
+    hosts.assert_refuses(1, "has a cluster of its own");
+    // Without the evidence of a copy, each start raises its epoch until that passes the cluster's.
     hosts.copy("alone", "data1");
-    // Each start raises its epoch, until that passes the cluster's.
+    hosts.mark(1, "current");
     (0..4).for_each(|_| hosts.assert_refuses(1, "restored or wrong volume"));
-    hosts.copy("right", "data1");
+    hosts.copy("alone", "data1");
     let _first = hosts.start(1);
     hosts.create("afterwards", 3);
 }
@@ -355,11 +374,76 @@ fn restored_voter_and_lagging_voter_do_not_outvote_the_reachable_complete_one() 
         && (1..=2).any(|it| hosts.data(it).join("later-0").exists())));
     drop([first, second]);
     hosts.copy("older", "data2");
+    // A snapshot of the device does not look like a copy.
+    hosts.mark(2, "current");
     // The incomplete voters tend to ask first.
     hosts.configure(1, BOTH, &["controller.quorum.election.timeout.ms=1900"]);
     let _nodes = [1, 2, 3].map(|host| hosts.start(host));
     (1..=3).for_each(|host| hosts.wait_until_healthy(host));
     hosts.ask(3, "topic describe later");
+}
+
+#[test]
+fn restored_voter_and_lagging_voter_wait_for_the_complete_one_or_the_operator() {
+    for (is_snapshot, returns) in [(false, true), (true, true), (false, false)] {
+        let hosts = Hosts::new();
+        (1..=3).for_each(|host| hosts.configure(host, BOTH, &[&hosts.static_voters(3)]));
+        let nodes = [3, 2, 1].map(|host| hosts.start(host));
+        (1..=3).for_each(|host| hosts.wait_until_healthy(host));
+        hosts.create("orders", 3);
+        assert!(wait(|| hosts
+            .data(1)
+            .join(METADATA)
+            .join("ottla-committed")
+            .exists()));
+        let running = hosts
+            .command("storage mark restored -c 1.properties")
+            .output();
+        assert!(String::from_utf8_lossy(&running.unwrap().stderr).contains("is in use"));
+        drop(nodes);
+        hosts.copy("data1", "backup");
+        let nodes = [1, 2].map(|host| hosts.start(host));
+        let succeeds = |words: &str| {
+            let words = format!("{words} -b 127.0.0.1:{}", hosts.ports.clients);
+            hosts.command(&words).output().unwrap().status.success()
+        };
+        assert!(wait(
+            || succeeds("topic create later") || succeeds("topic describe later")
+        ));
+        drop(nodes);
+        hosts.copy("backup", "data1");
+        if is_snapshot {
+            ["current", "restored"]
+                .iter()
+                .for_each(|state| hosts.mark(1, state));
+        }
+        let [first, _third] = [1, 3].map(|host| hosts.start(host));
+        assert!(wait(|| first.errors().contains("it will not vote")));
+        first.kill();
+        if !returns {
+            hosts.mark(1, "current");
+        }
+        let _nodes = (hosts.start(1), returns.then(|| hosts.start(2)));
+        assert!(wait(|| succeeds("topic describe orders")));
+        assert_eq!(succeeds("topic describe later"), returns);
+    }
+}
+
+#[test]
+fn voter_stays_out_if_its_copy_started_while_it_was_down() {
+    let hosts = Hosts::new();
+    let [_first, _second, third] = hosts.grown();
+    assert!(third.terminate().success());
+    hosts.copy("data3", "data4");
+    hosts.configure(4, BOTH, &["node.id=3"]);
+    let _copy = hosts.start(4);
+    // Its registrations as broker and as controller, and its voter entry.
+    assert!(wait(|| String::from_utf8_lossy(&hosts.log(1))
+        .matches("127.0.0.4")
+        .count()
+        >= 3));
+    hosts.assert_refuses(3, "already running at 127.0.0.4");
+    hosts.wait_until_healthy(4);
 }
 
 #[test]

@@ -332,6 +332,13 @@ impl DiskState {
         Ok(self.entry(name, inode))
     }
 
+    pub(super) fn identity(&mut self, path: &Path) -> Result<u128> {
+        let Some(inode) = self.lookup_inode(path)? else {
+            return of_kind(ErrorKind::NotFound);
+        };
+        Ok(u128::from(self.generation) << 64 | u128::from(inode))
+    }
+
     fn entry(&mut self, name: String, inode: u64) -> Entry {
         let is_dir = self.file(inode).is_none();
         Entry {

@@ -453,6 +453,11 @@ impl Disk for SimDisk {
             .await
     }
 
+    async fn identity(&self, path: &Path) -> Result<u128> {
+        self.perform("metadata", Cost::Memory, |state| state.identity(path))
+            .await
+    }
+
     async fn free_space(&self, path: &Path) -> Result<u64> {
         self.perform("free_space", Cost::Memory, |state| {
             state.metadata(path)?;

@@ -30,6 +30,8 @@ pub(super) struct DiskState {
     /// Files that lost data in a failed `syncfs`. Their next sync reports the error.
     pub(super) unreported_errors: BTreeSet<u64>,
     pub(super) used: u64,
+    /// Changes the identity of all files when they are copied.
+    pub(super) generation: u64,
     next_inode: u64,
     next_operation: u64,
     capacity: u64,
@@ -113,6 +115,7 @@ impl DiskState {
             locks: BTreeSet::new(),
             unreported_errors: BTreeSet::new(),
             used: 0,
+            generation: 0,
             next_inode: ROOT + 1,
             next_operation: 0,
             capacity,

@@ -10,6 +10,19 @@ use super::{
 /// A snapshot of a disk: what a power loss at that moment would have left.
 pub(crate) struct Volume(DiskState);
 
+impl Volume {
+    /// Turns the snapshot into a backup of its files, which then have new identities.
+    pub(crate) fn copy_files(&mut self) {
+        self.0.generation += 1;
+    }
+
+    /// Whether any directory has an entry with this name.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        let mut inodes = self.0.inodes.values();
+        inodes.any(|it| matches!(it, Inode::Directory(dir) if dir.cached.contains_key(name)))
+    }
+}
+
 impl DiskDevice {
     pub(crate) fn snapshot(&self) -> Volume {
         let mut copy = self.lock().clone();

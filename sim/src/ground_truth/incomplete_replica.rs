@@ -13,7 +13,7 @@ use std::{
 use ottla::{broker::Broker, quorum::METADATA_PARTITION_DIR};
 use ottla_wire::Uuid;
 
-use super::{Cluster, Partitions, premature_claim};
+use super::{Cluster, MetadataHolders, Partitions, premature_claim};
 use crate::{disk::SafeSegment, event::batches, io::SimIo};
 
 pub(super) const NAME: &str = "incomplete_replica";
@@ -72,15 +72,24 @@ impl Commits {
         })
     }
 
-    /// Whether a majority of the voters holds the committed metadata without node `id`.
-    pub(super) fn metadata_survives_without(&mut self, cluster: &Cluster, id: i32) -> bool {
+    /// Whether enough voters hold the committed metadata without node `id`.
+    pub(super) fn metadata_survives_without(
+        &mut self,
+        cluster: &Cluster,
+        id: i32,
+        holders: MetadataHolders,
+    ) -> bool {
         let (committed, voters) = (
             self.metadata,
             self.voter_sets.last().cloned().unwrap_or_default(),
         );
         let holds =
             |it: &&i32| **it != id && self.holds(cluster, **it, METADATA_PARTITION_DIR, committed);
-        voters.iter().filter(holds).count() * 2 > voters.len()
+        match holders {
+            MetadataHolders::None => true,
+            MetadataHolders::One => voters.iter().filter(holds).count() > 0,
+            MetadataHolders::Majority => voters.iter().filter(holds).count() * 2 > voters.len(),
+        }
     }
 
     pub(super) fn has_committed(&self, key: (Uuid, i32)) -> bool {

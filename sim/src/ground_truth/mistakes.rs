@@ -13,10 +13,18 @@ pub(super) const DISPLACED_BROKER: (&str, &str) = (
     "No other machine registers with the id of a broker that holds a lease.",
 );
 
+/// How many other voters must hold the committed metadata.
+#[derive(Clone, Copy)]
+pub(crate) enum MetadataHolders {
+    None,
+    One,
+    Majority,
+}
+
 impl GroundTruth {
-    /// Whether the other nodes hold all committed records of this node's partitions and, if asked,
-    /// of the metadata log.
-    pub(crate) fn is_redundant(&mut self, node: NodeId, with_metadata: bool) -> bool {
+    /// Whether the other nodes hold all committed records of this node's partitions, and of the
+    /// metadata log.
+    pub(crate) fn is_redundant(&mut self, node: NodeId, holders: MetadataHolders) -> bool {
         let is_known = self.expects_durability && !self.may_miss_metadata;
         self.cluster
             .id_of(node)
@@ -24,7 +32,9 @@ impl GroundTruth {
             .is_some_and(|id| {
                 self.commits
                     .survive_without(&self.cluster, &self.partitions, id)
-                    && (!with_metadata || self.commits.metadata_survives_without(&self.cluster, id))
+                    && self
+                        .commits
+                        .metadata_survives_without(&self.cluster, id, holders)
             })
     }
 

@@ -31,6 +31,7 @@ use ottla_core::{
 };
 use ottla_wire::Uuid;
 
+pub(crate) use self::mistakes::MetadataHolders;
 pub(crate) use self::{
     groups::{
         DELIVERY_LIMIT, Finding, GroupLedger, Holder, INVARIANTS as GROUP_INVARIANTS, QUEUE,

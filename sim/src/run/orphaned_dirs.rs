@@ -55,7 +55,11 @@ impl Harness {
         let mut servers = self.servers().iter().zip(1..);
         servers.find_map(|(server, id)| {
             let dirs = server.node().disk().partition_dirs();
-            let orphan = find_orphan(&dirs, &expected_dirs(topics, id), may_have_strays(server))?;
+            let orphan = find_orphan(
+                &dirs,
+                &expected_dirs(topics, id),
+                may_have_strays(server, id),
+            )?;
             Some(format!(
                 "{} still has the directory {orphan}",
                 server.node().name()
@@ -68,11 +72,11 @@ impl Harness {
 ///
 /// A broker that was down may have missed a topic deletion, and a failing disk may bring a deleted
 /// directory back. Startup renames those as stray. A broker that ran until the final restart must
-/// have deleted everything itself.
-fn may_have_strays(server: &Server) -> bool {
+/// have deleted everything itself, unless a snapshot took the place of the deletion's record.
+fn may_have_strays(server: &Server, id: i32) -> bool {
     let node = server.node();
     let before = node.process().map(|process| process.number());
-    before != Some(1) || node.disk().may_have_failed()
+    before != Some(1) || node.disk().may_have_failed() || server.has_skipped_records(id)
 }
 
 /// The directories that broker `id` should have.

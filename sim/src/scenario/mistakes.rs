@@ -6,6 +6,9 @@ use crate::random::SimRandom;
 /// Of the clusters that can survive them, one in this many has mistakes.
 const MISTAKES_ONE_IN: u64 = 2;
 
+/// The shortest workload of a run that has no other faults. It has room for several mistakes.
+const CALM_MILLIS_MIN: u64 = 15_000;
+
 impl Scenario {
     /// All mistakes of a run concern the same node.
     pub(super) fn maybe_add_mistakes(&mut self, seed: u64) {
@@ -20,6 +23,7 @@ impl Scenario {
         let is_calm = random.chance(1, 3);
         if is_calm {
             (self.faults, self.chaos) = (Vec::new(), None);
+            self.workload.duration = self.workload.duration.max(millis(CALM_MILLIS_MIN));
         }
         let members = self.cluster.members();
         let voters = members.iter().filter(|it| it.is_controller).count();
@@ -27,7 +31,9 @@ impl Scenario {
         let mut at = random.within(500..=3_000);
         let mut is_first = true;
         while millis(at) < self.workload.duration {
-            let fault = match random.pick(&FaultKind::MISTAKES) {
+            // An older volume is the hardest case, because nothing on it looks wrong.
+            let any = random.pick(&FaultKind::MISTAKES);
+            let fault = match random.pick(&[any, any, FaultKind::RestoreVolume]) {
                 _ if node.is_controller && voters < 3 => FaultKind::RemoveFiles,
                 // The copy of a voter that it cannot reach is that voter, on a restored volume.
                 FaultKind::CloneNode if node.is_controller && !(is_calm && is_first) => {

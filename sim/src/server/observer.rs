@@ -41,6 +41,8 @@ struct Observations {
     metadata: BTreeMap<i64, u64>,
     /// The highest partition epoch that any node has applied, by topic id and partition.
     partition_epochs: BTreeMap<(Uuid, i32), i32>,
+    /// The brokers that have replaced their image with a snapshot while they were serving.
+    skipped_records: std::collections::BTreeSet<i32>,
     /// The running brokers, by node id.
     brokers: BTreeMap<i32, Weak<Broker<SimIo>>>,
 }
@@ -80,6 +82,10 @@ impl ClusterObserver {
         observed
     }
 
+    pub(super) fn has_skipped_records(&self, id: i32) -> bool {
+        self.state().skipped_records.contains(&id)
+    }
+
     fn state(&self) -> MutexGuard<'_, Observations> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -95,6 +101,13 @@ impl ObservedNode {
         let Some(broker) = self.broker.upgrade() else {
             return;
         };
+        let cache = &broker.metadata.cache;
+        if cache.has_skipped_records() {
+            self.observer
+                .state()
+                .skipped_records
+                .insert(cache.node_id());
+        }
         for (topic, change) in delta.changed_topics() {
             for &index in &change.partitions {
                 if let Some(partition) = image.partition_by_id(topic, index)

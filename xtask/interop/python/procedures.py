@@ -358,6 +358,29 @@ def recover_after_a_power_loss(cluster: Cluster, page: Section) -> None:
         cluster.await_traffic()
 
 
+@procedure("Restore a node from a backup")
+def restore_a_node(cluster: Cluster, page: Section) -> None:
+    start(cluster)
+    host = cluster[1]
+    volume, backup = host.folder / "ottla", host.folder / "backup"
+    host.stop(signal.SIGTERM)
+    shutil.copytree(volume, backup)
+    host.run(f"systemctl start ottla\n{HEALTHY}")
+    cluster.await_traffic()
+    host.stop(signal.SIGKILL)
+    shutil.rmtree(volume)
+    backup.rename(volume)
+    host.run(page.block(0))
+    lead(cluster, 1, 2, 3)
+    for number in (3, 1, 2):
+        cluster[number].stop(signal.SIGTERM)
+    host.run("\n".join(page.block(0).splitlines()[:2]))
+    cluster[2].run("systemctl start ottla")
+    host.run(page.block(1))
+    cluster.await_traffic()
+    cluster[3].run(f"systemctl start ottla\n{HEALTHY}")
+
+
 @procedure("Recover from a per-address ban", steps=3)
 def recover_from_a_ban(cluster: Cluster, page: Section) -> None:
     start(cluster)

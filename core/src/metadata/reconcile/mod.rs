@@ -4,7 +4,8 @@
 //! [`Reconciler`] compares the image with what the broker stores, and returns a [`Plan`] for the
 //! driver to execute. Records are deleted only on evidence: the broker has seen the topic's
 //! deletion, or the image assigns the same topic's partition to other brokers. Anything else that
-//! the image does not explain is renamed as stray, and left to the operator.
+//! the image does not explain is renamed as stray, and left to the operator. A broker that has
+//! skipped metadata records has no such evidence ([`Plan::keep_records`]).
 
 mod retries;
 #[cfg(test)]

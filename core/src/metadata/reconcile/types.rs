@@ -45,6 +45,17 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Renames replicas instead of deleting them. For a broker that has skipped metadata records:
+    /// the image of a restored controller also lacks topics and replicas.
+    #[doc(hidden)]
+    pub fn keep_records(&mut self) {
+        for action in &mut self.removals {
+            if let Action::Delete { name } = action {
+                *action = Action::RenameAsStray { name: name.clone() };
+            }
+        }
+    }
+
     /// Whether there is any removal, update or creation.
     #[must_use]
     pub fn has_actions(&self) -> bool {

@@ -6,20 +6,25 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
-    fn replacing_one_disk_loses_no_committed_record_under_random_faults(
+    fn replacing_or_restoring_one_disk_loses_no_committed_record_under_random_faults(
         seed in any::<u64>(),
         count in 2..=5_usize,
         crashes in 0..=30_usize,
         before in 0..500_usize,
         after in 0..2000_usize,
+        is_restored: bool,
     ) {
         let mut world = World::new(count, seed);
         world.run_without_faults(Duration::from_secs(10));
         world.is_reliable = false;
-        (0..before).for_each(|_| random_step(&mut world, crashes));
         let at = world.below(count);
+        let (log, state) = (world.nodes[at].log.clone(), world.nodes[at].election.state());
+        (0..before).for_each(|_| random_step(&mut world, crashes));
         world.crash(at);
-        world.replace_disk(at);
+        match is_restored {
+            true => world.restore_disk(at, log, state),
+            false => world.replace_disk(at),
+        }
         world.restart(at);
         (0..after).for_each(|_| random_step(&mut world, crashes));
         (0..count).for_each(|at| world.restart(at));

@@ -494,6 +494,14 @@ impl World {
         (node.log, node.synced, node.written) = (Vec::new(), 0, INITIAL_STATE);
     }
 
+    /// Puts a crashed node's disk back to an earlier state, which the node recognises as a copy.
+    pub(super) fn restore_disk(&mut self, at: usize, log: Vec<Record>, mut state: ElectionState) {
+        self.replace_disk(at);
+        state.is_newcomer = true;
+        let node = &mut self.nodes[at];
+        (node.synced, node.log, node.written) = (log.len(), log, state);
+    }
+
     /// Fails a sync of the log but not of the election state. The log is reopened without its
     /// unsynced records. Leaders are skipped, since a leader would resign.
     pub(super) fn fail_sync(&mut self, at: usize) {

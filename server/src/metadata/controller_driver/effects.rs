@@ -154,6 +154,7 @@ impl<I: Io> Driver<I> {
                 self.publisher.apply_delta(io, image, &change.delta)
             }
         };
+        self.publisher.has_skipped_records = false;
         match update {
             Some(update) => self.effects.in_flight = Some((change, update)),
             None => self.finish_change(change, Vec::new()),

@@ -280,6 +280,7 @@ impl<I: Io> Driver<I> {
         self.tap.reset();
         self.last_timestamp = self.last_timestamp.max(loaded.timestamp);
         member.on_replayed(loaded.epoch, loaded.next_offset);
+        self.metadata.cache.on_snapshot_loaded();
         let delta = self.publisher.replace(&self.metadata.cache.image, image);
         self.apply_change(member.next - 1, delta);
         Ok(())

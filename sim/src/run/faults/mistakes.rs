@@ -10,7 +10,10 @@ use futures_util::future::{join, join_all};
 use ottla::quorum::{METADATA_PARTITION_DIR, QUORUM_STATE};
 
 use super::Harness;
-use crate::{event::EventKind, probes, random::SimRandom, scenario::Fault, server::Server};
+use crate::{
+    event::EventKind, ground_truth::MetadataHolders, probes, random::SimRandom, scenario::Fault,
+    server::Server,
+};
 
 /// How long a mistake waits for the other nodes to catch up, and how often it looks.
 const REDUNDANCY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -23,7 +26,10 @@ impl Harness {
     pub(super) async fn remove_files(&self, fault: &Fault) {
         let server = self.server(&fault.node);
         let remove = |random: &mut SimRandom| {
-            let (disk, may_lose_metadata) = (server.node().disk(), is_redundant(server, true));
+            let (disk, may_lose_metadata) = (
+                server.node().disk(),
+                is_redundant(server, MetadataHolders::Majority),
+            );
             let mut paths = disk.paths();
             paths.retain(|(path, _)| is_removable(path, may_lose_metadata));
             // Most files are indexes.
@@ -37,18 +43,38 @@ impl Harness {
             disk.remove(Path::new(path), *is_dir).ok()?;
             Some(path.clone())
         };
-        self.mishandle(fault, false, remove).await;
+        self.mishandle(fault, MetadataHolders::None, remove).await;
     }
 
     pub(super) async fn restore_volume(&self, fault: &Fault) {
         let disk = self.server(&fault.node).node().disk();
-        let volume = disk.snapshot();
+        let mut volume = disk.snapshot();
+        let now = self.world().clock().now();
+        let is_backup = self
+            .world()
+            .random(&format!("backup at {now}"))
+            .chance(1, 2);
+        if is_backup {
+            volume.copy_files();
+        }
+        // A voter recognises copied files, but not a snapshot of the device.
+        let holders = match is_backup && volume.has("ottla-committed") {
+            true => MetadataHolders::One,
+            false => MetadataHolders::Majority,
+        };
         self.world().clock().sleep(fault.lasts.0).await;
         let restore = |_: &mut SimRandom| {
             disk.restore(volume);
-            Some("from an earlier moment".to_owned())
+            Some(
+                if is_backup {
+                    "from a backup"
+                } else {
+                    "from a snapshot"
+                }
+                .to_owned(),
+            )
         };
-        self.mishandle(fault, true, restore).await;
+        self.mishandle(fault, holders, restore).await;
     }
 
     pub(super) async fn unmount_volume(&self, fault: &Fault) {
@@ -58,14 +84,16 @@ impl Harness {
             disk.wipe();
             Some("begins".to_owned())
         };
-        self.mishandle(fault, true, unmount).await;
+        self.mishandle(fault, MetadataHolders::Majority, unmount)
+            .await;
         let Some(own) = own else { return };
         self.world().clock().sleep(fault.lasts.0).await;
         let mount = |_: &mut SimRandom| {
             disk.restore(own);
             Some("ends".to_owned())
         };
-        self.mishandle(fault, true, mount).await;
+        self.mishandle(fault, MetadataHolders::Majority, mount)
+            .await;
     }
 
     pub(super) async fn clone_node(&self, fault: &Fault) {
@@ -96,19 +124,19 @@ impl Harness {
     async fn mishandle(
         &self,
         fault: &Fault,
-        affects_metadata: bool,
+        holders: MetadataHolders,
         change: impl FnOnce(&mut SimRandom) -> Option<String>,
     ) {
         let server = self.server(&fault.node);
         let catches_up = async {
-            while !is_redundant(server, affects_metadata) {
+            while !is_redundant(server, holders) {
                 self.world().clock().sleep(REDUNDANCY_POLL_INTERVAL).await;
             }
         };
         self.with_timeout(REDUNDANCY_TIMEOUT, catches_up).await;
         let mistake = |random: &mut SimRandom| {
             let node = server.node().id();
-            let changed = is_redundant(server, affects_metadata).then(|| change(random));
+            let changed = is_redundant(server, holders).then(|| change(random));
             let Some(detail) = changed.flatten() else {
                 let text = format!("{} finds nothing that other nodes hold too", fault.fault);
                 self.world().recorder().record(node, EventKind::Fault(text));
@@ -124,10 +152,13 @@ impl Harness {
     async fn restart_around(&self, fault: &Fault, before_start: impl FnOnce(&mut SimRandom)) {
         let (clock, target) = (self.world().clock(), self.server(&fault.node).node().id());
         let mut random = self.world().random(&format!("mistake at {}", clock.now()));
-        let mut down = Vec::new();
+        let (mut down, head_start) = (Vec::new(), random.chance(1, 2));
         for server in self.servers() {
             if fault.with.all_nodes || server.node().id() == target {
-                let downtime = random.micros(0..=fault.lasts.0.as_micros() as u64);
+                let mut downtime = random.micros(0..=fault.lasts.0.as_micros() as u64);
+                if server.node().id() != target && head_start {
+                    downtime += fault.lasts.0 * u32::from(random.chance(2, 3));
+                }
                 down.push((downtime, server, server.lifecycle_lock().lock().await));
             }
         }
@@ -149,8 +180,8 @@ impl Harness {
     }
 }
 
-fn is_redundant(server: &Server, with_metadata: bool) -> bool {
-    probes::ground_truth(|it| it.is_redundant(server.node().id(), with_metadata)) == Some(true)
+fn is_redundant(server: &Server, holders: MetadataHolders) -> bool {
+    probes::ground_truth(|it| it.is_redundant(server.node().id(), holders)) == Some(true)
 }
 
 /// Whether a node is meant to recover from the loss of this path without an operator.

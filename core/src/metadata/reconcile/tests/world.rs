@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! * `AssignedReplicaStays`: a replica that the image assigns to the broker is never removed;
-//! * `NoDeletionWithoutEvidence`: startup deletes only replicas of topics in the image;
+//! * `NoDeletionWithoutEvidence`: startup deletes only replicas of topics in the image, and a
+//!   snapshot deletes none;
 //! * `Convergence`: after each plan, the broker stores exactly what the image assigns to it, in the
 //!   state that a new broker reaches from that image alone.
 
@@ -32,7 +33,7 @@ proptest! {
             }
             match delivery {
                 Delivery::Delta => broker.apply(&image, &delta),
-                Delivery::Snapshot => broker.apply(&image, &MetadataDelta::between(&before, &image)),
+                Delivery::Snapshot => broker.skip_to(&image, &before),
                 Delivery::Restart => broker.start(&image),
             }
             broker.assert_matches(&image);
@@ -155,6 +156,18 @@ impl Broker {
             image,
             reconciler(image).plan_delta(delta, |name| stored.get(name).copied()),
         );
+    }
+
+    fn skip_to(&mut self, image: &MetadataImage, before: &MetadataImage) {
+        let (stored, delta) = (self.stored(), MetadataDelta::between(before, image));
+        let mut plan = reconciler(image).plan_delta(&delta, |name| stored.get(name).copied());
+        plan.keep_records();
+        let deletes = |action| matches!(action, &Action::Delete { .. });
+        assert!(
+            !plan.removals.iter().any(deletes),
+            "NoDeletionWithoutEvidence"
+        );
+        self.execute(image, plan);
     }
 
     fn execute(&mut self, image: &MetadataImage, plan: Plan) {
