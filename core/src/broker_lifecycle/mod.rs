@@ -5,6 +5,8 @@
 //! it had restarted. [`Lifecycle`] decides what to send to the controller and when, and how long
 //! the broker may assume that it still leads its partitions (`lease.rs`).
 
+#[doc(hidden)]
+pub mod incarnations;
 mod invariants;
 mod lease;
 pub(crate) mod probe;

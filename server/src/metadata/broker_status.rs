@@ -7,7 +7,9 @@ use std::sync::{
 };
 
 use ottla_core::{
-    broker_lifecycle::Lifecycle, controller::SelfRegistration, metadata::MetadataImage,
+    broker_lifecycle::{Lifecycle, incarnations::Incarnations},
+    controller::SelfRegistration,
+    metadata::MetadataImage,
     time::Instant,
 };
 use ottla_wire::Uuid;
@@ -17,9 +19,7 @@ use tokio::sync::{Notify, watch};
 pub struct BrokerStatus {
     /// The registration that this node started with.
     pub(super) registration: SelfRegistration,
-    /// The incarnation ids of this process, from the one in the image to that of the current
-    /// registration attempt.
-    incarnations: Mutex<Vec<Uuid>>,
+    incarnations: Mutex<Incarnations>,
     /// Notified when the broker must register again.
     reregister: Notify,
     unfenced: watch::Sender<bool>,
@@ -73,9 +73,7 @@ impl BrokerStatus {
 
     /// Makes `incarnation` the current incarnation id, and returns the registration to send.
     pub(crate) fn registration(&self, incarnation: Uuid) -> SelfRegistration {
-        let mut incarnations = self.incarnations();
-        incarnations.push(incarnation);
-        incarnations.dedup();
+        self.incarnations().begin(incarnation);
         SelfRegistration {
             incarnation,
             ..self.registration.clone()
@@ -85,20 +83,14 @@ impl BrokerStatus {
     /// Whether the image contains the registration of the current incarnation.
     pub(crate) fn is_registered(&self, image: &MetadataImage) -> bool {
         let broker = image.broker(self.registration.broker_id);
-        broker.is_some_and(|broker| self.incarnations().last() == Some(&broker.incarnation))
+        broker.is_some_and(|broker| self.incarnations().is_current(broker.incarnation))
     }
 
     /// Whether another process has registered with this broker's id. The image must have contained
     /// a registration of this process before.
     pub(crate) fn is_displaced(&self, image: &MetadataImage) -> bool {
-        let mut incarnations = self.incarnations();
         let broker = image.broker(self.registration.broker_id);
-        let Some(broker) = broker.filter(|_| !incarnations.is_empty()) else {
-            return false;
-        };
-        let own = incarnations.iter().position(|it| *it == broker.incarnation);
-        incarnations.drain(..own.unwrap_or(0));
-        own.is_none()
+        broker.is_some_and(|it| self.incarnations().is_displaced_by(it.incarnation))
     }
 
     /// This broker's cordoned log directories; `None` until the metadata version supports them.
@@ -135,7 +127,7 @@ impl BrokerStatus {
         self.failed.subscribe()
     }
 
-    fn incarnations(&self) -> MutexGuard<'_, Vec<Uuid>> {
+    fn incarnations(&self) -> MutexGuard<'_, Incarnations> {
         self.incarnations
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

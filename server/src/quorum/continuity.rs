@@ -67,7 +67,7 @@ fn visit_records(bytes: Bytes, mut visit: impl FnMut(&MetadataRecord)) -> Option
 }
 
 /// A fetch after `end`, from the leader of `epoch`.
-fn fetch_after(end: LogEnd, leader: i32, epoch: i32) -> ReplicaFetch {
+pub(super) fn fetch_after(end: LogEnd, leader: i32, epoch: i32) -> ReplicaFetch {
     ReplicaFetch {
         leader,
         epoch,

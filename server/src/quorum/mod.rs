@@ -173,6 +173,8 @@ struct Shared<I: Io> {
     wakeup: Notify,
     /// Wakes leader discovery when the leader is unreachable or unknown.
     leader_unknown: Notify,
+    /// Wakes the task that reads the leader's log in place of the local one.
+    log_unreadable: Notify,
     leader: watch::Sender<Leader>,
     /// The leader whose log continues the local one, while the connection to it lasts.
     verified: watch::Sender<Option<Leader>>,
@@ -275,6 +277,7 @@ impl<I: Io> Quorum<I> {
             }),
             wakeup: Notify::new(),
             leader_unknown: Notify::new(),
+            log_unreadable: Notify::new(),
             leader: watch::channel(leader).0,
             local,
             verified: watch::channel(None).0,

@@ -1,5 +1,5 @@
-//! Keeps the metadata image current while the metadata log cannot be written. Otherwise this node
-//! would keep serving deleted topics, and could not free space by deleting them.
+//! Keeps the metadata image current while the metadata log cannot be written or read. Otherwise
+//! this node would keep serving deleted topics, and could not free space by deleting them.
 //!
 //! The log repeats the same fetch, and receives only the first records after its end. This task
 //! fetches the rest as a non-replica, because records that are not on this node's disk must not
@@ -19,6 +19,7 @@ use tokio::sync::watch;
 
 use super::{
     Quorum,
+    continuity::fetch_after,
     fetcher::{LeaderConnection, Unstored, unless_replaced},
 };
 use crate::fetch_client::{FetchOutcome, classify};
@@ -56,6 +57,11 @@ impl<I: Io> Quorum<I> {
     pub(crate) fn on_replayed(&self, end: LogEnd) {
         self.state().replayed = end;
     }
+
+    /// Asks the leader for the records after the replayed ones, because the log cannot be read.
+    pub(crate) fn on_log_unreadable(&self) {
+        self.shared.log_unreadable.notify_one();
+    }
 }
 
 /// Publishes the records of each response in `unstored`, and those after them, to `output`. Runs
@@ -66,15 +72,40 @@ pub(super) async fn run<I: Io>(
     output: watch::Sender<UnpersistedFetch>,
 ) {
     let quorum = connection.quorum.clone();
-    while unstored.changed().await.is_ok() {
-        let Some((fetch, response)) = unstored.borrow_and_update().clone() else {
-            continue;
+    loop {
+        let is_unreadable = tokio::select! {
+            biased;
+            changed = unstored.changed() => match changed {
+                Ok(()) => false,
+                Err(_) => return,
+            },
+            () = quorum.shared.log_unreadable.notified() => true,
         };
-        match unless_replaced(&quorum, fetch, read_on(&mut connection, fetch, response)).await {
+        let outcome = if is_unreadable {
+            let (io, timeout) = (&quorum.shared.io, quorum.settings().request_timeout);
+            io.timeout(timeout, read_from_leader(&mut connection)).await
+        } else {
+            let Some((fetch, response)) = unstored.borrow_and_update().clone() else {
+                continue;
+            };
+            unless_replaced(&quorum, fetch, read_on(&mut connection, fetch, response)).await
+        };
+        match outcome {
             Some(Some(fetched)) => drop(output.send_replace(fetched)),
             Some(None) => {}
             None => connection.disconnect(),
         }
+    }
+}
+
+async fn read_from_leader<I: Io>(connection: &mut LeaderConnection<I>) -> Option<UnpersistedFetch> {
+    let quorum = connection.quorum.clone();
+    let leader = (*quorum.shared.verified.borrow()).filter(|_| !quorum.is_leader())?;
+    let fetch = fetch_after(quorum.state().replayed, leader.id?, leader.epoch);
+    let data = connection.fetch(NO_REPLICA, fetch, Duration::ZERO).await;
+    match classify(data.ok()??) {
+        FetchOutcome::Log(response) => read_on(connection, fetch, response).await,
+        _ => None,
     }
 }
 

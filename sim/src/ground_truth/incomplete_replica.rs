@@ -39,6 +39,8 @@ pub(super) struct Commits {
     voter_sets: Vec<Vec<i32>>,
     /// Replicas whose disk was replaced, until they hold the committed records again.
     excused: BTreeSet<((Uuid, i32), i32)>,
+    /// The voter whose acknowledged metadata a restore has removed, until it has that again.
+    pub(super) restored_voter: Option<i32>,
     /// By node id and inode.
     scans: BTreeMap<(i32, u64), Scan>,
 }
@@ -174,9 +176,14 @@ impl Commits {
 
     fn check_metadata(&mut self, cluster: &mut Cluster) {
         let (committed, sets) = (self.metadata, self.voter_sets.clone());
+        self.restored_voter = self
+            .restored_voter
+            .filter(|id| !self.holds(cluster, *id, METADATA_PARTITION_DIR, committed));
         let mut counts = |id: &&i32| {
             let was_wiped = cluster.server(**id).is_some_and(|it| it.was_wiped);
-            was_wiped || self.holds(cluster, **id, METADATA_PARTITION_DIR, committed)
+            was_wiped
+                || self.restored_voter == Some(**id)
+                || self.holds(cluster, **id, METADATA_PARTITION_DIR, committed)
         };
         let mut has_majority =
             |voters: &Vec<i32>| voters.iter().filter(&mut counts).count() * 2 > voters.len();

@@ -39,12 +39,15 @@ impl GroundTruth {
     }
 
     /// An operator has changed a server's disk.
-    pub(crate) fn on_mishandled(&mut self, node: NodeId) {
+    pub(crate) fn on_mishandled(&mut self, node: NodeId, holders: MetadataHolders) {
         if let Some(server) = self.server_mut(node) {
             server.was_mishandled = true;
         }
         if let Some(id) = self.cluster.id_of(node) {
             self.commits.on_wiped(id);
+            if matches!(holders, MetadataHolders::One) {
+                self.commits.restored_voter = Some(id);
+            }
         }
     }
 

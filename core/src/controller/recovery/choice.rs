@@ -9,6 +9,7 @@
 //! | one is about to report, or has just gone | no leader yet |
 //! | one has been away for long, and not all complete ones, at least two, have reported | no leader |
 //! | no complete one has reported, and as many as `min.insync.replicas` have no usable log | no leader |
+//! | one has an uncommitted tail where others have deleted or tiered their records | it is passed over; no leader if it can have later committed ones |
 //! | the most complete log continues the last leader's | its replica |
 //! | it diverges from the last leader's, or from two that agree | the side that can have committed records; no leader if both can |
 //! | the last leader cannot report, and fewer than two complete ones have | the last leader, as in Kafka |
@@ -83,8 +84,51 @@ pub(super) fn choose(candidates: &[Candidate<'_>], copies: usize) -> Option<i32>
         return None;
     }
     let copies = copies.saturating_sub(unknown);
+    let all = core::mem::take(&mut logs);
+    for it in &all {
+        logs.extend((!is_superseded(*it, &all, copies)?).then_some(*it));
+    }
     let (winner, _) = confirm(compare(logs.clone(), copies)?, &logs, copies)?;
     winner.is_electable.then_some(winner.id)
+}
+
+/// Whether `log` must give way to one that starts above its high watermark. Deleted records leave
+/// no epochs to compare, so this log may have others in their place, from a tail that was truncated
+/// later. `None` if that cannot be decided.
+fn is_superseded((own, log): Reported<'_>, logs: &[Reported<'_>], copies: usize) -> Option<bool> {
+    let others = || logs.iter().filter(|it| it.0.id != own.id);
+    let mut verdict = Some(false);
+    for (holder, other) in others().filter(|it| it.1.start > log.high_watermark) {
+        let start = other.start;
+        let epoch = log.epoch_at(start);
+        let alike = || logs.iter().filter(|it| it.1.epoch_at(start) == epoch);
+        if log.end > start && alike().count() > 1 {
+            let is_confirmed = alike().any(|it| it.0.was_complete || it.1.high_watermark >= start);
+            if !is_confirmed && copies <= 1 && holder.was_complete && other.end == start {
+                verdict = None;
+            }
+            continue;
+        }
+        let reaching = || others().filter(|it| it.1.end >= start);
+        let contradicts = |it: &Reported<'_>| {
+            let divergence = it.1.divergence_from(log).or(log.divergence_from(it.1));
+            divergence.is_some_and(|offset| offset < start)
+        };
+        let is_outvoted = reaching().count() > 1 || log.end > start && others().any(contradicts);
+        // Otherwise this replica may have committed records alone.
+        let is_refuted = copies > 1 || reaching().any(|it| it.0.was_complete);
+        if is_outvoted && is_refuted
+            || log.end == start
+            || holder.was_complete && (log.end < start || other.end == start)
+        {
+            return Some(true);
+        }
+        let agrees = |it: &Reported<'_>| it.1.epoch_at(start - 1) == log.epoch_at(start - 1);
+        if is_outvoted && !(log.end > start && reaching().any(agrees)) {
+            verdict = None;
+        }
+    }
+    verdict
 }
 
 /// Checks `winner` against logs that agree on a record where it alone has another. It may be an

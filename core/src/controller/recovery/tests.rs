@@ -18,6 +18,15 @@ fn log(records: &[i32]) -> LogSummary {
     }
 }
 
+/// The same after a restart, with the records below `start` deleted.
+fn log_from(records: &[i32], start: usize) -> LogSummary {
+    let mut summary = log(&records[start..]);
+    let start = start as i64;
+    summary.epochs.iter_mut().for_each(|it| it.1 += start);
+    (summary.start, summary.high_watermark, summary.end) = (start, start, summary.end + start);
+    summary
+}
+
 /// Replica 0 was the last leader, and the first `complete` replicas were complete.
 fn winner(knowledge: &[Knowledge<'_>], complete: i32, copies: usize) -> Option<i32> {
     let candidate = |(id, knowledge): (i32, &_)| Candidate {
@@ -108,6 +117,18 @@ fn stale_tail_does_not_restore_deleted_records() {
 }
 
 #[test]
+fn truncated_tail_does_not_replace_records_that_only_the_remote_log_has() {
+    use Knowledge::*;
+    let current = log_from(&[0, 1], 2);
+    for older in [log(&[0, 0]), log(&[0, 0, 0])] {
+        assert_eq!(
+            winner(&[Log(&older), Log(&current), Log(&current)], 3, 2),
+            Some(1)
+        );
+    }
+}
+
+#[test]
 fn reports_have_these_bytes_and_a_truncated_one_is_dropped() {
     let report = |log| LogReport {
         leader_epoch: 7,
@@ -146,39 +167,42 @@ fn reports_have_these_bytes_and_a_truncated_one_is_dropped() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(20_000))]
 
-    /// Three replicas append, fetch, leave the ISR and change their leader. Then one of them may
+    /// Three replicas append, fetch, delete, leave the ISR and change their leader. Then one may
     /// return to an earlier state. No high watermark was checkpointed.
     #[test]
     fn winner_has_every_committed_record_that_two_honest_disks_hold(
-        steps in prop::collection::vec((0..6, 0..3_usize), 0..30),
+        steps in prop::collection::vec((0..7, 0..3_usize), 0..30),
         min_isr in 1..=2_usize,
         restored in prop::option::of((0..3_usize, any::<prop::sample::Index>())),
         remembers_isr: bool,
     ) {
         let (mut logs, mut isr) = ([vec![], vec![], vec![]], [true; 3]);
         let (mut leader, mut epoch, mut committed) = (0, 0, vec![]);
-        let mut history = vec![logs.clone()];
+        let mut starts = [0; 3];
+        let mut history = vec![(logs.clone(), starts)];
         for (step, node) in steps {
             match step {
                 0 | 1 => logs[leader].push(epoch),
                 2 | 3 => (logs[node], isr[node]) = (logs[leader].clone(), true),
                 4 if node != leader => isr[node] = false,
                 5 if isr[node] => (leader, epoch) = (node, epoch + 1),
+                6 if logs[node].starts_with(&committed) => starts[node] = committed.len(),
                 _ => {}
             }
             let members: Vec<_> = (0..3).filter(|it| isr[*it]).collect();
             if members.len() >= min_isr && members.iter().all(|it| logs[*it] == logs[leader]) {
                 committed = logs[leader].clone();
             }
-            history.push(logs.clone());
+            history.push((logs.clone(), starts));
         }
         if let Some((node, at)) = restored {
             while !logs.iter().all(|it| it.starts_with(&committed)) {
                 committed.pop();
             }
-            logs[node] = at.get(&history)[node].clone();
+            let (old_logs, old_starts) = at.get(&history);
+            (logs[node], starts[node]) = (old_logs[node].clone(), old_starts[node]);
         }
-        let summaries = logs.each_ref().map(|it| log(it));
+        let summaries = [0, 1, 2].map(|id| log_from(&logs[id], starts[id]));
         let candidates = [0, 1, 2].map(|id| Candidate {
             id: id as i32,
             knowledge: Knowledge::Log(&summaries[id]),

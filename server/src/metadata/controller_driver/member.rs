@@ -152,7 +152,10 @@ impl<I: Io> Driver<I> {
             }
             committed = committed => match committed {
                 Ok(()) => self.catch_up(member).await?,
-                Err(_) => self.io.sleep(LOG_WAIT).await,
+                Err(_) => {
+                    member.quorum.on_log_unreadable();
+                    self.io.sleep(LOG_WAIT).await;
+                }
             },
             outcome = snapshot => self.snapshot_done(outcome).await?,
             () = timer => self.step(Input::Timer)?,
@@ -187,6 +190,7 @@ impl<I: Io> Driver<I> {
             // The I/O error may be transient.
             Err(error @ (ReadError::Query(QueryError::Offline) | ReadError::Io(_))) => {
                 tracing::warn!(%error, "the metadata log cannot be read now");
+                member.quorum.on_log_unreadable();
                 self.io.sleep(LOG_WAIT).await;
                 return Ok(());
             }

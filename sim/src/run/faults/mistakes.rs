@@ -143,7 +143,7 @@ impl Harness {
                 return;
             };
             self.record_fault(fault, &detail);
-            probes::ground_truth(|it| it.on_mishandled(node));
+            probes::ground_truth(|it| it.on_mishandled(node, holders));
         };
         self.restart_around(fault, mistake).await;
     }
