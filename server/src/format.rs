@@ -39,7 +39,7 @@ pub enum FormatError {
     Start(#[from] StartError),
 }
 
-/// Records whether a stopped node's metadata log may lack records that the node has acknowledged.
+/// Records whether a stopped node's logs may lack records that the node has acknowledged.
 ///
 /// # Errors
 /// `NotFound` if the node has no metadata log, and `WouldBlock` if it is running.
@@ -58,6 +58,9 @@ pub async fn mark_restored<I: Io>(
     if is_restored {
         point = CommitPoint::read(disk, &dir).await;
         point.is_copy = true;
+        // One directory without its marker makes the broker's restart unclean.
+        storage::remove_if_exists(io, &root.join(storage::CLEAN_SHUTDOWN)).await?;
+        disk.sync_dir(root).await?;
     } else if let Some(state) = QuorumState::read(disk, &path).await? {
         state.with_complete_log().write(disk, &path).await?;
     }

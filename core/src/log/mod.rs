@@ -32,6 +32,8 @@ pub mod remote;
 mod retention;
 mod roll;
 mod scan;
+#[doc(hidden)]
+pub mod seal;
 mod segment;
 pub mod snapshot;
 pub mod summary;

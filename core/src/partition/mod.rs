@@ -384,7 +384,7 @@ impl Partition {
             retention_due: None,
             fetch_state: FetchState::NotFollowing,
             copy_epoch: None,
-            // Snapshots replace the start of the metadata log, and its replay rejects a gap.
+            // Snapshots replace the start of the metadata log, and start-up rejects a gap.
             lost: log
                 .missing_records()
                 .filter(|_| config.policy != Policy::Majority),

@@ -17,6 +17,8 @@ pub struct Start<'a> {
     pub me: ReplicaKey,
     /// The voters in the local log.
     pub voters: &'a [ReplicaKey],
+    /// The `controller.quorum.voters` of the last run, if the quorum is static.
+    pub former_voters: &'a [i32],
     /// Whether `process.roles` includes the controller.
     pub is_controller: bool,
     /// Whether the controller listener is advertised as `localhost`.
@@ -54,13 +56,21 @@ pub enum Refusal {
     MetadataLost,
     /// It is no controller, and the other voters cannot elect a leader without it.
     WithoutRole,
+    /// Its configuration omits a majority of the former voters, which can elect another leader.
+    VotersRemoved,
 }
 
 impl Start<'_> {
-    /// Whether the node has partitions, but no metadata that explains them.
+    /// Whether the node was in a cluster, but has no metadata log.
     #[must_use]
     pub fn has_lost_log(&self) -> bool {
-        self.log_end == 0 && self.has_partitions
+        self.log_end == 0 && self.knows_cluster()
+    }
+
+    /// Whether the node has evidence that its cluster is not new.
+    #[must_use]
+    pub fn knows_cluster(&self) -> bool {
+        self.has_partitions || self.committed > 0
     }
 
     /// Whether the node's first election founds a cluster without any other node.
@@ -87,6 +97,10 @@ impl Start<'_> {
             } else {
                 Ok(Trust::Complete)
             };
+        }
+        let is_removed = |id: &&i32| self.voters.iter().all(|voter| voter.id != **id);
+        if self.former_voters.iter().filter(is_removed).count() * 2 > self.former_voters.len() {
+            return Err(Refusal::VotersRemoved);
         }
         // A leader reminds a silent voter four times in each fetch timeout.
         let reminder = timing.fetch / 2;
@@ -126,6 +140,7 @@ mod tests {
             let start = Start {
                 me: voters[0],
                 voters: &voters,
+                former_voters: &[],
                 is_controller: true,
                 is_local,
                 bootstrap_servers,
@@ -149,6 +164,8 @@ mod tests {
             );
             let empty = Start { log_end: 0, ..start }.trust(timing);
             prop_assert_eq!(empty == Err(Refusal::MetadataLost), count == 1);
+            let shrunk = Start { former_voters: &[0, 1, 2], ..start }.trust(timing);
+            prop_assert_eq!(shrunk == Err(Refusal::VotersRemoved), count == 1);
             let broker = Start { is_controller: false, ..start }.trust(timing);
             prop_assert_eq!(broker == Err(Refusal::WithoutRole), count < 3);
         }

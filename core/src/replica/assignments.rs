@@ -123,7 +123,8 @@ pub struct HostedReplica {
 pub struct Assignments {
     me: i32,
     state: State,
-    /// The last assignment that the controller accepted for each replica.
+    /// The last assignment that the controller accepted for each replica. If the first one had no
+    /// response, its partition epoch is -1.
     reported: BTreeMap<PartitionKey, Assignment>,
     /// The replicas that wait for the next inspection.
     dirty: BTreeSet<TopicPartition>,
@@ -388,9 +389,16 @@ impl Assignments {
     }
 
     fn on_request_failed(&mut self, now: Instant) {
-        let State::Sending { inspected, .. } = &mut self.state else {
+        let State::Sending { inspected, changes } = &mut self.state else {
             return;
         };
+        // The controller may have accepted it. The lost directory is then no sign of another disk.
+        for change in changes {
+            self.reported.entry(change.key).or_insert(Assignment {
+                partition_epoch: -1,
+                ..change.assignment
+            });
+        }
         self.dirty.append(inspected);
         let until = now.after(self.backoff);
         self.state = State::BackingOff { until };

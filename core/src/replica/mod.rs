@@ -411,6 +411,14 @@ impl Replica {
         self.is_new
     }
 
+    /// Whether the log is corrupt, or lacks segments after its first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        let has_hole = |it: &Partition| it.log().holes().next().is_some();
+        matches!(self.state, State::Failed) || self.partition().is_some_and(has_hole)
+    }
+
     /// Records what an input means for the replica, and passes it to the partition.
     fn on_partition_input(
         &mut self,

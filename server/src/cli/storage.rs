@@ -69,9 +69,9 @@ enum StorageCommand {
         #[arg(long, short, value_name = "FILE")]
         config: PathBuf,
     },
-    /// Tells a stopped controller whether its metadata log may be out of date.
+    /// Tells a stopped node whether its logs may be out of date.
     Mark {
-        /// The state of the log.
+        /// The state of the logs.
         state: LogState,
         /// The node's server.properties.
         #[arg(long, short, value_name = "FILE", required_unless_present = "from_env")]
@@ -91,7 +91,7 @@ enum StorageCommand {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum LogState {
-    /// It is from an earlier moment. The controller waits for a leader, or for all other voters.
+    /// They are from an earlier moment. A controller waits for a leader, or for all other voters.
     Restored,
     /// The controller votes at once. Later records that only absent voters have are lost.
     Current,

@@ -21,6 +21,7 @@ use super::{
     BrokerStatus, ClusterSettings, Metadata, MetadataCache, MetadataSettings, StartError,
     controller_client,
     controller_driver::{Driver, Member},
+    damaged_log::set_aside_if_damaged,
     format::{BootstrapSettings, InitialVoters},
     load::{Loaded, load_bootstrap, load_snapshot, log_voters},
     partition_config::metadata_partition_config,
@@ -46,10 +47,15 @@ pub(super) async fn join<I: Io>(
 ) -> Result<Metadata<I>, StartError> {
     let dir = settings.metadata_log_dir.join(METADATA_PARTITION_DIR);
     let directory_id = directory_id(&io, settings.metadata_log_dir.clone()).await?;
+    set_aside_if_damaged(&io, &settings, cluster, &storage, &dir).await?;
     format(&io, &settings, directory_id, &without_voters()).await?;
     let stored = read_quorum_state(&io, &dir).await?;
-    let stored = stored.as_ref().map(QuorumState::election);
-    let log = open_log(&storage, &settings, stored.map_or(0, |state| state.epoch)).await?;
+    let log = open_log(
+        &storage,
+        &settings,
+        stored.as_ref().map_or(0, |it| it.leader_epoch),
+    )
+    .await?;
     let controller = || settings.new_controller();
     let (controller, loaded) = load_snapshot(&io, dir.clone(), controller).await?;
     let bootstrap = load_bootstrap(&io, &settings.metadata_log_dir).await?;
@@ -172,7 +178,7 @@ async fn local_state<I: Io>(
     quorum: &QuorumSettings,
     (storage, log): (&Storage<I>, &PartitionHandle<I>),
     dir: &Path,
-    stored: Option<ElectionState>,
+    stored: Option<QuorumState>,
     voters: &Voters,
 ) -> Result<LocalState, StartError> {
     let (end, is_controller) = (
@@ -180,10 +186,15 @@ async fn local_state<I: Io>(
         cluster.roles.controller,
     );
     let committed = CommitPoint::read(io.disk(), dir).await;
-    let mut election = ElectionState::recover(stored, end, is_controller);
+    let former_voters = stored
+        .iter()
+        .filter(|_| voters.record().is_none() && !voters.keys().is_empty());
+    let former_voters: Vec<_> = former_voters.flat_map(QuorumState::voters).collect();
+    let mut election = ElectionState::recover(stored.map(|it| it.election()), end, is_controller);
     let start = Start {
         me: voters.canonical_key(quorum.me),
         voters: &voters.keys(),
+        former_voters: &former_voters,
         is_controller,
         is_local: quorum.endpoint.host == "localhost",
         bootstrap_servers: quorum.bootstrap.len(),
@@ -197,6 +208,7 @@ async fn local_state<I: Io>(
         .trust(quorum.timing)
         .map_err(|refusal| match refusal {
             Refusal::MetadataLost => StartError::MetadataLost(dir.to_owned()),
+            Refusal::VotersRemoved => StartError::VotersRemoved(former_voters.clone()),
             Refusal::WithoutRole => StartError::VoterWithoutRole,
         })?;
     if start.founds_alone()
@@ -219,7 +231,7 @@ async fn local_state<I: Io>(
             Trust::AfterListening(time) => time,
             Trust::Complete | Trust::Incomplete => Duration::ZERO,
         },
-        has_partitions: start.has_partitions,
+        knows_cluster: start.knows_cluster(),
         is_controller,
     })
 }
@@ -227,7 +239,7 @@ async fn local_state<I: Io>(
 fn log_wait(start: &Start<'_>, trust: Trust) {
     if start.has_lost_log() {
         tracing::warn!(
-            "this node has partitions but no metadata log; it waits for a leader whose log knows them"
+            "this node has lost its metadata log; it waits for a leader whose log knows its partitions"
         );
     } else if start.is_controller && start.voters.is_empty() {
         tracing::info!(

@@ -42,7 +42,9 @@ pub enum LoadError {
         source: io::Error,
     },
     /// The log exists but is offline. The cause was logged when opening it failed.
-    #[error("{0}: the metadata log cannot be opened")]
+    #[error(
+        "{0}: the metadata log cannot be opened. If it is damaged, replace that directory with a copy from another node"
+    )]
     Offline(PathBuf),
     /// A snapshot or the log cannot be decoded.
     #[error("{path}: {error}")]

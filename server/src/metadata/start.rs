@@ -96,6 +96,12 @@ pub enum StartError {
     /// A voter of a dynamic quorum lacks the controller role.
     #[error("{VOTER_WITHOUT_ROLE}")]
     VoterWithoutRole,
+    /// The configuration omits a majority of these former voters.
+    #[error(
+        "controller.quorum.voters omits most of the voters {0:?}, which could elect a second leader: \
+         correct it. If they are gone for good, run `ottla storage mark current --config FILE`"
+    )]
+    VotersRemoved(Vec<i32>),
     /// Another process responds as this voter, at this address.
     #[error("{}", crate::quorum::already_running(.0))]
     DuplicateVoter(String),

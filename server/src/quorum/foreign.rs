@@ -152,9 +152,9 @@ impl<I: Io> Quorum<I> {
         }
     }
 
-    /// Whether `request` would found a cluster, although this node has partitions of one.
+    /// Whether `request` would found a cluster, although this node was in one.
     pub(super) fn would_found_again(&self, request: &Request) -> bool {
-        self.shared.local.has_partitions && founds_cluster(request)
+        self.shared.local.knows_cluster && founds_cluster(request)
     }
 
     /// Handles BeginQuorumEpoch from a leader at `address`. No other node can be elected while a

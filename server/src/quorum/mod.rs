@@ -135,8 +135,8 @@ pub(crate) struct LocalState {
     pub(crate) committed: CommitPoint,
     /// The delay of the first election.
     pub(crate) listens_for: Duration,
-    /// Whether the log directories have partitions of a topic.
-    pub(crate) has_partitions: bool,
+    /// Whether the log directories show that the cluster is not new.
+    pub(crate) knows_cluster: bool,
     /// Whether `process.roles` includes the controller.
     pub(crate) is_controller: bool,
 }

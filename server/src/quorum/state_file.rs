@@ -97,10 +97,11 @@ impl QuorumState {
         }
     }
 
-    /// The same state, without the mark of an empty voter.
+    /// The same state, without the mark of an empty voter and the voters of the last run.
     pub(crate) fn with_complete_log(self) -> Self {
         Self {
             applied_offset: self.current_voters.is_some().then_some(0),
+            current_voters: self.current_voters.as_ref().map(|_| Vec::new()),
             ..self
         }
     }

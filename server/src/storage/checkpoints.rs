@@ -21,7 +21,7 @@ use super::{
     partition_dirs::METADATA_TOPIC,
 };
 
-const RECOVERY_POINT: &str = "recovery-point-offset-checkpoint";
+pub(super) const RECOVERY_POINT: &str = "recovery-point-offset-checkpoint";
 const LOG_START: &str = "log-start-offset-checkpoint";
 const HIGH_WATERMARK: &str = "replication-offset-checkpoint";
 const FIRST_DIRTY: &str = "cleaner-offset-checkpoint";

@@ -17,6 +17,7 @@ use ottla_core::{
     limits::PARTITION_REOPEN_DELAY_MAX,
     log::checkpoint::{self, MetaProperties},
     log::confirmed::ConfirmedOffsets,
+    log::seal::{self, SEAL_FILE},
     partition::TopicPartition,
     replica::CheckpointedState,
     time::Instant,
@@ -33,7 +34,7 @@ use super::{
 /// The file with the cluster id, node id and directory id.
 pub(crate) const META_PROPERTIES: &str = "meta.properties";
 pub(crate) const LOCK: &str = ".lock";
-const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
+pub(crate) const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 /// The file that formatting creates in the metadata directory.
 const BOOTSTRAP: &str = "bootstrap.checkpoint";
 
@@ -321,12 +322,48 @@ impl<I: Io> Directory<I> {
             path: marker,
             source,
         })?;
+        if is_shared && self.take_seal(io).await {
+            tracing::warn!(
+                path = %self.path.display(),
+                "ignored the clean shutdown marker, because files were restored or removed since"
+            );
+            (self.was_clean, self.clean_epoch) = (false, -1);
+        }
         Ok(())
+    }
+
+    /// Whether the seal is broken. Removes it, so that a backup of the running node has none.
+    async fn take_seal(&self, io: &I) -> bool {
+        let (disk, path) = (io.disk(), self.path.join(SEAL_FILE));
+        let Ok(file) = disk.read(&path).await else {
+            return false;
+        };
+        // One that stays is ignored, because the next marker has another epoch.
+        let _ = disk.remove_file(&path).await;
+        let points = disk
+            .read(&self.path.join(checkpoints::RECOVERY_POINT))
+            .await;
+        seal::is_broken(&file, self.clean_epoch, &points.unwrap_or_default())
     }
 
     /// Writes the marker that says that all files were synced and closed. `broker_epoch` is -1 if
     /// the node has none (KIP-966).
-    pub(super) async fn mark_clean(&self, io: &I, broker_epoch: i64) -> std::io::Result<()> {
+    pub(super) async fn mark_clean(
+        &self,
+        io: &I,
+        broker_epoch: i64,
+        is_shared: bool,
+    ) -> std::io::Result<()> {
+        if is_shared && broker_epoch >= 0 {
+            let points = io
+                .disk()
+                .read(&self.path.join(checkpoints::RECOVERY_POINT))
+                .await?;
+            let file = seal::format(broker_epoch, &points);
+            io.disk()
+                .replace(&self.path.join(SEAL_FILE), file.into())
+                .await?;
+        }
         let contents = checkpoint::format_clean_shutdown(broker_epoch);
         io.disk()
             .replace(&self.path.join(CLEAN_SHUTDOWN), contents)
@@ -344,7 +381,7 @@ async fn marked_epoch<D: Disk>(disk: &D, marker: &Path) -> i64 {
 }
 
 /// Removes a file. A missing file is not an error.
-pub(super) async fn remove_if_exists<I: Io>(io: &I, path: &Path) -> std::io::Result<()> {
+pub(crate) async fn remove_if_exists<I: Io>(io: &I, path: &Path) -> std::io::Result<()> {
     match io.disk().remove_file(path).await {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => Ok(()),

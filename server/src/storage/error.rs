@@ -35,8 +35,11 @@ pub enum OpenError {
     /// The directory is empty, but others of this node are not. Its disk may be missing, or it is
     /// new and the operator has not formatted it.
     #[error(
-        "{path} has no meta.properties, although {other} has been in use: \
-         is its disk mounted? (a new directory must be formatted first)"
+        "{path} has no meta.properties, although {}",
+        match path == other {
+            true => "it has been in use: put the file back, or run `ottla storage format`".to_owned(),
+            false => format!("{} has been in use: is its disk mounted? (a new directory must be formatted first)", other.display()),
+        }
     )]
     Missing {
         /// The empty log directory.

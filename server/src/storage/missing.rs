@@ -22,7 +22,7 @@ use ottla_core::{
 use ottla_io::Io;
 
 use super::{
-    Shared, Storage,
+    PartitionHandle, Shared, Storage,
     checkpoints::{CheckpointFiles, Checkpoints},
     hosted_partition::{HostedPartition, StoredTopicId},
     partition_dirs::METADATA_TOPIC,
@@ -141,6 +141,12 @@ impl<I: Io> Shared<I> {
         if is_listed && self.checkpoint(index, CheckpointFiles::All).await.is_err() {
             directory.anchor_advanced.notify_one();
         }
+    }
+}
+
+impl<I: Io> PartitionHandle<I> {
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.hosted.state().replica.is_damaged()
     }
 }
 

@@ -68,7 +68,9 @@ pub(crate) use self::{
     remote::{MarkTopic, Operation, PartitionTasks, Remote},
     verifications::{VerificationJob, Verifications},
 };
-pub(crate) use directory::{LOCK, META_PROPERTIES, format_directory};
+pub(crate) use directory::{
+    CLEAN_SHUTDOWN, LOCK, META_PROPERTIES, format_directory, remove_if_exists,
+};
 pub use error::{CreateError, MoveError, OpenError, ReadError};
 pub use handle::{PartitionHandle, ReadPlan};
 pub use moving::FutureReplica;
@@ -526,8 +528,13 @@ impl<I: Io> Storage<I> {
                 .await;
             let clean =
                 written.is_ok() && directory.is_recovered() && closed.iter().all(|clean| *clean);
+            let is_shared = self.shared.settings.is_shared;
             let marked = match written {
-                Ok(()) if clean => directory.mark_clean(&self.shared.io, broker_epoch).await,
+                Ok(()) if clean => {
+                    directory
+                        .mark_clean(&self.shared.io, broker_epoch, is_shared)
+                        .await
+                }
                 other => other,
             };
             if let Err(error) = marked {

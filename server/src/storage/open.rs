@@ -483,7 +483,10 @@ impl<I: Io> RecoveryJob<I> {
                 let should_retry = error.is_transient() && topic != StoredTopicId::Unreadable;
                 let (start, then) = match should_retry {
                     true => (Start::Unavailable, "will be retried"),
-                    false => (Start::Corrupt, "stays offline"),
+                    false => (
+                        Start::Corrupt,
+                        "stays offline. If another replica is intact, stop this node and move the directory away",
+                    ),
                 };
                 tracing::error!(
                     partition = %name, dir = %location.dir.display(), %error,

@@ -81,6 +81,7 @@ pub(super) async fn read_identity<I: Io>(io: &I, path: &Path) -> io::Result<Byte
 pub(super) async fn identity<I: Io>(location: &LogLocation<I>) -> StoredTopicId {
     let path = location.path(FileName::PartitionMetadata);
     let contents = match read_identity(&location.io, &path).await {
+        Ok(contents) if contents.is_empty() => return StoredTopicId::Missing,
         Ok(contents) => contents,
         Err(error) if error.kind() == ErrorKind::NotFound => return StoredTopicId::Missing,
         Err(_) => return StoredTopicId::Unreadable,

@@ -447,6 +447,29 @@ fn voter_stays_out_if_its_copy_started_while_it_was_down() {
 }
 
 #[test]
+fn static_voter_fetches_a_damaged_log_again_and_refuses_to_run_without_the_others() {
+    let hosts = Hosts::new();
+    (1..=3).for_each(|host| hosts.configure(host, BOTH, &[&hosts.static_voters(3)]));
+    let [mut first, _second, _third] = [1, 2, 3].map(|host| hosts.start(host));
+    (1..=3).for_each(|host| hosts.wait_until_healthy(host));
+    hosts.create("orders", 3);
+    let segment = hosts
+        .data(1)
+        .join(METADATA)
+        .join("00000000000000000000.log");
+    for length in [0, 1000] {
+        assert!(first.terminate().success());
+        fs::write(&segment, &hosts.log(1)[..length]).unwrap();
+        first = hosts.start(1);
+        hosts.wait_until_healthy(1);
+        assert!(first.errors().contains("the metadata log is damaged"));
+    }
+    first.kill();
+    hosts.configure(1, BOTH, &[&hosts.static_voters(1)]);
+    hosts.assert_refuses(1, "omits most of the voters [1, 2, 3]");
+}
+
+#[test]
 fn second_node_formatted_as_a_founder_refuses_beside_its_bootstrap_server() {
     let hosts = Hosts::new();
     for host in [1, 2] {

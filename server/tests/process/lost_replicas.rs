@@ -115,6 +115,7 @@ fn followers_keep_committed_records_that_a_cleanly_elected_leader_lacks() {
     for name in ["recovery-point", "replication"] {
         fs::remove_file(hosts.data(3).join(format!("{name}-offset-checkpoint"))).unwrap();
     }
+    fs::remove_file(hosts.path("data3/ottla-clean")).unwrap();
     let [third, _second] = [3, 2].map(|host| hosts.start(host));
     hosts.assert_health_reports("node 2 keeps committed records that the leader lacks: t-0");
     third.terminate();
@@ -148,4 +149,31 @@ fn consumer_skips_a_missing_segment_of_the_only_replica_only_after_the_loss_is_a
         "topic alter t --config unclean.leader.election.enable=true",
     );
     hosts.assert_records("one\nthree\n");
+}
+
+#[test]
+fn clean_shutdown_does_not_vouch_for_a_backup_that_was_copied_over_it() {
+    let hosts = Hosts::new();
+    let [_first, second, third] = hosts.trio("");
+    hosts.ask(1, "partition reassign t:0=3,2");
+    hosts.output("produce t", "one\n");
+    third.kill();
+    hosts.copy("data3", "backup");
+    let third = hosts.start(3);
+    hosts.wait_until_healthy(3);
+    hosts.output("produce t", "two\n");
+    second.kill();
+    assert!(third.terminate().success());
+    let paths = ["backup/.", "data3"].map(|name| hosts.path(name));
+    assert!(
+        std::process::Command::new("cp")
+            .arg("-a")
+            .args(paths)
+            .status()
+            .unwrap()
+            .success()
+    );
+    let [third, _second] = [3, 2].map(|host| hosts.start(host));
+    assert!(third.errors().contains("ignored the clean shutdown marker"));
+    hosts.assert_records("one\ntwo\n");
 }

@@ -9,6 +9,7 @@
 //! | one is about to report, or has just gone | no leader yet |
 //! | one has been away for long, and not all complete ones, at least two, have reported | no leader |
 //! | no complete one has reported, and as many as `min.insync.replicas` have no usable log | no leader |
+//! | one has a record of the last leader's epoch | logs that end before that epoch are passed over |
 //! | one has an uncommitted tail where others have deleted or tiered their records | it is passed over; no leader if it can have later committed ones |
 //! | the most complete log continues the last leader's | its replica |
 //! | it diverges from the last leader's, or from two that agree | the side that can have committed records; no leader if both can |
@@ -41,6 +42,8 @@ pub(super) struct Candidate<'a> {
     /// It had all committed records when the partition lost its leader.
     pub(super) was_complete: bool,
     pub(super) is_last_leader: bool,
+    /// Its last record is of the last leader's epoch, so no later leader has truncated it.
+    pub(super) has_last_epoch: bool,
     pub(super) is_electable: bool,
 }
 
@@ -85,8 +88,17 @@ pub(super) fn choose(candidates: &[Candidate<'_>], copies: usize) -> Option<i32>
     }
     let copies = copies.saturating_sub(unknown);
     let all = core::mem::take(&mut logs);
+    let current = all.iter().filter(|it| it.0.has_last_epoch);
+    let last_start = current
+        .filter_map(|it| it.1.epochs.last())
+        .map(|it| it.1)
+        .max();
     for it in &all {
-        logs.extend((!is_superseded(*it, &all, copies)?).then_some(*it));
+        let is_kept = match last_start {
+            Some(start) => it.0.has_last_epoch || it.1.start >= start && it.1.start == it.1.end,
+            None => !is_superseded(*it, &all, copies)?,
+        };
+        logs.extend(is_kept.then_some(*it));
     }
     let (winner, _) = confirm(compare(logs.clone(), copies)?, &logs, copies)?;
     winner.is_electable.then_some(winner.id)

@@ -120,9 +120,12 @@ impl Controller {
             let is_lost = target.is_lost(id);
             // Without ELR, the last leader stays in the ISR.
             let is_last_leader = partition.last_known_elr.contains(&id) || partition.is_in_sync(id);
+            let knowledge = self.knowledge(id, key, partition, is_lost);
+            let last_epoch = Some(partition.leader_epoch - 1);
             Candidate {
                 id,
-                knowledge: self.knowledge(id, key, partition, is_lost),
+                knowledge,
+                has_last_epoch: matches!(knowledge, Knowledge::Log(log) if log.last_epoch() == last_epoch),
                 was_complete: is_last_leader || complete.is_some_and(|it| it.contains(&id)),
                 is_last_leader,
                 is_electable: is_up(id) && !is_lost,

@@ -34,6 +34,7 @@ fn winner(knowledge: &[Knowledge<'_>], complete: i32, copies: usize) -> Option<i
         knowledge: *knowledge,
         was_complete: id < complete,
         is_last_leader: id == 0,
+        has_last_epoch: false,
         is_electable: true,
     };
     choose(
@@ -94,6 +95,7 @@ fn unclean_election_takes_a_log_with_a_gap_only_if_no_other_has_those_records() 
             knowledge: Knowledge::Log(log),
             was_complete: false,
             is_last_leader: false,
+            has_last_epoch: false,
             is_electable: true,
         });
         assert_eq!(choice::longest(candidates.iter()), Some(expected));
@@ -208,11 +210,12 @@ proptest! {
             knowledge: Knowledge::Log(&summaries[id]),
             was_complete: id == leader || remembers_isr && isr[id],
             is_last_leader: id == leader,
+            has_last_epoch: summaries[id].last_epoch() == Some(epoch),
             is_electable: true,
         });
         match choose(&candidates, min_isr) {
             Some(id) => prop_assert!(logs[id as usize].starts_with(&committed), "{id} of {candidates:?}"),
-            None => prop_assert_eq!(min_isr, 1),
+            None => prop_assert!(min_isr == 1 && (restored.is_some() || !candidates[leader].has_last_epoch)),
         }
     }
 }

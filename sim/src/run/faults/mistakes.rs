@@ -187,8 +187,8 @@ fn is_redundant(server: &Server, holders: MetadataHolders) -> bool {
 /// Whether a node is meant to recover from the loss of this path without an operator.
 fn is_removable(path: &str, may_lose_metadata: bool) -> bool {
     if path.contains(METADATA_PARTITION_DIR) {
-        let is_whole = path.ends_with(METADATA_PARTITION_DIR);
-        return may_lose_metadata && (is_whole || path.ends_with(QUORUM_STATE));
+        let ends = [METADATA_PARTITION_DIR, QUORUM_STATE, ".log"];
+        return may_lose_metadata && ends.iter().any(|end| path.ends_with(end));
     }
     !["meta.properties", "bootstrap.checkpoint", "journal"]
         .iter()
