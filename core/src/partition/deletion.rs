@@ -60,6 +60,13 @@ impl Partition {
             });
         let error = match usable {
             Err(error) => error,
+            // The former leader may have committed more, and deleted it.
+            Ok(())
+                if (before == -1 || before > high_watermark)
+                    && !self.replication.is_high_watermark_known() =>
+            {
+                QueryError::EndUnknown
+            }
             Ok(()) if !(0..=high_watermark).contains(&start) => QueryError::OffsetOutOfRange {
                 offset: start,
                 log_start: self.log.log_start(),

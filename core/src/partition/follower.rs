@@ -186,6 +186,11 @@ impl Partition {
                 }
                 self.on_leader_log_start(leader.log_start, out);
                 let records = up_to_epoch(&records, to.epoch);
+                // A new leader's high watermark may be below what it has compacted. It compacts
+                // nothing more there until the high watermark advances.
+                let has_passed = records.is_empty() || high_watermark > to.offset;
+                self.copy_epoch
+                    .take_if(|_| self.has_copied_committed && has_passed);
                 let has_diverged = self.ends_within(&records);
                 // After a reopen, a follower of a tiered topic gets its producer state.
                 let must_reopen = self.swap.is_some() || self.config.remote.is_readable();
@@ -205,8 +210,7 @@ impl Partition {
                     }
                     self.append_as_follower(now, &records, out);
                 }
-                self.copy_epoch
-                    .take_if(|_| self.log.log_end() >= high_watermark);
+                self.has_copied_committed |= self.log.log_end() >= high_watermark;
             }
             Found::Parted(end) => self.on_divergence(now, end, leader.log_start, out),
             Found::OutOfRange { .. } if leader.log_start > to.offset => {
@@ -254,7 +258,7 @@ impl Partition {
     /// tombstones ([`Replication::lowest_copy_offset`](crate::replication::Replication)).
     fn may_have_missed_tombstone(&mut self, fetch: &ReplicaFetch, records: &Bytes) -> bool {
         if fetch.offset <= fetch.log_start {
-            self.copy_epoch = Some(fetch.epoch);
+            (self.copy_epoch, self.has_copied_committed) = (Some(fetch.epoch), false);
         }
         self.replication.shares_log_start()
             && self.copy_epoch != Some(fetch.epoch)

@@ -329,6 +329,8 @@ pub struct Partition {
     fetch_state: FetchState,
     /// The leader epoch in which this follower is copying the log from its start.
     copy_epoch: Option<i32>,
+    /// Whether that copy has reached the leader's high watermark.
+    has_copied_committed: bool,
     /// The records that the log has lost, until they are fetched again or the loss is accepted.
     lost: Option<MissingRecords>,
     /// The last response of a leader would have truncated committed records.
@@ -384,6 +386,7 @@ impl Partition {
             retention_due: None,
             fetch_state: FetchState::NotFollowing,
             copy_epoch: None,
+            has_copied_committed: false,
             // Snapshots replace the start of the metadata log, and start-up rejects a gap.
             lost: log
                 .missing_records()

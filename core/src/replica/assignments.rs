@@ -124,7 +124,7 @@ pub struct Assignments {
     me: i32,
     state: State,
     /// The last assignment that the controller accepted for each replica. If the first one had no
-    /// response, its partition epoch is -1.
+    /// response, its partition epoch is `i32::MIN`.
     reported: BTreeMap<PartitionKey, Assignment>,
     /// The replicas that wait for the next inspection.
     dirty: BTreeSet<TopicPartition>,
@@ -395,7 +395,7 @@ impl Assignments {
         // The controller may have accepted it. The lost directory is then no sign of another disk.
         for change in changes {
             self.reported.entry(change.key).or_insert(Assignment {
-                partition_epoch: -1,
+                partition_epoch: i32::MIN,
                 ..change.assignment
             });
         }

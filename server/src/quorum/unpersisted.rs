@@ -103,10 +103,14 @@ async fn read_from_leader<I: Io>(connection: &mut LeaderConnection<I>) -> Option
     let leader = (*quorum.shared.verified.borrow()).filter(|_| !quorum.is_leader())?;
     let fetch = fetch_after(quorum.state().replayed, leader.id?, leader.epoch);
     let data = connection.fetch(NO_REPLICA, fetch, Duration::ZERO).await;
-    match classify(data.ok()??) {
-        FetchOutcome::Log(response) => read_on(connection, fetch, response).await,
-        _ => None,
-    }
+    let FetchOutcome::Log(response) = classify(data.ok()??) else {
+        return None;
+    };
+    let mut fetched = read_on(connection, fetch, response).await?;
+    // Above its high watermark the local log may still have a tail to truncate.
+    let stored = quorum.shared.log.offsets_if_open()?.high_watermark;
+    fetched.high_watermark = fetched.high_watermark.min(stored);
+    Some(fetched)
 }
 
 async fn read_on<I: Io>(

@@ -35,6 +35,7 @@ impl Recovery {
                 self.log_start = from;
             }
         }
+        self.doubt_first_epoch();
         self.phase = Phase::Inspect(Box::default());
         PhaseOutcome::Again
     }

@@ -4,7 +4,7 @@
 //! | --- | --- | --- |
 //! | `Summary` | a sealed segment with a summary | its transaction index, if it has one |
 //! | `Tail` | any other, and one whose last batch is needed | also the last index entries, and the log from their batches on |
-//! | `Whole` | a segment without a summary, in a log with transactions | also the rest of the log |
+//! | `Whole` | a segment without a summary, in a log with transactions; after a crash, one that starts before the leader epochs | also the rest of the log |
 //!
 //! A segment that fails a check is rebuilt.
 
@@ -324,6 +324,21 @@ impl Recovery {
                     return Next::Valid;
                 }
             }
+        }
+    }
+
+    /// The leader epochs are trimmed before the log start offset is checkpointed. A crash between
+    /// the two leaves records without an epoch.
+    pub(super) fn doubt_first_epoch(&mut self) {
+        let below = self
+            .segments
+            .partition_point(|it| it.segment.base <= self.log_start);
+        if let Some(first) = self.segments.get_mut(below.saturating_sub(1))
+            && !self.clean
+            && self.first_epoch_start > first.segment.base.max(self.log_start)
+        {
+            first.pending = Some(Depth::Whole);
+            self.drop_anchor();
         }
     }
 

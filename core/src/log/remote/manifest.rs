@@ -203,7 +203,9 @@ impl Manifest {
         };
         // The manifest cannot have the records of an epoch after that of its writer.
         let limit = start_after(local, self.leader_epoch).min(log.log_end());
-        let shared = log.log_start().max(self.log_start)..limit.min(self.end());
+        // An unknown epoch is no evidence of other records.
+        let known = local.entries().first().map_or(0, |it| it.start_offset);
+        let shared = log.log_start().max(self.log_start).max(known)..limit.min(self.end());
         let changes = local.entries().iter().chain(remote.entries());
         let changes = changes.map(|it| it.start_offset).chain([shared.start]);
         let differs = |at: &i64| local.epoch_for_offset(*at) != remote.epoch_for_offset(*at);

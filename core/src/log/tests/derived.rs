@@ -249,3 +249,18 @@ fn index_that_a_lookup_disproved_is_rebuilt_at_the_next_start() {
         .bytes_mut(&FileName::OffsetIndex(8).with_suffix(FileSuffix::Unfinished));
     assert_eq!(reopen(&mut fixture, 31, true).indexes_rebuilt, 1);
 }
+
+#[test]
+fn epochs_that_were_trimmed_before_a_crash_cover_the_whole_log_again() {
+    for start in [3, 12, 26, 31] {
+        let mut fixture = topic(0, 31);
+        let epochs = fixture.log.epochs().clone();
+        fixture
+            .log
+            .advance_log_start(start, 31, &mut fixture.pending)
+            .unwrap();
+        fixture.write();
+        let log = fixture.recover(31, 0, false).unwrap().log;
+        assert_eq!((log.log_start(), log.epochs()), (0, &epochs), "{start}");
+    }
+}

@@ -386,8 +386,8 @@ fn full_disk_that_fails_is_reported_again_as_not_intact() {
 #[test]
 fn empty_replica_leads_again_although_the_response_to_its_failure_was_lost() {
     let mut world = World::latest();
-    (world.replica.is_empty, world.replica.had_records) = (true, false);
     world.apply(Event::PeerFails);
+    world.replica.is_empty = true;
     world.apply(Event::SetFault(Some(Fault::Offline)));
     world.apply(Event::LoseResponse);
     (0..3).for_each(|_| world.apply(Event::Propagate));

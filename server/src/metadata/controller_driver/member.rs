@@ -152,10 +152,7 @@ impl<I: Io> Driver<I> {
             }
             committed = committed => match committed {
                 Ok(()) => self.catch_up(member).await?,
-                Err(_) => {
-                    member.quorum.on_log_unreadable();
-                    self.io.sleep(LOG_WAIT).await;
-                }
+                Err(_) => self.io.sleep(LOG_WAIT).await,
             },
             outcome = snapshot => self.snapshot_done(outcome).await?,
             () = timer => self.step(Input::Timer)?,

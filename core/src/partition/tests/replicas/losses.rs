@@ -46,3 +46,24 @@ fn follower_truncates_committed_records_only_after_an_unclean_election() {
         }
     }
 }
+
+#[test]
+fn copy_of_a_compacted_log_continues_above_a_stale_high_watermark() {
+    let mut replicas = Replicas::new(2);
+    let node = &mut replicas.nodes[1];
+    for (base, high_watermark, reopen) in [(5, 0, None), (10, 0, None), (20, 30, Some(0))] {
+        node.run_until_idle();
+        let mut batch = ottla_wire::records::BatchBuilder::new()
+            .base_offset(base)
+            .leader_epoch(0);
+        batch.push(0, Some(b"key"), None).unwrap();
+        let leader = LeaderLog {
+            log_start: 0,
+            high_watermark,
+            found: Found::Records(batch.build()),
+        };
+        let to = node.partition.pending_fetch().unwrap();
+        node.step(Input::LeaderAnswered { to, leader });
+        assert_eq!(node.reopen, reopen, "{base}");
+    }
+}

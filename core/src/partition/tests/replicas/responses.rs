@@ -140,3 +140,26 @@ fn leader_epoch_mismatch_returns_fenced_or_unknown_leader_epoch() {
     let ahead = QueryError::UnknownLeaderEpoch { current, got };
     assert_eq!(fetch(got), Err(ahead));
 }
+
+#[test]
+fn new_leader_does_not_delete_up_to_a_stale_high_watermark() {
+    let mut replicas = Replicas::new(2);
+    replicas.act(Action::Append(0, Acks::All));
+    replicas.nodes[0].run_until_idle();
+    replicas.serve(1);
+    replicas.deliver(0, false);
+    replicas.act(Action::Elect(1));
+    replicas.send_metadata(1);
+    let leader = &mut replicas.nodes[1];
+    for before in [-1, 1] {
+        let (from, mut out) = (leader.ticket(), Vec::new());
+        leader.partition.delete_records(from, before, &mut out);
+        assert!(matches!(
+            out[..],
+            [Output::Reply {
+                answer: Answer::RecordsDeleted(Err(QueryError::EndUnknown)),
+                ..
+            }]
+        ));
+    }
+}
