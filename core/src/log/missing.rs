@@ -217,3 +217,10 @@ impl Log {
         }
     }
 }
+
+#[cfg(test)]
+impl Log {
+    pub(crate) fn mark_missing(&mut self, from: i64, to: i64) {
+        self.gaps.push(Gap::new(from, to, false));
+    }
+}

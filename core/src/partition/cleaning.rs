@@ -53,10 +53,11 @@ impl Partition {
     /// The offset below which a pass may run, and the one below which it may remove tombstones.
     ///
     /// A record may supersede another only if it is committed, decided and synced (KAFKA-13194).
-    /// Before the topic's configuration is known, a broker's default policy must not apply.
+    /// Before the topic's configuration is known, a broker's default policy must not apply. A
+    /// missing segment may be put back, and then needs the later tombstones.
     fn cleaning_bounds(&self) -> Option<(i64, i64)> {
         let upto = self.offsets().last_stable.min(self.synced_end);
-        let is_ready = self.is_online() && self.retention_due.is_some();
+        let is_ready = self.is_online() && self.retention_due.is_some() && self.lost.is_none();
         is_ready.then(|| (upto, self.replication.lowest_copy_offset()))
     }
 

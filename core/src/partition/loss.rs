@@ -3,6 +3,7 @@
 //! | this replica | event | result |
 //! | --- | --- | --- |
 //! | has lost records | it is named leader | it does not lead, and is reported as offline |
+//! | has lost records | a consumer fetches them from this follower | it refers to the leader |
 //! | has lost records | an unclean election chooses it | it leads with what it has |
 //! | has lost records, but not its last ones | it is the only replica | it leads, because no offset is used twice; a fetch of the lost ones fails |
 //! | has lost records | a leader has them | it truncates to the first lost one, and fetches |
@@ -82,9 +83,10 @@ impl Partition {
             .log
             .holes()
             .any(|it| (it.from..it.to).contains(&offset));
-        match is_lost && query.isolation.needs_leader() && self.reports_holes() {
-            true => Err(QueryError::Corrupt { offset }),
-            false => Ok(()),
+        match is_lost && query.isolation.needs_leader() {
+            true if !self.replication.is_leader() => Err(self.not_leader()),
+            true if self.reports_holes() => Err(QueryError::Corrupt { offset }),
+            _ => Ok(()),
         }
     }
 

@@ -251,7 +251,7 @@ impl Partition {
         }
     }
 
-    fn not_leader(&self) -> QueryError {
+    pub(super) fn not_leader(&self) -> QueryError {
         QueryError::NotLeader {
             leader_epoch: self.replication.epoch(),
         }

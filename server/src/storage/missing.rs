@@ -150,6 +150,16 @@ impl<I: Io> PartitionHandle<I> {
     }
 }
 
+impl<I: Io> super::PartitionHandle<I> {
+    /// The first offset that this replica has lost, while it awaits those records from a leader.
+    #[doc(hidden)]
+    pub fn first_lost_offset(&self) -> Option<i64> {
+        let state = self.hosted.state();
+        let partition = state.partition().filter(|it| it.has_lost_records())?;
+        Some(partition.log().missing_records()?.from)
+    }
+}
+
 impl<I: Io> Storage<I> {
     /// The replicas whose directory is missing.
     pub(crate) fn missing_replicas(&self) -> Vec<TopicPartition> {

@@ -358,8 +358,11 @@ impl GroundTruth {
     fn check_logs(&mut self, id: i32, broker: &Broker<SimIo>) {
         self.check_local_tier(id, broker);
         let now = self.cluster.recorder.lock().last_at();
-        let disk = self.cluster.server(id).map(|server| server.node.disk());
-        if let Some(Err(detail)) = disk.map(|disk| self.models.on_step(broker, (id, disk), now)) {
+        let Some(server) = self.cluster.server(id) else {
+            return;
+        };
+        let (disk, moment) = (server.node.disk(), (now, server.was_mishandled));
+        if let Err(detail) = self.models.on_step(broker, (id, disk), moment) {
             self.cluster.report(wrong_compaction::NAME, id, detail);
         }
     }

@@ -248,7 +248,7 @@ impl Models {
         &mut self,
         broker: &Broker<SimIo>,
         (id, disk): (i32, &DiskDevice),
-        now: u64,
+        (now, was_mishandled): (u64, bool),
     ) -> Result<(), String> {
         for handle in broker.storage.iter() {
             let dir = self.dirs.get(&(handle.topic_id(), handle.name().partition));
@@ -257,6 +257,11 @@ impl Models {
             else {
                 continue;
             };
+            // The fault has removed these records. The replica is checked again once it has
+            // fetched them, or at once if it fails to notice.
+            if was_mishandled && handle.first_lost_offset().is_some() {
+                continue;
+            }
             model.start = model.start.max(handle.earliest_offset().unwrap_or(0));
             let state = (offsets.high_watermark, handle.size());
             if std::mem::replace(&mut model.replicas.entry(id).or_default().0, state) == state {

@@ -67,3 +67,24 @@ fn copy_of_a_compacted_log_continues_above_a_stale_high_watermark() {
         assert_eq!(node.reopen, reopen, "{base}");
     }
 }
+
+#[test]
+fn follower_with_a_missing_segment_refers_its_consumers_to_the_leader() {
+    let mut replicas = Replicas::new(2);
+    (0..3).for_each(|_| replicas.act(Action::Append(0, Acks::All)));
+    replicas.run_until_converged();
+    let follower = &mut replicas.nodes[1].partition;
+    follower.log.mark_missing(1, 2);
+    for offset in 0..3 {
+        let fetched = follower.fetch(&FetchQuery {
+            offset,
+            max_bytes: 1,
+            at_least_one: true,
+            isolation: Isolation::ReadUncommitted,
+            current_leader_epoch: None,
+            last_fetched_epoch: None,
+            anywhere: true,
+        });
+        assert_eq!(fetched.err(), (offset == 1).then(|| follower.not_leader()));
+    }
+}
