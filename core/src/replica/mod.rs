@@ -544,7 +544,11 @@ impl Replica {
     }
 
     fn on_open_failed(&mut self, now: Instant, failure: OpenFailure, out: &mut impl FnMut(Output)) {
-        let recovery_point = self.log_state().recovery_point;
+        let recovery_point = match self.partition().map(Partition::log) {
+            // Its recovery point is 0. A truncation to there would discard its producer state.
+            Some(log) if log.is_empty() => log.log_end(),
+            _ => self.log_state().recovery_point,
+        };
         let State::Reopening(reopen) = &mut self.state else {
             return;
         };

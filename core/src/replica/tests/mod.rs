@@ -183,6 +183,26 @@ fn checkpoint_is_lowered_again_if_a_truncation_ends_below_its_offset() {
 }
 
 #[test]
+fn failed_sync_in_a_reopen_does_not_discard_a_log_that_retention_has_emptied() {
+    let (config, now) = (PartitionConfig::default(), Now::default());
+    let log = crate::log::Log::create(config.log.clone(), 35, now.wall, 0, &mut Vec::new());
+    let start = Start::Recovered(Partition::open(1, log, config.clone(), 35));
+    let mut replica = Replica::new(start, config, CheckpointedState::default());
+    for input in [
+        Input::LogStartCheckpointed(35),
+        Input::Partition(partition::Input::SyncFailed),
+        Input::OpenFailed(OpenFailure::Sync(FlushPolicy::Synced)),
+        Input::BackOffEnded,
+    ] {
+        replica.step(now, input, &mut drop);
+    }
+    let Action::Open { log_state, .. } = replica.next_action(true) else {
+        panic!("the log is not reopened");
+    };
+    assert_eq!((log_state.log_start, log_state.cut_to), (35, Some(35)));
+}
+
+#[test]
 fn full_disk_is_a_fault_until_it_expires_or_the_log_grows() {
     let mut world = World::new(Assigned::Leader);
     world.apply(Event::Append);
