@@ -39,6 +39,7 @@ pub mod snapshot;
 pub mod summary;
 mod swap;
 mod truncation;
+mod unreplicated;
 
 use alloc::{
     collections::{BTreeSet, VecDeque},
@@ -62,6 +63,7 @@ pub use scan::Request;
 pub use segment::Segment;
 pub use swap::Swap;
 pub use truncation::{Truncation, TruncationStep};
+pub use unreplicated::UnreplicatedSearch;
 
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::log::*;

@@ -475,6 +475,11 @@ impl Producers {
         };
     }
 
+    /// Adds the completed transactions of `replayed`, an earlier state of the same log.
+    pub(super) fn take_unreplicated(&mut self, replayed: &mut Self) {
+        self.unreplicated.append(&mut replayed.unreplicated);
+    }
+
     /// Makes transactions that completed below `high_watermark` stable.
     pub fn on_high_watermark(&mut self, high_watermark: i64) {
         self.unreplicated

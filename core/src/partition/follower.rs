@@ -10,7 +10,7 @@
 //!
 //! If the leader has compacted records that the follower lacks, one of them may be a tombstone for
 //! a key that the follower has. The follower then discards its log and copies the leader's
-//! (`docs/adr/0021-compaction.md`).
+//! (`docs/adr/0021-compaction.md`). `rejoin.rs` has the other reasons to do so.
 
 use alloc::vec::Vec;
 
@@ -95,6 +95,7 @@ impl Partition {
 
     /// Starts or restarts the fetch loop.
     pub(super) fn start_following(&mut self, now: Now, out: &mut Vec<Output>) {
+        self.rejoin.on_new_leader();
         self.fetch_state = FetchState::AwaitingSync;
         if self.is_online() {
             self.maybe_sync(now, out);
@@ -134,7 +135,7 @@ impl Partition {
         let fetch = ReplicaFetch {
             leader,
             epoch: self.replication.epoch(),
-            offset,
+            offset: self.rejoin_offset().unwrap_or(offset),
             last_epoch: self.log.epochs().epoch_for_offset(offset - 1),
             log_start: self.log.log_start(),
             high_watermark: self.replication.high_watermark(),
@@ -173,6 +174,9 @@ impl Partition {
         if let Some(lost) = self.lost {
             return self.repair(now, lost, &leader, out);
         }
+        if !self.check_rejoin(to, &leader, out) {
+            return self.maybe_fetch(out);
+        }
         match leader.found {
             Found::Records(records) => {
                 let durable = self.durable_end();
@@ -199,9 +203,7 @@ impl Partition {
                     // election.
                     self.truncate_fully_and_start_at(leader.log_start, out);
                 } else if !has_diverged && self.may_have_missed_tombstone(to, &records) {
-                    tracing::debug!(offset = to.offset, "the leader has compacted past this log");
-                    marks::COMPACTED_LOG_COPIED_AGAIN.reach();
-                    self.truncate_fully_and_start_at(leader.log_start, out);
+                    self.copy_again(leader.log_start, out);
                 } else if !records.is_empty() {
                     if has_diverged {
                         let end = self.log.log_end();

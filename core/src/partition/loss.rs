@@ -24,6 +24,8 @@ pub struct LossConsent {
     pub(crate) unclean_epoch: Option<i32>,
     /// That election is the last one, and chose this replica.
     pub(crate) is_unclean_leader: bool,
+    /// The epoch of that election, while this replica is in neither the ISR nor the ELR.
+    pub(crate) out_of_sync_after: Option<i32>,
     pub(crate) is_only_replica: bool,
 }
 

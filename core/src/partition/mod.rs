@@ -24,6 +24,7 @@ mod isr;
 mod loss;
 pub(crate) mod probe;
 mod query;
+mod rejoin;
 mod remote;
 #[cfg(test)]
 mod tests;
@@ -331,6 +332,7 @@ pub struct Partition {
     copy_epoch: Option<i32>,
     /// Whether that copy has reached the leader's high watermark.
     has_copied_committed: bool,
+    rejoin: rejoin::Rejoin,
     /// The records that the log has lost, until they are fetched again or the loss is accepted.
     lost: Option<MissingRecords>,
     /// The last response of a leader would have truncated committed records.
@@ -387,6 +389,7 @@ impl Partition {
             fetch_state: FetchState::NotFollowing,
             copy_epoch: None,
             has_copied_committed: false,
+            rejoin: Default::default(),
             // Snapshots replace the start of the metadata log, and start-up rejects a gap.
             lost: log
                 .missing_records()

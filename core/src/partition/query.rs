@@ -90,8 +90,8 @@ impl Partition {
         let upto = self.end_at(&offsets, query.isolation);
         if query.isolation.needs_leader() {
             let reported = self.replication.reported_high_watermark();
-            if offsets.last_stable == offsets.high_watermark {
-                offsets.last_stable = reported;
+            if reported > offsets.high_watermark {
+                offsets.last_stable = self.log.last_stable_offset(reported);
             }
             offsets.high_watermark = reported;
             offsets.log_start = self.earliest_offset().unwrap_or(-1);

@@ -292,7 +292,11 @@ impl<I: Io> PartitionHandle<I> {
         }
     }
 
-    fn plan_again(&self, plan: &mut ReadPlan, old: &read::ReadPlan) -> Result<(), QueryError> {
+    pub(super) fn plan_again(
+        &self,
+        plan: &mut ReadPlan,
+        old: &read::ReadPlan,
+    ) -> Result<(), QueryError> {
         (plan.reopen_count, plan.generation) = self.file_versions();
         self.query(|machine| {
             machine.check_online()?;

@@ -15,6 +15,7 @@ mod cleaner;
 mod directory;
 mod driver;
 mod effect_executor;
+mod empty_batches;
 mod error;
 mod files;
 mod handle;

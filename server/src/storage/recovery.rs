@@ -183,6 +183,7 @@ pub(super) async fn open<I: Io>(
         seed: location.io.random_u64(),
     })
     .of_partition(owner, compacted_below)
+    .with_high_watermark(log_state.high_watermark)
     .before_truncation(log_state.cut_to);
     if location.is_in_cluster && !location.is_metadata {
         // A leader may have the records.
@@ -215,9 +216,25 @@ pub(super) async fn open<I: Io>(
         perform_all(location, &mut effects).await?;
     }
     log.restore_first_dirty(log_state.first_dirty);
+    find_unreplicated(location, &mut log, log_state.high_watermark).await?;
     let mut partition = Partition::open(node_id, log, config, log_state.high_watermark);
     partition.keep_retention_due(log_state.retention_due);
     Ok(partition)
+}
+
+/// Restores the completed transactions that still hold back the last stable offset.
+async fn find_unreplicated<I: Io>(
+    location: &LogLocation<I>,
+    log: &mut Log,
+    high_watermark: i64,
+) -> io::Result<()> {
+    if let Some(mut search) = log.find_unreplicated(high_watermark, location.io.now().wall) {
+        let mut read = None;
+        while let Some(request) = search.step(log, read.take()) {
+            read = Some(read_file(location, request).await?);
+        }
+    }
+    Ok(())
 }
 
 /// Truncates a log to end at `offset`.

@@ -8,6 +8,7 @@
 //! | a tombstone | until its delete horizon, which the pass that first maps it sets |
 //! | a transaction marker | until its delete horizon, which the pass that removes the transaction's last batch sets |
 //! | a batch that is in its producer's state | always, even if empty, so that duplicates are still detected |
+//! | the first batch of a leader epoch after epoch 0 | always, even if empty, so that a copy of the log has the same epochs |
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -49,6 +50,8 @@ pub(super) struct Filter {
     recent_batches: BTreeSet<i64>,
     /// The producers whose current epoch appears only in markers.
     marker_epochs: BTreeSet<(i64, i16)>,
+    /// The highest leader epoch of the batches copied so far.
+    leader_epoch: i32,
     next_horizon: Option<(Timestamp, i64)>,
     scratch: Vec<u8>,
 }
@@ -73,6 +76,7 @@ impl Filter {
             marker_epochs: without_batches
                 .map(|(id, it)| (id, it.producer_epoch))
                 .collect(),
+            leader_epoch: 0,
             next_horizon: None,
             scratch: Vec::new(),
         }
@@ -135,9 +139,24 @@ impl Filter {
         codecs: &dyn Codecs,
         output: &mut Output,
     ) -> Result<(), String> {
-        if header.attributes.is_control() {
-            return self.copy_control(header, bytes, codecs, output);
+        match header.attributes.is_control() {
+            true => self.copy_control(header, bytes, codecs, output)?,
+            false => self.copy_data(header, bytes, codecs, output)?,
         }
+        if header.partition_leader_epoch > self.leader_epoch {
+            self.leader_epoch = header.partition_leader_epoch;
+            output.keep_skipped();
+        }
+        Ok(())
+    }
+
+    fn copy_data(
+        &mut self,
+        header: &BatchHeader,
+        bytes: &Bytes,
+        codecs: &dyn Codecs,
+        output: &mut Output,
+    ) -> Result<(), String> {
         let mut is_kept = match header.base_offset >= self.map_end {
             true => {
                 output.push(header, bytes);
@@ -261,6 +280,25 @@ impl Filter {
         (is_dirty || header.delete_horizon().is_none()).then_some(self.horizon)
     }
 
+    /// Notes the delete horizon of a cleaned batch that still has a tombstone or marker.
+    pub(super) fn find_horizon(
+        &mut self,
+        header: &BatchHeader,
+        bytes: &[u8],
+        codecs: &dyn Codecs,
+    ) -> Result<(), String> {
+        if header.delete_horizon().is_some() {
+            let records = compact::decode(header, bytes, codecs, &mut self.scratch)?;
+            if records
+                .iter()
+                .any(|it| it.is_tombstone || header.attributes.is_control())
+            {
+                self.await_horizon(header);
+            }
+        }
+        Ok(())
+    }
+
     fn await_horizon(&mut self, written: &BatchHeader) {
         let horizon = written
             .delete_horizon()
@@ -274,6 +312,7 @@ impl Filter {
         Progress {
             first_dirty: end.min(self.map_end).max(self.first_dirty),
             next_horizon: self.next_horizon,
+            horizons_unknown_since: None,
         }
     }
 

@@ -100,6 +100,23 @@ impl Output {
         self.dropped = Some(header);
     }
 
+    /// If the last batch was skipped, appends an empty one with its offsets and leader epoch.
+    pub(super) fn keep_skipped(&mut self) {
+        if let Some(last) = self.dropped {
+            // It must not start a transaction, whose marker may be gone.
+            self.push_empty(BatchHeader {
+                attributes: last
+                    .attributes
+                    .with_transactional(false)
+                    .with_control(false),
+                producer_id: NO_PRODUCER_ID,
+                producer_epoch: NO_PRODUCER_EPOCH,
+                base_sequence: NO_SEQUENCE,
+                ..last
+            });
+        }
+    }
+
     fn on_appended(&mut self, header: &BatchHeader, len: usize) {
         if self.segment.size > 0 && self.config.is_segment_full(&self.segment, len as u64) {
             let batch = self.buffer.split_off(self.buffer.len() - len);
@@ -158,19 +175,7 @@ impl Output {
     /// The last batch stays, even if empty. Recovery learns from it which segments a `.swap` file
     /// replaces, and a follower needs it to reach the end of the log (KAFKA-17076).
     pub(super) fn finish(mut self, out: &mut Vec<CleanedWrite>) -> Vec<Segment> {
-        if let Some(last) = self.dropped {
-            // It must not start a transaction, whose marker may be gone.
-            self.push_empty(BatchHeader {
-                attributes: last
-                    .attributes
-                    .with_transactional(false)
-                    .with_control(false),
-                producer_id: NO_PRODUCER_ID,
-                producer_epoch: NO_PRODUCER_EPOCH,
-                base_sequence: NO_SEQUENCE,
-                ..last
-            });
-        }
+        self.keep_skipped();
         self.seal(i64::MAX);
         out.append(&mut self.writes);
         self.sealed

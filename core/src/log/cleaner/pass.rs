@@ -69,6 +69,7 @@ pub struct Uncleanable {
 /// | `Aborted` | the transaction indexes | `Map` |
 /// | `Map` | the dirty segments, until the key map is full | `Copy` |
 /// | `Copy` | all segments up to the end of the key map; a swap follows each group | done |
+/// | `Horizons`, instead of all others | the cleaned segments, for their delete horizons | done |
 #[derive(Debug)]
 pub struct Pass {
     now: Timestamp,
@@ -88,6 +89,7 @@ enum Phase {
     Aborted(Vec<AbortedPlan>),
     Map,
     Copy(Option<Box<Output>>),
+    Horizons,
 }
 
 /// The next item of the current source.
@@ -124,6 +126,13 @@ impl Pass {
         }
     }
 
+    /// Makes this a pass that changes no file, and finds the earliest delete horizon.
+    pub(super) fn only_find_horizons(&mut self) {
+        let first_dirty = self.result.progress.first_dirty;
+        self.sources.retain(|source| source.base < first_dirty);
+        (self.phase, self.at, self.filter.map_end) = (Phase::Horizons, 0, first_dirty);
+    }
+
     /// Continues with the bytes that the previous step requested.
     ///
     /// # Errors
@@ -142,6 +151,7 @@ impl Pass {
                 Phase::Aborted(_) => self.load_aborted(read.take())?,
                 Phase::Map => self.map(codecs)?,
                 Phase::Copy(_) => self.copy(codecs, out)?,
+                Phase::Horizons => Some(self.find_horizons(codecs)?),
             };
             if let Some(step) = step {
                 return Ok(step);
@@ -218,6 +228,22 @@ impl Pass {
             offset,
             reason: reason.to_string(),
         })
+    }
+
+    fn find_horizons(&mut self, codecs: &dyn Codecs) -> Result<PassStep, Uncleanable> {
+        while let Some(&source) = self.sources.get(self.at) {
+            match self.next(source)? {
+                Next::Read(request) => return Ok(PassStep::Read(request)),
+                Next::End => self.result.bytes_before += source.size,
+                Next::Batch(header, bytes) => self
+                    .filter
+                    .find_horizon(&header, &bytes, codecs)
+                    .map_err(at(&header))?,
+            }
+        }
+        self.result.bytes_after = self.result.bytes_before;
+        self.result.progress = self.filter.progress(self.end());
+        Ok(PassStep::Done(self.result))
     }
 
     fn map(&mut self, codecs: &dyn Codecs) -> Result<Option<PassStep>, Uncleanable> {

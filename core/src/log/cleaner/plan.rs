@@ -11,6 +11,10 @@ use crate::{
 /// The scale of a dirty ratio.
 const WHOLE: u32 = 1_000_000;
 
+/// How long after its opening a log is searched for delete horizons, unless `delete.retention.ms`
+/// is shorter. The start is over by then, and a busy log has had a pass that makes it unnecessary.
+const HORIZON_SEARCH_DELAY_MS: i64 = 600_000;
+
 /// A topic's compaction settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -44,6 +48,8 @@ pub struct Progress {
     pub first_dirty: i64,
     /// The earliest delete horizon that the last pass left, and the offset of its batch.
     pub next_horizon: Option<(Timestamp, i64)>,
+    /// When the log was opened, if no pass has read its cleaned segments since.
+    pub(super) horizons_unknown_since: Option<Timestamp>,
 }
 
 /// A sealed segment that a pass reads.
@@ -93,6 +99,22 @@ impl Log {
         if !self.config.compact {
             return None;
         }
+        self.copy_priority(now, upto, removable)
+            .or_else(|| self.is_horizon_search_due(now, upto).then_some(0))
+    }
+
+    /// No checkpoint has the delete horizons, so an idle log would keep its tombstones for ever.
+    fn is_horizon_search_due(&self, now: Timestamp, upto: i64) -> bool {
+        let delay = HORIZON_SEARCH_DELAY_MS.min(self.config.compaction.delete_retention_ms);
+        let since = self.cleaned.horizons_unknown_since;
+        since.is_some_and(|since| now.0.saturating_sub(since.0) >= delay)
+            && self
+                .cleanable(now, upto)
+                .any(|(_, end)| end >= self.cleaned.first_dirty)
+    }
+
+    /// How urgently the log needs a pass that removes records.
+    fn copy_priority(&self, now: Timestamp, upto: i64, removable: i64) -> Option<u32> {
         let (mut total, mut dirty, mut is_overdue) = (0, 0, false);
         for (segment, end) in self.cleanable(now, upto) {
             total += segment.size;
@@ -129,13 +151,19 @@ impl Log {
         let sources: Vec<_> = sources.collect();
         let filter = Filter::new(self, now, removable, settings.key_map_bytes());
         let aborted = self.plan_aborted(self.segments[0].base);
-        Pass::new(
+        let mut pass = Pass::new(
             self,
             now,
             (sources, aborted),
             filter,
             settings.chunk_bytes(),
-        )
+        );
+        if self.is_horizon_search_due(now, upto)
+            && self.copy_priority(now, upto, removable).is_none()
+        {
+            pass.only_find_horizons();
+        }
+        pass
     }
 
     /// What earlier passes have achieved.
@@ -151,6 +179,10 @@ impl Log {
         } else {
             0
         };
+        // Recovery sets the creation time of each segment to its own time.
+        let first = &self.segments[0];
+        self.cleaned.horizons_unknown_since =
+            (self.cleaned.first_dirty > first.base).then_some(first.created);
     }
 
     /// Records a completed pass, unless it was for an earlier opening of the log.

@@ -5,6 +5,8 @@
 //! resulting position, and [`trim`] returns the unmodified batches from the requested offset on.
 //! Corruption is reported with its position and never skipped.
 
+#[doc(hidden)]
+pub mod empty_batches;
 mod span;
 
 use alloc::vec::Vec;

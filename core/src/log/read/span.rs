@@ -1,8 +1,8 @@
 //! Finds the whole batches of a read from their headers alone, so that the driver can send the
 //! batches from the file without reading them.
 //!
-//! This handles only the common case. For anything else, damage included, the driver reads the
-//! bytes and [`trim`](super::trim) decides.
+//! This handles only the common case. For anything else, such as damage or an empty batch, the
+//! driver reads the bytes and [`trim`](super::trim) decides.
 
 use bytes::Bytes;
 use ottla_wire::records::MAGIC;
@@ -51,6 +51,7 @@ pub fn find_span(
         let (header, size) = header_at(&bytes).ok()?;
         let last = header.last_offset();
         let is_regular = batch::magic_of(&bytes) == MAGIC
+            && header.records_count != 0
             && header.base_offset >= min
             && size as u64 <= plan.end - here
             && (plan.from..plan.bound).contains(&last);

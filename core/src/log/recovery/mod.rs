@@ -213,6 +213,7 @@ pub struct Recovery {
     accepts_lost_tail: bool,
     /// The offset to which the log will be truncated.
     truncation: Option<i64>,
+    high_watermark: i64,
     /// Whether an anchor is still to be looked for.
     seeks_anchor: bool,
     /// Whether anything read so far shows that a transaction has ended in this log.
@@ -307,6 +308,7 @@ impl Recovery {
             recorded_gaps: Vec::new(),
             accepts_lost_tail: false,
             truncation: None,
+            high_watermark: -1,
             seeks_anchor: false,
             has_transactions: false,
             pending_read: None,
@@ -343,6 +345,16 @@ impl Recovery {
     #[must_use]
     pub fn before_truncation(self, truncation: Option<i64>) -> Self {
         Self { truncation, ..self }
+    }
+
+    /// Keeps the producer snapshot at which [`Log::find_unreplicated`] starts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_high_watermark(self, high_watermark: i64) -> Self {
+        Self {
+            high_watermark,
+            ..self
+        }
     }
 
     /// Continues with the bytes that the previous step requested.
@@ -600,10 +612,15 @@ fn read_whole_file(file: FileName, len: u64, max: u64) -> Result<Request, Recove
     }
 }
 
-/// The snapshots to delete: all except the newest and those at a segment's base offset (Kafka's
-/// `removeStraySnapshots`).
-fn stray_snapshots(snapshots: &BTreeSet<i64>, segments: &VecDeque<Segment>) -> Vec<i64> {
-    let newest = snapshots.last().copied();
+/// The snapshots to delete: all except the newest, the newest at or below `committed`, and those at
+/// a segment's base offset (Kafka's `removeStraySnapshots`).
+fn stray_snapshots(
+    snapshots: &BTreeSet<i64>,
+    segments: &VecDeque<Segment>,
+    committed: Option<i64>,
+) -> Vec<i64> {
+    let committed = committed.and_then(|offset| snapshots.range(..=offset).next_back());
+    let kept = [snapshots.last(), committed];
     let is_base = |offset| {
         segments
             .binary_search_by_key(&offset, Segment::base_offset)
@@ -612,6 +629,6 @@ fn stray_snapshots(snapshots: &BTreeSet<i64>, segments: &VecDeque<Segment>) -> V
     snapshots
         .iter()
         .copied()
-        .filter(|&offset| Some(offset) != newest && !is_base(offset))
+        .filter(|&offset| !kept.contains(&Some(&offset)) && !is_base(offset))
         .collect()
 }

@@ -1,6 +1,11 @@
 //! The main recovery pass: verifies, indexes and replays segments, then builds the log.
 
-use alloc::{boxed::Box, collections::VecDeque, string::ToString as _, vec::Vec};
+use alloc::{
+    boxed::Box,
+    collections::{BTreeSet, VecDeque},
+    string::ToString as _,
+    vec::Vec,
+};
 
 use bytes::Bytes;
 
@@ -17,6 +22,7 @@ use crate::{
         read::{Damage, Damaged},
         roll,
         scan::{Scan, Scanned},
+        unreplicated::has_markers,
     },
     marks,
     time::Timestamp,
@@ -456,6 +462,28 @@ impl Recovery {
         Ok(())
     }
 
+    /// Removes the producer snapshots that the log does not need, and returns the others.
+    fn prune_snapshots(
+        &self,
+        segments: &VecDeque<Segment>,
+        log_end: i64,
+        committed: Option<i64>,
+        out: &mut Vec<Effect>,
+    ) -> BTreeSet<i64> {
+        let mut snapshots = self.directory.snapshots();
+        let mut to_remove: Vec<i64> = snapshots.split_off(&(log_end + 1)).into_iter().collect();
+        to_remove.extend(stray_snapshots(&snapshots, segments, committed));
+        to_remove.extend(snapshots.range(..segments[0].base));
+        snapshots.retain(|offset| !to_remove.contains(offset));
+        if !to_remove.is_empty() {
+            let names = to_remove
+                .into_iter()
+                .map(|offset| FileName::ProducerSnapshot(offset).to_string());
+            out.push(Effect::Remove(names.collect()));
+        }
+        snapshots
+    }
+
     fn finish(&mut self, pass: Pass, out: &mut Vec<Effect>) -> Result<Recovered, RecoveryError> {
         let Pass {
             producers,
@@ -490,18 +518,8 @@ impl Recovery {
             log_end = log_start;
             producers = Producers::default();
         }
-        let mut snapshots = self.directory.snapshots();
-        let mut to_remove: Vec<i64> = snapshots.split_off(&(log_end + 1)).into_iter().collect();
-        to_remove.extend(stray_snapshots(&snapshots, &segments));
-        let first = segments.front().map_or(log_start, |first| first.base);
-        to_remove.extend(snapshots.range(..first));
-        snapshots.retain(|offset| !to_remove.contains(offset));
-        if !to_remove.is_empty() {
-            let names = to_remove
-                .into_iter()
-                .map(|offset| FileName::ProducerSnapshot(offset).to_string());
-            out.push(Effect::Remove(names.collect()));
-        }
+        let committed = has_markers(&producers, &segments).then_some(self.high_watermark);
+        let snapshots = self.prune_snapshots(&segments, log_end, committed, out);
         let mut epochs = core::mem::take(&mut self.epochs);
         let cut_epochs = epochs.truncate_from_end(log_end) | epochs.truncate_from_start(log_start);
         let sealed_bytes = segments.iter().rev().skip(1).map(Segment::size).sum();

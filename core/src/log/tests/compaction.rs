@@ -51,6 +51,7 @@ struct Table {
     sequences: BTreeMap<i64, i32>,
     /// Every record that was ever appended.
     history: Records,
+    epoch: i32,
 }
 
 fn decode(log: Bytes) -> Records {
@@ -117,6 +118,7 @@ impl Table {
             },
             sequences: BTreeMap::new(),
             history: Records::new(),
+            epoch: 0,
         }
     }
 
@@ -131,7 +133,7 @@ impl Table {
         let appended = log.append(
             *now,
             &batches.unwrap(),
-            Append::Leader { epoch: 0 },
+            Append::Leader { epoch: self.epoch },
             pending,
         );
         let base = appended.unwrap().base_offset;
@@ -359,7 +361,13 @@ impl Table {
         (0..end)
             .step_by(3)
             .for_each(|from| self.fixture.check_reads(from, 300));
-        // A new replica learns the producers from the log alone.
+        // A new replica learns the leader epochs and the producers from the log alone.
+        let epochs = self.fixture.log.epochs().entries().iter();
+        for entry in epochs.filter(|it| it.epoch > 0) {
+            let mut headers = self.fixture.model.iter().map(|it| header(it));
+            let first = headers.find(|it| it.partition_leader_epoch == entry.epoch);
+            assert_eq!(first.map(|it| it.base_offset), Some(entry.start_offset));
+        }
         let essentials = |producers| {
             view(producers)
                 .into_iter()
@@ -389,6 +397,7 @@ enum Action {
     Write(String, Option<i64>, usize),
     EndTransaction(i64, bool),
     Roll,
+    Elect,
     Wait(i64),
     Clean,
     Crash(usize, usize),
@@ -400,6 +409,7 @@ fn action() -> impl Strategy<Value = Action> {
         12 => ("[A-HA-Ha-h]{1,5}", producer, 0..CODECS.len()).prop_map(|(keys, producer, codec)| Action::Write(keys, producer, codec)),
         5 => (10..12_i64, any::<bool>()).prop_map(|(producer, commit)| Action::EndTransaction(producer, commit)),
         2 => Just(Action::Roll),
+        1 => Just(Action::Elect),
         2 => (0..2 * DELETE_RETENTION_MS).prop_map(Action::Wait),
         3 => Just(Action::Clean),
         2 => (0..40_usize, any::<usize>()).prop_map(|(effects, seed)| Action::Crash(effects, seed)),
@@ -421,6 +431,7 @@ proptest! {
                 Action::Write(keys, producer, codec) => table.write(keys, *producer, CODECS[*codec]),
                 Action::EndTransaction(producer, commit) => table.end_transaction(*producer, *commit),
                 Action::Roll => table.roll(),
+                Action::Elect => table.epoch += 1,
                 Action::Wait(millis) => table.fixture.now.0 += millis,
                 Action::Clean => _ = table.clean(),
                 Action::Crash(effects, seed) => table.crash_while_cleaning(*effects, *seed),
@@ -481,6 +492,25 @@ fn tombstone_stays_until_its_horizon_and_while_a_follower_needs_it() {
             Ok(codec)
         );
         assert!(!table.needs_cleaning());
+    }
+}
+
+#[test]
+fn idle_log_loses_its_tombstone_after_a_restart_and_is_otherwise_not_rewritten() {
+    let mut table = Table::new(|_| {});
+    table.put("ABa");
+    table.roll();
+    let first_dirty = table.clean().progress.first_dirty;
+    for has_tombstone in [true, false] {
+        table.fixture.log = table.fixture.recover(3, 0, false).unwrap().log;
+        table.fixture.log.restore_first_dirty(first_dirty);
+        assert!(!table.needs_cleaning());
+        table.fixture.now.0 += DELETE_RETENTION_MS;
+        assert!(table.needs_cleaning());
+        assert!(table.pass(i64::MAX, |_, _| false).unwrap().is_some());
+        assert_eq!(table.needs_cleaning(), has_tombstone);
+        table.clean();
+        assert_eq!(table.keys(), "B");
     }
 }
 

@@ -29,6 +29,7 @@ pub(super) struct Fixture {
     /// The reads of the last recovery.
     pub(super) reads: Vec<Request>,
     pub(super) accepts_lost_tail: bool,
+    pub(super) high_watermark: i64,
 }
 
 pub(super) fn small_config() -> LogConfig {
@@ -70,6 +71,7 @@ impl Fixture {
             gone: Vec::new(),
             reads: Vec::new(),
             accepts_lost_tail: false,
+            high_watermark: -1,
         }
     }
 
@@ -155,7 +157,8 @@ impl Fixture {
             clean,
             now: self.now,
             seed: 7,
-        });
+        })
+        .with_high_watermark(self.high_watermark);
         if self.accepts_lost_tail {
             recovery = recovery.accept_lost_tail();
         }

@@ -5,6 +5,7 @@ mod compaction;
 mod derived;
 mod disk;
 mod durability;
+mod empty_batches;
 mod fixture;
 mod follower;
 mod legacy_messages;
@@ -15,6 +16,7 @@ mod recovery;
 mod remote;
 mod retention;
 mod summaries;
+mod unreplicated;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 

@@ -243,6 +243,10 @@ impl<'a> Reconciler<'a> {
         config.consent.unclean_epoch = partition.unclean_epoch;
         config.consent.is_unclean_leader = partition.leader == self.node_id
             && partition.unclean_epoch == Some(partition.leader_epoch);
+        config.consent.out_of_sync_after = partition.unclean_epoch.filter(|_| {
+            !partition.is_in_sync(self.node_id)
+                && !partition.eligible_leader_replicas.contains(&self.node_id)
+        });
         config.consent.is_only_replica = self.is_standalone || partition.replicas.len() == 1;
         config
     }

@@ -19,6 +19,7 @@ use crate::{
     controller::leadership::Target, log::FileName, metadata::PartitionImage, time::Duration,
 };
 
+mod compacted;
 mod in_sync;
 mod losses;
 mod responses;

@@ -437,7 +437,7 @@ impl World {
         }
     }
 
-    fn open(&mut self, recovery_point: i64, cut_to: Option<i64>) {
+    pub(super) fn open(&mut self, recovery_point: i64, cut_to: Option<i64>) {
         self.checkpointed = self.checkpointed.min(cut_to.unwrap_or(i64::MAX));
         let log_start = self.partition.log().log_start();
         let listed = self.disk.files.iter().map(|(name, contents)| Listed {

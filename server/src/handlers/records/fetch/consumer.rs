@@ -20,6 +20,10 @@ use crate::{
 /// The first version in which consumers may fetch from followers (KIP-392).
 const ANY_REPLICA: i16 = 11;
 
+/// The version that kafka-go uses. After a response with only an empty batch it reads the partition
+/// again from offset 1.
+const WITHOUT_LONE_EMPTY_BATCH: i16 = 10;
+
 /// The delay of a consumer response that has storage errors and no records. The Java consumer would
 /// otherwise retry in a tight loop until the metadata has another leader.
 const STORAGE_ERROR_BACKOFF: Duration = Duration::from_millis(100);
@@ -28,6 +32,11 @@ pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>) -> FetchResponse {
     let (broker, limits) = (fetch.broker, fetch.limits());
     let mut fetches = fetch.topic_partitions(visibility(fetch));
     replica_selector::select(broker, fetch.context, fetch.request, &mut fetches);
+    if fetch.context.api_version == WITHOUT_LONE_EMPTY_BATCH {
+        for partition in &mut fetches {
+            Box::pin(partition.start_after_empty_batches()).await;
+        }
+    }
     let permit = read::wait_and_reserve(broker, &broker.response_memory, limits, &fetches).await;
     let files = Some(&fetch.context.connection.client.files);
     let (max_bytes, reading) = (limits.max_bytes, broker.io.now().monotonic);

@@ -20,7 +20,7 @@ use ottla_core::{
         Completion, DelayedFetch, FetchLimits, FetchStart, PartitionRequest, PartitionStatus,
         Wakeup,
     },
-    log::index::txn::AbortedTxn,
+    log::{index::txn::AbortedTxn, read::empty_batches},
     partition::{EpochEnd, Offsets},
 };
 use ottla_io::Io;
@@ -37,6 +37,9 @@ use crate::{
 /// The minimum time that a request waits for response memory, regardless of its `max_wait`.
 const MEMORY_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
+/// The size of a read that only looks for empty batches: one page.
+const EMPTY_BATCHES_READ_BYTES: usize = 4096;
+
 /// The fetch of one partition.
 pub(crate) struct PartitionFetch<I: Io> {
     pub(crate) partition: Result<PartitionHandle<I>, ErrorCode>,
@@ -45,6 +48,8 @@ pub(crate) struct PartitionFetch<I: Io> {
     /// The epoch of the fetcher's last record. The read checks it for divergence.
     pub(crate) last_epoch: Option<i32>,
     pub(crate) delivery: Delivery,
+    /// Whether the fetcher can handle a response that has only an empty batch.
+    accepts_empty_batch: bool,
 }
 
 /// Which records a fetcher may read, and from which replicas.
@@ -231,6 +236,23 @@ impl<I: Io> PartitionFetch<I> {
             visibility,
             last_epoch: known_epoch(requested.last_fetched_epoch),
             delivery: Delivery::Unthrottled,
+            accepts_empty_batch: true,
+        }
+    }
+
+    /// For a consumer that fails on a response with only an empty batch. If a compacted log ends
+    /// with such batches, the fetch waits for the records after them.
+    pub(crate) async fn start_after_empty_batches(&mut self) {
+        self.accepts_empty_batch = false;
+        // The read for the response reports any error.
+        if let Ok(partition) = &self.partition
+            && partition.config().log.compact
+            && let Ok(plan) = self.plan(EMPTY_BATCHES_READ_BYTES, false)
+            && let Ok(read) = partition.read_with_aborted(&plan).await
+            && let Ok((records, _)) = partition.pass_empty_batches(&plan, read).await
+            && let Some(end) = empty_batches::end_of(&records)
+        {
+            self.requested.fetch_offset = end;
         }
     }
 
@@ -320,7 +342,20 @@ impl<I: Io> PartitionFetch<I> {
                 {
                     (files.add(records), aborted)
                 } else {
-                    partition.read_with_aborted(&plan).await.map_err(code)?
+                    let mut read = partition.read_with_aborted(&plan).await.map_err(code)?;
+                    if matches!(
+                        self.visibility.isolation,
+                        Isolation::ReadUncommitted | Isolation::ReadCommitted
+                    ) {
+                        read = partition
+                            .pass_empty_batches(&plan, read)
+                            .await
+                            .map_err(code)?;
+                    }
+                    if !self.accepts_empty_batch && empty_batches::end_of(&read.0).is_some() {
+                        read = Default::default();
+                    }
+                    read
                 }
             }
             _ => (Bytes::new(), Vec::new()),

@@ -1,0 +1,99 @@
+//! A follower, against model leaders whose logs have gaps and whose epochs come from their batches.
+
+use super::*;
+use crate::log::epochs::{EpochEntry, LeaderEpochs};
+
+/// The leader epoch of each offset that has a batch.
+type Model = BTreeMap<i64, i32>;
+
+fn encode((&offset, &epoch): (&i64, &i32)) -> Bytes {
+    let mut batch = BatchBuilder::new().base_offset(offset).leader_epoch(epoch);
+    batch.push(0, Some(b"key"), None).unwrap();
+    batch.build()
+}
+
+fn stored(node: &World) -> Model {
+    let bytes = node.disk.batches(0, i64::MAX, usize::MAX);
+    let headers = crate::batch::Split::new(&bytes).map(|it| it.unwrap().1);
+    headers
+        .map(|it| (it.base_offset, it.partition_leader_epoch))
+        .collect()
+}
+
+/// Follows a leader until it would add the node to the ISR. Returns whether the log was ever empty.
+fn follow(node: &mut World, epoch: i32, log: &Model, committed: i64, unclean: Option<i32>) -> bool {
+    let end = log.last_key_value().map_or(0, |it| it.0 + 1);
+    let starts = log.iter().chain([(&end, &epoch)]);
+    let epochs = LeaderEpochs::new(starts.map(|(&start_offset, &epoch)| EpochEntry {
+        epoch,
+        start_offset,
+    }));
+    node.config.log.compact = true;
+    node.config.consent.unclean_epoch = unclean;
+    node.config.consent.out_of_sync_after = unclean;
+    node.step(Input::Configure(Box::new(node.config.clone())));
+    node.role = AssignedRole::Follow { epoch, leader: 0 };
+    node.step(Input::Follow { epoch, leader: 0 });
+    let mut was_empty = false;
+    for _ in 0..100 {
+        node.run_until_idle();
+        if node.reopen.is_some() {
+            node.open(0, node.reopen);
+        }
+        let to = node.partition.pending_fetch().unwrap();
+        was_empty |= node.partition.log().is_empty();
+        let found = match to.last_epoch.and_then(|it| epochs.end_offset_for(it, end)) {
+            Some(it) if Some(it.epoch) < to.last_epoch || it.end_offset < to.offset => {
+                Found::Parted(EpochEnd {
+                    leader_epoch: it.epoch,
+                    end_offset: it.end_offset,
+                })
+            }
+            _ if to.offset == end => return was_empty,
+            _ => Found::Records(log.range(to.offset..).take(2).flat_map(encode).collect()),
+        };
+        let leader = LeaderLog {
+            log_start: 0,
+            high_watermark: committed.min(end),
+            found,
+        };
+        node.step(Input::LeaderAnswered { to, leader });
+    }
+    panic!("the follower does not catch up");
+}
+
+/// A log that changes from epoch 0 to epoch 1 at `change`. Bit N of `removed` removes offset N.
+fn model(end: i64, change: i64, removed: u16) -> Model {
+    let kept = (0..end).filter(|offset| removed >> offset & 1 == 0 || offset + 1 == end);
+    kept.map(|offset| (offset, i32::from(offset >= change)))
+        .collect()
+}
+
+proptest! {
+    #[test]
+    fn follower_drops_uncommitted_records_although_the_start_of_an_epoch_is_compacted(
+        (shared, uncommitted, later) in (1..5_i64, 0..5_i64, 1..6_i64),
+        removed in prop_oneof![1 => Just(0), 5 => any::<u16>()],
+    ) {
+        let mut node = Replicas::node(1, 1, 1);
+        follow(&mut node, 0, &model(shared + uncommitted, i64::MAX, 0), shared, None);
+        let leader = model(shared + later, shared, removed);
+        let was_empty = follow(&mut node, 2, &leader, i64::MAX, None);
+        prop_assert!(stored(&node).range(shared..).eq(leader.range(shared..)));
+        prop_assert!(!was_empty || removed >> (shared - 1) != 0, "it may be in the ISR");
+    }
+
+    #[test]
+    fn follower_has_exactly_the_log_of_an_unclean_leader_before_it_can_join_the_isr(
+        (own_end, elected_at, later) in (1..8_i64, 0..8_i64, 0..3_i64),
+        (own_removed, removed) in any::<(u16, u16)>(),
+    ) {
+        let mut node = Replicas::node(1, 1, 1);
+        follow(&mut node, 0, &model(own_end, i64::MAX, own_removed), i64::MAX, None);
+        let leader = model(elected_at + later, elected_at, removed);
+        follow(&mut node, 1, &leader, i64::MAX, Some(1));
+        prop_assert_eq!(&stored(&node), &leader);
+        let is_copied_twice = follow(&mut node, 2, &leader, i64::MAX, Some(1));
+        prop_assert!(!is_copied_twice || leader.is_empty());
+    }
+}
