@@ -35,9 +35,9 @@ use crate::{
 use clocks::Clocks;
 
 const USAGE: &str = "usage: cargo xtask interop [--against ADDRESS | --install] [--full | SUITE...]
-suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, procedures, rebalance, takeover, security, authorization, secure-takeover, compaction, transactions, groups, group-errors, monitoring, console, dev-examples, dev-faults, kills, power-loss, picture, loader, hadoop, lake, tiered";
+suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, procedures, rebalance, takeover, security, authorization, secure-takeover, compaction, compacted-readers, transactions, groups, group-errors, monitoring, console, dev-examples, dev-faults, kills, power-loss, picture, loader, hadoop, lake, tiered";
 
-const SUITES: [&str; 32] = [
+const SUITES: [&str; 33] = [
     "python",
     "franz",
     "sarama",
@@ -58,6 +58,7 @@ const SUITES: [&str; 32] = [
     AUTHORIZATION,
     SECURE_TAKEOVER,
     COMPACTION,
+    COMPACTED_READERS,
     TRANSACTIONS,
     GROUPS,
     GROUP_ERRORS,
@@ -135,6 +136,8 @@ const AUTHORIZATION: &str = "authorization";
 const SECURE_TAKEOVER: &str = "secure-takeover";
 /// Compacts the same input on Ottla and on Apache Kafka, and restores a Kafka Streams store.
 const COMPACTION: &str = "compaction";
+/// Reads compacted topics with kafka-go, Sarama, KafkaJS and kafka-python.
+const COMPACTED_READERS: &str = "compacted-readers";
 /// Kills exactly-once applications inside transactions, and exchanges transactions with Kafka.
 const TRANSACTIONS: &str = "transactions";
 /// Runs consumer, share and streams groups, and moves live ones between Kafka and Ottla.
@@ -152,7 +155,8 @@ const DEV_FAULTS: &str = "dev-faults";
 /// Tiers a topic of three nodes to SeaweedFS, and replaces a node. It needs `micromamba`.
 const TIERED: &str = "tiered";
 /// The suites that start their own nodes. They take the binary and a directory.
-const WITH_OWN_NODES: [&str; 18] = [
+const WITH_OWN_NODES: [&str; 19] = [
+    COMPACTED_READERS,
     TIERED,
     DEV_EXAMPLES,
     DEV_FAULTS,
@@ -172,10 +176,21 @@ const WITH_OWN_NODES: [&str; 18] = [
     AUTHORIZATION,
     SECURE_TAKEOVER,
 ];
+/// The suites that need the Go programs.
+const WITH_GO: [&str; 7] = [
+    "franz",
+    "sarama",
+    SECURITY,
+    TRANSACTIONS,
+    GROUPS,
+    DEV_FAULTS,
+    COMPACTED_READERS,
+];
 const GO_PROGRAMS: &str =
-    "./franz ./sarama ./secured ./copier ./commits ./member ./groups ./writer";
+    "./franz ./sarama ./secured ./copier ./commits ./member ./groups ./writer ./reader";
 /// The suites that need Python packages.
-const WITH_PACKAGES: [&str; 17] = [
+const WITH_PACKAGES: [&str; 18] = [
+    COMPACTED_READERS,
     TIERED,
     LAKE,
     DEV_EXAMPLES,
@@ -504,7 +519,7 @@ impl InteropPaths {
             }
             // pip skips packages that are already installed.
             let mut pip = Command::new(venv.join("bin/pip"));
-            pip.args(["install", "-q", "confluent-kafka", "pytest"]);
+            pip.args(["install", "-q", "confluent-kafka", "kafka-python", "pytest"]);
             if includes(HADOOP) {
                 pip.args([
                     "pyarrow",
@@ -526,17 +541,7 @@ impl InteropPaths {
                 }
             }
         }
-        if [
-            "franz",
-            "sarama",
-            SECURITY,
-            TRANSACTIONS,
-            GROUPS,
-            DEV_FAULTS,
-        ]
-        .into_iter()
-        .any(includes)
-        {
+        if WITH_GO.into_iter().any(includes) {
             let go = self.sources.join("go");
             run(Command::new("go")
                 .current_dir(go)
@@ -544,7 +549,7 @@ impl InteropPaths {
                 .arg(&self.installed)
                 .args(GO_PROGRAMS.split(' ')))?;
         }
-        if includes("js") || includes(QUICKSTART) {
+        if includes("js") || includes(COMPACTED_READERS) || includes(QUICKSTART) {
             let js = self.sources.join("js");
             run(Command::new("npm").current_dir(js).args([
                 "ci",

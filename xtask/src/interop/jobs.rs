@@ -10,10 +10,10 @@ use std::{
 };
 
 use super::{
-    AUTHORIZATION, CLUSTER, COMPACTION, CONFIGS, CONSOLE, DEV_EXAMPLES, DEV_FAULTS, GROUP_ERRORS,
-    GROUPS, HADOOP, InteropPaths, KAFKA_DIR, KILLS, LAKE, LOADER, MONITORING, PICTURE, POWER_LOSS,
-    SECURE_TAKEOVER, SECURITY, TAKEOVER, TIERED, TRANSACTIONS, Tally, WIRE, WITH_OWN_NODES, kills,
-    loader,
+    AUTHORIZATION, CLUSTER, COMPACTED_READERS, COMPACTION, CONFIGS, CONSOLE, DEV_EXAMPLES,
+    DEV_FAULTS, GROUP_ERRORS, GROUPS, HADOOP, InteropPaths, KAFKA_DIR, KILLS, LAKE, LOADER,
+    MONITORING, PICTURE, POWER_LOSS, SECURE_TAKEOVER, SECURITY, TAKEOVER, TIERED, TRANSACTIONS,
+    Tally, WIRE, WITH_OWN_NODES, kills, loader,
 };
 use crate::{
     broker::Broker,
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Suites that do not share a broker with others, in start order: the longest first.
-const ISOLATED: [&str; 21] = [
+const ISOLATED: [&str; 22] = [
     HADOOP,
     LAKE,
     GROUPS,
@@ -43,6 +43,7 @@ const ISOLATED: [&str; 21] = [
     CONSOLE,
     CONFIGS,
     AUTHORIZATION,
+    COMPACTED_READERS,
 ];
 
 /// Groups the suites that need a broker into jobs. The suites of one job run sequentially.

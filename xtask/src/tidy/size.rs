@@ -8,7 +8,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 
 /// A ratchet: how many functions outside tests are longer than [`FUNCTION_LINES_MAX`]. Lower it
 /// when you split one; never raise it.
-const LONG_FUNCTIONS: usize = 40;
+const LONG_FUNCTIONS: usize = 39;
 
 pub(super) fn check(files: &[File], findings: &mut Vec<Finding>) {
     let mut long = Vec::new();
