@@ -102,6 +102,8 @@ fn every_kind_of_key_store_authenticates_both_sides() {
         (encrypted("ec-aes"), "CN=ec"),
         (encrypted("ec-pbes2-3des"), "CN=ec"),
         (encrypted("ec-3des"), "CN=ec"),
+        (encrypted("ec-des"), "CN=ec"),
+        (store("keytool.jceks"), "CN=ec"),
         (encrypted("ec-rc4"), "CN=ec"),
         (
             "key.location=ec.key certificate.location=ec.pem".to_owned(),
@@ -146,7 +148,7 @@ fn self_signed_certificate_is_accepted_if_the_trust_store_has_it() {
 }
 
 #[test]
-fn only_an_unconstrained_intermediate_authority_can_issue_a_version_1_certificate() {
+fn version_1_certificate_needs_an_authority_that_allows_its_name() {
     let server = format!("{SERVER} {TRUST} client.auth=required");
     let is_admitted =
         |identity| handshake(&server, &format!("{TRUST} {identity}"), "localhost").is_ok();
@@ -241,5 +243,72 @@ fn truncated_store_is_an_error() {
             );
             assert!(load_error(properties).is_some(), "{name}: {len} bytes");
         }
+    }
+}
+
+fn company(name: &str) -> String {
+    format!(
+        "keystore.location=company/{name}.pem truststore.location=company/root.pem client.auth=required endpoint.identification.algorithm="
+    )
+}
+
+#[test]
+fn company_certificate_authenticates_both_sides_unless_its_signature_is_altered() {
+    use base64::prelude::{BASE64_STANDARD, Engine as _};
+    let forged = tempfile::NamedTempFile::new().unwrap();
+    for name in "inside policy rollover long-salt sha512 sha224 p521 pss".split(' ') {
+        let both = company(name);
+        assert_eq!(
+            handshake(&both, &both, "localhost"),
+            Ok(Some(format!("CN={name},O=Acme")))
+        );
+        let text = String::from_utf8(read(&format!("company/{name}.pem"))).unwrap();
+        let leaf = text.split("-----").nth(6).unwrap();
+        let mut der = BASE64_STANDARD.decode(leaf.replace('\n', "")).unwrap();
+        *der.last_mut().unwrap() ^= 1;
+        fs::write(&forged, text.replace(leaf, &BASE64_STANDARD.encode(der))).unwrap();
+        let client = format!("{both} keystore.location={}", forged.path().display());
+        let error = handshake(&company("inside"), &client, "localhost").unwrap_err();
+        assert!(error.contains("not signed by a CA"), "{name}: {error}");
+    }
+}
+
+#[test]
+fn certificate_outside_its_restrictions_is_rejected_with_the_cause() {
+    for (name, cause) in [
+        ("outside", "nameConstraints"),
+        ("no-policy", "policyConstraints"),
+        ("below-printer", "may not sign"),
+        ("for-servers", "another purpose"),
+        ("for-encryption", "another purpose"),
+        ("for-mail", "another purpose"),
+        ("critical", "unknown critical"),
+        ("sha1", "SHA-1"),
+    ] {
+        let (good, bad) = (company("inside"), company(name));
+        let error = handshake(&good, &bad, "localhost").unwrap_err();
+        assert!(error.contains(cause), "{name}: {error}");
+        let serves = handshake(&bad, &good, "localhost").is_ok();
+        assert_eq!(serves, name == "for-servers", "{name}");
+    }
+}
+
+#[test]
+fn client_with_two_keys_presents_the_one_whose_authority_the_server_names() {
+    let store = tempfile::NamedTempFile::new().unwrap();
+    fs::write(
+        &store,
+        ["company/inside.pem", "ec.key", "ec.pem"]
+            .map(read)
+            .concat(),
+    )
+    .unwrap();
+    let client = format!("{TRUST} keystore.location={}", store.path().display());
+    for (trust, subject) in [("ca", "CN=ec"), ("company/root", "CN=inside,O=Acme")] {
+        let server = format!("{SERVER} truststore.location={trust}.pem client.auth=required");
+        assert_eq!(
+            handshake(&server, &client, "localhost"),
+            Ok(Some(subject.to_owned()))
+        );
     }
 }

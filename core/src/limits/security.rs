@@ -26,6 +26,14 @@ pub(crate) const REGEX_BYTES_MAX: usize = 1 << 20;
 /// 200 KiB.
 pub const CREDENTIAL_FILE_BYTES_MAX: usize = 16 << 20;
 
+/// The certificates of a peer that are considered; Java accepts no longer chain.
+#[doc(hidden)]
+pub const PRESENTED_CERTIFICATES_MAX: usize = 10;
+
+/// The signatures that one search for a certification path checks. Certificates with equal names
+/// could otherwise be tried in every order.
+pub(crate) const PATH_SIGNATURES_MAX: usize = 64;
+
 /// The rounds of a key store's password hash; Java's limit.
 pub const KEYSTORE_ITERATIONS_MAX: u32 = 5_000_000;
 

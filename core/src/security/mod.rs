@@ -3,6 +3,7 @@
 //! | module | decides |
 //! | --- | --- |
 //! | [`sasl`] | whether a connection is authenticated, and as which principal |
+//! | `certificates` | whether a peer's certificate is trusted |
 //! | [`PrincipalRules`], [`KerberosRules`] | the principal of a certificate or a Kerberos name |
 //! | [`Authorizer`] | whether a principal may perform an operation on a resource |
 //!
@@ -11,6 +12,8 @@
 
 pub mod acl;
 mod authorizer;
+#[doc(hidden)]
+pub mod certificates;
 pub mod jaas;
 pub(crate) mod java_regex;
 mod kerberos_rules;

@@ -1,7 +1,7 @@
-//! A tree view of ASN.1 values, on yasna's BER reader. Every accessor returns `None` for a value of
-//! another shape.
+//! A tree view of the ASN.1 values in key stores, on yasna's BER reader. Every accessor returns
+//! `None` for a value of another shape.
 
-use yasna::{Tag, TagClass, parse_ber};
+use yasna::{Tag, parse_ber};
 
 /// One encoded value, with its tag and length.
 #[derive(Clone, PartialEq, Eq)]
@@ -14,18 +14,6 @@ impl Node {
                 .ok()?
                 .tag(),
         )
-    }
-
-    /// The number of a tag such as `[3]`.
-    pub(super) fn context_tag(&self) -> Option<u64> {
-        let tag = self.tag()?;
-        (tag.tag_class == TagClass::ContextSpecific).then_some(tag.tag_number)
-    }
-
-    /// The bytes after the tag and the length.
-    pub(super) fn contents(&self) -> Option<Vec<u8>> {
-        let value = parse_ber(&self.0, |reader| reader.read_tagged_der()).ok()?;
-        Some(value.value().to_vec())
     }
 
     /// The values in a sequence, a set or an explicit tag.
@@ -51,12 +39,6 @@ impl Node {
         octets.ok()
     }
 
-    /// A bit string of whole bytes.
-    pub(super) fn bits(&self) -> Option<Vec<u8>> {
-        let (bytes, _) = parse_ber(&self.0, |reader| reader.read_bitvec_bytes()).ok()?;
-        Some(bytes)
-    }
-
     /// An object identifier in dotted form.
     pub(super) fn oid(&self) -> Option<String> {
         Some(
@@ -68,9 +50,5 @@ impl Node {
 
     pub(super) fn integer(&self) -> Option<u32> {
         parse_ber(&self.0, |reader| reader.read_u32()).ok()
-    }
-
-    pub(super) fn boolean(&self) -> Option<bool> {
-        parse_ber(&self.0, |reader| reader.read_bool()).ok()
     }
 }

@@ -1,235 +1,211 @@
-//! The fields of an X.509 certificate (RFC 5280) that rustls does not expose.
+//! Turns what x509-parser reads into the claims on which core decides.
 
-use std::{fmt::Write as _, ops::RangeInclusive};
+use ottla_core::security::certificates::{Claims, Name, Purpose, Signed};
+use x509_parser::{
+    asn1_rs::{Any, FromDer as _},
+    certificate::X509Certificate,
+    extensions::{GeneralName, GeneralSubtree, ParsedExtension as Extension, X509Extension},
+    oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME,
+    x509::{X509Name, X509Version},
+};
 
-use super::asn1::Node;
+use super::{
+    names,
+    signature::{Algorithm, PublicKey},
+};
 
-const COMMON_NAME: &str = "2.5.4.3";
-const ALTERNATIVE_NAMES: &str = "2.5.29.17";
-const NAME_CONSTRAINTS: &str = "2.5.29.30";
-const BASIC_CONSTRAINTS: &str = "2.5.29.19";
-
-/// The tag of a DNS name among the alternative names.
-const DNS_NAME: u64 = 2;
-
-/// The attributes that RFC 2253 writes by name.
-const KEYWORDS: [(&str, &str); 9] = [
-    (COMMON_NAME, "CN"),
-    ("2.5.4.6", "C"),
-    ("2.5.4.7", "L"),
-    ("2.5.4.8", "ST"),
-    ("2.5.4.9", "STREET"),
-    ("2.5.4.10", "O"),
-    ("2.5.4.11", "OU"),
-    ("0.9.2342.19200300.100.1.1", "UID"),
-    ("0.9.2342.19200300.100.1.25", "DC"),
+/// The extensions that must be readable even if they are not critical: the three of usage, the
+/// alternative names, and the four of constraints.
+const RESTRICTIONS: [&str; 8] = [
+    "2.5.29.15",
+    "2.5.29.37",
+    "2.16.840.1.113730.1.1",
+    "2.5.29.17",
+    "2.5.29.19",
+    "2.5.29.30",
+    "2.5.29.36",
+    "2.5.29.54",
 ];
 
 #[derive(Clone)]
 pub(super) struct Certificate {
     pub(super) der: Vec<u8>,
-    /// The part that the issuer has signed.
-    pub(super) signed: Vec<u8>,
-    /// The contents of the signature's algorithm identifier.
-    pub(super) signature_algorithm: Vec<u8>,
-    pub(super) signature: Vec<u8>,
-    pub(super) is_version_1: bool,
-    pub(super) is_authority: bool,
-    pub(super) has_name_constraints: bool,
-    /// In seconds since the Unix epoch.
-    pub(super) validity: RangeInclusive<i64>,
-    /// In the form of Java's `X500Principal.getName`, as is the issuer.
+    pub(super) claims: Claims,
+    /// In RFC 2253 form.
     pub(super) subject: String,
-    pub(super) issuer: String,
-    /// The encoded `SubjectPublicKeyInfo`.
-    pub(super) key_info: Vec<u8>,
-    /// The contents of the public key's algorithm identifier.
-    pub(super) key_algorithm: Vec<u8>,
-    pub(super) key: Vec<u8>,
+    pub(super) encoded_subject: Vec<u8>,
+    pub(super) encoded_issuer: Vec<u8>,
+    /// The tag and the contents of each.
     pub(super) alternative_names: Vec<(u64, Vec<u8>)>,
-    /// The most specific common name.
-    common_name: Option<String>,
+    pub(super) key: PublicKey,
+    /// The part that the issuer has signed.
+    signed: Vec<u8>,
+    /// `None` if it is not supported.
+    algorithm: Option<Algorithm>,
+    signature: Vec<u8>,
+}
+
+impl PartialEq for Certificate {
+    fn eq(&self, other: &Self) -> bool {
+        self.der == other.der
+    }
+}
+
+impl Signed for Certificate {
+    fn claims(&self) -> &Claims {
+        &self.claims
+    }
+
+    fn is_signed_by(&self, issuer: &Self) -> Option<bool> {
+        issuer
+            .key
+            .has_signed(self.algorithm?, &self.signed, &self.signature)
+    }
 }
 
 impl Certificate {
     pub(super) fn parse(der: &[u8]) -> Result<Self, String> {
-        Self::read(der).ok_or_else(|| "a certificate is malformed".to_owned())
-    }
-
-    fn read(der: &[u8]) -> Option<Self> {
-        let [signed, signature_algorithm, signature] = Node(der.to_vec()).fields()?;
-        let fields = signed.children()?;
-        let is_version_1 = fields.first()?.context_tag().is_none();
-        let (fixed, optional) = fields
-            .get(usize::from(!is_version_1)..)?
-            .split_first_chunk()?;
-        let [_serial, _algorithm, issuer, validity, subject, key_info] = fixed;
-        let [not_before, not_after] = validity.fields()?;
-        let [key_algorithm, key] = key_info.fields()?;
-        let subject = attributes(subject)?;
-        let mut common_names = subject.iter().flatten().filter(|it| it.0 == COMMON_NAME);
-        let mut certificate = Self {
+        let parsed = match X509Certificate::from_der(der) {
+            Ok(([], parsed)) if is_well_formed(&parsed) => parsed,
+            _ => return Err("a certificate is malformed".to_owned()),
+        };
+        let extensions = parsed.iter_extensions();
+        let alternative_names = extensions
+            .filter(|it| it.oid == OID_X509_EXT_SUBJECT_ALT_NAME)
+            .flat_map(|it| elements(it.value))
+            .map(|it| (it.tag().0.into(), it.data.to_vec()));
+        Ok(Self {
             der: der.to_vec(),
-            signature_algorithm: signature_algorithm.contents()?,
-            signature: signature.bits()?,
-            is_version_1,
-            // Version 1 has no extensions to restrict it.
-            is_authority: is_version_1,
-            has_name_constraints: false,
-            validity: seconds(&not_before)?..=seconds(&not_after)?,
-            common_name: common_names.next().and_then(|(_, value)| text(value)),
-            subject: rfc_2253(&subject),
-            issuer: rfc_2253(&attributes(issuer)?),
-            key_info: key_info.0.clone(),
-            key_algorithm: key_algorithm.contents()?,
-            key: key.bits()?,
-            alternative_names: Vec::new(),
-            signed: signed.0,
-        };
-        if let Some(tagged) = optional.iter().find(|it| it.context_tag() == Some(3)) {
-            let [extensions] = tagged.fields().filter(|_| !is_version_1)?;
-            for extension in extensions.children()? {
-                certificate.read_extension(&extension.children()?)?;
-            }
-        }
-        Some(certificate)
-    }
-
-    fn read_extension(&mut self, fields: &[Node]) -> Option<()> {
-        let values = || Node(fields.last()?.octets()?).children();
-        match &*fields.first()?.oid()? {
-            BASIC_CONSTRAINTS => {
-                self.is_authority = values()?.first().and_then(Node::boolean) == Some(true);
-            }
-            NAME_CONSTRAINTS => self.has_name_constraints = true,
-            ALTERNATIVE_NAMES => {
-                let name = |name: &Node| Some((name.context_tag()?, name.contents()?));
-                self.alternative_names = values()?.iter().map(name).collect::<Option<_>>()?;
-            }
-            _ => {}
-        }
-        Some(())
-    }
-
-    /// Whether the certificate is for a DNS name. As in Java, the common name counts if there is no
-    /// DNS name among the alternative names.
-    pub(super) fn has_dns_name(&self, host: &str) -> bool {
-        let host = host.trim_end_matches('.').as_bytes();
-        let matches = |name: &[u8]| match name.strip_prefix(b"*") {
-            Some(domain) => {
-                let label = host.iter().position(|byte| *byte == b'.');
-                label.is_some_and(|len| host[len..].eq_ignore_ascii_case(domain))
-            }
-            None => name.eq_ignore_ascii_case(host),
-        };
-        let names = self.alternative_names.iter().filter(|it| it.0 == DNS_NAME);
-        let mut names = names.map(|(_, name)| name).peekable();
-        match (names.peek(), &self.common_name) {
-            (None, Some(name)) => matches(name.as_bytes()),
-            _ => names.any(|name| matches(name)),
-        }
+            claims: claims(&parsed),
+            subject: names::rfc_2253(&parsed.subject),
+            encoded_subject: parsed.subject.as_raw().to_vec(),
+            encoded_issuer: parsed.issuer.as_raw().to_vec(),
+            alternative_names: alternative_names.collect(),
+            key: PublicKey::new(&parsed.subject_pki),
+            signed: parsed.tbs_certificate.as_ref().to_vec(),
+            algorithm: Algorithm::of_certificate(&parsed.signature),
+            signature: parsed.signature_value.data.to_vec(),
+        })
     }
 }
 
-/// The components of a name, most specific first. Each has one or more types with values.
-fn attributes(name: &Node) -> Option<Vec<Vec<(String, Node)>>> {
-    let attribute = |pair: &Node| {
-        let [kind, value] = pair.fields()?;
-        Some((kind.oid()?, value))
+/// The values in a sequence.
+fn elements(der: &[u8]) -> Vec<Any<'_>> {
+    Vec::<Any<'_>>::from_der(der)
+        .map(|(_, all)| all)
+        .unwrap_or_default()
+}
+
+/// What Java checks and x509-parser does not.
+fn is_well_formed(it: &X509Certificate<'_>) -> bool {
+    // The parser ends a name at the first component that it cannot read.
+    let is_whole = |name: &X509Name<'_>| name.iter().count() == elements(name.as_raw()).len();
+    let alternative = it.subject_alternative_name().ok().flatten();
+    it.signature.algorithm == it.signature_algorithm.algorithm
+        && it.extensions_map().is_ok()
+        && (it.version == X509Version::V3 || it.extensions().is_empty())
+        && is_whole(&it.subject)
+        && (it.subject.iter().next().is_some() || alternative.is_some_and(|it| it.critical))
+}
+
+fn claims(it: &X509Certificate<'_>) -> Claims {
+    let mail = it.subject.iter_email().filter_map(names::text);
+    let mut claims = Claims {
+        subject: names::canonical(&it.subject),
+        issuer: names::canonical(&it.issuer),
+        key_info: it.subject_pki.raw.to_vec(),
+        not_before: it.validity.not_before.timestamp(),
+        not_after: it.validity.not_after.timestamp(),
+        is_version_1: it.version == X509Version::V1,
+        common_name: it.subject.iter_common_name().last().and_then(names::text),
+        names: mail.map(|it| Name::Mail(it.to_ascii_lowercase())).collect(),
+        ..Claims::default()
     };
-    let component = |set: &Node| set.children()?.iter().map(attribute).collect();
-    name.children()?.iter().rev().map(component).collect()
-}
-
-fn rfc_2253(name: &[Vec<(String, Node)>]) -> String {
-    let attribute = |(oid, value): &(String, Node)| {
-        let keyword = KEYWORDS.iter().find(|it| it.0 == oid).map(|it| it.1);
-        if let (Some(keyword), Some(text)) = (keyword, text(value)) {
-            return format!("{keyword}={}", escape(&text));
-        }
-        let mut hex = format!("{}=#", keyword.unwrap_or(oid));
-        value
-            .0
-            .iter()
-            .for_each(|byte| _ = write!(hex, "{byte:02x}"));
-        hex
-    };
-    let component = |set: &Vec<_>| set.iter().map(attribute).collect::<Vec<_>>().join("+");
-    name.iter().map(component).collect::<Vec<_>>().join(",")
-}
-
-/// The text of a string value. A value that is not valid text is written in hex, so that two names
-/// never have the same form.
-fn text(value: &Node) -> Option<String> {
-    let bytes = value.contents()?;
-    match value.0.first()? {
-        // UTF8String, PrintableString, IA5String and GeneralString.
-        0x0c | 0x13 | 0x16 | 0x1b => String::from_utf8(bytes).ok(),
-        // T61String, which is ISO 8859-1 in practice.
-        0x14 => Some(bytes.into_iter().map(char::from).collect()),
-        // BMPString.
-        0x1e => {
-            let (units, []) = bytes.as_chunks() else {
-                return None;
-            };
-            let chars = char::decode_utf16(units.iter().copied().map(u16::from_be_bytes));
-            chars.collect::<Result<_, _>>().ok()
-        }
-        _ => None,
+    for extension in it.extensions() {
+        claims.has_unusable_extension |= apply(extension, &mut claims).is_none();
     }
+    claims
 }
 
-fn escape(text: &str) -> String {
-    let blanks = [' ', '\r'];
-    let start = text.len() - text.trim_start_matches(blanks).len();
-    let inner = start..text.trim_end_matches(blanks).len();
-    let mut escaped = String::new();
-    for (at, next) in text.char_indices() {
-        match next {
-            '\0' => escaped.push_str("\\00"),
-            _ if ",=+<>#;\"\\".contains(next) || !inner.contains(&at) => {
-                escaped.extend(['\\', next]);
+/// `None` if the extension can be neither applied nor ignored.
+fn apply(extension: &X509Extension<'_>, claims: &mut Claims) -> Option<()> {
+    let mut allow = |client: bool, server: bool, issuer: bool| {
+        let all = [
+            (client, Purpose::Client),
+            (server, Purpose::Server),
+            (issuer, Purpose::Issuer),
+        ];
+        claims
+            .forbidden
+            .extend(all.iter().filter(|it| !it.0).map(|it| it.1));
+    };
+    let policies = &mut claims.policies;
+    match extension.parsed_extension() {
+        Extension::KeyUsage(it) => {
+            let signs = it.digital_signature();
+            allow(signs, signs, it.key_cert_sign());
+        }
+        Extension::ExtendedKeyUsage(it) => {
+            allow(it.any || it.client_auth, it.any || it.server_auth, true);
+        }
+        Extension::NSCertType(it) if !extension.critical => {
+            allow(it.ssl_client(), it.ssl_server(), true);
+        }
+        Extension::BasicConstraints(it) => {
+            (claims.is_authority, claims.path_length) = (it.ca, it.path_len_constraint);
+        }
+        Extension::SubjectAlternativeName(it) => {
+            claims.names = it.general_names.iter().map(name).collect::<Option<_>>()?;
+        }
+        Extension::NameConstraints(it) => {
+            let lists = [&it.permitted_subtrees, &it.excluded_subtrees];
+            let [permitted, excluded] = lists.map(|it| bases(it.as_deref().unwrap_or_default()));
+            (claims.constraints.permitted, claims.constraints.excluded) = (permitted?, excluded?);
+            // The parser skips a list that it cannot read.
+            let read = lists.into_iter().flatten().count();
+            return (read == elements(extension.value).len()).then_some(());
+        }
+        Extension::CertificatePolicies(all) => {
+            policies.asserted = all.iter().map(|it| it.policy_id.to_id_string()).collect();
+            policies.has_critical_qualifiers =
+                extension.critical && all.iter().any(|it| it.policy_qualifiers.is_some());
+        }
+        Extension::PolicyMappings(all) => {
+            for it in &all.mappings {
+                let (from, to) = (&it.issuer_domain_policy, &it.subject_domain_policy);
+                policies
+                    .mappings
+                    .push((from.to_id_string(), to.to_id_string()));
             }
-            _ => escaped.push(next),
         }
+        Extension::PolicyConstraints(it) => {
+            policies.require_explicit = it.require_explicit_policy;
+            policies.inhibit_mapping = it.inhibit_policy_mapping;
+        }
+        Extension::InhibitAnyPolicy(it) => policies.inhibit_any = Some(it.skip_certs),
+        _ if extension.critical || RESTRICTIONS.contains(&&*extension.oid.to_id_string()) => {
+            return None;
+        }
+        _ => {}
     }
-    escaped
+    Some(())
 }
 
-/// Converts `YYMMDDhhmmssZ` or `YYYYMMDDhhmmssZ`.
-fn seconds(time: &Node) -> Option<i64> {
-    let text = String::from_utf8(time.contents()?).ok()?;
-    let digits = text.strip_suffix('Z')?;
-    let (year, rest) = digits.split_at_checked(digits.len().checked_sub(10)?)?;
-    let year = match (year.len(), year.parse::<i64>().ok()?) {
-        (2, year @ ..50) => year + 2000,
-        (2, year) => year + 1900,
-        (4, year) => year,
-        _ => return None,
-    };
-    let field = |at: usize| rest.get(2 * at..2 * at + 2)?.parse::<i64>().ok();
-    // Count years from March, so that a leap day is the last of its year.
-    let month = field(0)?;
-    let (year, month) = (year - i64::from(month < 3), (month + 9) % 12);
-    let leap_days = year / 4 - year / 100 + year / 400;
-    let days = year * 365 + leap_days + (153 * month + 2) / 5 + field(1)? - 719_469;
-    Some(((days * 24 + field(2)?) * 60 + field(3)?) * 60 + field(4)?)
+fn bases(subtrees: &[GeneralSubtree<'_>]) -> Option<Vec<Name>> {
+    subtrees.iter().map(|it| name(&it.base)).collect()
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn both_time_formats_convert_to_unix_seconds() {
-        for (text, expected) in [
-            ("700101000000Z", Some(0)),
-            ("240229235959Z", Some(1_709_251_199)),
-            ("21000301000000Z", Some(4_107_542_400)),
-            ("240229235959", None),
-        ] {
-            let node = Node([&[0x17, text.len() as u8], text.as_bytes()].concat());
-            assert_eq!(seconds(&node), expected, "{text}");
-        }
-    }
+fn name(name: &GeneralName<'_>) -> Option<Name> {
+    Some(match name {
+        GeneralName::DNSName(it) => Name::Dns(it.to_ascii_lowercase()),
+        GeneralName::RFC822Name(it) => Name::Mail(it.to_ascii_lowercase()),
+        GeneralName::URI(it) => Name::Uri(it.to_ascii_lowercase()),
+        GeneralName::IPAddress(it) => Name::Address(it.to_vec()),
+        GeneralName::DirectoryName(it) => Name::Directory(names::canonical(it)),
+        GeneralName::OtherName(kind, _) => Name::Other(kind.to_id_string()),
+        GeneralName::X400Address(_) => Name::Other("x400Address".to_owned()),
+        GeneralName::EDIPartyName(_) => Name::Other("ediPartyName".to_owned()),
+        GeneralName::RegisteredID(_) => Name::Other("registeredID".to_owned()),
+        GeneralName::Invalid(..) => return None,
+    })
 }

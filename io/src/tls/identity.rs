@@ -1,31 +1,42 @@
-//! A key store's private key and its certificate chain.
+//! A key store's private keys with their certificate chains, and the choice among them.
 
-use std::sync::Arc;
+use std::{fmt, sync::Arc};
 
+use ottla_core::security::certificates::{Purpose, Signed as _};
 use rustls::{
-    crypto::ring::sign::any_supported_type,
+    SignatureScheme,
+    client::ResolvesClientCert,
     pki_types::PrivateKeyDer,
-    sign::{CertifiedKey, SigningKey},
+    server::{ClientHello, ResolvesServerCert},
+    sign::CertifiedKey,
 };
-use yasna::Tag;
+use x509_parser::{asn1_rs::FromDer as _, x509::X509Name};
 
 use super::{
     TlsError, TlsFiles,
     asn1::Node,
     certificate::Certificate,
-    pbe,
+    names, pbe, signer,
     store::{Store, StoredKey},
 };
 
-const EC_PUBLIC_KEY: &str = "1.2.840.10045.2.1";
-
-pub(super) struct Identity {
-    pub(super) key: CertifiedKey,
-    pub(super) certificate: Certificate,
+struct Identity {
+    key: Arc<CertifiedKey>,
+    /// Starts with the key's own certificate.
+    chain: Vec<Certificate>,
 }
 
-impl Identity {
-    /// Uses the first key of the key store. `None` if no key store is configured.
+/// The usable keys of a key store; at least one.
+pub(super) struct Identities(Vec<Identity>);
+
+impl fmt::Debug for Identities {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Identities")
+    }
+}
+
+impl Identities {
+    /// `None` if no key store is configured.
     pub(super) fn load(files: &TlsFiles) -> Result<Option<Self>, TlsError> {
         let Some((first, _)) = files.keystore.first() else {
             return Ok(None);
@@ -42,32 +53,90 @@ impl Identity {
         }
         let password = settings.key_password.as_ref();
         let password = password.or(settings.keystore_password.as_ref());
-        let key = match keys.into_iter().next() {
-            Some(key) => decrypt(key, password.map(|it| it.expose())),
-            None => Err("the store has no private key".to_owned()),
-        };
-        let identity = key.and_then(|key| Self::new(&key, &certificates));
-        identity.map(Some).map_err(|cause| first.error(cause))
+        let (mut usable, mut problem) = (Vec::new(), None);
+        for key in keys {
+            let key = decrypt(key, password.map(|it| it.expose()));
+            match key.and_then(|key| Identity::new(&key, &certificates)) {
+                Ok(identity) => usable.push(identity),
+                Err(cause) => problem = problem.or(Some(cause)),
+            }
+        }
+        match usable.is_empty() {
+            true => Err(first.error(problem.as_deref().unwrap_or("the store has no private key"))),
+            false => Ok(Some(Self(usable))),
+        }
     }
 
-    fn new(key: &PrivateKeyDer<'_>, certificates: &[Certificate]) -> Result<Self, String> {
-        let pair = |certificate| Some((signing_key(key, certificate)?, certificate));
-        let (key, certificate) = certificates.iter().find_map(pair).ok_or(
-            "no certificate belongs to the private key, or the key is not RSA of 2048 to 4096 \
-             bits, ECDSA on P-256 or P-384, or Ed25519",
-        )?;
-        let mut chain = vec![certificate];
-        while let Some(issuer) = certificates.iter().find(|other| {
-            other.subject == chain[chain.len() - 1].issuer
-                && chain.iter().all(|known| known.der != other.der)
-        }) {
-            chain.push(issuer);
-        }
-        let chain = chain.into_iter().map(|it| it.der.clone().into()).collect();
-        Ok(Self {
-            key: CertifiedKey::new(chain, key),
-            certificate: certificate.clone(),
+    /// The certificate of each key.
+    pub(super) fn certificates(&self) -> impl Iterator<Item = &Certificate> {
+        self.0.iter().map(|it| &it.chain[0])
+    }
+
+    /// The first key that suits the peer best. One that the peer will reject is still better than
+    /// none, because both sides can then log the cause.
+    fn choose(
+        &self,
+        schemes: &[SignatureScheme],
+        purpose: Purpose,
+        is_wanted: impl Fn(&Certificate) -> bool,
+    ) -> Option<Arc<CertifiedKey>> {
+        let best = self.0.iter().min_by_key(|it| {
+            let cannot_sign = it.key.key.choose_scheme(schemes).is_none();
+            let is_forbidden = !it.chain[0].claims.allows(purpose);
+            (cannot_sign, is_forbidden, !it.chain.iter().any(&is_wanted))
+        });
+        best.map(|it| Arc::clone(&it.key))
+    }
+}
+
+impl ResolvesServerCert for Identities {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.choose(hello.signature_schemes(), Purpose::Server, |it| {
+            hello
+                .server_name()
+                .is_some_and(|host| it.claims.is_for_host(host))
         })
+    }
+}
+
+impl ResolvesClientCert for Identities {
+    fn resolve(&self, issuers: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        let issuers = issuers
+            .iter()
+            .filter_map(|der| X509Name::from_der(der).ok());
+        let issuers: Vec<_> = issuers.map(|(_, name)| names::canonical(&name)).collect();
+        self.choose(schemes, Purpose::Client, |it| {
+            issuers.contains(&it.claims.issuer)
+        })
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+impl Identity {
+    fn new(key: &PrivateKeyDer<'_>, certificates: &[Certificate]) -> Result<Self, String> {
+        let pair = |certificate| Some((signer::load(key, certificate)?, certificate));
+        let (key, mut last) = certificates.iter().find_map(pair).ok_or(
+            "no certificate belongs to the private key, or the key is not RSA of 2048 to 8192 \
+             bits, ECDSA on P-256, P-384 or P-521, or Ed25519",
+        )?;
+        let mut chain = vec![last.clone()];
+        // A store may still have a CA's earlier certificate, with the same name.
+        while let Some(issuer) = certificates
+            .iter()
+            .rev()
+            .filter(|it| it.claims.subject == last.claims.issuer && !chain.contains(it))
+            .filter(|it| last.is_signed_by(it) != Some(false))
+            .max_by_key(|it| it.claims.not_after)
+        {
+            chain.push(issuer.clone());
+            last = issuer;
+        }
+        let encoded = chain.iter().map(|it| it.der.clone().into()).collect();
+        let key = Arc::new(CertifiedKey::new(encoded, key));
+        Ok(Self { key, chain })
     }
 }
 
@@ -84,37 +153,4 @@ fn decrypt(key: StoredKey, password: Option<&str>) -> Result<PrivateKeyDer<'stat
             PrivateKeyDer::Pkcs8(der.into())
         }
     })
-}
-
-/// The key, if it is supported and belongs to the certificate.
-fn signing_key(key: &PrivateKeyDer<'_>, certificate: &Certificate) -> Option<Arc<dyn SigningKey>> {
-    let loaded = any_supported_type(key).ok();
-    let key = loaded.or_else(|| any_supported_type(&with_public_key(key, certificate)?).ok())?;
-    (*key.public_key()? == *certificate.key_info).then_some(key)
-}
-
-/// Java stores an elliptic curve key without its public key, which ring needs.
-fn with_public_key(
-    key: &PrivateKeyDer<'_>,
-    certificate: &Certificate,
-) -> Option<PrivateKeyDer<'static>> {
-    let [_version, algorithm, inner] = Node(key.secret_der().to_vec()).fields()?;
-    let [algorithm] = algorithm.fields()?;
-    let inner = inner
-        .octets()
-        .filter(|_| algorithm.oid().as_deref() == Some(EC_PUBLIC_KEY))?;
-    let [_version, scalar] = Node(inner).fields()?;
-    let (scalar, point) = (scalar.octets()?, &certificate.key);
-    let padding = vec![0; (point.len() / 2).checked_sub(scalar.len())?];
-    let der = yasna::construct_der(|writer| {
-        writer.write_sequence(|fields| {
-            fields.next().write_u8(1);
-            fields.next().write_bytes(&[padding, scalar].concat());
-            let tagged = fields.next();
-            tagged.write_tagged(Tag::context(1), |it| {
-                it.write_bitvec_bytes(point, point.len() * 8)
-            });
-        });
-    });
-    Some(PrivateKeyDer::Sec1(der.into()))
 }

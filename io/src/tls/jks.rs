@@ -1,4 +1,4 @@
-//! Java's own key store format: a header, entries, and a SHA-1 digest keyed with the password.
+//! JKS and JCEKS: a header, entries, and a SHA-1 digest keyed with the password.
 
 use bytes::Buf as _;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY as SHA1, SHA1_OUTPUT_LEN, digest};
@@ -15,7 +15,7 @@ const CERTIFICATE_ENTRY: u32 = 2;
 const DIGEST_SALT: &[u8] = b"Mighty Aphrodite";
 
 pub(super) fn parse(bytes: &[u8], password: Option<&str>) -> Result<Store, String> {
-    let malformed = "the JKS file is truncated or malformed";
+    let malformed = "the JKS file is truncated or malformed, or has a symmetric key";
     let (contents, expected) = bytes
         .split_last_chunk::<SHA1_OUTPUT_LEN>()
         .ok_or(malformed)?;

@@ -8,10 +8,14 @@ mod asn1;
 mod certificate;
 mod identity;
 mod jks;
+mod names;
 mod pbe;
 mod pem;
 mod pkcs12;
+mod renewal;
 mod settings;
+mod signature;
+mod signer;
 mod store;
 mod stream;
 mod verifier;
@@ -26,10 +30,9 @@ use rustls::{
     crypto::{CryptoProvider, ring},
     pki_types::ServerName,
     server::NoServerSessionStorage,
-    sign::SingleCertAndKey,
 };
 
-use self::{certificate::Certificate, identity::Identity, verifier::Verifier};
+use self::{certificate::Certificate, identity::Identities, verifier::Verifier};
 pub use self::{
     settings::{ClientAuth, TlsFiles, TlsSettings},
     stream::Transport,
@@ -62,10 +65,20 @@ impl From<io::Error> for HandshakeError {
     }
 }
 
+#[derive(Clone)]
 struct Context {
     client: Arc<ClientConfig>,
-    /// The server's configuration and certificate; `None` without a key store.
-    server: Option<(Arc<ServerConfig>, Certificate)>,
+    /// The server's configuration and keys; `None` without a key store.
+    server: Option<(Arc<ServerConfig>, Arc<Identities>)>,
+    verifier: Arc<Verifier>,
+    settings: TlsSettings,
+    is_suspended: bool,
+}
+
+impl Context {
+    fn certificates(&self) -> impl Iterator<Item = &Certificate> {
+        self.server.iter().flat_map(|it| it.1.certificates())
+    }
 }
 
 /// The keys and trusted certificates of one listener or client. Clones share them, and see
@@ -89,32 +102,33 @@ impl Tls {
         let provider = Arc::new(provider(settings));
         let versions = versions(settings, &provider)?;
         let invalid = |error: rustls::Error| TlsError(error.to_string());
-        let verifier = Arc::new(Verifier::new(files, &provider)?);
+        let verifier = Arc::new(Verifier::new(files)?);
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&versions)
             .map_err(invalid)?
             .dangerous()
             .with_custom_certificate_verifier(verifier.clone());
-        let context = match Identity::load(files)? {
-            None => Context {
-                client: Arc::new(client.with_no_client_auth()),
-                server: None,
-            },
-            Some(Identity { key, certificate }) => {
-                let resolver = Arc::new(SingleCertAndKey::from(key));
+        let (client, server) = match Identities::load(files)?.map(Arc::new) {
+            None => (client.with_no_client_auth(), None),
+            Some(resolver) => {
                 let mut server = ServerConfig::builder_with_provider(provider)
                     .with_protocol_versions(&versions)
                     .map_err(invalid)?
-                    .with_client_cert_verifier(verifier)
+                    .with_client_cert_verifier(verifier.clone())
                     .with_cert_resolver(resolver.clone());
                 // A resumed session would outlive the expiry of the client's certificate.
                 server.session_storage = Arc::new(NoServerSessionStorage {});
                 server.send_tls13_tickets = 0;
-                Context {
-                    client: Arc::new(client.with_client_cert_resolver(resolver)),
-                    server: Some((Arc::new(server), certificate)),
-                }
+                let client = client.with_client_cert_resolver(resolver.clone());
+                (client, Some((Arc::new(server), resolver)))
             }
+        };
+        let context = Context {
+            client: Arc::new(client),
+            server,
+            verifier,
+            settings: settings.clone(),
+            is_suspended: false,
         };
         Ok(Self(Arc::new(RwLock::new(Arc::new(context)))))
     }
@@ -123,26 +137,26 @@ impl Tls {
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The subject of this side's certificate in RFC 2253 form; `None` without a key store.
+    /// The subject of this side's first certificate in RFC 2253 form; `None` without a key store.
     #[must_use]
     pub fn subject(&self) -> Option<String> {
-        Some(self.context().server.as_ref()?.1.subject.clone())
+        Some(self.context().certificates().next()?.subject.clone())
     }
 
-    /// The subject alternative names of this side's certificate, in their encoded form.
+    /// The subject alternative names of this side's certificates, in their encoded form.
     #[must_use]
     pub fn alternative_names(&self) -> Vec<(u64, Vec<u8>)> {
         let context = self.context();
-        let names = context.server.as_ref().map(|it| &it.1.alternative_names);
-        names.cloned().unwrap_or_default()
+        let names = context.certificates().flat_map(|it| &it.alternative_names);
+        names.cloned().collect()
     }
 
     /// Whether this side's certificate is valid at `now`, in seconds since the Unix epoch.
     #[must_use]
     pub fn is_valid_at(&self, now: i64) -> bool {
         let context = self.context();
-        let server = context.server.as_ref();
-        server.is_none_or(|(_, certificate)| certificate.validity.contains(&now))
+        let first = context.certificates().next();
+        first.is_none_or(|it| it.claims.check_validity(now).is_ok())
     }
 
     /// Uses the keys and certificates of `other` from the next handshake on.
@@ -160,6 +174,11 @@ impl Tls {
         &self,
         stream: S,
     ) -> Result<(Transport<S>, Option<String>), HandshakeError> {
+        if self.is_suspended() {
+            return Err(HandshakeError::Rejected(
+                "the listener's stores are unusable".into(),
+            ));
+        }
         let server = self.context().server.as_ref().map(|it| Arc::clone(&it.0));
         let server = server.ok_or_else(|| HandshakeError::Rejected("no key store".into()))?;
         let stream = tokio_rustls::TlsAcceptor::from(server)

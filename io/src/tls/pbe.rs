@@ -1,5 +1,5 @@
-//! Password-based decryption of keys and certificates: PBES2 (RFC 8018), the older schemes of
-//! PKCS#12 (RFC 7292), and that of JKS.
+//! Password-based decryption of keys and certificates: PBES1 and PBES2 (RFC 8018), the schemes of
+//! PKCS#12 (RFC 7292), and those of JKS and JCEKS.
 
 use std::num::NonZero;
 
@@ -10,6 +10,7 @@ use cbc::{
         block_padding::Pkcs7,
     },
 };
+use md5::{Digest as _, Md5};
 use ottla_core::limits::KEYSTORE_ITERATIONS_MAX;
 use ring::{digest, pbkdf2};
 
@@ -17,13 +18,16 @@ use super::{asn1::Node, jks};
 
 pub(super) const WRONG_PASSWORD: &str = "the password is wrong, or the contents are damaged";
 
+const PBES1_MD5_DES: &str = "1.2.840.113549.1.5.3";
 const PBES2: &str = "1.2.840.113549.1.5.13";
 const PBKDF2: &str = "1.2.840.113549.1.5.12";
 const JKS_KEY_PROTECTOR: &str = "1.3.6.1.4.1.42.2.17.1.1";
+const JCEKS_KEY_PROTECTOR: &str = "1.3.6.1.4.1.42.2.19.1";
 
 #[derive(Clone, Copy)]
 enum Cipher {
     Aes,
+    Des,
     TripleDes,
     Rc2,
     Rc4,
@@ -48,8 +52,11 @@ pub(super) fn decrypt(
         jks::decrypt_key(&encrypted, text)
     } else {
         let keyed = fields.get(1).and_then(|parameters| match &*oid {
+            PBES1_MD5_DES => pbes1(parameters, text),
+            JCEKS_KEY_PROTECTOR => jceks(parameters, text),
             PBES2 => pbes2(parameters, text),
             "1.2.840.113549.1.12.1.1" => pkcs12(parameters, text, Cipher::Rc4, 16),
+            "1.2.840.113549.1.12.1.2" => pkcs12(parameters, text, Cipher::Rc4, 5),
             "1.2.840.113549.1.12.1.3" => pkcs12(parameters, text, Cipher::TripleDes, 24),
             "1.2.840.113549.1.12.1.5" => pkcs12(parameters, text, Cipher::Rc2, 16),
             "1.2.840.113549.1.12.1.6" => pkcs12(parameters, text, Cipher::Rc2, 5),
@@ -76,6 +83,7 @@ fn decipher((cipher, key, iv): &Keyed, encrypted: &[u8]) -> Option<Vec<u8>> {
         (Cipher::Aes, 16) => run(aes::Aes128::new_from_slice(key).ok()?, iv, encrypted),
         (Cipher::Aes, 24) => run(aes::Aes192::new_from_slice(key).ok()?, iv, encrypted),
         (Cipher::Aes, _) => run(aes::Aes256::new_from_slice(key).ok()?, iv, encrypted),
+        (Cipher::Des, _) => run(des::Des::new_from_slice(key).ok()?, iv, encrypted),
         (Cipher::TripleDes, _) => run(des::TdesEde3::new_from_slice(key).ok()?, iv, encrypted),
         (Cipher::Rc2, _) => run(rc2::Rc2::new_from_slice(key).ok()?, iv, encrypted),
         (Cipher::Rc4, _) => {
@@ -89,7 +97,40 @@ fn decipher((cipher, key, iv): &Keyed, encrypted: &[u8]) -> Option<Vec<u8>> {
 }
 
 pub(super) fn iterations(node: &Node) -> Option<u32> {
-    node.integer().filter(|it| *it <= KEYSTORE_ITERATIONS_MAX)
+    // A fuzzer would otherwise spend its time in the hash functions.
+    let most = if cfg!(fuzzing) {
+        16
+    } else {
+        KEYSTORE_ITERATIONS_MAX
+    };
+    node.integer().filter(|it| *it <= most)
+}
+
+fn pbes1(parameters: &Node, password: &str) -> Option<Keyed> {
+    let [salt, rounds] = parameters.fields()?;
+    let start = [password.as_bytes(), &salt.octets()?].concat();
+    let mut key = repeat_md5(&start, &[], iterations(&rounds)?);
+    let iv = key.split_off(8);
+    Some((Cipher::Des, key, iv))
+}
+
+/// Each half of the salt yields half of the bytes.
+fn jceks(parameters: &Node, password: &str) -> Option<Keyed> {
+    let [salt, rounds] = parameters.fields()?;
+    let (salt, rounds) = (salt.octets()?, iterations(&rounds)?);
+    let halves = <[_; 2]>::from(salt.split_at_checked(4)?);
+    let mut key = halves
+        .map(|it| repeat_md5(it, password.as_bytes(), rounds))
+        .concat();
+    let iv = key.split_off(24);
+    Some((Cipher::TripleDes, key, iv))
+}
+
+fn repeat_md5(start: &[u8], suffix: &[u8], rounds: u32) -> Vec<u8> {
+    let hash = |bytes: &[u8]| Md5::new_with_prefix(bytes).chain_update(suffix).finalize();
+    (1..rounds)
+        .fold(hash(start), |last, _| hash(&last))
+        .to_vec()
 }
 
 fn pbes2(parameters: &Node, password: &str) -> Option<Keyed> {

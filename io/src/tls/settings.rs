@@ -46,7 +46,7 @@ impl Source {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
     keystore: Vec<Source>,
-    truststore: Vec<Source>,
+    pub(super) truststore: Vec<Source>,
     pub(super) keystore_password: Option<Secret>,
     pub(super) key_password: Option<Secret>,
     pub(super) truststore_password: Option<Secret>,
@@ -193,6 +193,20 @@ pub struct TlsFiles {
     pub(super) settings: TlsSettings,
     pub(super) keystore: Vec<(Source, Bytes)>,
     pub(super) truststore: Vec<(Source, Bytes)>,
+}
+
+impl TlsFiles {
+    /// Gives every store the same contents, for a fuzz target.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_contents(settings: TlsSettings, contents: &[u8]) -> Self {
+        let filled = |it: &Source| (it.clone(), Bytes::copy_from_slice(contents));
+        Self {
+            keystore: settings.keystore.iter().map(filled).collect(),
+            truststore: settings.truststore.iter().map(filled).collect(),
+            settings,
+        }
+    }
 }
 
 impl fmt::Debug for TlsFiles {

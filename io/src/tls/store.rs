@@ -28,12 +28,9 @@ impl Store {
         let password = password.map(Secret::expose);
         match bytes {
             [] => Err("the file is empty".to_owned()),
-            [0xfe, 0xed, 0xfe, 0xed, ..] => jks::parse(bytes, password),
-            [0xce, 0xce, 0xce, 0xce, ..] => Err(
-                "JCEKS is not supported; convert it with `keytool -importkeystore -deststoretype \
-                 PKCS12`"
-                    .to_owned(),
-            ),
+            [0xfe, 0xed, 0xfe, 0xed, ..] | [0xce, 0xce, 0xce, 0xce, ..] => {
+                jks::parse(bytes, password)
+            }
             [0x30, 0x80..=0xff, ..] => pkcs12::parse(bytes, password),
             _ => pem::parse(&String::from_utf8_lossy(bytes)),
         }

@@ -138,17 +138,21 @@ impl<S: Stream> Stream for Transport<S> {
 
 /// The cause of a TLS error, for an operator. `None` for an error of the socket.
 pub(super) fn rejection(error: &io::Error) -> Option<String> {
+    error.get_ref()?.downcast_ref().map(describe)
+}
+
+pub(super) fn describe(error: &Error) -> String {
     use CertificateError as C;
-    let cause = match error.get_ref()?.downcast_ref::<Error>()? {
+    let cause = match error {
         Error::InvalidMessage(_) => "the peer does not speak TLS; check security.protocol",
         Error::NoCertificatesPresented => {
-            "the peer sent no certificate, and ssl.client.auth is required"
+            "the peer sent no certificate or has none from a trusted CA, and ssl.client.auth is required"
         }
         Error::InvalidCertificate(C::Expired | C::ExpiredContext { .. }) => {
-            "the peer's certificate has expired"
+            "the peer's certificate has expired, or its CA's has"
         }
         Error::InvalidCertificate(C::NotValidYet | C::NotValidYetContext { .. }) => {
-            "the peer's certificate is not valid yet"
+            "the peer's certificate is not valid yet, or its CA's is not"
         }
         Error::InvalidCertificate(C::UnknownIssuer) => {
             "the peer's certificate is not signed by a CA in the trust store"
@@ -156,16 +160,14 @@ pub(super) fn rejection(error: &io::Error) -> Option<String> {
         Error::InvalidCertificate(C::NotValidForName) => {
             "the peer's certificate is for another host name (ssl.endpoint.identification.algorithm)"
         }
-        Error::InvalidCertificate(C::UnsupportedSignatureAlgorithmContext { .. }) => {
-            "the peer's certificate is signed with an unsupported algorithm, such as SHA-1"
+        Error::InvalidCertificate(C::Other(cause)) => {
+            return format!("the peer's certificate {cause}");
         }
         Error::AlertReceived(alert) => {
             let alert = alert.as_str().unwrap_or("unknown");
-            return Some(format!(
-                "the peer rejected this side with the alert {alert}"
-            ));
+            return format!("the peer rejected this side with the alert {alert}");
         }
-        other => return Some(other.to_string()),
+        other => return other.to_string(),
     };
-    Some(cause.to_owned())
+    cause.to_owned()
 }

@@ -1,42 +1,29 @@
-//! Decides whether a peer's certificate is trusted.
-//!
-//! | certificate | trusted if it is valid now, and |
-//! | --- | --- |
-//! | in the trust store itself | always, even if it is a CA's |
-//! | X.509 version 1, or marked as a CA's | a CA in the trust store has signed it, directly or through one intermediate CA, and neither has name constraints |
-//! | any other | webpki finds a chain to a CA in the trust store |
-//!
-//! webpki rejects the first two, but Java accepts them and Kafka's guides produce them. As in Java,
-//! a certificate in the trust store that is not a CA's cannot vouch for others.
+//! Gives rustls core's decision on a peer's certificate, and checks the peer's proof of its key.
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
+use ottla_core::{
+    limits::PRESENTED_CERTIFICATES_MAX,
+    security::certificates::{self, Distrust, Purpose},
+};
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
-    SignatureScheme,
-    client::{
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor, verify_server_name,
-    },
-    crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key},
-    pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime},
-    server::{
-        ParsedCertificate, WebPkiClientVerifier,
-        danger::{ClientCertVerified, ClientCertVerifier},
-    },
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    pki_types::{CertificateDer, ServerName, UnixTime},
+    server::danger::{ClientCertVerified, ClientCertVerifier},
 };
 
-use super::{ClientAuth, TlsError, TlsFiles, certificate::Certificate, store::Store};
+use super::{
+    ClientAuth, TlsError, TlsFiles, certificate::Certificate, signature::SCHEMES, store::Store,
+};
 
-/// The presented certificates among which an issuer is looked for. Each may cost a signature check.
-const INTERMEDIATES_MAX: usize = 8;
+/// The CA names in a certificate request. Java rejects a handshake message above 32 KiB.
+const ISSUER_NAMES_BYTES_MAX: usize = 32_000;
 
+#[derive(Clone)]
 pub(super) struct Verifier {
-    trusted: Vec<Certificate>,
-    authorities: Arc<RootCertStore>,
-    /// `None` if there is no CA.
-    clients: Option<Arc<dyn ClientCertVerifier>>,
-    algorithms: WebPkiSupportedAlgorithms,
+    trusted: Arc<[Certificate]>,
+    issuer_names: Vec<DistinguishedName>,
     client_auth: ClientAuth,
     verifies_host: bool,
 }
@@ -49,7 +36,7 @@ impl fmt::Debug for Verifier {
 
 impl Verifier {
     /// Without a trust store, the system's CAs are trusted.
-    pub(super) fn new(files: &TlsFiles, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
+    pub(super) fn new(files: &TlsFiles) -> Result<Self, TlsError> {
         let mut trusted = Vec::new();
         for (source, bytes) in &files.truststore {
             let store = Store::parse(bytes, files.settings.truststore_password.as_ref());
@@ -65,85 +52,60 @@ impl Verifier {
             let system = rustls_native_certs::load_native_certs().certs;
             trusted.extend(system.iter().filter_map(|der| Certificate::parse(der).ok()));
         }
-        let mut authorities = RootCertStore::empty();
-        let signers = trusted.iter().filter(|it| it.is_authority);
-        authorities.add_parsable_certificates(signers.map(|it| it.der[..].into()));
-        let authorities = Arc::new(authorities);
-        let clients =
-            WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider.clone());
         Ok(Self {
-            trusted,
-            authorities,
-            clients: clients.build().ok(),
-            algorithms: provider.signature_verification_algorithms,
+            issuer_names: issuer_names(&trusted),
+            trusted: trusted.into(),
             client_auth: files.settings.client_auth,
             verifies_host: files.settings.verifies_host,
         })
     }
 
-    /// Applies the table above. `chain` is webpki's check.
+    pub(super) fn for_any_host(&self) -> Self {
+        Self {
+            verifies_host: false,
+            ..self.clone()
+        }
+    }
+
     fn verify(
         &self,
-        certificate: &Certificate,
-        intermediates: &[CertificateDer<'_>],
+        leaf: &Certificate,
+        others: &[CertificateDer<'_>],
+        purpose: Purpose,
         now: UnixTime,
-        chain: impl FnOnce() -> Result<(), Error>,
     ) -> Result<(), Error> {
+        let others = others.iter().take(PRESENTED_CERTIFICATES_MAX - 1);
+        let others: Vec<_> = others.filter_map(|der| parse(der).ok()).collect();
         let now = now.as_secs().cast_signed();
-        if now < *certificate.validity.start() {
-            return Err(CertificateError::NotValidYet.into());
-        }
-        if now > *certificate.validity.end() {
-            return Err(CertificateError::Expired.into());
-        }
-        if self.trusted.iter().any(|it| it.der == certificate.der) {
-            return Ok(());
-        }
-        if !certificate.is_authority {
-            return chain();
-        }
-        let is_anchored = |it: &Certificate| self.trusted.iter().any(|ca| self.has_issued(ca, it));
-        let presented = intermediates.iter().take(INTERMEDIATES_MAX);
-        // Only the trust store can make a version 1 certificate a CA's.
-        let mut issuers = presented
-            .filter_map(|der| parse(der).ok())
-            .filter(|it| !it.is_version_1 && it.validity.contains(&now));
-        match is_anchored(certificate)
-            || issuers.any(|it| is_anchored(&it) && self.has_issued(&it, certificate))
-        {
-            true => Ok(()),
-            false => Err(CertificateError::UnknownIssuer.into()),
-        }
+        certificates::verify(&self.trusted, (leaf, &others), purpose, now).map_err(rejection)
     }
+}
 
-    fn has_issued(&self, issuer: &Certificate, certificate: &Certificate) -> bool {
-        let algorithms = self.algorithms.all.iter().copied();
-        let algorithms =
-            algorithms.filter(|it| *it.signature_alg_id() == *certificate.signature_algorithm);
-        issuer.is_authority
-            && !issuer.has_name_constraints
-            && issuer.subject == certificate.issuer
-            && is_signed_by(
-                issuer,
-                algorithms,
-                &certificate.signed,
-                &certificate.signature,
-            )
-    }
+/// The first three causes have their own alerts.
+fn rejection(cause: Distrust) -> Error {
+    Error::InvalidCertificate(match cause {
+        Distrust::UnknownIssuer => CertificateError::UnknownIssuer,
+        Distrust::Expired => CertificateError::Expired,
+        Distrust::NotValidYet => CertificateError::NotValidYet,
+        _ => CertificateError::Other(OtherError(Arc::new(cause))),
+    })
+}
 
-    fn verify_tls12(&self, message: &[u8], der: &[u8], signed: &DigitallySignedStruct) -> Verdict {
-        let schemes = self.algorithms.mapping.iter();
-        let algorithms = schemes.filter(|(scheme, _)| *scheme == signed.scheme);
-        let algorithms = algorithms.flat_map(|(_, algorithms)| algorithms.iter().copied());
-        match is_signed_by(&parse(der)?, algorithms, message, signed.signature()) {
-            true => Ok(HandshakeSignatureValid::assertion()),
-            false => Err(CertificateError::BadSignature.into()),
-        }
-    }
-
-    fn verify_tls13(&self, message: &[u8], der: &[u8], signed: &DigitallySignedStruct) -> Verdict {
-        let key = parse(der)?.key_info.into();
-        verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms)
+/// The names by which a client chooses its key. An empty list allows any key.
+fn issuer_names(trusted: &[Certificate]) -> Vec<DistinguishedName> {
+    // A client whose own certificate is in the trust store looks for the name of its issuer.
+    let leaves = trusted.iter().filter(|it| !it.claims.is_authority);
+    let subjects = trusted.iter().map(|it| &it.encoded_subject);
+    let names: BTreeSet<_> = subjects
+        .chain(leaves.map(|it| &it.encoded_issuer))
+        .collect();
+    match names
+        .iter()
+        .map(|it| size_of::<u16>() + it.len())
+        .sum::<usize>()
+    {
+        ..=ISSUER_NAMES_BYTES_MAX => names.into_iter().map(|it| it.clone().into()).collect(),
+        _ => Vec::new(),
     }
 }
 
@@ -153,14 +115,19 @@ fn parse(der: &[u8]) -> Result<Certificate, Error> {
     Certificate::parse(der).map_err(|_| CertificateError::BadEncoding.into())
 }
 
-fn is_signed_by(
-    signer: &Certificate,
-    algorithms: impl Iterator<Item = &'static dyn SignatureVerificationAlgorithm>,
+fn verify_handshake(
     message: &[u8],
-    signature: &[u8],
-) -> bool {
-    let mut usable = algorithms.filter(|it| *it.public_key_alg_id() == *signer.key_algorithm);
-    usable.any(|it| it.verify_signature(&signer.key, message, signature).is_ok())
+    der: &[u8],
+    signed: &DigitallySignedStruct,
+    is_tls13: bool,
+) -> Verdict {
+    let key = parse(der)?.key;
+    let algorithm = key.algorithm(signed.scheme, is_tls13);
+    match algorithm.and_then(|it| key.has_signed(it, message, signed.signature())) {
+        Some(true) => Ok(HandshakeSignatureValid::assertion()),
+        Some(false) => Err(CertificateError::BadSignature.into()),
+        None => Err(rejection(Distrust::UnsupportedSignature)),
+    }
 }
 
 /// The methods that the two verifier traits share.
@@ -172,7 +139,7 @@ macro_rules! signature_methods {
             certificate: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Verdict {
-            self.verify_tls12(message, certificate, signed)
+            verify_handshake(message, certificate, signed, false)
         }
 
         fn verify_tls13_signature(
@@ -181,11 +148,11 @@ macro_rules! signature_methods {
             certificate: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Verdict {
-            self.verify_tls13(message, certificate, signed)
+            verify_handshake(message, certificate, signed, true)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.algorithms.supported_schemes()
+            SCHEMES.iter().map(|it| it.0).collect()
         }
     };
 }
@@ -200,23 +167,8 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let certificate = parse(der)?;
-        self.verify(&certificate, intermediates, now, || {
-            let (parsed, roots) = (ParsedCertificate::try_from(der)?, &self.authorities);
-            let algorithms = self.algorithms.all;
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                roots,
-                intermediates,
-                now,
-                algorithms,
-            )
-        })?;
-        let has_name = || match name {
-            ServerName::DnsName(name) => certificate.has_dns_name(name.as_ref()),
-            _ => ParsedCertificate::try_from(der)
-                .is_ok_and(|it| verify_server_name(&it, name).is_ok()),
-        };
-        match !self.verifies_host || has_name() {
+        self.verify(&certificate, intermediates, Purpose::Server, now)?;
+        match !self.verifies_host || certificate.claims.is_for_host(&name.to_str()) {
             true => Ok(ServerCertVerified::assertion()),
             false => Err(CertificateError::NotValidForName.into()),
         }
@@ -234,18 +186,8 @@ impl ClientCertVerifier for Verifier {
         self.client_auth == ClientAuth::Required
     }
 
-    /// Without hints a client sends its certificate even if it is not trusted, so that the log can
-    /// give that cause.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        match (self.client_auth, &self.clients) {
-            // A client with another CA's certificate must still be able to connect anonymously.
-            (ClientAuth::Requested, Some(clients))
-                if self.trusted.iter().all(|it| it.is_authority) =>
-            {
-                clients.root_hint_subjects()
-            }
-            _ => &[],
-        }
+        &self.issuer_names
     }
 
     fn verify_client_cert(
@@ -254,12 +196,7 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verify(&parse(der)?, intermediates, now, || match &self.clients {
-            Some(clients) => clients
-                .verify_client_cert(der, intermediates, now)
-                .map(drop),
-            None => Err(CertificateError::UnknownIssuer.into()),
-        })?;
+        self.verify(&parse(der)?, intermediates, Purpose::Client, now)?;
         Ok(ClientCertVerified::assertion())
     }
 

@@ -2,7 +2,7 @@
 # Generates the stores that ../tls.rs reads. They protect nothing: every password is "secret".
 set -euo pipefail
 cd "$(dirname "$0")"
-rm -f ./*.pem ./*.key ./*.p12 ./*.jks
+rm -f ./*.pem ./*.key ./*.p12 ./*.jks ./*.jceks
 p256=(-newkey ec -pkeyopt ec_paramgen_curve:P-256)
 certify() { openssl req -x509 -nodes -days 36500 -keyout "$1.key" -out "$1.pem" "${@:2}" 2> /dev/null; }
 issue() {
@@ -31,6 +31,7 @@ encrypt() { openssl pkcs8 -topk8 -in ec.key -passout pass:secret -provider defau
 encrypt aes
 encrypt pbes2-3des -v2 des3 -v2prf hmacWithSHA1
 encrypt 3des -v1 PBE-SHA1-3DES
+encrypt des -v1 PBE-MD5-DES
 encrypt rc4 -v1 PBE-SHA1-RC4-128
 
 bundle() { openssl pkcs12 -export -in ec.pem -inkey ec.key -certfile ca.pem -passout pass:secret "$@"; }
@@ -39,6 +40,7 @@ bundle -legacy -out legacy.p12
 import=(-importkeystore -srckeystore openssl.p12 -srcstorepass secret -deststorepass secret)
 keytool "${import[@]}" -destkeystore keytool.p12 -deststoretype PKCS12
 keytool "${import[@]}" -destkeystore keytool.jks -deststoretype JKS -srcalias 1 -destkeypass key-secret
+keytool -J-Djdk.jceks.iterationCount=10000 "${import[@]}" -destkeystore keytool.jceks -deststoretype JCEKS
 keytool -importcert -file ca.pem -storepass secret -keystore trust.p12 -storetype PKCS12
 keytool -importcert -file ca.pem -storepass secret -keystore trust.jks -storetype JKS
 rm ca.key v1.key constrained.key constrained.pem

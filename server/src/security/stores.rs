@@ -1,5 +1,7 @@
 //! A TLS listener's stores, and their replacement while the node runs (KIP-226).
 
+use std::collections::BTreeSet;
+
 use ottla_core::{
     config::{Entries, listeners::SecurityProtocol},
     security::PrincipalRules,
@@ -14,13 +16,23 @@ use tracing::{info, warn};
 use super::keys::{self, ListenerKeys};
 use crate::settings::BrokerSettings;
 
+/// The last read of the stores. Only a change is acted on, so each problem is logged once.
+struct LastRead {
+    files: Result<TlsFiles, String>,
+    /// The new stores, if they were not valid at that time. The CA's clock may be ahead.
+    early: Option<Tls>,
+    /// The dynamic entries in effect that decide which clients are admitted.
+    trust: Entries,
+}
+
 pub(crate) struct TlsListener {
     name: String,
     protocol: SecurityProtocol,
     pub(crate) tls: Tls,
     pub(crate) rules: PrincipalRules,
-    /// The result of the last read. Only a change is acted on, so each problem is logged once.
-    last_read: Mutex<Result<TlsFiles, String>>,
+    /// Whether nodes connect to each other with these stores.
+    connects_nodes: bool,
+    last_read: Mutex<LastRead>,
 }
 
 impl TlsListener {
@@ -44,12 +56,27 @@ impl TlsListener {
                 "the listener's certificate has expired, or is not valid yet"
             );
         }
+        let cluster = settings.metadata.cluster.as_ref();
+        let replicates =
+            cluster.is_some_and(|it| it.roles.broker && *it.inter_broker_listener == *name);
+        if replicates && let Err(cause) = tls.try_handshake(&tls) {
+            warn!(
+                listener = name,
+                "brokers with these TLS stores cannot connect to each other: {cause}"
+            );
+        }
+        let controls = settings.security.controller_listener.as_deref() == Some(name);
         Ok(Self {
             name: name.to_owned(),
             protocol,
             tls,
             rules,
-            last_read: Mutex::new(Ok(files)),
+            connects_nodes: replicates || controls,
+            last_read: Mutex::new(LastRead {
+                files: Ok(files),
+                early: None,
+                trust: Entries::new(),
+            }),
         })
     }
 
@@ -62,15 +89,45 @@ impl TlsListener {
     pub(super) async fn reload<I: Io>(&self, io: &I, settings: &BrokerSettings, dynamic: &Entries) {
         let mut last_read = self.last_read.lock().await;
         let read = self.read(io, settings, dynamic).await;
-        if read == *last_read {
+        let now = io.now().wall.0 / 1000;
+        let is_due = last_read
+            .early
+            .as_ref()
+            .is_some_and(|it| it.is_valid_at(now));
+        let mut trust = dynamic.clone();
+        trust.retain(|key, _| {
+            self.owns(key) && (key.contains(".truststore.") || key.ends_with(".client.auth"))
+        });
+        if read == last_read.files && !is_due {
+            if read.is_ok() && !self.tls.is_suspended() {
+                last_read.trust = trust;
+            }
             return;
         }
-        last_read.clone_from(&read);
+        (last_read.files, last_read.early) = (read.clone(), None);
         let listener = &*self.name;
-        match async { self.check(io, settings, read?).await }.await {
+        let checked = async {
+            let new = decode(io, read?).await?;
+            last_read.early = (!new.is_valid_at(now)).then(|| new.clone());
+            // Other settings were validated step by step. After a restart, the properties file may
+            // be several steps behind them.
+            let is_next_step = new.has_settings_of(&self.tls);
+            self.check(io, settings, new, is_next_step).await
+        };
+        match checked.await {
             Ok(new) => {
                 self.tls.replace_with(&new);
+                last_read.trust = trust;
                 info!(listener, "reloaded the TLS stores");
+            }
+            // After a restart, the previous stores may trust a CA that the operator has removed.
+            Err(cause) if trust != last_read.trust => {
+                self.tls.suspend();
+                let cause = self.without_secrets(cause, dynamic);
+                warn!(
+                    listener,
+                    "the listener rejects connections until its TLS stores are usable: {cause}"
+                );
             }
             Err(cause) => warn!(
                 listener,
@@ -87,8 +144,8 @@ impl TlsListener {
         dynamic: &Entries,
     ) -> Result<(), String> {
         let checked = async {
-            self.check(io, settings, self.read(io, settings, dynamic).await?)
-                .await
+            let new = decode(io, self.read(io, settings, dynamic).await?).await?;
+            self.check(io, settings, new, true).await
         };
         checked
             .await
@@ -130,10 +187,18 @@ impl TlsListener {
         &self,
         io: &I,
         settings: &BrokerSettings,
-        files: TlsFiles,
+        new: Tls,
+        is_next_step: bool,
     ) -> Result<Tls, String> {
         let keys = ListenerKeys::new(&settings.metadata.file, &self.name);
-        let (old, new) = (&self.tls, decode(io, files).await?);
+        let old = self.tls.clone();
+        // Between nodes the subject is a principal, whose case matters.
+        let subjects = |tls: &Tls| -> BTreeSet<_> {
+            match self.connects_nodes {
+                true => tls.subjects(),
+                false => tls.subjects().iter().map(|it| it.to_lowercase()).collect(),
+            }
+        };
         let names = new.alternative_names();
         let keeps_names = old
             .alternative_names()
@@ -141,7 +206,9 @@ impl TlsListener {
             .all(|name| names.contains(name));
         let problem = if old.subject().is_some() && new.subject().is_none() {
             "the key store cannot be removed"
-        } else if old.subject() != new.subject() && !keys.flag("ssl.allow.dn.changes") {
+        } else if old.has_truststore() && new.admits_public_clients() {
+            "the trust store cannot be removed while ssl.client.auth asks for certificates"
+        } else if subjects(&old) != subjects(&new) && !keys.flag("ssl.allow.dn.changes") {
             "the new certificate has another subject, and ssl.allow.dn.changes is false"
         } else if !keeps_names && !keys.flag("ssl.allow.san.changes") {
             "the new certificate lacks an alternative name, and ssl.allow.san.changes is false"
@@ -149,11 +216,34 @@ impl TlsListener {
             && old.is_valid_at(io.now().wall.0 / 1000)
         {
             "the new certificate has expired, or is not valid yet"
+        } else if self.connects_nodes {
+            let job = move || check_handshakes(&old, &new, is_next_step).map(|()| new);
+            let checked = io.spawn_compute("tls-handshakes", job).await;
+            return checked.map_err(|_| "the TLS stores cannot be checked")?;
         } else {
             return Ok(new);
         };
         Err(problem.to_owned())
     }
+}
+
+/// Nodes renew their stores one at a time, so the new ones must also work with the old ones.
+fn check_handshakes(old: &Tls, new: &Tls, is_next_step: bool) -> Result<(), String> {
+    // Such stores have expired, or are only for one side. They say nothing about the peers'.
+    if old.try_handshake(old).is_err() {
+        return Ok(());
+    }
+    let connect = |(client, from): (&Tls, &str), (server, to): (&Tls, &str)| {
+        client.try_handshake(server).map_err(|cause| {
+            format!("a node with the {from} stores cannot connect to one with the {to}: {cause}")
+        })
+    };
+    let (old, new) = ((old, "old"), (new, "new"));
+    if is_next_step {
+        connect(old, new)?;
+        connect(new, old)?;
+    }
+    connect(new, new)
 }
 
 async fn read<I: Io>(
@@ -176,4 +266,42 @@ async fn decode<I: Io>(io: &I, files: TlsFiles) -> Result<Tls, String> {
         .await;
     let decoded = decoded.map_err(|_| "the TLS stores cannot be decoded")?;
     decoded.map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Stores with the files' key, which trust all their certificates.
+    macro_rules! stores {
+        ($($file:literal),*) => {{
+            let settings = TlsSettings::new(&|key| match key {
+                "ssl.keystore.location" | "ssl.truststore.location" => Some("store".into()),
+                "ssl.client.auth" => Some("required".into()),
+                _ => None,
+            });
+            let text = concat!($(include_str!(concat!("../../../io/tests/stores/", $file))),*);
+            Tls::new(&TlsFiles::with_contents(settings.unwrap(), text.as_bytes())).unwrap()
+        }};
+    }
+
+    #[test]
+    fn nodes_change_their_authority_only_through_stores_that_trust_both() {
+        let steps = [
+            stores!("ec.key", "ec.pem", "ca.pem"),
+            stores!("ec.key", "ec.pem", "ca.pem", "company/root.pem"),
+            stores!("company/inside.pem", "ca.pem", "company/root.pem"),
+            stores!("company/inside.pem", "company/root.pem"),
+        ];
+        for (from, old) in steps.iter().enumerate() {
+            for (to, new) in steps.iter().enumerate() {
+                let checked = check_handshakes(old, new, true);
+                assert_eq!(checked.is_ok(), from.abs_diff(to) <= 1, "{from} to {to}");
+                assert_eq!(check_handshakes(old, new, false), Ok(()));
+            }
+        }
+        let for_servers = stores!("company/for-servers.pem", "company/root.pem");
+        let cause = check_handshakes(&steps[3], &for_servers, true).unwrap_err();
+        assert!(cause.contains("another purpose"), "{cause}");
+    }
 }
