@@ -38,10 +38,17 @@ fn value<'a>(kind: i8, key: &str, text: &'a str) -> Cow<'a, str> {
         _ => dynamic_broker_key(key).is_none_or(Key::is_sensitive),
     };
     match text.len() {
-        _ if !is_secret => text.into(),
+        _ if !is_secret && !may_have_login(text) => text.into(),
         ..=HIDDEN_LENGTH_MAX => HIDDEN.into(),
         len => "*".repeat(len).into(),
     }
+}
+
+/// Whether `text` is a URL with a user or a query.
+fn may_have_login(text: &str) -> bool {
+    text.split_once("://").is_some_and(|(scheme, rest)| {
+        scheme.trim().to_ascii_lowercase().starts_with("http") && rest.contains(['@', '?'])
+    })
 }
 
 fn hide(kind: i8, key: &str, text: &mut Option<Str>) {

@@ -162,6 +162,7 @@ fn recording_and_bundle_have_no_secret_and_replay_across_a_restart() {
          listener.name.sasl_plaintext.plain.sasl.jaas.config=org.apache.kafka.common.security.\
          plain.PlainLoginModule required user_ann=\"{SECRET}-plain\";\n\
          delegation.token.secret.key={SECRET}-key\nplugin.key={SECRET}-plugin\n\
+         sasl.oauthbearer.jwks.endpoint.url=https://ann:{SECRET}-url@127.0.0.1:1/\n\
          config.providers=env\nssl.keystore.location=${{env:PASSWORD}}\n\
          config.providers.env.class=org.apache.kafka.common.config.provider.EnvVarConfigProvider\n"
     );

@@ -7,7 +7,7 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    io::{self, Read as _, Seek as _, SeekFrom, Write as _},
+    io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _},
     net::{TcpStream, ToSocketAddrs as _},
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
@@ -20,9 +20,12 @@ use flate2::{Compression, write::GzEncoder};
 use jiff::Timestamp;
 use ottla::config::BrokerConfig;
 use ottla_client::text::escape;
-use ottla_core::recorder::FILE_NAME;
+use ottla_core::{recorder::FILE_NAME, security::jaas};
 
-use super::sources::{self, NodeArgs};
+use super::{
+    secrets::{HIDDEN, Secrets},
+    sources::{self, NodeArgs},
+};
 use crate::cli::{
     tool::{self, Failure},
     units,
@@ -34,11 +37,6 @@ const TEXT_BYTES_MAX: u64 = 32 << 20;
 const JOURNAL_LINES: &str = "--lines=50000";
 
 const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A shorter value would match ordinary text in a log.
-const SECRET_BYTES_MIN: usize = 6;
-
-const HIDDEN: &str = "[hidden]";
 
 /// Collects information for a bug report.
 #[derive(Debug, Args)]
@@ -132,12 +130,19 @@ fn collect(args: &BundleArgs, config: &BrokerConfig) -> Result<Vec<Part>, Failur
     }
     let recording = sources::read(&config.metadata_log_dir.join(FILE_NAME));
     let recording = recording.map_err(|failure| failure.message().to_owned());
+    let secrets = secrets(config);
     let mut parts = vec![
         (FILE_NAME.to_owned(), recording),
-        ("server.properties".into(), Ok(properties(config).into())),
+        (
+            "server.properties".into(),
+            Ok(properties(config, &secrets).into()),
+        ),
     ];
-    let hide = |text: Vec<u8>| without_secrets(&text, config).into_bytes();
+    let hide = |text: Vec<u8>| secrets.hide(&String::from_utf8_lossy(&text)).into_bytes();
     parts.extend(texts.into_iter().map(|(name, text)| (name, text.map(hide))));
+    for why in parts.iter_mut().filter_map(|it| it.1.as_mut().err()) {
+        *why = secrets.hide(why);
+    }
     Ok(parts)
 }
 
@@ -154,36 +159,54 @@ fn write_archive(file: File, dir: &str, now: Timestamp, parts: &[Part]) -> io::R
     archive.into_inner()?.finish()?.sync_all()
 }
 
-fn properties(config: &BrokerConfig) -> String {
+fn properties(config: &BrokerConfig, secrets: &Secrets) -> String {
     let line = |(key, value): (&String, &String)| {
         let key_text = ottla_core::config::properties::displayable_key(key);
-        let value = if config.may_be_secret(key) {
-            HIDDEN
-        } else {
-            value
+        let (key, value) = match config.may_be_secret(key) {
+            true if value.is_empty() => (secrets.hide(key_text), HIDDEN.to_owned()),
+            true => (key_text.to_owned(), HIDDEN.to_owned()),
+            false => (key_text.to_owned(), secrets.hide(value)),
         };
-        format!("{}={}\n", escape(key_text), escape(value))
+        format!("{}={}\n", escape(&key), escape(&value))
     };
     config.entries.iter().map(line).collect()
 }
 
-/// The node logs no secret itself, but a wrapper script may have.
-fn without_secrets(text: &[u8], config: &BrokerConfig) -> String {
-    let entries = config.entries.iter();
-    let secrets =
-        entries.filter(|(key, it)| config.may_be_secret(key) && it.len() >= SECRET_BYTES_MIN);
-    let text = String::from_utf8_lossy(text).into_owned();
-    secrets.fold(text, |text, (_, secret)| text.replace(secret, HIDDEN))
+/// The secrets of the configuration, the environment and the JAAS file. A wrapper script may have
+/// logged any of them.
+fn secrets(config: &BrokerConfig) -> Secrets {
+    let mut secrets = Secrets::default();
+    for (key, value) in &config.entries {
+        secrets.learn(key, value);
+        if config.may_be_secret(key) {
+            // A value that has slipped onto its own line is read as a key.
+            let is_stray = value.is_empty() && !key.contains('.');
+            secrets.suspect(if is_stray { key } else { value });
+        }
+    }
+    for (name, value) in std::env::vars_os() {
+        let value = value.to_string_lossy();
+        secrets.learn(&name.to_string_lossy(), &value);
+        if let Some(Ok(file)) = jaas::file_in_jvm_options(&value).map(fs::read) {
+            secrets.learn_parts(&String::from_utf8_lossy(&file));
+        }
+    }
+    secrets
 }
 
 fn read_end(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = File::open(path)?;
     // A pipe has the length 0, and cannot seek.
-    if let start @ 1.. = file.metadata()?.len().saturating_sub(TEXT_BYTES_MAX) {
+    let start = file.metadata()?.len().saturating_sub(TEXT_BYTES_MAX);
+    if start > 0 {
         file.seek(SeekFrom::Start(start))?;
     }
-    let mut bytes = Vec::new();
-    file.take(TEXT_BYTES_MAX).read_to_end(&mut bytes)?;
+    let (mut end, mut bytes) = (BufReader::new(file.take(TEXT_BYTES_MAX)), Vec::new());
+    if start > 0 {
+        // The rest of a line may have a secret without the name that gives it away.
+        end.skip_until(b'\n')?;
+    }
+    end.read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 

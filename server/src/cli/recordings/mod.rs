@@ -3,6 +3,7 @@
 
 pub(super) mod bundle;
 pub(super) mod replay;
+mod secrets;
 mod sources;
 pub(super) mod why;
 
