@@ -13,7 +13,7 @@ use super::{
     columns::{self, Field},
     evolution,
     files::Footer,
-    mapping,
+    mapping, upgrade,
 };
 
 const MANIFEST: &str = include_str!("manifest.avsc");
@@ -191,8 +191,10 @@ fn list(
 ) -> Result<Vec<u8>, Error> {
     let (schema, mut manifests) = match before {
         Some(before) => {
-            let manifests = Reader::new(before)?.collect::<Result<Vec<_>, _>>()?;
-            (schema_of(before).unwrap_or_else(|| LIST.into()), manifests)
+            let mut manifests = Reader::new(before)?.collect::<Result<Vec<_>, _>>()?;
+            let schema = schema_of(before).unwrap_or_else(|| LIST.into());
+            let upgraded = upgrade::to_version_2(&schema, &mut manifests);
+            (upgraded.unwrap_or(schema), manifests)
         }
         None => (LIST.into(), Vec::new()),
     };

@@ -9,6 +9,7 @@ mod mapping;
 mod rest;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
 pub(crate) use manifests::AvroManifests;
 pub(crate) use rest::{RestCatalog, RestTable};

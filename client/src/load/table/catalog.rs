@@ -5,6 +5,7 @@
 //! loads the table again and derives the next step from that, so a conflict, a lost response and a
 //! crash need no separate recovery.
 
+mod owner;
 #[cfg(test)]
 mod tests;
 
@@ -19,16 +20,13 @@ use ottla_io::Io;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use self::owner::LOAD_ID;
 use super::{
-    FILES_PER_COMMIT, Manifests, Metadata, OFFSETS, PendingAppend, Table, TableError, offsets,
-    properties, version_name,
+    FILES_PER_COMMIT, Manifests, Metadata, OFFSETS, PendingAppend, Snapshot, Table, TableError,
+    offsets, properties, version_name,
 };
 use crate::load::{Store, StoreError};
 
-/// The table property that identifies the load whose offsets the table has.
-const LOAD_ID: &str = "ottla.load-id";
-/// The file with that ID, relative to the topic's directory. It is removed with the decisions.
-const LOAD_ID_FILE: &str = "_ottla/id";
 /// The most consecutive requests that add nothing, before the caller has to back off. A new table
 /// needs three.
 const ATTEMPTS_MAX: u32 = 12;
@@ -88,8 +86,8 @@ struct Update<D> {
 }
 
 struct SentAppend {
-    /// The snapshot's ID and sequence number; `None` if only the offsets advance.
-    snapshot: Option<(i64, i64)>,
+    /// `None` if only the offsets advance.
+    snapshot: Option<Snapshot>,
     manifests: Vec<String>,
     records: u64,
     /// Whether it has all pending files.
@@ -102,21 +100,17 @@ impl<I: Io, S: Store, M: Manifests, C: TableCatalog> Table<I, S, M, C> {
     /// load's files. Without a catalog, checks that no earlier load used one. Writes nothing.
     ///
     /// # Errors
-    /// If a request fails, or the table has another format version or another load's records.
+    /// If a request fails, the table has another format version or another load's records, or the
+    /// files belong to another table.
     pub async fn check_catalog(&self) -> Result<(), TableError> {
-        match &self.catalog {
-            Some(catalog) => match self.load(catalog).await? {
-                Some(table) => self.check_owner(catalog, &table).await,
-                None => Ok(()),
-            },
-            // Snapshot expiry in one table would remove the data files of the other.
-            None if self.stored_load_id().await?.is_some() => Err(TableError::State {
-                name: self.url(&self.topic),
-                why: format!(
-                    "its table is in a catalog; pass --catalog, or remove {LOAD_ID_FILE} if that \
-                     table was dropped"
-                ),
-            }),
+        let Some(catalog) = &self.catalog else {
+            return self.check_unclaimed().await;
+        };
+        // In this order, because another loader may create the table and claim the files meanwhile.
+        let is_claimed = self.stored_load_id().await?.is_some();
+        match self.load(catalog).await? {
+            Some(table) => self.check_owner(catalog, &table).await,
+            None if is_claimed => Err(self.second_table(catalog)),
             None => Ok(()),
         }
     }
@@ -185,6 +179,12 @@ impl<I: Io, S: Store, M: Manifests, C: TableCatalog> Table<I, S, M, C> {
     ) -> Result<bool, TableError> {
         if let Some(table) = table {
             self.check_owner(catalog, table).await?;
+            if !table.properties.contains_key(LOAD_ID) && !offsets(Some(table))?.is_empty() {
+                // It was registered, so it has files before its first append.
+                self.claim(catalog, table).await?;
+            }
+        } else if self.stored_load_id().await?.is_some() {
+            return Err(self.second_table(catalog));
         } else if let Some(state) = self.newest().await? {
             // A table without a catalog may have replaced data files, so it must be continued.
             let metadata = self.metadata_path(&version_name(state.version));
@@ -208,7 +208,7 @@ impl<I: Io, S: Store, M: Manifests, C: TableCatalog> Table<I, S, M, C> {
                 let request = json!({
                     "location": self.location(),
                     "schema": {"type": "struct", "schema-id": 0, "fields": fields},
-                    "properties": {"format-version": "2", LOAD_ID: self.load_id().await?},
+                    "properties": {"format-version": "2"},
                 });
                 catalog.create(request).await?;
             }
@@ -252,7 +252,7 @@ impl<I: Io, S: Store, M: Manifests, C: TableCatalog> Table<I, S, M, C> {
             catalog.commit(request(updates)).await?;
             return Ok(());
         }
-        properties.insert(LOAD_ID.to_owned(), self.load_id().await?);
+        properties.insert(LOAD_ID.to_owned(), self.claim(catalog, table).await?);
         updates.push(json!({"action": "set-properties", "updates": properties}));
         let mut append = SentAppend {
             snapshot: None,
@@ -265,7 +265,7 @@ impl<I: Io, S: Store, M: Manifests, C: TableCatalog> Table<I, S, M, C> {
             let snapshot = self.append(table, &schema, pending, &mut append.manifests);
             let mut snapshot = snapshot.await?;
             snapshot.timestamp_ms = self.io.now().wall.0.max(snapshot.timestamp_ms);
-            append.snapshot = Some((snapshot.snapshot_id, snapshot.sequence_number));
+            append.snapshot = Some(snapshot.clone());
             updates.push(json!({"action": "add-snapshot", "snapshot": snapshot}));
             updates.push(table.move_main(snapshot.snapshot_id));
         }
@@ -276,68 +276,14 @@ impl<I: Io, S: Store, M: Manifests, C: TableCatalog> Table<I, S, M, C> {
 
     /// Whether an append is known to be committed. Removes its manifests if it never can be.
     async fn is_committed(&self, sent: &SentAppend, table: Option<&Metadata<M::Column>>) -> bool {
-        let Some((id, sequence)) = sent.snapshot.filter(|_| !sent.is_acknowledged) else {
+        let unknown = sent.snapshot.as_ref().filter(|_| !sent.is_acknowledged);
+        let Some((snapshot, table)) = unknown.zip(table) else {
             return sent.is_acknowledged;
         };
-        let snapshots = || table.iter().flat_map(|table| &table.snapshots);
-        if snapshots().any(|snapshot| snapshot.snapshot_id == id) {
-            return true;
-        }
-        // A conflict proves nothing: a proxy may have repeated a request that succeeded, and the
-        // snapshot may have expired since. But no two snapshots ever have one sequence number.
-        if snapshots().any(|snapshot| snapshot.sequence_number == sequence) {
+        if table.has_displaced(snapshot) {
             self.remove_manifests(&sent.manifests).await;
         }
-        false
-    }
-
-    /// Rejects a table whose offsets refer to the decisions of another load.
-    async fn check_owner(
-        &self,
-        catalog: &C,
-        table: &Metadata<M::Column>,
-    ) -> Result<(), TableError> {
-        let is_ours = match table.properties.get(LOAD_ID) {
-            Some(id) => self.stored_load_id().await?.as_ref() == Some(id),
-            None if offsets(Some(table))?.is_empty() => true,
-            // The table was registered from metadata files, which must be those in the store.
-            None => {
-                let newest = self.newest().await?;
-                newest.is_some_and(|state| state.metadata.table_uuid == table.table_uuid)
-            }
-        };
-        if is_ours {
-            return Ok(());
-        }
-        Err(TableError::State {
-            name: catalog.to_string(),
-            why: format!(
-                "the table has the records of another load than {}; use another table, or drop \
-                 this one if that load was deleted",
-                self.url(&self.topic)
-            ),
-        })
-    }
-
-    async fn stored_load_id(&self) -> Result<Option<String>, StoreError> {
-        let name = format!("{}/{LOAD_ID_FILE}", self.topic);
-        let stored = self.store.read(&name).await?;
-        Ok(stored.map(|id| String::from_utf8_lossy(&id).trim().to_owned()))
-    }
-
-    /// The ID of the topic's directory. The first call creates it.
-    async fn load_id(&self) -> Result<String, StoreError> {
-        if let Some(id) = self.stored_load_id().await? {
-            return Ok(id);
-        }
-        let name = format!("{}/{LOAD_ID_FILE}", self.topic);
-        let [high, low] = [self.io.random_u64(), self.io.random_u64()];
-        let id = format!("{high:016x}{low:016x}\n");
-        self.store.put_new(&name, id.into()).await?;
-        // A concurrent loader may have stored its ID first.
-        let why = "the file is missing right after it was written";
-        let stored = self.stored_load_id().await?;
-        stored.ok_or_else(|| StoreError::transient(format!("read {name}"), why))
+        table.snapshot_by_id(snapshot.snapshot_id).is_some()
     }
 }
 

@@ -52,10 +52,14 @@ pub(super) struct Snapshot {
     pub(super) snapshot_id: i64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) parent_snapshot_id: Option<i64>,
+    /// 0 for a snapshot from before an upgrade from format version 1.
+    #[serde(default)]
     pub(super) sequence_number: i64,
     pub(super) timestamp_ms: i64,
+    /// Empty for a version 1 snapshot that lists its manifests itself.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) manifest_list: String,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) summary: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) schema_id: Option<i32>,
@@ -120,9 +124,14 @@ impl<C: DeserializeOwned + PartialEq> Metadata<C> {
     /// Like [`Self::parse`].
     pub(super) fn from_json(mut found: Value) -> Result<Self, String> {
         // Some catalogs return null for an empty collection.
-        if let Some(fields) = found.as_object_mut() {
-            fields.retain(|_, value| !value.is_null());
-        }
+        let remove_nulls = |object: &mut Value| {
+            if let Some(fields) = object.as_object_mut() {
+                fields.retain(|_, value| !value.is_null());
+            }
+        };
+        remove_nulls(&mut found);
+        let snapshots = found.get_mut("snapshots").and_then(Value::as_array_mut);
+        snapshots.into_iter().flatten().for_each(remove_nulls);
         match found.get("format-version").and_then(Value::as_u64) {
             Some(2) => serde_json::from_value(found).map_err(|error| error.to_string()),
             Some(version) => Err(format!("the table has format version {version}, not 2")),
@@ -185,8 +194,21 @@ impl<C: DeserializeOwned + PartialEq> Metadata<C> {
     }
 
     pub(super) fn snapshot(&self) -> Option<&Snapshot> {
-        let id = self.current_snapshot_id?;
+        self.snapshot_by_id(self.current_snapshot_id?)
+    }
+
+    pub(super) fn snapshot_by_id(&self, id: i64) -> Option<&Snapshot> {
         self.snapshots.iter().find(|one| one.snapshot_id == id)
+    }
+
+    /// Whether the head of the main branch has the parent and the sequence number of `sent`, which
+    /// proves that `sent` was not committed and never will be. Its absence proves nothing: it may
+    /// have expired, or still be on its way. Snapshots without a parent may share a number.
+    pub(super) fn has_displaced(&self, sent: &Snapshot) -> bool {
+        let place = |it: &Snapshot| (it.parent_snapshot_id, it.sequence_number);
+        sent.parent_snapshot_id.is_some()
+            && self.snapshot_by_id(sent.snapshot_id).is_none()
+            && self.snapshot().map(place) == Some(place(sent))
     }
 
     /// Appends the previous metadata file to the log. Returns the URLs that drop out of the log.

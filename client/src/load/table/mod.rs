@@ -182,6 +182,7 @@ impl<I: Io, S: Store, M: Manifests, C: TableCatalog> Table<I, S, M, C> {
                 let Some(pending) = self.pending(state.as_ref(), partitions).await? else {
                     return Ok(None);
                 };
+                self.check_unclaimed().await?;
                 Ok(Some((self.commit(state, &pending).await?, pending)))
             };
             match attempt.await {
@@ -411,8 +412,11 @@ impl<I: Io, S: Store, M: Manifests, C: TableCatalog> Table<I, S, M, C> {
         let mut is_ours = self.store.put_new(&name, text.clone()).await?;
         if !is_ours {
             // A store client that retries after a lost response finds our own file.
-            let existing = self.store.read(&name).await?;
-            is_ours = existing.is_some_and(|stored| stored == text);
+            let Some(existing) = self.store.read(&name).await? else {
+                // It has expired, and may have been ours. Later versions then use the manifests.
+                return Ok(false);
+            };
+            is_ours = existing == text;
         }
         if is_ours && self.is_overtaken(version + 1).await {
             // Keep the manifests: if this version existed before it expired, a later one may use
@@ -538,6 +542,12 @@ impl<I: Io, S: Store, M: Manifests, C: TableCatalog> Table<I, S, M, C> {
     /// Reads a snapshot's manifest list.
     async fn manifest_list(&self, snapshot: &Snapshot) -> Result<Bytes, TableError> {
         let list = &snapshot.manifest_list;
+        if list.is_empty() {
+            return Err(TableError::State {
+                name: format!("snapshot {}", snapshot.snapshot_id),
+                why: "it has no manifest list; run rewrite_manifests on the table".into(),
+            });
+        }
         let found = match (&self.catalog, self.name_of(list)) {
             (Some(_), Some(name)) => self.store.read(name).await?,
             (Some(catalog), None) => {
@@ -653,8 +663,9 @@ fn summary<D>(
     ]);
     for (name, more) in added {
         let total = format!("total-{name}");
-        let known = before.and_then(|before| before.summary.get(&total)?.parse::<u64>().ok());
-        summary.insert(total, (known.unwrap_or(0) + more).to_string());
+        // Version 1 snapshots need no summary. Engines count rows from a total, so never guess one.
+        let known = before.map_or(Some(0), |it| it.summary.get(&total)?.parse::<u64>().ok());
+        summary.extend(known.map(|known| (total, (known + more).to_string())));
         summary.insert(format!("added-{name}"), more.to_string());
     }
     for name in ["delete-files", "position-deletes", "equality-deletes"] {

@@ -255,3 +255,79 @@ fn other_spellings_of_the_root_are_read_from_the_store() {
         }
     });
 }
+
+#[test]
+fn files_of_one_table_are_added_to_no_second_one() {
+    with_world(async |io, _| {
+        for (is_registered, exists) in [(false, false), (false, true), (true, false), (true, true)]
+        {
+            let world = World::new(io, 0);
+            load(&world.store, 0, 0..10);
+            if is_registered {
+                table(io, &world.store).catch_up().await.unwrap();
+            }
+            world.table.catch_up().await.unwrap();
+            let catalog = MockCatalog::new(&world.store, 1);
+            if exists {
+                catalog.server().create(&json!({}), &json!([]));
+            }
+            let before = catalog.server().table.clone();
+            let second = table(io, &world.store).with_catalog(Some(catalog.clone()));
+            let checked = second.check_catalog().await.unwrap_err();
+            for error in [checked, second.catch_up().await.unwrap_err()] {
+                assert!(error.to_string().contains("belong to another"), "{error}");
+            }
+            assert_eq!(catalog.server().table, before);
+            load(&world.store, 0, 10..20);
+            table(io, &world.store).catch_up().await.unwrap_err();
+            assert_eq!(world.table.catch_up().await.unwrap(), RECORDS);
+        }
+    });
+}
+
+#[test]
+fn existing_table_does_not_get_the_files_of_a_table_without_catalog() {
+    with_world(async |io, world| {
+        load(&world.store, 0, 0..10);
+        table(io, &world.store).catch_up().await.unwrap();
+        world.catalog.server().create(&json!({}), &json!([]));
+        let error = world.table.catch_up().await.unwrap_err();
+        assert!(error.to_string().contains("t/_iceberg"), "{error}");
+    });
+}
+
+#[test]
+fn table_with_a_released_load_id_and_version_1_snapshots_is_continued() {
+    with_world(async |_, world| {
+        load(&world.store, 0, 0..10);
+        let id = ("t/_ottla/id".to_owned(), b"0f\n".to_vec());
+        world.store.inner().files.extend([id]);
+        {
+            let mut server = world.catalog.server();
+            server.create(&json!({"properties": {LOAD_ID: "0f"}}), &json!([]));
+            let old = json!({"snapshot-id": 1, "timestamp-ms": 0, "manifests": []});
+            server.table.as_mut().unwrap()["snapshots"] = json!([old]);
+        }
+        assert_eq!(world.table.catch_up().await.unwrap(), RECORDS);
+    });
+}
+
+#[test]
+fn only_a_sibling_on_the_main_branch_displaces_a_snapshot() {
+    for (parent, head, expected) in [(Some(1), 2, true), (Some(1), 1, false), (None, 2, false)] {
+        let snapshot = |id: i64| {
+            let fields = json!({
+                "snapshot-id": id,
+                "parent-snapshot-id": parent,
+                "sequence-number": 5,
+                "timestamp-ms": 0,
+            });
+            serde_json::from_value::<Snapshot>(fields).unwrap()
+        };
+        let mut table = Metadata::<Value>::new(String::new(), [0; 2]);
+        table.add(snapshot(2));
+        table.current_snapshot_id = Some(head);
+        assert_eq!(table.has_displaced(&snapshot(3)), expected);
+        assert!(!table.has_displaced(&snapshot(2)));
+    }
+}

@@ -235,9 +235,11 @@ impl Server {
     /// Commits another writer's snapshot, which has no offsets in its summary.
     fn add_snapshot(&mut self, manifests: &[String], moves_main: bool) {
         let (list, id) = (self.write(manifests), self.rng.random::<u32>());
+        let parent = self.main().map(|main| main["snapshot-id"].clone());
         let Some(table) = &mut self.table else { return };
         let snapshot = json!({
             "snapshot-id": id,
+            "parent-snapshot-id": parent,
             "sequence-number": table["last-sequence-number"].as_i64().unwrap() + 1,
             "timestamp-ms": 0,
             "manifest-list": list,
@@ -309,7 +311,8 @@ fn apply(update: &Value, table: &mut Value) -> Result<(), &'static str> {
         }
         "add-snapshot" => {
             let sequence = &update["snapshot"]["sequence-number"];
-            if sequence.as_i64() <= table["last-sequence-number"].as_i64() {
+            let has_parent = !update["snapshot"]["parent-snapshot-id"].is_null();
+            if has_parent && sequence.as_i64() <= table["last-sequence-number"].as_i64() {
                 return Err("stale sequence number");
             }
             table["last-sequence-number"] = sequence.clone();
