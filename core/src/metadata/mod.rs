@@ -14,6 +14,7 @@ mod brokers;
 mod delta;
 pub mod features;
 mod image;
+mod lost_from;
 mod partition_config;
 pub mod reconcile;
 mod replay;

@@ -145,7 +145,10 @@ impl PartitionImage {
             eligible_leader_replicas: elr(&self.eligible_leader_replicas),
             last_known_elr: elr(&self.last_known_elr),
             unknown_tagged_fields: Vec::from_iter(
-                self.unclean_epoch.map(super::unclean_election_field),
+                self.unclean_epoch
+                    .map(super::unclean_election_field)
+                    .into_iter()
+                    .chain(self.lost_from_field()),
             ),
         }
     }

@@ -71,6 +71,10 @@ pub struct PartitionImage {
     #[doc(hidden)]
     #[serde(skip)]
     pub unclean_epoch: Option<i32>,
+    /// The broker and the last directory of each lost replica, if known. Recordings omit it too.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub lost_from: Box<[(i32, Uuid)]>,
 }
 
 impl PartitionImage {
@@ -157,6 +161,7 @@ impl PartitionImage {
             leader_epoch: 0,
             partition_epoch: 0,
             unclean_epoch: None,
+            lost_from: Box::new([]),
         }
     }
 
@@ -178,6 +183,7 @@ impl PartitionImage {
             leader_epoch: record.leader_epoch,
             partition_epoch: record.partition_epoch,
             unclean_epoch: unclean_epoch(&record.unknown_tagged_fields),
+            lost_from: super::lost_from::decode(&record.unknown_tagged_fields),
         };
         // Records from before KIP-858 name no directories.
         if partition.directories.is_empty() {
@@ -196,6 +202,7 @@ impl PartitionImage {
         if self.is_requested_unclean_election(change) {
             self.unclean_epoch = Some(self.leader_epoch + 1);
         }
+        self.track_lost_replicas(change);
         if let Some(replicas) = &change.replicas {
             if change.directories.is_none() {
                 self.directories = replicas

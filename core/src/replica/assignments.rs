@@ -299,10 +299,12 @@ impl Assignments {
         let fault = replica.map_or(Some(Fault::Offline), |replica| replica.fault);
         let never_created = local.never_created;
         let had_records = replica.is_some_and(|replica| replica.had_records);
+        let is_back = replica.is_some_and(|replica| !replica.is_new)
+            && (local.directory).is_some_and(|it| partition.was_lost_from(self.me, it));
         let changed_disk = may_have_changed_disk(
             before,
             local.directory,
-            !had_records && reported.is_some_and(|reported| reported.stayed_on_disk),
+            !had_records && (is_back || reported.is_some_and(|reported| reported.stayed_on_disk)),
             replica.is_none_or(|replica| replica.is_new),
             local.is_moving,
         );
@@ -422,7 +424,8 @@ impl Assignments {
 /// Whether a replica may have had records on another disk than its current one.
 ///
 /// - `before`: its directory in the metadata.
-/// - `stayed_on_disk`: it had no other disk at this process's last report.
+/// - `stayed_on_disk`: it had no other disk at this process's last report, or the metadata shows
+///   that it was lost from this one.
 /// - `is_new`: this process created its partition directory.
 /// - `is_moving`: it is moving between directories with all its records. Those may be none, if the
 ///   source disk was replaced.

@@ -94,10 +94,6 @@ impl Commits {
         }
     }
 
-    pub(super) fn has_committed(&self, key: (Uuid, i32)) -> bool {
-        self.partitions.get(&key).is_some_and(|it| it.end > 0)
-    }
-
     /// Checks the partitions whose high watermark `broker` has advanced.
     pub(super) fn on_step(
         &mut self,

@@ -236,18 +236,14 @@ impl GroundTruth {
         self.expects_durability = false;
     }
 
-    /// Whether it is correct that the partition in this directory waits for an unclean election.
-    /// Either a replaced disk had a replica and no other replica is in the ISR or the ELR, or the
-    /// disk of the last leader failed before the first record: its empty log looks like a new disk.
+    /// Whether it is correct that the partition in this directory waits for an unclean election:
+    /// a replaced disk had a replica, and no other replica is in the ISR or the ELR.
     pub(crate) fn needs_unclean_election(&self, dir: &str) -> bool {
         let was_wiped = |id: &i32| self.cluster.server(*id).is_some_and(|it| it.was_wiped);
         let mut partitions = self.partitions.iter().filter(|(_, (name, _))| name == dir);
-        partitions.any(|(key, (_, partition))| {
-            let is_lost = |id: &i32| partition.directory(*id) == Some(Uuid::LOST_DIR);
-            let looks_wiped =
-                !self.commits.has_committed(*key) && partition.last_known_elr.iter().any(is_lost);
+        partitions.any(|(_, (_, partition))| {
             let mut candidates = (partition.isr.iter()).chain(&partition.eligible_leader_replicas);
-            (looks_wiped || partition.replicas.iter().any(was_wiped)) && candidates.all(was_wiped)
+            partition.replicas.iter().any(was_wiped) && candidates.all(was_wiped)
         })
     }
 

@@ -14,7 +14,9 @@ use ottla_wire::{
         AssignReplicasToDirsResponse, assign_replicas_to_dirs_request::DirectoryData,
         assign_replicas_to_dirs_response as response,
     },
-    metadata::{FeatureLevelRecord, MetadataRecord, PartitionRecord, TopicRecord},
+    metadata::{
+        FeatureLevelRecord, MetadataRecord, PartitionChangeRecord, PartitionRecord, TopicRecord,
+    },
 };
 use proptest::prelude::*;
 
@@ -394,6 +396,28 @@ fn empty_replica_leads_again_although_the_response_to_its_failure_was_lost() {
     world.apply(Event::SetFault(None));
     world.apply(Event::Timer);
     assert_eq!(world.request.as_ref().unwrap()[0].id, world.disk);
+}
+
+#[test]
+fn empty_lost_replica_is_offered_after_a_restart_only_on_its_own_disk() {
+    for is_own_disk in [true, false] {
+        let mut world = World::latest();
+        let failure = PartitionChangeRecord {
+            topic_id: TOPIC,
+            partition_id: 0,
+            leader: -1,
+            directories: Some(vec![Uuid::LOST_DIR; 2]),
+            ..Default::default()
+        };
+        world.replay(&failure.into());
+        world.replica.is_empty = true;
+        if !is_own_disk {
+            world.disk = Uuid::from_parts(9, 9);
+        }
+        world.mark_dirty();
+        let reported = world.request.map(|it| it[0].id);
+        assert_eq!(reported, is_own_disk.then_some(world.disk));
+    }
 }
 
 #[test]
