@@ -163,11 +163,10 @@ impl<I: Io> LifecycleTask<I> {
                 }
                 Some(Output::Heartbeat {
                     broker_epoch,
-                    want_fence,
                     want_shut_down,
+                    ..
                 }) => Request::Heartbeat(BrokerHeartbeatRequest {
                     broker_epoch,
-                    want_fence,
                     want_shut_down,
                     ..self.heartbeat()
                 }),
@@ -215,9 +214,11 @@ impl<I: Io> LifecycleTask<I> {
         let leaderless = self.leaderless.borrow_and_update().clone();
         let reports = log_reports_field(&self.storage.log_reports(&leaderless));
         let Metadata { cache, status, .. } = &self.metadata;
+        let (want_fence, offset) = self.machine.heartbeat_fields(cache.reconciled_offset());
         BrokerHeartbeatRequest {
+            want_fence,
             broker_id: cache.node_id(),
-            current_metadata_offset: cache.applied_offset(),
+            current_metadata_offset: offset,
             cordoned_log_dirs: status.cordoned_log_dirs(&cache.image()),
             unknown_tagged_fields: vec![clock_field(self.io.now().wall), reports],
             ..Default::default()

@@ -41,7 +41,8 @@ const UNCLEAN_SHUTDOWN: i64 = -1;
 /// | `Unregistered` | the back-off ends | `Registering`; `Stopped` during shutdown | |
 /// | `Registering` | the registration is accepted | `Heartbeating` | |
 /// | `Registering` | an error | `Unregistered`; `Stopped` after rejections for the whole registration timeout | |
-/// | `Heartbeating` | unfenced, and the heartbeat requested neither fencing nor shutdown | `Idle` | renewed |
+/// | `Heartbeating` | unfenced, and the heartbeat requested neither fencing nor shutdown | `Idle` | renewed if the broker has caught up |
+/// | `Heartbeating` | the broker is being unregistered | `Fencing` | ended |
 /// | `Heartbeating` | the requested shutdown is granted | `Stopped` | ended |
 /// | `Heartbeating` | the broker epoch is unknown | `Registering`; `Stopped` during shutdown | ended |
 /// | `Heartbeating` | any other response or error | `Idle` | ended |
@@ -179,6 +180,19 @@ impl Lifecycle {
         self.is_unfenced
     }
 
+    /// The `want_fence` and `current_metadata_offset` fields for the last [`Output::Heartbeat`].
+    ///
+    /// A starting broker stays fenced by reporting no offset. A request for fencing could be
+    /// delayed until a later heartbeat has got a lease, and would then move leadership.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn heartbeat_fields(&self, metadata_offset: i64) -> (bool, i64) {
+        match self.state {
+            State::Heartbeating(session) if session.last_heartbeat.want_fence => (false, -1),
+            state => (matches!(state, State::Fencing), metadata_offset),
+        }
+    }
+
     fn on_tick(&mut self, now: Instant, node: NodeStatus) -> Option<Output> {
         match self.state {
             State::Unregistered(registration, due) if now >= due => {
@@ -217,7 +231,12 @@ impl Lifecycle {
             (State::Heartbeating(session), Ok(Response::Heartbeat(response))) => {
                 self.on_heartbeat_response(now, node, session, &response)
             }
-            (State::Heartbeating(_), Err(error)) if is_unregistered(error.code) => {
+            (State::Heartbeating(session), Err(error))
+                if error.code == ErrorCode::BrokerIdNotRegistered =>
+            {
+                Some(self.request_fencing(session))
+            }
+            (State::Heartbeating(_), Err(error)) if error.code == ErrorCode::StaleBrokerEpoch => {
                 tracing::warn!(%error, "the controller does not recognize this broker's registration; registering again");
                 // Leadership has moved if the registration is gone.
                 self.lease.end();
@@ -316,14 +335,16 @@ impl Lifecycle {
             return Some(self.stop(Some(session.broker_epoch)));
         }
         self.is_unfenced = sent.wants_to_serve() && !response.is_fenced;
-        if self.is_unfenced {
+        // A broker that has not caught up may have been deposed.
+        let is_renewed = self.is_unfenced && response.is_caught_up;
+        if is_renewed {
             let fetch_timeout = self.settings.quorum_fetch_timeout;
             let duration = Lease::duration(node.session_timeout, fetch_timeout);
             self.lease.renew(sent.at, duration);
-        } else {
+        } else if !self.is_unfenced {
             self.lease.end();
         }
-        let delay = self.heartbeat_delay(node, self.is_unfenced);
+        let delay = self.heartbeat_delay(node, is_renewed);
         self.state = State::Idle(session, now.after(delay));
         None
     }
@@ -346,14 +367,18 @@ impl Lifecycle {
         let (State::Idle(session, _), true) = (self.state, self.has_lost_data) else {
             return None;
         };
+        Some(self.request_fencing(session))
+    }
+
+    fn request_fencing(&mut self, session: Session) -> Output {
         self.has_lost_data = false;
         self.lease.end();
         self.state = State::Fencing;
-        Some(Output::Heartbeat {
+        Output::Heartbeat {
             broker_epoch: session.broker_epoch,
             want_fence: true,
             want_shut_down: false,
-        })
+        }
     }
 
     fn stop(&mut self, broker_epoch: Option<i64>) -> Output {
@@ -412,12 +437,5 @@ fn is_rejection(code: ErrorCode) -> bool {
             | ErrorCode::InvalidRegistration
             | ErrorCode::InvalidTimestamp
             | ErrorCode::UnsupportedVersion
-    )
-}
-
-fn is_unregistered(code: ErrorCode) -> bool {
-    matches!(
-        code,
-        ErrorCode::StaleBrokerEpoch | ErrorCode::BrokerIdNotRegistered
     )
 }

@@ -29,6 +29,7 @@ mod features;
 mod identity;
 mod invariants;
 pub(crate) mod leadership;
+mod leases;
 mod names;
 mod partitions;
 mod placement;
@@ -133,6 +134,9 @@ pub struct Controller {
     /// A recording has it in the snapshot's trailer.
     #[serde(skip)]
     recovery: recovery::Recovery,
+    /// Also in the trailer.
+    #[serde(skip)]
+    leases: leases::Leases,
 }
 
 impl Controller {
@@ -155,6 +159,7 @@ impl Controller {
             activation: activation::Activation::default(),
             token_sweep_at: Instant::default(),
             recovery: recovery::Recovery::default(),
+            leases: leases::Leases::default(),
         }
     }
 
@@ -214,6 +219,7 @@ impl Controller {
             } => {
                 self.activate(epoch, log_end, &bootstrap, out)?;
                 self.open_sessions(now);
+                self.reset_leases(now, log_end);
                 self.recovery = recovery::Recovery::starting_at(now.monotonic);
                 self.elections = balance::PeriodicElections::starting_at(now.monotonic);
             }
@@ -395,16 +401,18 @@ impl Controller {
                 partitions,
             } => self.take_offline(broker_id, &partitions),
             Request::TakeIn(request) => self.on_broker_registration(now, *request)?,
-            Request::Heartbeat(request) => self.heartbeat(now, &request)?,
+            Request::Heartbeat(request) => self.on_heartbeat(now, request)?,
             Request::AlterPartition {
                 request,
                 with_epochs,
-            } => self.alter_partitions(&request, with_epochs)?,
+            } => self.unless_leased(self.alter_partitions(&request, with_epochs)?)?,
             Request::AssignReplicas(request) => self.assign_replicas(&request)?,
             Request::ElectLeaders(request) => self.elect_leaders(&request)?,
-            Request::AlterReassignments(request) => self.alter_reassignments(&request)?,
+            Request::AlterReassignments(request) => {
+                self.after_handover(self.alter_reassignments(&request)?)
+            }
             Request::ListReassignments(request) => self.list_reassignments(&request),
-            Request::UnregisterBroker { broker_id } => self.unregister_broker(broker_id)?,
+            Request::UnregisterBroker { broker_id } => self.on_unregistration(now, broker_id)?,
             Request::CreateAcls(request) => self.create_acls(&request, seed),
             Request::DeleteAcls(request) => self.delete_acls(&request)?,
             Request::AlterQuotas(request) => self.alter_quotas(&request),
@@ -479,7 +487,8 @@ impl Controller {
         }
         let mut delta = MetadataDelta::default();
         let mut undo = Vec::with_capacity(records.len());
-        for record in &records {
+        for (offset, record) in (self.next_offset..).zip(&records) {
+            self.track_deposed_leader(record, offset);
             self.track_complete_replicas(record);
             match self.image.replay(record, &mut delta) {
                 Ok(step) => undo.push(step),

@@ -4,18 +4,18 @@ use alloc::collections::BTreeSet;
 
 use ottla_wire::Str;
 
-use super::{Controller, Request, recovery::Recovery};
+use super::{Controller, Request, leases::Leases, recovery::Recovery};
 use crate::security::TokenSigner;
 
 impl Controller {
     /// The state that follows the serialized controller in a snapshot. Recordings of the first
     /// layout lack it.
-    pub(crate) fn trailer(&self) -> (&Recovery, &BTreeSet<i32>) {
-        (&self.recovery, &self.sessions.given_up)
+    pub(crate) fn trailer(&self) -> (&Recovery, &BTreeSet<i32>, &Leases) {
+        (&self.recovery, &self.sessions.given_up, &self.leases)
     }
 
-    pub(crate) fn restore_trailer(&mut self, trailer: (Recovery, BTreeSet<i32>)) {
-        (self.recovery, self.sessions.given_up) = trailer;
+    pub(crate) fn restore_trailer(&mut self, trailer: (Recovery, BTreeSet<i32>, Leases)) {
+        (self.recovery, self.sessions.given_up, self.leases) = trailer;
     }
 
     /// The offsets of the last committed record and of the last appended one.

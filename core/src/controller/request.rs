@@ -193,6 +193,9 @@ pub enum Response {
     TokenCreated(Box<CreateDelegationTokenResponse>),
     /// The new expiry of a renewed or expired token.
     TokenExpiry(Timestamp),
+    /// The request must wait for a broker's lease. The driver repeats it shortly.
+    #[doc(hidden)]
+    Deferred,
 }
 
 /// A range of producer ids that one broker may assign.

@@ -34,6 +34,7 @@ mod directories;
 mod duplicates;
 mod durable;
 mod eligible;
+mod leases;
 mod random;
 mod recovery;
 mod registration;

@@ -57,7 +57,9 @@ async fn unwrap<I: Io>(
     (inner.context.caller, inner.context.is_forwarded) = (caller?, true);
     match super::handle(broker, inner).await {
         Ok(RequestOutcome::Respond(frame)) => Ok(frame.into_bytes().slice(LEN_SIZE..)),
-        Ok(RequestOutcome::Silence | RequestOutcome::Close) => Err(ErrorCode::InvalidRequest),
+        // This controller was deposed while it handled the request.
+        Ok(RequestOutcome::Silence) => Err(ErrorCode::NotController),
+        Ok(RequestOutcome::Close) => Err(ErrorCode::InvalidRequest),
         Err(error) => {
             tracing::warn!(%error, "cannot process a forwarded request");
             Err(ErrorCode::InvalidRequest)

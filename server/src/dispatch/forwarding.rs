@@ -1,31 +1,78 @@
 //! The rules in the API table's `route` column (KIP-590).
 //!
 //! A broker sends an admin request to the active controller in an Envelope, with the caller's
-//! principal and address. That controller authorizes it, with the newest ACLs. If forwarding fails,
-//! the request is authorized and handled here, which yields its API's error for a missing
-//! controller.
+//! principal and address. That controller authorizes it, with the newest ACLs. If this broker
+//! cannot forward, the request is authorized and handled here, which yields its API's error for a
+//! missing controller.
 
 use std::time::Duration;
 
 use ottla_io::Io;
 use ottla_wire::{
-    ApiRequest,
-    messages::{AddRaftVoterRequest, DeleteTopicsRequest, DescribeQuorumRequest},
+    ErrorCode,
+    messages::{AddRaftVoterRequest, ApiKey, DeleteTopicsRequest, DescribeQuorumRequest},
 };
 
-use crate::{broker::Broker, context::RequestContext, metadata::FORWARD_TIMEOUT};
+use super::limited::{Limited, Rejection};
+use crate::{
+    broker::Broker, context::RequestContext, metadata::FORWARD_TIMEOUT, quorum::is_not_controller,
+};
 
 /// Forwards the request if another node is the active controller, and `timeout` is set.
-pub(super) async fn forward<I: Io, Q: ApiRequest + Sync>(
+pub(super) async fn forward<I: Io, Q: Limited + Clone + Sync>(
     broker: &Broker<I>,
     context: &RequestContext,
     request: &Q,
     timeout: Option<Duration>,
 ) -> Option<Q::Response> {
-    let quorum = broker.metadata.controller.remote_quorum(context)?;
-    quorum
-        .forward(context, context.api_version, timeout?, request)
+    broker.metadata.controller.remote_quorum(context)?;
+    send(broker, context, request, timeout?).await
+}
+
+/// A copy of a request that this node's own controller is about to handle, for [`repeat`].
+pub(super) fn keep<I: Io, Q: Clone>(
+    broker: &Broker<I>,
+    context: &RequestContext,
+    request: &Q,
+) -> Option<Q> {
+    let quorum = broker.metadata.controller.quorum_for(context);
+    quorum.map(|_| request.clone())
+}
+
+/// Forwards the request if `response` shows that this node's controller was deposed meanwhile.
+pub(super) async fn repeat<I: Io, Q: Limited + Clone + Sync>(
+    broker: &Broker<I>,
+    context: &RequestContext,
+    kept: Option<(Q, Duration)>,
+    response: Q::Response,
+) -> Q::Response {
+    let Some((request, timeout)) = kept.filter(|_| is_not_controller(&response)) else {
+        return response;
+    };
+    let repeated = send(broker, context, &request, timeout).await;
+    repeated.unwrap_or(response)
+}
+
+async fn send<I: Io, Q: Limited + Clone + Sync>(
+    broker: &Broker<I>,
+    context: &RequestContext,
+    request: &Q,
+    timeout: Duration,
+) -> Option<Q::Response> {
+    let quorum = broker.metadata.raft.quorum()?;
+    match quorum
+        .forward(context, context.api_version, timeout, request)
         .await
+    {
+        // The handler of DescribeQuorum reports what this node knows of the leader.
+        Err(error)
+            if error.code == ErrorCode::RequestTimedOut && Q::KEY != ApiKey::DescribeQuorum =>
+        {
+            let error = (error.code, error.message.into());
+            Q::reject(&mut Rejection::of_decoded(context, request.clone(), error))
+        }
+        outcome => outcome.ok(),
+    }
 }
 
 pub(super) fn always<I: Io, Q>(_: &Broker<I>, _: &RequestContext, _: &Q) -> Option<Duration> {

@@ -30,7 +30,7 @@ use super::{
     pipeline::Checks,
     throttling::{Bytes, Exempt, Meter, Mutations, Quota, Time},
 };
-use crate::{broker::Broker, handlers::*};
+use crate::{broker::Broker, handlers::*, quorum::is_not_controller};
 
 const ALTER: Operation = Operation::ALTER;
 const ALTER_CONFIGS: Operation = Operation::ALTER_CONFIGS;
@@ -111,7 +111,10 @@ macro_rules! apis {
                         if !checks.proceeds() {
                             break 'served checks.complete(None);
                         }
+                        $(let kept = forwarding::keep(&broker, &context, &request).zip($when(&broker, &context, &request));)?
                         let response = $handler(&broker, &context, request).await;
+                        $(let _ = stringify!($when);
+                        let response = forwarding::repeat(&broker, &context, kept, response).await;)?
                         if let Some(meter) = &mut meter {
                             <$quota as Quota<messages::$request>>::end(&broker, meter, &response);
                         }
@@ -122,6 +125,10 @@ macro_rules! apis {
                         return Ok(RequestOutcome::Close);
                     };
                     errors::count(&broker, &context, &response);
+                    if is_forwardable!($route) && context.is_forwarded && is_not_controller(&response) {
+                        // The Envelope carries this error instead.
+                        return Ok(RequestOutcome::Silence);
+                    }
                     if_metered!($quota, {
                         if let Some(meter) = meter {
                             meter.finish(&broker, &context, &mut response.throttle_time_ms);

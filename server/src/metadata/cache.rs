@@ -39,6 +39,7 @@ pub struct MetadataCache {
     cluster_id: Str,
     pub(super) image: RwLock<MetadataImage>,
     applied: AtomicI64,
+    reconciled: AtomicI64,
     is_live: AtomicBool,
     has_skipped_records: AtomicBool,
     has_quotas: AtomicBool,
@@ -60,6 +61,7 @@ impl MetadataCache {
             has_quotas: AtomicBool::new(has_quotas(&image)),
             image: RwLock::new(image),
             applied: AtomicI64::new(applied),
+            reconciled: AtomicI64::new(applied),
             has_skipped_records: AtomicBool::new(false),
             is_live: AtomicBool::new(false),
             listeners: Mutex::default(),
@@ -189,6 +191,16 @@ impl MetadataCache {
 
     pub(super) fn set_live(&self) {
         self.is_live.store(true, Ordering::Release);
+    }
+
+    /// The offset of the last record that the local partitions have acted on.
+    pub(crate) fn reconciled_offset(&self) -> i64 {
+        self.reconciled.load(Ordering::Acquire)
+    }
+
+    pub(super) fn on_reconciled(&self) {
+        self.reconciled
+            .store(self.applied_offset(), Ordering::Release);
     }
 
     pub(super) fn set_applied_offset(&self, offset: i64) {

@@ -1,51 +1,126 @@
 //! Sends a client's request to the quorum leader in an Envelope (KIP-590).
+//!
+//! As in Kafka, the broker repeats the request until a controller responds, because not every
+//! client retries NOT_CONTROLLER. The request may therefore find its own effect.
 
-use std::{net::IpAddr, time::Duration};
+use std::{net::IpAddr, pin::pin, time::Duration};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either, select};
 use ottla_client::Peer;
+use ottla_core::{controller::RequestError, time::Instant};
 use ottla_io::Io;
 use ottla_wire::{
-    ApiRequest, Decoder, Encoder, ErrorCode, Message as _,
+    ApiRequest, ApiResponse, Decoder, Encoder, ErrorCode, Message as _,
     messages::{EnvelopeRequest, RequestHeader, ResponseHeader},
 };
 
-use super::Quorum;
+use super::{LeaderRequestError, Quorum};
 use crate::context::RequestContext;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
+/// The pause between attempts. An election after a crash takes about as long.
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
+
+const TIMED_OUT: RequestError = RequestError {
+    code: ErrorCode::RequestTimedOut,
+    message: "No controller responded in time. The request may have taken effect.",
+};
+
+/// Whether a controller was deposed before it could complete the request.
+pub(crate) fn is_not_controller(response: &impl ApiResponse) -> bool {
+    let mut is_found = false;
+    response.for_each_error(|code| is_found |= code == ErrorCode::NotController as i16);
+    is_found
+}
+
+/// Whether another attempt can succeed.
+fn is_retriable(error: &Error) -> bool {
+    let transport = error.downcast_ref::<ottla_client::RequestError>();
+    transport.is_some_and(|it| it.is_retriable()) || error.is::<LeaderRequestError>()
+}
+
 impl<I: Io> Quorum<I> {
     /// Forwards `request` for the caller of `context`, in the highest version up to `version_max`
-    /// that the leader supports. `None` if there is no response; the request may have taken effect.
+    /// that the leader supports. The leader may be this node by then.
+    ///
+    /// # Errors
+    /// REQUEST_TIMED_OUT after `timeout`, or NOT_CONTROLLER if this node cannot forward requests.
     pub(crate) async fn forward<Q: ApiRequest + Sync>(
         &self,
         context: &RequestContext,
         version_max: i16,
         timeout: Duration,
         request: &Q,
-    ) -> Option<Q::Response> {
-        let exchange = async {
-            let peer = self.leader_connection(Q::KEY, timeout).await?;
-            let version = peer.version::<Q>(version_max).await?;
-            let header = RequestHeader {
-                request_api_key: Q::KEY.code(),
-                request_api_version: version,
-                correlation_id: context.correlation_id,
-                client_id: context.client_id.clone(),
-                ..Default::default()
+    ) -> Result<Q::Response, RequestError> {
+        let deadline = self.io().now().monotonic.after(timeout);
+        while !self.is_stopped() {
+            let attempt = pin!(self.exchange(context, version_max, timeout, request));
+            match select(attempt, self.attempt_expired(deadline)).await {
+                Either::Left((Ok(response), _)) if !is_not_controller(&response) => {
+                    return Ok(response);
+                }
+                Either::Left((Err(error), _)) => {
+                    tracing::debug!(api = %Q::KEY, %error, "forwarding failed");
+                    if !is_retriable(&error) {
+                        break;
+                    }
+                }
+                _ => {}
+            }
+            if self.io().now().monotonic.after(RETRY_BACKOFF) >= deadline {
+                return Err(TIMED_OUT);
+            }
+            self.io().sleep(RETRY_BACKOFF).await;
+        }
+        Err(RequestError::not_controller())
+    }
+
+    /// Completes at `deadline`, or when the leader was replaced and has had time to respond. A
+    /// paused or isolated controller does not close its connections.
+    #[inline(never)]
+    fn attempt_expired(&self, deadline: Instant) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut leader = self.leader();
+            let replaced = async {
+                let first = leader
+                    .wait_for(|it| it.id.is_some())
+                    .await
+                    .ok()
+                    .and_then(|it| it.id);
+                let _ = leader
+                    .wait_for(|it| it.id.is_some() && it.id != first)
+                    .await;
+                self.io().sleep(self.settings().request_timeout).await;
             };
-            let mut encoder = Encoder::new();
-            header.encode(&mut encoder, Q::KEY.request_header_version(version))?;
-            request.encode(&mut encoder, version)?;
-            let response = send(&peer, context, timeout, encoder.finish().into_bytes()).await?;
-            let mut decoder = Decoder::new(response);
-            ResponseHeader::decode(&mut decoder, Q::KEY.response_header_version(version))?;
-            Ok::<_, Error>(Q::Response::decode(&mut decoder, version)?)
+            select(pin!(replaced), pin!(self.io().sleep_until(deadline))).await;
+        })
+    }
+
+    async fn exchange<Q: ApiRequest + Sync>(
+        &self,
+        context: &RequestContext,
+        version_max: i16,
+        timeout: Duration,
+        request: &Q,
+    ) -> Result<Q::Response, Error> {
+        let peer = self.leader_connection(Q::KEY, timeout).await?;
+        let version = peer.version::<Q>(version_max).await?;
+        let header = RequestHeader {
+            request_api_key: Q::KEY.code(),
+            request_api_version: version,
+            correlation_id: context.correlation_id,
+            client_id: context.client_id.clone(),
+            ..Default::default()
         };
-        let failed = |error: &Error| tracing::debug!(api = %Q::KEY, %error, "forwarding failed");
-        exchange.await.inspect_err(failed).ok()
+        let mut encoder = Encoder::new();
+        header.encode(&mut encoder, Q::KEY.request_header_version(version))?;
+        request.encode(&mut encoder, version)?;
+        let response = send(&peer, context, timeout, encoder.finish().into_bytes()).await?;
+        let mut decoder = Decoder::new(response);
+        ResponseHeader::decode(&mut decoder, Q::KEY.response_header_version(version))?;
+        Ok(Q::Response::decode(&mut decoder, version)?)
     }
 }
 
@@ -69,6 +144,9 @@ fn send<'a, I: Io>(
         };
         let (_, response) = peer.call(timeout, |_| envelope).await?;
         let error = ErrorCode::from(response.error_code);
+        if error == ErrorCode::NotController {
+            return Err(LeaderRequestError::NoLeader.into());
+        }
         if error == ErrorCode::ClusterAuthorizationFailed {
             tracing::warn!("this node cannot forward requests: its principal needs ClusterAction");
         }

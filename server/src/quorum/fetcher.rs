@@ -43,7 +43,7 @@ pub(super) struct LeaderConnection<I: Io> {
     settings: FetchSettings,
     peer: Option<Peer<I>>,
     /// The epoch in which the logs were compared, and the number of `peer`'s connection.
-    compared: Option<(i32, u64)>,
+    pub(super) compared: Option<(i32, u64)>,
     pub(super) fetch_size: AdaptiveFetchSize,
 }
 
@@ -84,7 +84,7 @@ impl<I: Io> LeaderConnection<I> {
     }
 
     /// Whether the logs were compared in `epoch`, on the current connection.
-    fn is_compared(&self, epoch: i32) -> bool {
+    pub(super) fn is_compared(&self, epoch: i32) -> bool {
         let current = self
             .peer
             .as_ref()

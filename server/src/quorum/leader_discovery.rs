@@ -6,7 +6,7 @@ use ottla_core::{limits::LEADER_DISCOVERY_BACKOFF, partition::ReplicaFetch};
 use ottla_io::Io;
 use ottla_wire::messages::{FetchRequest, fetch_response::LeaderIdAndEpoch};
 
-use super::Quorum;
+use super::{Quorum, unpersisted::NO_REPLICA};
 use crate::fetch_client::FetchBytes;
 
 /// Polls the controllers in turn while the leader is unknown or unreachable.
@@ -54,8 +54,10 @@ impl<I: Io> Quorum<I> {
     async fn poll_for_leader(&self, address: (String, u16)) {
         let [peer, ..] = self.peer_at(address);
         let known = *self.shared.leader.borrow();
-        let Some(log) = self.durable_end() else {
-            return;
+        let (me, log) = match self.durable_end() {
+            Some(end) => (self.settings().me, end),
+            // The log is offline, so this fetch must not count as replication.
+            None => (NO_REPLICA, self.state().replayed),
         };
         let fetch = ReplicaFetch {
             leader: -1,
@@ -71,7 +73,7 @@ impl<I: Io> Quorum<I> {
             of_each: 1,
             of_all: 1,
         };
-        let (me, timeout) = (self.settings().me, self.settings().request_timeout);
+        let timeout = self.settings().request_timeout;
         let build = |version| self.fetch_request(version, me, fetch, bytes, Duration::ZERO);
         if let Ok((_, response)) = peer.call::<FetchRequest>(timeout, build).await
             && let Some(data) = self.read_fetch_response(response)

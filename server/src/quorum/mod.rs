@@ -67,6 +67,7 @@ pub(crate) use self::{
     committed_file::CommitPoint,
     continuity::stored_topics,
     duplicate::{already_running, find_founded, is_running},
+    envelope::is_not_controller,
     membership::VOTER_WITHOUT_ROLE,
     records::{encode_batch, encode_control, leader_change, quorum_records, voters_records},
     snapshot::{PART_SUFFIX, SnapshotContents, write_snapshot},
@@ -203,6 +204,7 @@ struct State {
     is_stopped: bool,
     /// The end of the metadata that this node has replayed.
     replayed: LogEnd,
+    last_batches: unpersisted::LastBatches,
     /// The latest local snapshot.
     snapshot: Option<SnapshotId>,
     mismatches: Mismatches,
@@ -269,6 +271,7 @@ impl<I: Io> Quorum<I> {
                 next_ticket: 0,
                 is_stopped: false,
                 replayed: LogEnd::default(),
+                last_batches: unpersisted::LastBatches::default(),
                 snapshot: None,
                 mismatches: Mismatches::default(),
                 foreign: Foreign::default(),
@@ -342,6 +345,10 @@ impl<I: Io> Quorum<I> {
     #[must_use]
     pub fn settings(&self) -> &QuorumSettings {
         &self.shared.settings
+    }
+
+    pub(crate) fn io(&self) -> &I {
+        &self.shared.io
     }
 
     /// Subscribes to the current leader and its changes.

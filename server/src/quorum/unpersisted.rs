@@ -5,20 +5,28 @@
 //! fetches the rest as a non-replica, because records that are not on this node's disk must not
 //! advance the high watermark. The log keeps fetching meanwhile, because the leader relies on its
 //! followers' fetches.
+//!
+//! An offline or unreadable log is bypassed: this task fetches after the last replayed record. The
+//! log may still have a divergent tail at those offsets. That is harmless, because replay and
+//! snapshots use the log only below its own high watermark.
 
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use ottla_core::{
     partition::{Found, LeaderLog, ReplicaFetch},
-    quorum::{LogEnd, ReplicaKey},
+    quorum::{LogEnd, ReplicaKey, continuity::Comparison},
 };
 use ottla_io::Io;
-use ottla_wire::{Uuid, records::batches};
+use ottla_wire::{
+    Uuid,
+    messages::FetchRequest,
+    records::{BatchHeader, batches},
+};
 use tokio::sync::watch;
 
 use super::{
-    Quorum,
+    Leader, Quorum,
     continuity::fetch_after,
     fetcher::{LeaderConnection, Unstored, unless_replaced},
 };
@@ -45,6 +53,16 @@ pub(crate) struct UnpersistedFetch {
     pub(crate) high_watermark: i64,
 }
 
+impl UnpersistedFetch {
+    /// The batches below the high watermark.
+    pub(crate) fn committed(&self) -> Bytes {
+        let all = batches(self.records.clone()).map_while(Result::ok);
+        let committed = all.take_while(|it| it.next_offset() <= self.high_watermark);
+        self.records
+            .slice(..committed.map(|it| it.size()).sum::<usize>())
+    }
+}
+
 /// Complete batches from the active controller.
 pub(super) struct FetchedBatches {
     pub(super) records: Bytes,
@@ -52,7 +70,33 @@ pub(super) struct FetchedBatches {
     high_watermark: i64,
 }
 
+/// The batches that this process has replayed last.
+#[derive(Debug, Default)]
+pub(super) struct LastBatches {
+    /// Identifies this node's history while the log cannot.
+    replayed: Option<BatchHeader>,
+    unpersisted: Option<Bytes>,
+}
+
 impl<I: Io> Quorum<I> {
+    /// Records the last of the batches that were just replayed.
+    pub(crate) fn on_batches_replayed(&self, records: Bytes, is_persisted: bool) {
+        if let Some(batch) = batches(records).map_while(Result::ok).last() {
+            let last = &mut self.state().last_batches;
+            last.replayed = Some(*batch.header());
+            if !is_persisted {
+                last.unpersisted = Some(Bytes::copy_from_slice(batch.bytes()));
+            }
+        }
+    }
+
+    /// The last batch that was replayed from a leader's response instead of the local log.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_unpersisted_batch(&self) -> Option<Bytes> {
+        self.state().last_batches.unpersisted.clone()
+    }
+
     /// Records the end of the replayed metadata. It is past the log end if the log is unwritable.
     pub(crate) fn on_replayed(&self, end: LogEnd) {
         self.state().replayed = end;
@@ -83,7 +127,12 @@ pub(super) async fn run<I: Io>(
         };
         let outcome = if is_unreadable {
             let (io, timeout) = (&quorum.shared.io, quorum.settings().request_timeout);
-            io.timeout(timeout, read_from_leader(&mut connection)).await
+            let read = io.timeout(timeout, read_from_leader(&mut connection)).await;
+            if !matches!(read, Some(Some(_))) {
+                // An offline log sends no fetch that would reveal a new leader.
+                quorum.shared.leader_unknown.notify_one();
+            }
+            read
         } else {
             let Some((fetch, response)) = unstored.borrow_and_update().clone() else {
                 continue;
@@ -98,19 +147,55 @@ pub(super) async fn run<I: Io>(
     }
 }
 
+/// The records after the replayed ones, which may be none. `None` if no leader provides them.
 async fn read_from_leader<I: Io>(connection: &mut LeaderConnection<I>) -> Option<UnpersistedFetch> {
     let quorum = connection.quorum.clone();
-    let leader = (*quorum.shared.verified.borrow()).filter(|_| !quorum.is_leader())?;
-    let fetch = fetch_after(quorum.state().replayed, leader.id?, leader.epoch);
+    let leader = *quorum.shared.leader.borrow();
+    let id = leader.id.filter(|_| !quorum.is_leader())?;
+    let peer = connection.peer(id).ok()?;
+    // This connects, if necessary.
+    peer.version::<FetchRequest>(i16::MAX).await.ok()?;
+    if !connection.is_compared(leader.epoch) {
+        let opened = peer.connections_opened();
+        let continues = continues_replayed(connection, leader).await?;
+        connection.compared = Some(continues.then_some((leader.epoch, opened))?);
+    }
+    let fetch = fetch_after(quorum.state().replayed, id, leader.epoch);
     let data = connection.fetch(NO_REPLICA, fetch, Duration::ZERO).await;
     let FetchOutcome::Log(response) = classify(data.ok()??) else {
         return None;
     };
-    let mut fetched = read_on(connection, fetch, response).await?;
-    // Above its high watermark the local log may still have a tail to truncate.
-    let stored = quorum.shared.log.offsets_if_open()?.high_watermark;
-    fetched.high_watermark = fetched.high_watermark.min(stored);
-    Some(fetched)
+    let fetched = read_on(connection, fetch, response).await;
+    connection
+        .is_compared(leader.epoch)
+        .then(|| fetched.unwrap_or_default())
+}
+
+/// Whether `leader` has the last replayed batch, so that its log is not a foreign one. Where there
+/// is no batch to compare, the fetcher's verdict on this leader holds.
+async fn continues_replayed<I: Io>(
+    connection: &mut LeaderConnection<I>,
+    leader: Leader,
+) -> Option<bool> {
+    let is_verified = *connection.quorum.shared.verified.borrow() == Some(leader);
+    let own = connection.quorum.state().last_batches.replayed;
+    let Some(own) = own else {
+        return Some(is_verified);
+    };
+    let (epoch, offset) = (own.partition_leader_epoch, own.base_offset);
+    let fetch = fetch_after(LogEnd { epoch, offset }, leader.id?, leader.epoch);
+    let data = connection.fetch(NO_REPLICA, fetch, Duration::ZERO).await;
+    match classify(data.ok()??) {
+        FetchOutcome::Log(LeaderLog {
+            found: Found::Records(records),
+            ..
+        }) => {
+            let theirs = BatchHeader::read(records.first_chunk()?);
+            Some(Comparison::of(&own, &theirs) == Comparison::Same)
+        }
+        FetchOutcome::Snapshot(_) => Some(is_verified),
+        _ => None,
+    }
 }
 
 async fn read_on<I: Io>(

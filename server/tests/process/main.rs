@@ -25,6 +25,7 @@ mod console;
 mod dev;
 mod directories;
 mod dynamic_configs;
+mod forwarding;
 mod founding;
 mod kills;
 mod large_requests;

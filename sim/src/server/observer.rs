@@ -192,8 +192,7 @@ impl ObservedNode {
         }
     }
 
-    /// Records the digests of the metadata batches in the node's log that it has applied since the
-    /// last call.
+    /// Records the digests of the metadata batches that the node has applied since the last call.
     pub(super) fn observe_metadata(&self) {
         let Some(broker) = self.broker.upgrade() else {
             return;
@@ -204,6 +203,15 @@ impl ObservedNode {
             return;
         }
         let mut found = Vec::new();
+        // Up to this batch the node has applied the leader's records, and not those on its disk.
+        let quorum = broker.metadata.raft.quorum();
+        let unpersisted = quorum.and_then(|it| it.last_unpersisted_batch());
+        for (header, batch) in batches(unpersisted.as_deref().unwrap_or_default()) {
+            if header.base_offset >= next {
+                found.push((header.base_offset, digest(&[batch])));
+                next = header.next_offset();
+            }
+        }
         let disk = self.node.disk();
         disk.visit_segments(METADATA_PARTITION_DIR, next, |segment| {
             for (header, batch) in batches(segment) {

@@ -25,6 +25,7 @@ fn registered(broker_epoch: i64) -> Input {
 
 fn response(is_fenced: bool, should_shut_down: bool) -> Input {
     Input::Response(Ok(Response::Heartbeat(BrokerHeartbeatResponse {
+        is_caught_up: true,
         is_fenced,
         should_shut_down,
         ..Default::default()

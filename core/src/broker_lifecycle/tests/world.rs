@@ -54,7 +54,7 @@ enum Action {
     Failover(u64),
     /// A firewall closes the broker's connections and refuses the controller's probe.
     Firewall,
-    /// An operator unregisters the broker, if it is down. The lease does not cover a live one.
+    /// An operator unregisters the broker. A live one first has its heartbeat rejected.
     Unregister,
     OpenPartitions,
     LoseData,
@@ -119,6 +119,7 @@ impl Controllers {
         Request {
             output,
             incarnation,
+            fields: (want_fence, metadata_offset),
         }: Request,
     ) -> Input {
         match output {
@@ -127,8 +128,8 @@ impl Controllers {
             }
             Output::Heartbeat {
                 broker_epoch,
-                want_fence,
                 want_shut_down,
+                ..
             } => {
                 let Some(record) = self.record.as_mut().filter(|it| it.epoch == broker_epoch)
                 else {
@@ -139,7 +140,8 @@ impl Controllers {
                 let may_stop =
                     want_shut_down && (record.is_fenced || record.is_in_controlled_shutdown);
                 record.is_in_controlled_shutdown |= want_shut_down;
-                record.is_fenced = want_fence || may_stop;
+                record.is_fenced =
+                    want_fence || may_stop || record.is_fenced && metadata_offset < 0;
                 response(record.is_fenced, may_stop)
             }
             Output::Stop | Output::Rejected(_) => unreachable!("not a request"),
@@ -185,6 +187,7 @@ impl Controllers {
 struct Request {
     output: Output,
     incarnation: u32,
+    fields: (bool, i64),
 }
 
 enum InFlight {
@@ -268,6 +271,10 @@ impl World {
             }
             Action::Unregister => {
                 self.controllers.record.take_if(|record| record.is_fenced);
+                if let Some(InFlight::Request(_)) = self.in_flight {
+                    let rejection = failure(ErrorCode::BrokerIdNotRegistered);
+                    self.in_flight = Some(InFlight::Response(rejection));
+                }
             }
             Action::OpenPartitions => self.node.is_ready = true,
             Action::LoseData => {
@@ -306,6 +313,7 @@ impl World {
         self.in_flight = Some(InFlight::Request(Request {
             output,
             incarnation,
+            fields: self.lifecycle.heartbeat_fields(0),
         }));
     }
 
@@ -344,24 +352,10 @@ impl World {
         let Some(in_flight) = self.in_flight.take() else {
             return;
         };
-        // The lease does not cover a request to stay fenced that arrives after a later heartbeat
-        // has unfenced the broker: heartbeats have no sequence number. Such a request is lost here.
-        if let InFlight::Request(request) = in_flight
-            && !self.asks_to_stay_fenced(request)
-        {
+        if let InFlight::Request(request) = in_flight {
             self.abandoned.push(request);
         }
         self.step(failure(ErrorCode::NotController));
-    }
-
-    fn asks_to_stay_fenced(&self, request: Request) -> bool {
-        matches!(
-            request.output,
-            Output::Heartbeat {
-                want_fence: true,
-                ..
-            }
-        ) && self.lifecycle.broker_epoch().is_some()
     }
 
     fn is_leased(&self) -> bool {

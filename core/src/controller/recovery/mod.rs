@@ -64,6 +64,11 @@ impl Controller {
         self.recovery.reports.insert(id, reports);
     }
 
+    /// Whether the broker is known to be Apache Kafka or an earlier release.
+    pub(super) fn cannot_report(&self, id: i32) -> bool {
+        matches!(self.recovery.reports.get(&id), Some(None))
+    }
+
     /// A heartbeat shows that a leader is running, and may commit records without former members.
     pub(super) fn on_leader_alive(&mut self, id: i32) {
         let is_kept = |key: (Uuid, i32)| {

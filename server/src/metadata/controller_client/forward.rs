@@ -27,8 +27,8 @@ pub(super) struct Sender<'a, I: Io> {
 }
 
 impl<'a, I: Io> Sender<'a, I> {
-    /// Forwards one request, without retries. The future has the code of every API. It is boxed, so
-    /// that it is compiled once and not into every caller.
+    /// Forwards one request. Only a client's is retried. The future has the code of every API. It
+    /// is boxed, so that it is compiled once and not into every caller.
     #[inline(never)]
     pub(super) fn forward(
         self,
@@ -143,10 +143,9 @@ async fn send<I: Io, R: ApiRequest + Send + Sync>(
     request: R,
 ) -> Result<R::Response, RequestError> {
     if let Some(context) = on_behalf_of.filter(|_| R::KEY.on_broker()) {
-        let response = quorum
+        return quorum
             .forward(context, i16::MAX, FORWARD_TIMEOUT, &request)
             .await;
-        return response.ok_or_else(RequestError::not_controller);
     }
     // Brokers retry their own requests, possibly on another controller, so those time out sooner.
     let timeout = match R::KEY.on_broker() {

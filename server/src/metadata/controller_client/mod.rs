@@ -5,7 +5,7 @@ mod forward;
 mod probe;
 pub(super) mod registration;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use ottla_core::{
     controller::{ProducerIdBlock, Request, RequestError, Response},
@@ -19,6 +19,9 @@ pub(crate) use self::forward::FORWARD_TIMEOUT;
 use self::{forward::Sender, probe::Probes};
 use super::MetadataCache;
 use crate::{context::RequestContext, quorum::Quorum};
+
+/// The pause before a deferred request is repeated. It usually waits for one heartbeat.
+const DEFERRAL_BACKOFF: Duration = Duration::from_millis(50);
 
 /// An event in the controller driver's queue.
 pub(super) enum ControllerEvent {
@@ -92,9 +95,15 @@ impl<I: Io> ControllerClient<I> {
         context: &RequestContext,
         request: Request,
     ) -> Result<Response, RequestError> {
-        let Some(quorum) = self.remote_quorum(context) else {
+        let Some(quorum) = self.quorum_for(context) else {
             return self.submit_local(request).await;
         };
+        if quorum.is_leader() {
+            match self.submit_local(request.clone()).await {
+                Err(error) if error.code == ErrorCode::NotController => {}
+                outcome => return outcome,
+            }
+        }
         let sender = Sender {
             quorum,
             on_behalf_of: Some(context),
@@ -102,15 +111,34 @@ impl<I: Io> ControllerClient<I> {
         sender.forward(self.cache.broker_epoch(), request).await
     }
 
-    /// The quorum, if a client's request must go to its leader. A request on a controller listener
-    /// is never forwarded.
-    pub(crate) fn remote_quorum(&self, context: &RequestContext) -> Option<&Quorum<I>> {
+    /// The quorum, if a client's request may be forwarded. One on a controller listener never is.
+    pub(crate) fn quorum_for(&self, context: &RequestContext) -> Option<&Quorum<I>> {
         let quorum = self.quorum.as_ref();
-        quorum.filter(|quorum| !context.connection.is_for_controllers && !quorum.is_leader())
+        quorum.filter(|_| !context.connection.is_for_controllers)
+    }
+
+    /// The quorum, if a client's request must go to another node.
+    pub(crate) fn remote_quorum(&self, context: &RequestContext) -> Option<&Quorum<I>> {
+        self.quorum_for(context).filter(|it| !it.is_leader())
     }
 
     /// Sends a request to the local controller, without forwarding.
     pub(crate) async fn submit_local(&self, request: Request) -> Result<Response, RequestError> {
+        let (Some(quorum), Request::AlterReassignments(_) | Request::UnregisterBroker { .. }) =
+            (&self.quorum, &request)
+        else {
+            return self.call(request).await;
+        };
+        // This ends with the lease, within a session timeout.
+        loop {
+            match self.call(request.clone()).await? {
+                Response::Deferred => quorum.io().sleep(DEFERRAL_BACKOFF).await,
+                response => return Ok(response),
+            }
+        }
+    }
+
+    async fn call(&self, request: Request) -> Result<Response, RequestError> {
         let (sender, response) = oneshot::channel();
         let event = ControllerEvent::Request(request, sender);
         let sent = self.requests.send(event).await;

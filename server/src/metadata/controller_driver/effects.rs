@@ -123,6 +123,8 @@ impl<I: Io> Driver<I> {
             // Metadata from before this incarnation registered names stale leaders, so it was not
             // applied.
             self.go_live();
+        } else {
+            cache.on_reconciled();
         }
     }
 
@@ -175,6 +177,7 @@ impl<I: Io> Driver<I> {
 
     fn finish_change(&mut self, change: Change, unopened: Vec<Unopened>) {
         let Change { mut delta, trigger } = change;
+        self.metadata.cache.on_reconciled();
         let now = self.io.now().monotonic;
         match trigger {
             Trigger::Start => {

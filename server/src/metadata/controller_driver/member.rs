@@ -145,14 +145,20 @@ impl<I: Io> Driver<I> {
                 }
             }
             Ok(()) = member.unpersisted.changed() => {
-                let UnpersistedFetch { from, records, high_watermark } = member.unpersisted.borrow_and_update().clone();
+                let fetched = member.unpersisted.borrow_and_update().clone();
+                let UnpersistedFetch { from, high_watermark, .. } = fetched;
                 if from <= member.next && member.next < high_watermark {
-                    self.replay_batches(member, records, high_watermark)?;
+                    self.replay_batches(member, fetched.committed(), false)?;
                 }
             }
             committed = committed => match committed {
                 Ok(()) => self.catch_up(member).await?,
-                Err(_) => self.io.sleep(LOG_WAIT).await,
+                Err(error) => {
+                    if error == QueryError::Offline || self.metadata.raft.log().durable_end().is_none() {
+                        member.quorum.on_log_unreadable();
+                    }
+                    self.io.sleep(LOG_WAIT).await;
+                }
             },
             outcome = snapshot => self.snapshot_done(outcome).await?,
             () = timer => self.step(Input::Timer)?,
@@ -193,21 +199,21 @@ impl<I: Io> Driver<I> {
             }
             Err(error) => return Err(DriveError::Read(error)),
         };
-        self.replay_batches(member, bytes, i64::MAX)
+        self.replay_batches(member, bytes, true)
     }
 
-    /// Replays the records in `bytes` that are new and below `end`.
+    /// Replays the new records of committed batches, which are from the log if `is_persisted`.
     fn replay_batches(
         &mut self,
         member: &mut Member<I>,
         bytes: Bytes,
-        end: i64,
+        is_persisted: bool,
     ) -> Result<(), DriveError> {
         let (from, size) = (member.next, bytes.len() as u64);
         let (mut records, mut elected) = (Vec::new(), None);
-        let decoded = decode_batches(bytes, |offset, record| {
+        let decoded = decode_batches(bytes.clone(), |offset, record| {
             match record {
-                LogRecord::Metadata(record) if (from..end).contains(&offset) => {
+                LogRecord::Metadata(record) if offset >= from => {
                     records.push((offset, record));
                 }
                 LogRecord::Control(ControlRecord::LeaderChange(change)) => elected = Some(change),
@@ -236,7 +242,8 @@ impl<I: Io> Driver<I> {
             let replayed = self.step_controller(now, input, &mut Vec::new());
             replayed.map_err(|error| DriveError::Record { offset, error })?;
         }
-        member.on_replayed(decoded.epoch, decoded.next_offset.min(end));
+        member.on_replayed(decoded.epoch, decoded.next_offset);
+        member.quorum.on_batches_replayed(bytes, is_persisted);
         if let Some(skew) = member.clock.observe(decoded.timestamp, self.io.now()) {
             clock::log_skew(skew);
         }

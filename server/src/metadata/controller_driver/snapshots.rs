@@ -27,7 +27,8 @@ impl<I: Io> Driver<I> {
             return;
         };
         // If the log is unwritable, a restart would find a gap between the log and the snapshot.
-        let is_ahead = end_offset > self.metadata.raft.log().log_end();
+        // Above its high watermark, the log may also have records of another epoch.
+        let is_ahead = end_offset > self.metadata.raft.log().high_watermark();
         if self.snapshot.is_some() || is_open || is_ahead {
             return;
         }
