@@ -7,8 +7,10 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{Request, Uri, client::conn::http1, header};
 use hyper_util::rt::TokioIo;
 use ottla_core::{
-    limits::{CREDENTIAL_FILE_BYTES_MAX, IDENTITY_PROVIDER_TIMEOUT},
-    security::Secret,
+    limits::{
+        CREDENTIAL_FILE_BYTES_MAX, IDENTITY_PROVIDER_REDIRECTS_MAX, IDENTITY_PROVIDER_TIMEOUT,
+    },
+    security::{Secret, jvm::file_url_path},
 };
 
 use crate::{
@@ -55,10 +57,8 @@ impl Endpoint {
         url: &str,
         get: &(dyn Fn(&str) -> Option<String> + Sync),
     ) -> Result<Self, String> {
-        if let Some(path) = url.strip_prefix("file:") {
-            let path = path.strip_prefix("//localhost").unwrap_or(path);
-            let path = path.strip_prefix("//").unwrap_or(path);
-            return Ok(Self(Location::File(path.replace("%20", " "))));
+        if let Some(path) = file_url_path(url) {
+            return Ok(Self(Location::File(path)));
         }
         let invalid = || "the URL must start with https://, http:// or file:".to_owned();
         let uri: Uri = url.parse().map_err(|_| invalid())?;
@@ -79,7 +79,8 @@ impl Endpoint {
         matches!(self.0, Location::File(_))
     }
 
-    /// Reads the file, or sends a GET request, or a POST request with `form`. Follows no redirect.
+    /// Reads the file, or sends a GET request, or a POST request with `form`. Only a GET request
+    /// follows redirects, because a form has credentials.
     ///
     /// # Errors
     /// If there is no successful response in time.
@@ -90,7 +91,7 @@ impl Endpoint {
                 read.map_err(|error| format!("{path}: {error}"))
             }
             Location::Http(uri, tls) => {
-                let request = Box::pin(send(io, uri, tls.as_ref(), form));
+                let request = Box::pin(follow(io, uri, tls.as_ref(), form));
                 let response = io.timeout(IDENTITY_PROVIDER_TIMEOUT, request).await;
                 let response = response.unwrap_or_else(|| Err("the request timed out".into()));
                 response.map_err(|error| format!("{}: {error}", uri.host().unwrap_or_default()))
@@ -101,12 +102,59 @@ impl Endpoint {
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-async fn send<I: Io>(
+enum Response {
+    Body(Bytes),
+    Redirect(Uri),
+}
+
+async fn follow<I: Io>(
     io: &I,
     uri: &Uri,
     tls: Option<&Tls>,
     form: Option<&Form>,
 ) -> Result<Bytes, Error> {
+    let mut uri = uri.clone();
+    for _ in 0..=IDENTITY_PROVIDER_REDIRECTS_MAX {
+        match send(io, &uri, tls, form).await? {
+            Response::Body(body) => return Ok(body),
+            Response::Redirect(next) => uri = next,
+        }
+    }
+    Err(format!("more than {IDENTITY_PROVIDER_REDIRECTS_MAX} redirects").into())
+}
+
+/// Resolves a `Location` header (RFC 3986). As in Java, the scheme must stay the same.
+fn redirect_target(base: &Uri, location: &str) -> Option<Uri> {
+    let (scheme, authority, path) = (base.scheme()?, base.authority()?, base.path());
+    let location = location.split('#').next()?;
+    let target = match location.as_bytes() {
+        _ if location.split(['/', '?']).next()?.contains(':') => location.to_owned(),
+        [b'/', b'/', ..] => format!("{scheme}:{location}"),
+        [b'/', ..] => format!("{scheme}://{authority}{location}"),
+        [b'?', ..] => format!("{scheme}://{authority}{path}{location}"),
+        _ => {
+            let (mut folder, mut rest) = (path.rsplit_once('/')?.0, location);
+            while let Some((dots @ ("." | ".."), after)) = rest.split_once('/') {
+                if dots == ".." {
+                    folder = folder.rsplit_once('/').unwrap_or_default().0;
+                }
+                rest = after;
+            }
+            format!("{scheme}://{authority}{folder}/{rest}")
+        }
+    };
+    target
+        .parse()
+        .ok()
+        .filter(|it: &Uri| it.scheme() == Some(scheme))
+}
+
+async fn send<I: Io>(
+    io: &I,
+    uri: &Uri,
+    tls: Option<&Tls>,
+    form: Option<&Form>,
+) -> Result<Response, Error> {
     let host = uri.host().unwrap_or_default();
     let port = uri
         .port_u16()
@@ -143,11 +191,20 @@ async fn send<I: Io>(
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let exchange = async move {
         let response = sender.send_request(request).await?;
+        if let Some(location) = response.headers().get(header::LOCATION)
+            && response.status().is_redirection()
+            && form.is_none()
+        {
+            let target = redirect_target(uri, location.to_str()?);
+            return Ok(Response::Redirect(
+                target.ok_or("a redirect is invalid, or changes the scheme")?,
+            ));
+        }
         if !response.status().is_success() {
             return Err(format!("the response has status {}", response.status()).into());
         }
         let body = Limited::new(response.into_body(), CREDENTIAL_FILE_BYTES_MAX);
-        Ok(body.collect().await?.to_bytes())
+        Ok(Response::Body(body.collect().await?.to_bytes()))
     };
     let drive = async {
         // The exchange reports the connection's errors.
@@ -158,5 +215,30 @@ async fn send<I: Io>(
         biased;
         body = exchange => body,
         never = drive => never,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn redirect_is_resolved_and_keeps_the_scheme() {
+        let base = Uri::from_static("https://a:1/b/c?d");
+        for (location, expected) in [
+            ("https://x/y#z", Some("https://x/y")),
+            ("//x/y", Some("https://x/y")),
+            ("/y?u=http://x", Some("https://a:1/y?u=http://x")),
+            ("?y", Some("https://a:1/b/c?y")),
+            ("y", Some("https://a:1/b/y")),
+            ("./../../y", Some("https://a:1/y")),
+            ("http://a:1/y", None),
+            ("file:/y", None),
+        ] {
+            assert_eq!(
+                redirect_target(&base, location),
+                expected.map(Uri::from_static)
+            );
+        }
     }
 }

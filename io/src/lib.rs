@@ -15,6 +15,8 @@ pub mod conformance;
 pub mod disk;
 pub mod host;
 pub mod http;
+#[doc(hidden)]
+pub mod jvm;
 pub mod kerberos;
 pub mod net;
 pub mod objects;

@@ -113,6 +113,19 @@ impl<I: Io> Broker<I> {
         self.shares.persister.local.shutdown();
     }
 
+    /// Fails if the metadata has a security setting for this node that Kafka would apply at a
+    /// start, and Ottla would not.
+    pub(crate) fn check_stored_security(&self) -> Result<(), String> {
+        let (settings, own) = (
+            &self.settings,
+            ConfigResource::broker(self.settings.node_id),
+        );
+        let stored = self.metadata.cache.image().configs(&own).clone();
+        settings
+            .security
+            .check_dynamic(&settings.metadata.file, stored.iter())
+    }
+
     /// Applies changed TLS stores, and this node's dynamic TLS configuration.
     pub(crate) async fn reload_tls_stores(&self) {
         let own = ConfigResource::broker(self.settings.node_id);

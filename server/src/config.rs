@@ -17,6 +17,7 @@ mod documented;
 mod environment;
 mod error;
 mod founding;
+mod jvm;
 mod load;
 mod own_keys;
 mod providers;
@@ -24,6 +25,7 @@ mod remote;
 mod secrets;
 mod security;
 mod spelling;
+mod unapplied;
 
 pub(crate) use acted_on::{RACK_AWARE_SELECTOR, acts_on};
 pub use environment::Environment;

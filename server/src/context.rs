@@ -4,7 +4,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, Mutex, OnceLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -90,8 +90,10 @@ pub struct ConnectionInfo {
 #[derive(Debug, Default)]
 pub struct ClientState {
     pub(crate) protocol: SecurityProtocol,
-    /// Set by the TLS or SASL handshake. Re-authentication cannot change it.
-    caller: OnceLock<Arc<Caller>>,
+    /// Set by the TLS or SASL handshake: the caller without and with a delegation token.
+    /// Re-authentication can change only which of them applies.
+    callers: [OnceLock<Arc<Caller>>; 2],
+    is_from_token: AtomicBool,
     pub(crate) grants: Mutex<TopicGrants>,
     /// The monotonic time, in nanoseconds, until which no request may start; 0 if not muted.
     muted_until: AtomicU64,
@@ -102,8 +104,12 @@ pub struct ClientState {
 }
 
 impl ClientState {
+    fn caller(&self) -> Option<&Arc<Caller>> {
+        self.callers[usize::from(self.is_from_token.load(Ordering::Acquire))].get()
+    }
+
     pub(crate) fn awaits_login(&self) -> bool {
-        self.protocol.has_sasl() && self.caller.get().is_none()
+        self.protocol.has_sasl() && self.caller().is_none()
     }
 
     pub(crate) fn new(protocol: SecurityProtocol) -> Self {
@@ -135,13 +141,17 @@ impl ClientState {
 
 impl ConnectionInfo {
     pub(crate) fn authenticate(&self, principal: Principal) {
+        let is_from_token = principal.is_from_token();
         let caller = || Arc::new(Caller::new(principal, self.peer.ip()));
-        self.client.caller.get_or_init(caller);
+        self.client.callers[usize::from(is_from_token)].get_or_init(caller);
+        self.client
+            .is_from_token
+            .store(is_from_token, Ordering::Release);
     }
 
     /// The caller of a request. `None` if the request needs a login that has not happened.
     pub(crate) fn caller(&self, api: ApiKey) -> Option<Arc<Caller>> {
-        self.client.caller.get().cloned().or_else(|| {
+        self.client.caller().cloned().or_else(|| {
             use ApiKey::{ApiVersions, SaslAuthenticate, SaslHandshake};
             let is_allowed = self.client.protocol == SecurityProtocol::Plaintext
                 || matches!(api, ApiVersions | SaslHandshake | SaslAuthenticate);
@@ -204,6 +214,18 @@ mod tests {
         ] {
             connection.on_response(api, Instant(at));
             assert_eq!(connection.fetch_sent_after(), Instant(sent_after));
+        }
+    }
+
+    #[test]
+    fn last_login_decides_whether_the_caller_has_a_token() {
+        let (connection, user) = (connection("10.0.0.5:1"), Principal::user("ann"));
+        for principal in [user.clone(), user.clone().with_token(), user] {
+            connection.authenticate(principal.clone());
+            assert_eq!(
+                *connection.caller(ApiKey::Fetch).unwrap().principal(),
+                principal
+            );
         }
     }
 

@@ -186,6 +186,10 @@ impl<I: Io> Broker<I> {
 
     /// Binds the listeners. An advertised port of 0 is replaced with the bound port.
     async fn listen(self: &Arc<Self>) -> Result<(Network, Vec<Endpoint>), StartError> {
+        // The listeners of a cluster node check this once its metadata is current.
+        if self.metadata.raft.quorum().is_none() {
+            self.check_stored_security().map_err(StartError::Security)?;
+        }
         let network = Network::start(self).await?;
         let mut endpoints = self.settings.metadata.endpoints.clone();
         if endpoints.iter().all(|endpoint| endpoint.port != 0) {

@@ -4,7 +4,11 @@ use std::fmt;
 
 use ottla_core::{
     config::{Entries, properties},
-    security::{jaas, sasl::Mechanism},
+    security::{
+        jaas::{self, JaasFile, LoginModule},
+        jvm::{Jvm, Layer},
+        sasl::Mechanism,
+    },
 };
 use ottla_io::{
     Io,
@@ -45,11 +49,14 @@ const KEYS: [&str; 23] = [
 
 /// Client settings by Kafka's keys. The common librdkafka keys for credentials also work.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct ClientProperties(Entries);
+pub struct ClientProperties {
+    entries: Entries,
+    jvm: Box<Jvm>,
+}
 
 impl fmt::Debug for ClientProperties {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.0.keys()).finish()
+        f.debug_list().entries(self.entries.keys()).finish()
     }
 }
 
@@ -60,11 +67,15 @@ impl ClientProperties {
     /// If the file is malformed.
     pub fn parse(file: &[u8]) -> Result<Self, SecurityError> {
         let entries = properties::parse(file).map_err(|error| SecurityError(error.to_string()))?;
-        Ok(Self(entries))
+        Ok(Self {
+            entries,
+            ..Self::default()
+        })
     }
 
     /// Reads the file of `--command-config`, if any, and applies `KEY=VALUE` overrides. As for
-    /// Kafka's scripts, `KAFKA_OPTS` may name a JAAS file.
+    /// Kafka's scripts, the JVM's options, such as `KAFKA_OPTS`, may name a JAAS file and a trust
+    /// store.
     ///
     /// # Errors
     /// If the file cannot be read, or an override has no `=`.
@@ -78,10 +89,7 @@ impl ClientProperties {
             let contents = contents.map_err(|error| in_file(error.to_string()))?;
             properties = Self::parse(&contents).map_err(|error| in_file(error.0))?;
         }
-        let options = std::env::var("KAFKA_OPTS").unwrap_or_default();
-        if let Some(path) = jaas::file_in_jvm_options(&options) {
-            properties.set(JAAS_FILE, path);
-        }
+        *properties.jvm = Jvm::read(&ottla_io::jvm::Process);
         for given in overrides {
             let pair = given.split_once('=');
             let (key, value) = pair.ok_or_else(|| SecurityError("-X needs KEY=VALUE".into()))?;
@@ -93,26 +101,33 @@ impl ClientProperties {
     /// Adds the entries of `defaults` whose keys are not set.
     #[must_use]
     pub fn with_defaults(self, mut defaults: Self) -> Self {
-        defaults.0.extend(self.0);
+        defaults.entries.extend(self.entries);
+        if *self.jvm != Jvm::default() {
+            defaults.jvm = self.jvm;
+        }
         defaults
     }
 
     /// Sets or replaces a value.
     pub fn set(&mut self, key: &str, value: &str) {
-        self.0.insert(key.to_owned(), value.to_owned());
+        self.entries.insert(key.to_owned(), value.to_owned());
     }
 
     /// A value, without surrounding white space.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&str> {
-        self.0.get(key).map(|value| value.trim())
+        let trust_store = self.jvm.trust_store(&|key| self.entries.get(key).cloned());
+        let implied = trust_store.into_iter().flatten().find(|it| it.0 == key);
+        implied
+            .map(|it| it.1)
+            .or(self.entries.get(key).map(|value| value.trim()))
     }
 
     /// A warning that names the keys without effect, if there are any. The broken-off line of a
     /// JAAS entry also looks like a key, but only its value is secret.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
-        let keys = self.0.keys().map(String::as_str);
+        let keys = self.entries.keys().map(String::as_str);
         let unused = keys.filter(|key| !KEYS.contains(key) && !TlsSettings::KEYS.contains(key));
         let unused: Vec<_> = unused.map(properties::displayable_key).collect();
         (!unused.is_empty()).then(|| format!("properties without effect: {}", unused.join(", ")))
@@ -125,7 +140,7 @@ impl ClientProperties {
     pub async fn connector<I: Io>(&self, io: &I) -> Result<Connector, SecurityError> {
         let has_providers = self.get("config.providers").is_some();
         if let Some((key, _)) = self
-            .0
+            .entries
             .iter()
             .find(|it| has_providers && it.1.contains("${"))
         {
@@ -148,6 +163,7 @@ impl ClientProperties {
         };
         let (mut tls, mut login) = (None, None);
         if has_tls {
+            self.jvm.check(Layer::Tls).map_err(SecurityError)?;
             tls = Some(Tls::new(&TlsSettings::new(&get)?.read(io.disk()).await?)?);
         }
         if has_sasl {
@@ -155,8 +171,10 @@ impl ClientProperties {
             let values = "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER or GSSAPI";
             let mechanism = name.map_or(Some(Mechanism::Gssapi), Mechanism::parse);
             let mechanism = mechanism.ok_or_else(|| invalid("sasl.mechanism", values))?;
-            let module = self.login_module(io).await?;
-            login = Some(Login::new(io, mechanism, module.as_ref(), &get).await?);
+            let mut module = self.login_module(io, mechanism).await?;
+            let completed = self.jvm.complete_login(mechanism, &mut module, &get);
+            completed.map_err(SecurityError)?;
+            login = Some(Login::new(io, mechanism, Some(&module), &get).await?);
         }
         Ok(Connector::new(tls, login))
     }
@@ -164,22 +182,31 @@ impl ClientProperties {
     async fn login_module<I: Io>(
         &self,
         io: &I,
-    ) -> Result<Option<jaas::LoginModule>, SecurityError> {
+        mechanism: Mechanism,
+    ) -> Result<LoginModule, SecurityError> {
         if let Some(entry) = self.get("sasl.jaas.config") {
             let module = jaas::parse_entry(entry);
-            return module
-                .map(Some)
-                .map_err(|it| SecurityError(format!("sasl.jaas.config: {it}")));
+            return module.map_err(|it| SecurityError(format!("sasl.jaas.config: {it}")));
         }
-        let Some(path) = self.get(JAAS_FILE) else {
-            return Ok(None);
+        let files = match self.get(JAAS_FILE) {
+            Some(path) => vec![(path.to_owned(), JAAS_FILE.to_owned())],
+            None => self.jvm.jaas_files().map_err(SecurityError)?,
         };
-        let failed = |cause: String| SecurityError(format!("the JAAS file {path}: {cause}"));
-        let bytes = ottla_io::read_credential_file(io.disk(), path.as_ref()).await;
-        let bytes = bytes.map_err(|error| failed(error.to_string()))?;
-        let file = jaas::parse_file(&String::from_utf8_lossy(&bytes));
-        let mut file = file.map_err(|error| failed(error.to_string()))?;
-        Ok(file.remove("KafkaClient").into_iter().flatten().next())
+        let mut sections = JaasFile::new();
+        for (path, _) in files {
+            let failed = |cause: String| SecurityError(format!("the JAAS file {path}: {cause}"));
+            let bytes = ottla_io::read_credential_file(io.disk(), path.as_ref()).await;
+            let bytes = bytes.map_err(|error| failed(error.to_string()))?;
+            self.jvm
+                .add_jaas_file(&mut sections, &bytes)
+                .map_err(failed)?;
+        }
+        let (modules, empty) = (
+            sections.remove("KafkaClient").unwrap_or_default(),
+            LoginModule::of(mechanism),
+        );
+        let own = modules.iter().find(|module| module.class == empty.class);
+        Ok(own.or(modules.first()).cloned().unwrap_or(empty))
     }
 }
 

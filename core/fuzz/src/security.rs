@@ -106,6 +106,7 @@ fn sasl(data: &[u8]) {
 fn jaas(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let _ = (jaas::parse_entry(&text), jaas::parse_file(&text));
+    let _ = ottla_core::security::jvm::Jvm::default().add_jaas_file(&mut Default::default(), data);
 }
 
 /// The first line has the rules, and the rest is a name.

@@ -43,6 +43,10 @@ pub const KEYSTORE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The time for a request to an identity provider.
 pub const IDENTITY_PROVIDER_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The redirects that a download of a JWKS follows; Java's limit.
+#[doc(hidden)]
+pub const IDENTITY_PROVIDER_REDIRECTS_MAX: usize = 20;
+
 /// The minimum time between two downloads of a JWKS. A token with an unknown key id causes one.
 pub const JWKS_REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(5);
 

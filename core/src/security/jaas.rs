@@ -7,11 +7,14 @@
 //!
 //! Most of the text is secret, so an error gives a line number and quotes nothing.
 
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
 
-use super::Secret;
+use super::{Secret, sasl::Mechanism};
 
 const FLAGS: [&str; 4] = ["required", "requisite", "sufficient", "optional"];
+
+/// Prefixes of the options of other token validators: Strimzi's, Confluent's and Kafka's unsecured.
+const VALIDATOR_OPTIONS: [&str; 3] = ["oauth.", "publicKeyPath", "unsecuredValidator"];
 
 /// The configuration of one login module.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +26,23 @@ pub struct LoginModule {
 }
 
 impl LoginModule {
+    /// Kafka's module for a mechanism, without options.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of(mechanism: Mechanism) -> Self {
+        let kafkas = |class| format!("org.apache.kafka.common.security.{class}");
+        let class = match mechanism {
+            Mechanism::Plain => kafkas("plain.PlainLoginModule"),
+            Mechanism::Scram(_) => kafkas("scram.ScramLoginModule"),
+            Mechanism::OauthBearer => kafkas("oauthbearer.OAuthBearerLoginModule"),
+            Mechanism::Gssapi => "com.sun.security.auth.module.Krb5LoginModule".into(),
+        };
+        Self {
+            class,
+            options: BTreeMap::new(),
+        }
+    }
+
     /// The class without its package, such as `PlainLoginModule`.
     #[must_use]
     pub fn simple_name(&self) -> &str {
@@ -65,6 +85,57 @@ pub fn parse_entry(text: &str) -> Result<LoginModule, JaasError> {
         true => Ok(module),
         false => Err(parser.error("only one login module")),
     }
+}
+
+/// Whether a whole value is one that a template or a start script was meant to replace.
+#[doc(hidden)]
+#[must_use]
+pub fn is_placeholder(value: &str) -> bool {
+    let name = value.strip_prefix("${").and_then(|it| it.strip_suffix('}'));
+    name.is_some_and(|name| !name.contains(['{', '}']))
+}
+
+/// The module that a listener uses for `mechanism`, given the modules of its section or entry.
+///
+/// # Errors
+/// If a module or an option asks for a check that Ottla lacks, or the credentials are missing.
+#[doc(hidden)]
+pub fn server_module(mechanism: Mechanism, modules: &[LoginModule]) -> Result<LoginModule, String> {
+    let known = Mechanism::ALL.map(|it| LoginModule::of(it).class);
+    if let Some(custom) = modules.iter().find(|it| !known.contains(&it.class)) {
+        return Err(format!(
+            "the login module {} is not supported",
+            custom.class
+        ));
+    }
+    let mut merged = LoginModule::of(mechanism);
+    let mut own = Vec::from_iter(modules.iter().filter(|it| it.class == merged.class));
+    if own.is_empty() && matches!(mechanism, Mechanism::Plain | Mechanism::Gssapi) {
+        return Err(format!("the login module {} is missing", merged.class));
+    }
+    // Kafka takes a PLAIN user's password from the first module that has the user.
+    if mechanism != Mechanism::Plain {
+        own.truncate(1);
+    }
+    merged
+        .options
+        .extend(own.iter().rev().flat_map(|it| it.options.clone()));
+    for (key, value) in &merged.options {
+        if is_placeholder(value.expose()) {
+            return Err(format!(
+                "{key} is an unresolved placeholder; use config.providers"
+            ));
+        }
+        if VALIDATOR_OPTIONS
+            .iter()
+            .any(|prefix| key.starts_with(prefix))
+        {
+            return Err(format!(
+                "the option {key} is not supported; use sasl.oauthbearer.* keys"
+            ));
+        }
+    }
+    Ok(merged)
 }
 
 /// The path that `-Djava.security.auth.login.config` has in the options of a JVM.
@@ -127,12 +198,20 @@ impl<'a> Parser<'a> {
     fn is_at_end(&mut self) -> bool {
         loop {
             self.rest = self.rest.trim_start_matches(|c| c <= ' ');
-            let (comment, end) = match self.rest.get(..2) {
-                Some("//") => (&self.rest[2..], "\n"),
-                Some("/*") => (&self.rest[2..], "*/"),
-                _ => return self.rest.is_empty(),
+            // One slash also starts a comment in Java. Within a value, that would cut a password.
+            let read = &self.text[..self.text.len() - self.rest.len()];
+            let is_apart = read
+                .chars()
+                .next_back()
+                .is_none_or(|c| c <= ' ' || c == ';');
+            let comment = if let Some(opened) = self.rest.strip_prefix("/*") {
+                opened.split_once("*/")
+            } else if self.rest.starts_with(if is_apart { "/" } else { "//" }) {
+                self.rest.split_once(['\n', '\r'])
+            } else {
+                return self.rest.is_empty();
             };
-            self.rest = comment.split_once(end).map_or("", |(_, rest)| rest);
+            self.rest = comment.map_or("", |(_, rest)| rest);
         }
     }
 
@@ -232,6 +311,54 @@ mod tests {
         let file = parse_file(text).unwrap();
         assert_eq!((file["KafkaServer"].len(), file.len()), (2, 2));
         assert!(parse_file("A {}; A {};").is_err() && parse_file("A { B required;").is_err());
+    }
+
+    #[test]
+    fn comment_starts_with_one_slash_and_ends_at_a_carriage_return() {
+        let module = parse_entry("M required a=old // x\r a=new\n / b=c\n;").unwrap();
+        assert_eq!(
+            (module.option("a"), module.option("b")),
+            (Some("new"), None)
+        );
+        assert!(parse_entry("M required a=b/c\n;").is_err());
+    }
+
+    #[test]
+    fn server_merges_plain_modules_and_rejects_what_it_cannot_check() {
+        let class = LoginModule::of(Mechanism::Plain).class;
+        let module = |mechanism, more: &str| {
+            let file = parse_file(&format!("S {{ {class} required user_a=x {more}; }};")).unwrap();
+            server_module(mechanism, &file["S"])
+        };
+        let second = format!("; {class} required user_a=y user_b=z");
+        let merged = module(Mechanism::Plain, &second).unwrap();
+        assert_eq!(
+            [merged.option("user_a"), merged.option("user_b")],
+            [Some("x"), Some("z")]
+        );
+        for (mechanism, more, cause) in [
+            (
+                Mechanism::Plain,
+                "; my.PlainLoginModule required",
+                "my.PlainLoginModule",
+            ),
+            (
+                Mechanism::Plain,
+                "user_b=\"${B}\"",
+                "user_b is an unresolved",
+            ),
+            (
+                Mechanism::Plain,
+                "oauth.check.audience=true",
+                "oauth.check.audience",
+            ),
+            (Mechanism::Gssapi, "", "Krb5LoginModule is missing"),
+        ] {
+            assert!(
+                module(mechanism, more).unwrap_err().contains(cause),
+                "{cause}"
+            );
+        }
     }
 
     #[test]

@@ -16,6 +16,8 @@ mod authorizer;
 pub mod certificates;
 pub mod jaas;
 pub(crate) mod java_regex;
+#[doc(hidden)]
+pub mod jvm;
 mod kerberos_rules;
 mod principal;
 mod principal_rules;

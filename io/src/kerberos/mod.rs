@@ -4,6 +4,7 @@
 //! nothing installed. It reads `krb5.conf` and keytabs, and contacts the KDC, by itself. Its calls
 //! block, and the simulator does not cover them.
 
+mod config;
 mod ffi;
 
 use std::{
@@ -14,6 +15,8 @@ use std::{
 
 use ottla_core::security::{jaas::LoginModule, sasl::GssContext};
 
+#[doc(hidden)]
+pub use self::config::export_jvm_config;
 use self::ffi::{Buffer, Gss, Handle, KeyValue, KeyValues, Oid, OidSet};
 
 /// `GSS_C_MUTUAL_FLAG | GSS_C_INTEG_FLAG`.
@@ -35,17 +38,24 @@ impl KerberosLogin {
     /// of `kinit`.
     ///
     /// # Errors
-    /// If the library cannot be loaded.
+    /// If the library cannot be loaded or configured.
     pub fn new(module: Option<&LoginModule>) -> Result<Self, String> {
         static CACHES: AtomicU64 = AtomicU64::new(0);
         ffi::load()?;
+        config::FAILURE.get().cloned().map_or(Ok(()), Err)?;
         let option = |key| Some(module?.option(key)?.to_owned());
-        let keytab = option("keyTab");
+        let flag = |key| module.is_some_and(|module| module.flag(key));
+        let is_disabled =
+            !flag("useKeyTab") && (option("useKeyTab").is_some() || flag("useTicketCache"));
+        let keytab = option("keyTab").filter(|_| !is_disabled).map(store_name);
         let private = || format!("MEMORY:ottla-{}", CACHES.fetch_add(1, Ordering::Relaxed));
         Ok(Self {
             principal: option("principal").filter(|principal| principal != "*"),
             // The library gets tickets with the keytab, and renews them in this cache.
-            cache: keytab.as_ref().map(|_| private()).or(option("ticketCache")),
+            cache: keytab
+                .as_ref()
+                .map(|_| private())
+                .or(option("ticketCache").map(store_name)),
             keytab,
         })
     }
@@ -127,6 +137,17 @@ impl KerberosLogin {
         })?;
         Ok(context)
     }
+}
+
+/// The library's name for a keytab or a cache. Java takes the prefixes in any letter case.
+fn store_name(name: String) -> String {
+    let path = ["FILE:", "ANY:FILE:", "SRVTAB:"].iter().find_map(|prefix| {
+        let (start, path) = name.split_at_checked(prefix.len())?;
+        start
+            .eq_ignore_ascii_case(prefix)
+            .then(|| format!("FILE:{path}"))
+    });
+    path.unwrap_or(name)
 }
 
 fn import_name(gss: &Gss, text: &str, kind: &'static [u8]) -> Result<Handle, String> {
@@ -228,5 +249,18 @@ impl Drop for Context {
             (gss.release_name)(minor, &mut self.own);
             (gss.release_name)(minor, &mut self.peer);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keytab_prefixes_of_java_name_a_file() {
+        for name in ["file:/a", "FILE:/a", "Any:File:/a", "srvtab:/a"] {
+            assert_eq!(store_name(name.into()), "FILE:/a");
+        }
+        assert_eq!(store_name("a".into()), "a");
     }
 }

@@ -52,15 +52,3 @@ pub(super) fn load(file: Option<&Path>, overrides: &[String]) -> Result<BrokerCo
 pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
     Host.read(path)
 }
-
-/// Passes the `krb5.conf` that `KAFKA_OPTS` names for Java on to MIT Kerberos.
-pub(super) fn export_krb5_config() {
-    let options = std::env::var("KAFKA_OPTS").unwrap_or_default();
-    let mut paths = options
-        .split_whitespace()
-        .filter_map(|it| it.strip_prefix("-Djava.security.krb5.conf="));
-    if let Some(path) = paths.next_back() {
-        // SAFETY: `main` calls this before it starts any thread.
-        unsafe { std::env::set_var("KRB5_CONFIG", path) };
-    }
-}

@@ -128,7 +128,8 @@ pub(crate) fn run() -> ExitCode {
         let escaped = Ottla::try_parse_from(text::escaped_args());
         escaped.err().unwrap_or(error).exit()
     });
-    config_file::export_krb5_config();
+    // SAFETY: no thread has started yet.
+    unsafe { ottla_io::kerberos::export_jvm_config() };
     match parsed.command {
         None => server::run(&ServerArgs::default()),
         Some(Command::Server(args)) => server::run(&args),

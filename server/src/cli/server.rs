@@ -3,6 +3,7 @@
 mod environment;
 mod sources;
 mod systemd;
+mod unread;
 
 use std::{fs, io::Write, path::PathBuf, process::ExitCode};
 

@@ -80,7 +80,8 @@ impl BrokerConfig {
             }
             warnings.push(format!("{cause}; the key has no effect"));
         }
-        config.security.load_jaas_file(environment)?;
+        let applied = config.apply_jvm(environment, &mut warnings);
+        applied.map_err(|cause| ConfigError::Security { cause })?;
         for (key, value) in entries.iter().filter(|(key, _)| has_effect(key)) {
             let stray = spelling::stray_text(value).filter(|_| !is_password(key));
             let stray = stray.filter(|_| !directories::KEYS.contains(&key.as_str()));

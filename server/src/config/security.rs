@@ -1,16 +1,13 @@
 //! Which security keys a node acts on, and which listeners they apply to.
 
-use std::{collections::BTreeMap, fmt, path::Path, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use ottla_core::{
     config::{
         Entries, Reason, broker_key,
         listeners::{self, Listener, SecurityProtocol},
     },
-    security::{
-        Authorizer,
-        jaas::{self, JaasFile},
-    },
+    security::{Authorizer, jaas::JaasFile, jvm::Jvm},
 };
 use ottla_io::tls::TlsSettings;
 
@@ -60,25 +57,6 @@ pub(super) const STATIC_TLS_KEYS: [&str; 3] = [
     "ssl.principal.mapping.rules",
 ];
 
-/// Keys that name Java classes which decide who is admitted, with the classes whose behavior is
-/// built in. A secured node does not start with any other.
-const CLASS_KEYS: [(&str, &[&str]); 4] = [
-    ("principal.builder.class", &["DefaultKafkaPrincipalBuilder"]),
-    ("ssl.engine.factory.class", &["DefaultSslEngineFactory"]),
-    (
-        "sasl.oauthbearer.jwt.validator.class",
-        &["DefaultJwtValidator", "BrokerJwtValidator"],
-    ),
-    (
-        "sasl.server.callback.handler.class",
-        &[
-            "OAuthBearerValidatorCallbackHandler",
-            "PlainServerCallbackHandler",
-            "SaslServerCallbackHandler",
-        ],
-    ),
-];
-
 /// The security settings of a node. [`crate::Broker::start`] reads the stores that they name.
 #[derive(Clone, Default)]
 pub struct SecuritySettings {
@@ -88,6 +66,7 @@ pub struct SecuritySettings {
     pub(crate) controller_listener: Option<String>,
     pub(crate) authorizer: Option<Authorizer>,
     pub(crate) jaas_file: JaasFile,
+    pub(crate) jvm: Arc<Jvm>,
     environment: Option<Arc<dyn Environment + Send + Sync>>,
 }
 
@@ -119,9 +98,7 @@ impl SecuritySettings {
             settings.protocols.insert(name.clone(), protocol);
             settings.controller_listener = Some(name);
         }
-        if settings.is_secured() || settings.authorizer.is_some() {
-            reject_custom_classes(text.entries)?;
-        }
+        settings.reject_unapplied(text.entries)?;
         Ok(settings)
     }
 
@@ -130,7 +107,7 @@ impl SecuritySettings {
         self.environment = Some(environment);
     }
 
-    fn is_secured(&self) -> bool {
+    pub(crate) fn is_secured(&self) -> bool {
         let mut protocols = self.protocols.values();
         protocols.any(|protocol| *protocol != SecurityProtocol::Plaintext)
     }
@@ -170,28 +147,6 @@ impl SecuritySettings {
         })
     }
 
-    /// Reads the JAAS file that `KAFKA_OPTS` names, as Kafka's start script would pass it on.
-    pub(super) fn load_jaas_file(
-        &mut self,
-        environment: &dyn Environment,
-    ) -> Result<(), ConfigError> {
-        let options = environment.variable("KAFKA_OPTS").unwrap_or_default();
-        let options = options.to_string_lossy();
-        let has_sasl = self.protocols.values().any(|protocol| protocol.has_sasl());
-        let Some(path) = jaas::file_in_jvm_options(&options).filter(|_| has_sasl) else {
-            return Ok(());
-        };
-        let failed = |cause: String| ConfigError::Security {
-            cause: format!("the JAAS file in KAFKA_OPTS, {path}: {cause}"),
-        };
-        let bytes = environment
-            .read(Path::new(path))
-            .map_err(|it| failed(it.to_string()))?;
-        let parsed = jaas::parse_file(&String::from_utf8_lossy(&bytes));
-        self.jaas_file = parsed.map_err(|error| failed(error.to_string()))?;
-        Ok(())
-    }
-
     /// Resolves the placeholders of a dynamic value with the providers of the file.
     pub(crate) fn resolve(&self, file: &Entries, value: &str) -> Option<String> {
         let environment = self.environment.as_deref().unwrap_or(&Empty);
@@ -227,24 +182,6 @@ fn authorizer(text: &StaticValues<'_>) -> Result<Option<Authorizer>, ConfigError
     let authorizer = Authorizer::new(value(SUPER_USERS), allows_everyone);
     let cause = format!("{SUPER_USERS} must have the form User:alice;User:bob");
     authorizer.map(Some).ok_or(ConfigError::Security { cause })
-}
-
-fn reject_custom_classes(entries: &Entries) -> Result<(), ConfigError> {
-    for (key, value) in entries {
-        let name = broker_key(key).map(|key| key.name);
-        let Some((_, known)) = CLASS_KEYS.iter().find(|(key, _)| Some(*key) == name) else {
-            continue;
-        };
-        let class = value
-            .trim()
-            .strip_prefix("org.apache.kafka.common.security.");
-        let class = class.and_then(|class| class.rsplit('.').next());
-        if !value.trim().is_empty() && class.is_none_or(|class| !known.contains(&class)) {
-            let (key, value) = (key.clone(), value.clone());
-            return Err(ConfigError::NotSupported { key, value });
-        }
-    }
-    Ok(())
 }
 
 impl BrokerConfig {

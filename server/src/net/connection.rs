@@ -405,11 +405,11 @@ impl<I: Io, S: Stream> Connection<I, S> {
         let principal = sasl.principal();
         self.frames
             .limit_for_login(principal.is_none().then(|| sasl.frame_max()));
-        if let Some(principal) = principal
-            && let Some(memory) = self.memory_after_login.take()
-        {
+        if let Some(principal) = principal {
             self.info.authenticate(principal.clone());
-            self.memory = memory;
+            if let Some(memory) = self.memory_after_login.take() {
+                self.memory = memory;
+            }
         }
         step.failure
             .map_or(Ok(Some(true)), |failure| Err(failure.into()))

@@ -235,6 +235,9 @@ async fn accept<I: Io>(
             _ = phase.wait_for(|phase| *phase != Phase::Serving) => return,
             () = shared.broker.metadata.status.wait_until_unfenced() => {}
         }
+        if let Err(cause) = shared.broker.check_stored_security() {
+            return shared.broker.metadata.status.fail(cause);
+        }
     }
     let security = shared.broker.listeners.get(&name);
     if security

@@ -30,6 +30,7 @@ struct Key {
     alg: Option<String>,
     #[serde(rename = "use")]
     usage: Option<String>,
+    key_ops: Option<Vec<String>>,
     n: String,
     e: String,
     x: String,
@@ -127,6 +128,10 @@ impl Jwks {
             (header.kid.is_none() || key.kid == header.kid)
                 && key.alg.as_ref().is_none_or(|alg| *alg == header.alg)
                 && key.usage.as_ref().is_none_or(|usage| usage == "sig")
+                && key
+                    .key_ops
+                    .as_ref()
+                    .is_none_or(|all| all.iter().any(|it| it == "verify"))
         });
         if !candidates.any(|key| {
             key.verify(&header.alg, signed.as_bytes(), &signature)
@@ -134,7 +139,7 @@ impl Jwks {
         }) {
             return Err("no key of the JWKS has signed the token".to_owned());
         }
-        let claims = json(payload).and_then(|payload| self.claims(&payload));
+        let claims = json(payload).and_then(|payload| self.claims(&without_nulls(payload)));
         claims.ok_or_else(|| "a claim of the token has the wrong type".to_owned())
     }
 
@@ -196,18 +201,42 @@ impl Key {
 }
 
 async fn fetch<I: Io>(io: &I, endpoint: &Endpoint) -> Result<Vec<Key>, String> {
-    #[derive(Deserialize)]
-    struct KeySet {
-        keys: Vec<Key>,
-    }
     let body = endpoint
         .fetch(io, None)
         .await
         .map_err(|cause| format!("{URL}: {cause}"))?;
-    match serde_json::from_slice(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body)) {
-        Ok(KeySet { keys }) => Ok(keys),
-        Err(_) => Err(format!("{URL}: the contents are not a JSON Web Key Set")),
-    }
+    parse_keys(&body).ok_or_else(|| format!("{URL}: the contents are not a JSON Web Key Set"))
+}
+
+/// As in Kafka, a malformed key does not invalidate the others.
+fn parse_keys(body: &[u8]) -> Option<Vec<Key>> {
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    let set: Value = serde_json::from_slice(body).ok()?;
+    let parse = |key: &Value| {
+        let mut key: Key =
+            serde_json::from_value(without_nulls(key.as_object()?.clone()).into()).ok()?;
+        // Some providers use the standard base64 alphabet.
+        for number in [&mut key.n, &mut key.e, &mut key.x, &mut key.y] {
+            *number = number
+                .replace('+', "-")
+                .replace('/', "_")
+                .replace(['\r', '\n'], "");
+        }
+        Some(key)
+    };
+    Some(
+        set.get("keys")?
+            .as_array()?
+            .iter()
+            .filter_map(parse)
+            .collect(),
+    )
+}
+
+/// A member that is null counts as absent.
+fn without_nulls(mut object: Map<String, Value>) -> Map<String, Value> {
+    object.retain(|_, value| !value.is_null());
+    object
 }
 
 fn decode(text: &str) -> Option<Vec<u8>> {
@@ -216,4 +245,20 @@ fn decode(text: &str) -> Option<Vec<u8>> {
 
 fn json<T: DeserializeOwned>(part: &str) -> Option<T> {
     serde_json::from_slice(&decode(part)?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_set_keeps_keys_with_nulls_and_skips_malformed_ones() {
+        let set = br#"{"keys": [null, {"use": 1}, {"kty": "RSA", "crv": null, "n": "+/8="}]}"#;
+        let moduli = parse_keys(set)
+            .unwrap()
+            .into_iter()
+            .map(|key| decode(&key.n));
+        assert_eq!(Vec::from_iter(moduli), [Some(vec![0xfb, 0xff])]);
+        assert!(parse_keys(br#"{"keys": null}"#).is_none());
+    }
 }

@@ -68,9 +68,9 @@ impl Listeners {
                 }
                 Ok::<_, String>(Arc::new(listener))
             };
-            let listener = open
-                .await
-                .map_err(|cause| format!("listener {name}: {cause}"))?;
+            let listener = open.await.map_err(|cause| {
+                format!("listener {name}: {}", settings.security.explain(cause))
+            })?;
             listeners.0.insert(name.clone(), listener);
         }
         Ok((listeners, connectors))
@@ -152,7 +152,7 @@ impl ListenerSecurity {
         let mechanism = mechanism.ok_or(format!("{key} must be one of sasl.enabled.mechanisms"))?;
         let module = sasl::login_module(settings, name, mechanism)?;
         let keys = keys.of_mechanism(mechanism);
-        let login = Login::new(io, mechanism, module.as_ref(), &|key| keys.configured(key)).await;
+        let login = Login::new(io, mechanism, Some(&module), &|key| keys.configured(key)).await;
         // Kafka also starts without credentials, and a single node never needs them.
         let login = login.inspect_err(|cause| {
             warn!(

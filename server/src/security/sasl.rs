@@ -84,12 +84,10 @@ impl SaslListener {
             .mechanisms
             .insert(mechanism, Some(max_reauth).filter(|it| !it.is_zero()));
         let module = login_module(settings, name, mechanism)?;
-        let option = |key: &str| Some(module.as_ref()?.option(key)?.to_owned());
+        let option = |key: &str| Some(module.option(key)?.to_owned());
         match mechanism {
             Mechanism::Plain => {
-                let key = keys.full_name("sasl.jaas.config");
-                let missing = format!("set {key}, or name a JAAS file in KAFKA_OPTS");
-                let options = module.ok_or(missing)?.options.into_iter();
+                let options = module.options.into_iter();
                 let user = |(key, it): (String, _)| Some((key.strip_prefix("user_")?.into(), it));
                 policy.plain_users = options.filter_map(user).collect();
             }
@@ -121,7 +119,9 @@ impl SaslListener {
                 let key = "sasl.kerberos.principal.to.local.rules";
                 let rules =
                     KerberosRules::parse(&keys.text(key)).map_err(|it| format!("{key}: {it}"))?;
-                let login = KerberosLogin::new(module.as_ref())?;
+                // Otherwise the library would accept tickets for every service in the keytab.
+                option("principal").ok_or("the JAAS entry needs a principal")?;
+                let login = KerberosLogin::new(Some(&module))?;
                 login.accept()?;
                 policy.kerberos = Some((rules, login.default_realm()));
                 self.kerberos = Some(login);
@@ -164,28 +164,37 @@ pub(super) fn login_module(
     settings: &BrokerSettings,
     listener: &str,
     mechanism: Mechanism,
-) -> Result<Option<LoginModule>, String> {
-    let class = match mechanism {
-        Mechanism::Plain => "PlainLoginModule",
-        Mechanism::Scram(_) => "ScramLoginModule",
-        Mechanism::OauthBearer => "OAuthBearerLoginModule",
-        _ => "Krb5LoginModule",
-    };
+) -> Result<LoginModule, String> {
     let keys = ListenerKeys::new(&settings.metadata.file, listener).of_mechanism(mechanism);
-    if let Some(entry) = keys.own("sasl.jaas.config") {
-        let key = keys.full_name("sasl.jaas.config");
+    let (key, security) = (keys.full_name("sasl.jaas.config"), &settings.security);
+    let sections = [
+        format!("{}.KafkaServer", listener.to_lowercase()),
+        "KafkaServer".to_owned(),
+    ];
+    let mut sections = sections
+        .iter()
+        .filter_map(|it| security.jaas_file.get_key_value(it));
+    let (origin, modules) = if let Some(entry) = keys.own("sasl.jaas.config") {
         let module = jaas::parse_entry(&entry).map_err(|error| format!("{key}: {error}"))?;
-        return match module.simple_name() == class {
-            true => Ok(Some(module)),
-            false => Err(format!("{key}: the login module must be {class}")),
-        };
-    }
-    let file = &settings.security.jaas_file;
-    let own = file.get(&format!("{}.KafkaServer", listener.to_lowercase()));
-    let mut modules = own.or(file.get("KafkaServer")).into_iter().flatten();
-    Ok(modules
-        .find(|module| module.simple_name() == class)
-        .cloned())
+        let class = LoginModule::of(mechanism).class;
+        if module.class != class {
+            return Err(format!("{key}: the login module must be {class}"));
+        }
+        (key, vec![module])
+    } else if let Some((name, modules)) = sections.find(|(_, modules)| !modules.is_empty()) {
+        (format!("{name} in the JAAS file"), modules.clone())
+    } else {
+        (
+            format!("set {key}, or name a JAAS file in KAFKA_OPTS"),
+            Vec::new(),
+        )
+    };
+    let module = jaas::server_module(mechanism, &modules);
+    let mut module = module.map_err(|cause| format!("{origin}: {cause}"))?;
+    security
+        .jvm
+        .complete_login(mechanism, &mut module, &|key| keys.configured(key))?;
+    Ok(module)
 }
 
 struct NodeVerifier<I: Io> {

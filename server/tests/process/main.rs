@@ -35,6 +35,7 @@ mod membership;
 mod misconfigured_nodes;
 mod raw;
 mod recorder;
+mod security_settings;
 mod services;
 mod upgrade;
 mod voters;

@@ -217,8 +217,9 @@ impl Authenticator {
         mechanism: Mechanism,
         Identity { principal, expiry }: Identity,
     ) -> Result<Option<Duration>, Failure> {
-        if let Some(session) = self.session.as_ref().filter(|it| it.principal != principal) {
-            let old = &session.principal;
+        // A user may change between a password and a delegation token.
+        let old = self.session.as_ref().map(|session| &session.principal);
+        if let Some(old) = old.filter(|old| old.text() != principal.text()) {
             let cause = format!("re-authentication cannot change from {old} to {principal}");
             return Err(Failure::new(ErrorCode::SaslAuthenticationFailed, cause));
         }

@@ -264,6 +264,18 @@ fn delegation_token_authenticates_as_its_owner_until_it_expires() {
         server.principal(),
         Some(&Principal::user("ann").with_token())
     );
+    store.users = with_user("ann").users;
+    for (ms, user, password) in [(1500, "ann", "pencil"), (2500, "id", &password)] {
+        let is_token = user == "id";
+        login(
+            &mut server,
+            at(ms),
+            &mut store,
+            scram(user, password, is_token),
+        )
+        .unwrap();
+        assert_eq!(server.principal().unwrap().is_from_token(), is_token);
+    }
     let late = first_login(&mut store, scram("id", &password, true));
     assert!(late.unwrap_err().contains("expired"));
 }

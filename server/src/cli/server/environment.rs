@@ -42,7 +42,7 @@ const PASSWORD_FILES: [(&str, &str); 3] = [
 ];
 
 /// Environment variables by name.
-pub(super) struct Variables(BTreeMap<String, String>);
+pub(super) struct Variables(pub(super) BTreeMap<String, String>);
 
 impl Variables {
     /// The variables of this process.
@@ -56,9 +56,18 @@ impl Variables {
     /// for clients, whose TLS and SASL keys are a broker's too.
     pub(super) fn configure_a_node(&self) -> bool {
         let is_shared = |key: &str| ["ssl.", "sasl."].iter().any(|it| key.starts_with(it));
-        let is_known = |key: &str| broker_key(key).is_some() || key.starts_with("ottla.");
         let mut keys = self.0.keys().filter_map(|name| key_of(name));
-        keys.any(|key| is_known(&key) && !is_shared(&key))
+        keys.any(|key| is_key(&key) && !is_shared(&key))
+    }
+
+    /// Removes the variables that set no key, and that a placeholder in `texts` or in another
+    /// variable reads.
+    pub(super) fn remove_placeholder_values(&mut self, texts: impl Iterator<Item = String>) {
+        let texts = Vec::from_iter(texts.chain(self.0.values().cloned()));
+        self.0.retain(|name, _| {
+            let end = format!(":{name}}}");
+            key_of(name).is_none_or(|key| is_key(&key)) || !texts.iter().any(|it| it.contains(&end))
+        });
     }
 
     /// The level that `KAFKA_LOG4J_ROOT_LOGLEVEL` sets.
@@ -113,13 +122,34 @@ impl Variables {
 }
 
 /// The key that a variable sets: `_` stands for `.`, `__` for `_`, and `___` for `-`.
-fn key_of(variable: &str) -> Option<String> {
+pub(super) fn key_of(variable: &str) -> Option<String> {
     let name = variable.strip_prefix("KAFKA_")?;
-    if name.is_empty() || NOT_KEYS.iter().any(|prefix| name.starts_with(prefix)) {
+    if name.is_empty()
+        || is_service_link(name)
+        || NOT_KEYS.iter().any(|prefix| name.starts_with(prefix))
+    {
         return None;
     }
     let dotted = name.to_ascii_lowercase().replace('_', ".");
     Some(dotted.replace("...", "-").replace("..", "_"))
+}
+
+/// Whether Kubernetes sets the variable for a service such as `kafka-tls`.
+fn is_service_link(name: &str) -> bool {
+    name.ends_with("_SERVICE_HOST") || name.split('_').any(|word| word == "PORT")
+}
+
+/// Whether a node reads the key, or the key that it is a shorthand for.
+pub(super) fn is_key(key: &str) -> bool {
+    broker_key(key).is_some()
+        || ["super.users", "allow.everyone.if.no.acl.found"].contains(&key)
+        || ["ottla.", "config.providers."]
+            .iter()
+            .any(|prefix| key.starts_with(prefix))
+        || STORE_FILES
+            .iter()
+            .chain(&PASSWORD_FILES)
+            .any(|(shorthand, _)| *shorthand == key)
 }
 
 /// Kafka's image writes a value into a properties file, so backslashes are escapes. A value of

@@ -3,10 +3,12 @@
 use std::path::Path;
 
 use ottla::config::BrokerConfig;
+use ottla_core::config::properties;
 
 use super::{
     ServerArgs,
     environment::{MOUNTED_FILE, Variables},
+    unread,
 };
 use crate::cli::config_file::{self, Host};
 
@@ -21,18 +23,32 @@ pub(super) struct Loaded {
 
 /// Loads the configuration. An override takes precedence over a variable, and that over the file.
 pub(super) fn load(args: &ServerArgs) -> Result<Loaded, String> {
-    let variables = Variables::of_process();
+    let (mut variables, mounted) = (Variables::of_process(), Path::new(MOUNTED_FILE));
+    // A pipe can be read only once.
+    let files = args
+        .file
+        .as_deref()
+        .into_iter()
+        .chain([mounted])
+        .filter(|path| path.is_file());
+    let texts = files.filter_map(|path| properties::decode(&config_file::read(path).ok()?).ok());
+    variables.remove_placeholder_values(texts.chain(args.overrides.clone()));
     if !args.from_env && (args.file.is_some() || !variables.configure_a_node()) {
+        if args.file.is_none() {
+            unread::reject_variables(&variables, unread::is_of_another_image)?;
+        }
+        let config = config_file::load(args.file.as_deref(), &args.overrides)?;
+        unread::check_skipped_variables(&variables, &config)?;
         return Ok(Loaded {
-            config: config_file::load(args.file.as_deref(), &args.overrides)?,
+            config,
             is_trial: args.file.is_none(),
             log_level: None,
         });
     }
+    unread::reject_variables(&variables, unread::is_unapplied)?;
     let entries = variables.entries(config_file::read)?;
     let from_variables = entries.iter().map(|(key, value)| format!("{key}={value}"));
     let overrides: Vec<_> = from_variables.chain(args.overrides.clone()).collect();
-    let mounted = Path::new(MOUNTED_FILE);
     let config = if mounted.exists() {
         config_file::load(Some(mounted), &overrides)?
     } else if entries.contains_key("process.roles") {
@@ -42,6 +58,20 @@ pub(super) fn load(args: &ServerArgs) -> Result<Loaded, String> {
     } else {
         config_file::load(args.file.as_deref(), &overrides)?
     };
+    let is_replaced = mounted.exists() || entries.contains_key("process.roles");
+    let skipped = args
+        .file
+        .as_deref()
+        .filter(|path| is_replaced && *path != mounted);
+    let others = unread::FILES.map(Path::new).into_iter();
+    let others = others.filter(|path| args.from_env && Some(*path) != args.file.as_deref());
+    for path in skipped
+        .into_iter()
+        .chain(others)
+        .filter(|path| path.exists())
+    {
+        unread::check_skipped_file(path, &config)?;
+    }
     Ok(Loaded {
         config,
         is_trial: false,

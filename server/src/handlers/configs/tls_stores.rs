@@ -6,12 +6,12 @@ use ottla_wire::Str;
 
 use crate::broker::Broker;
 
-/// Whether a broker resource is this node's, and this node has TLS listeners.
+/// Whether a broker resource is this node's, and this node has TLS or SASL listeners.
 pub(super) fn applies_to<I: Io>(broker: &Broker<I>, name: &str) -> bool {
-    broker.listeners.has_tls() && name.parse() == Ok(broker.settings.node_id)
+    broker.settings.security.is_secured() && name.parse() == Ok(broker.settings.node_id)
 }
 
-/// Returns the error message if the stores would be unusable after `change`.
+/// Returns the error message if `change` cannot be applied, or would leave the stores unusable.
 pub(super) async fn check<I: Io>(
     broker: &Broker<I>,
     keys: Vec<String>,
@@ -20,6 +20,16 @@ pub(super) async fn check<I: Io>(
     let own = ConfigResource::broker(broker.settings.node_id);
     let mut entries = broker.metadata.cache.image().configs(&own).clone();
     change(&mut entries);
+    let (settings, changed) = (
+        &broker.settings,
+        entries.iter().filter(|(key, _)| keys.contains(key)),
+    );
+    if let Err(cause) = settings
+        .security
+        .check_dynamic(&settings.metadata.file, changed)
+    {
+        return Some(cause.into());
+    }
     let checked = broker
         .listeners
         .validate(&broker.io, &broker.settings, (&entries, &keys));

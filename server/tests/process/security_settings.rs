@@ -1,0 +1,231 @@
+//! Security settings outside the properties file: the JVM's, other images' and the metadata's.
+
+use std::{fs, path::Path, process::Command};
+
+use crate::broker::{Process, arguments, binary, command, failed_start, free_port};
+
+const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required";
+const AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+
+/// The error of a node that must not start.
+fn refusal(directory: &Path, words: &[&str], variable: (&str, &str)) -> String {
+    let mut command = Command::new("timeout");
+    command
+        .arg("60")
+        .arg(binary())
+        .args(arguments(&directory.join("data"), free_port(), &[]));
+    let output = command
+        .args(words)
+        .envs([variable])
+        .current_dir(directory)
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(1), "{variable:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+fn client(port: u16, words: &str) -> Command {
+    let mut command = Command::new(binary());
+    command
+        .args(words.split(' '))
+        .args(["-b", &format!("127.0.0.1:{port}")]);
+    command
+}
+
+#[test]
+fn variable_that_would_be_ignored_stops_the_node_and_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("file"), "node.id=1").unwrap();
+    for (words, name, value) in [
+        (&[][..], "KAFKA_CFG_LISTENERS", "hunter2"),
+        (&[], "KAFKA_CLIENT_PASSWORDS", "hunter2"),
+        (
+            &["--from-env"],
+            "KAFKA_TLS_INTERNAL_CLIENT_AUTH",
+            "required",
+        ),
+        (
+            &["--from-env"],
+            "KAFKA_SSL_KEYSTORE_PASSWORD_FILE",
+            "hunter2",
+        ),
+        (&["--from-env"], "KAFKA_OPTS_FILE", "hunter2"),
+        (&["--from-env"], "ALLOW_PLAINTEXT_LISTENER", "no"),
+        (&["file"], "KAFKA_AUTHORIZER_CLASS_NAME", AUTHORIZER),
+        (
+            &["file"],
+            "KAFKA_CFG_LISTENER_SECURITY_PROTOCOL_MAP",
+            "A:SSL",
+        ),
+    ] {
+        let error = refusal(dir.path(), words, (name, value));
+        assert!(
+            error.contains(name) && !error.contains("hunter2"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn variables_of_services_reporters_and_placeholders_do_not_stop_the_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, port) = (dir.path().join("data"), free_port());
+    let mut command = command(&data, port, &["config.providers=env"]);
+    command.arg("--from-env").envs([
+        (
+            "KAFKA_CONFIG_PROVIDERS_ENV_CLASS",
+            "org.apache.kafka.common.config.provider.EnvVarConfigProvider",
+        ),
+        (
+            "KAFKA_DELEGATION_TOKEN_SECRET_KEY",
+            "${env:KAFKA_TOKEN_PASSWORD}",
+        ),
+        ("KAFKA_TOKEN_PASSWORD", "hunter2"),
+        ("KAFKA_TLS_SERVICE_HOST", "127.0.0.1"),
+        ("KAFKA_CLIENT_USERS", ""),
+        ("CONFLUENT_METRICS_REPORTER_SECURITY_PROTOCOL", "SSL"),
+        ("KAFKA_OPTS", "-Djdk.tls.namedGroups=x448"),
+    ]);
+    assert!(
+        Process::of(command.spawn().unwrap(), &data, port)
+            .terminate()
+            .success()
+    );
+}
+
+#[test]
+fn secured_file_is_not_skipped_for_variables() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(
+        dir.path().join("file"),
+        format!("authorizer.class.name={AUTHORIZER}"),
+    )
+    .unwrap();
+    let error = refusal(
+        dir.path(),
+        &["--from-env", "file"],
+        ("KAFKA_PROCESS_ROLES", "broker,controller"),
+    );
+    assert!(
+        error.contains("file: ignoring authorizer.class.name"),
+        "{error}"
+    );
+}
+
+#[test]
+fn missing_trust_store_of_the_jvm_is_not_replaced_by_the_systems() {
+    let dir = tempfile::tempdir().unwrap();
+    let option = (
+        "JAVA_TOOL_OPTIONS",
+        "-Djavax.net.ssl.trustStore=missing.jks",
+    );
+    let error = refusal(
+        dir.path(),
+        &["--override", "listeners=SSL://127.0.0.1:0"],
+        option,
+    );
+    assert!(
+        error.contains("-Djavax.net.ssl.trustStore in JAVA_TOOL_OPTIONS"),
+        "{error}"
+    );
+    let output = client(free_port(), "topic list -Xsecurity.protocol=SSL")
+        .envs([option])
+        .output();
+    assert!(String::from_utf8_lossy(&output.unwrap().stderr).contains("missing.jks"));
+}
+
+#[test]
+fn jaas_placeholder_is_expanded_and_sasl_keys_are_not_dynamic() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, file, port) = (
+        dir.path().join("data"),
+        dir.path().join("jaas"),
+        free_port(),
+    );
+    let sections = format!(
+        "sasl_plaintext.KafkaServer {{}}; KafkaServer {{ {PLAIN} user_ann=\"${{p}}\"; }};\n\
+         KafkaClient {{ {PLAIN} username=ann password=\"${{p}}\"; }};"
+    );
+    fs::write(&file, sections).unwrap();
+    let options = |password: &str| {
+        format!(
+            "-Djava.security.auth.login.config=file:{} -Dp={password}",
+            file.display()
+        )
+    };
+    let listeners = format!("listeners=SASL_PLAINTEXT://127.0.0.1:{port}");
+    let mut node = command(&data, port, &[&listeners, "sasl.enabled.mechanisms=PLAIN"]);
+    let _node = Process::of(
+        node.env("KAFKA_OPTS", options("hunter2")).spawn().unwrap(),
+        &data,
+        port,
+    );
+    let run = |words, password| {
+        let mut client = client(port, words);
+        client.args([
+            "-Xsecurity.protocol=SASL_PLAINTEXT",
+            "-Xsasl.mechanism=PLAIN",
+        ]);
+        client
+            .env("KAFKA_OPTS", options(password))
+            .output()
+            .unwrap()
+    };
+    assert!(run("topic list", "hunter2").status.success());
+    assert!(!run("topic list", "${p}").status.success());
+    let output = run(
+        "config set --broker 1 sasl.enabled.mechanisms=GSSAPI",
+        "hunter2",
+    );
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("cannot be applied"),
+        "{output:?}"
+    );
+}
+
+#[test]
+fn stored_sasl_key_stops_a_node_until_its_file_agrees() {
+    let dir = tempfile::tempdir().unwrap();
+    let [port, controller] = [(); 2].map(|()| free_port());
+    let voters = format!("controller.quorum.voters=1@127.0.0.1:{controller}");
+    let quorum = ["controller.listener.names=C", &voters];
+    for (keys, more) in [
+        (&[][..], String::new()),
+        (&quorum, format!(",C://127.0.0.1:{controller}")),
+    ] {
+        let data = dir.path().join(keys.len().to_string());
+        let listeners = format!("listeners=A://127.0.0.1:{port}{more}");
+        let mut keys = [
+            keys,
+            &[
+                &listeners,
+                "listener.security.protocol.map=A:PLAINTEXT,C:PLAINTEXT",
+            ],
+        ]
+        .concat();
+        let (node, stored) = (
+            Process::start(&data, port, &keys),
+            "sasl.enabled.mechanisms=SCRAM-SHA-512",
+        );
+        assert!(
+            client(port, "config set --broker 1")
+                .arg(stored)
+                .output()
+                .unwrap()
+                .status
+                .success()
+        );
+        assert!(node.terminate().success());
+        keys.push("listener.security.protocol.map=A:SASL_PLAINTEXT,C:PLAINTEXT");
+        keys.push("sasl.mechanism.inter.broker.protocol=SCRAM-SHA-512");
+        keys.push("sasl.enabled.mechanisms=SCRAM-SHA-256,SCRAM-SHA-512");
+        let (status, error) = failed_start(&data, &keys);
+        assert_eq!(status.code(), Some(1));
+        assert!(
+            error.contains("configuration of sasl.enabled.mechanisms differs"),
+            "{error}"
+        );
+        keys.push(stored);
+        assert!(Process::start(&data, port, &keys).terminate().success());
+    }
+}
