@@ -27,6 +27,8 @@ pub mod log;
 pub mod marks;
 pub mod metadata;
 pub mod partition;
+#[doc(hidden)]
+pub mod pattern;
 pub mod probe;
 pub mod quorum;
 pub mod quota;

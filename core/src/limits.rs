@@ -7,11 +7,12 @@
 
 mod groups;
 mod monitoring;
+mod patterns;
 mod recorder;
 mod remote;
 mod security;
 
-pub(crate) use self::groups::*;
+pub(crate) use self::{groups::*, patterns::*};
 pub use self::{monitoring::*, recorder::*, remote::*, security::*};
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::limits::*;
@@ -502,9 +503,14 @@ pub const SHORT_REQUEST_ENTRIES_MAX: usize = 1000;
 /// any group name, so the size of the cluster does not bound the response.
 pub const DESCRIBED_NON_TOPIC_RESOURCES_MAX: usize = 10_000;
 
-/// Entries of an OffsetCommit or OffsetDelete request that repeat an earlier partition. Each
-/// becomes a record while the coordinator's lock is held, and no client repeats partitions.
+/// Entries that repeat an earlier partition, in a request where each becomes a record, a waiter or
+/// a copy of the partition's state. No client repeats partitions.
 pub const REPEATED_PARTITIONS_MAX: usize = 1000;
+
+/// Entries of a DescribeConfigs request that repeat a resource with other keys. Each copies values
+/// of up to 32 KiB.
+#[doc(hidden)]
+pub const REPEATED_RESOURCES_MAX: usize = 100;
 
 /// Entries of a rejected request that each get an error in the response. Above this the response
 /// would take too much memory, and the broker closes the connection instead.

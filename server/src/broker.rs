@@ -6,6 +6,7 @@
 mod auto_topic_creation;
 mod fetch_sessions;
 mod large_requests;
+mod patterns;
 mod readiness;
 mod response_memory;
 mod unsupported;
@@ -22,6 +23,7 @@ use ottla_io::Io;
 pub(crate) use self::{
     auto_topic_creation::AutoTopicCreation,
     large_requests::LargeRequests,
+    patterns::Patterns,
     response_memory::{ResponseMemory, ResponsePermit},
     unsupported::UnsupportedRequests,
 };
@@ -72,6 +74,8 @@ pub struct Broker<I: Io> {
     pub(crate) auto_topic_creation: AutoTopicCreation,
     /// The threads for large requests.
     pub(crate) large_requests: LargeRequests,
+    /// Matches the patterns of subscriptions and of ListTransactions.
+    pub(crate) patterns: Patterns,
     /// Enforces `leader.replication.throttled.rate`.
     pub(crate) throttle: Mutex<Throttle>,
     /// The TLS and SASL state of the listeners.

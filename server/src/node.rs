@@ -22,8 +22,8 @@ use ottla_wire::Str;
 
 use crate::{
     broker::{
-        AutoTopicCreation, Broker, FetchSessions, LargeRequests, ResponseMemory, StartError,
-        UnsupportedRequests,
+        AutoTopicCreation, Broker, FetchSessions, LargeRequests, Patterns, ResponseMemory,
+        StartError, UnsupportedRequests,
     },
     broker_lifecycle::BrokerLifecycle,
     coordinator::{Groups, ShareStates, Transactions},
@@ -107,6 +107,7 @@ impl<I: Io> Broker<I> {
             validation: Validation::default(),
             auto_topic_creation: AutoTopicCreation::default(),
             large_requests: LargeRequests::default(),
+            patterns: Patterns::default(),
             throttle: Mutex::default(),
             metrics: Metrics::for_apis(dispatch::SERVED),
         });

@@ -32,6 +32,9 @@ const OVERSIZED_THREADS: usize = 2;
 /// bytes are charged to the request memory, and a kilobyte can become `max.message.bytes`.
 pub(crate) const REQUEST_GROWTH_BYTES_MAX: usize = 64 << 20;
 
+/// The invalid records that one response names. Beyond this it names the first of each batch.
+const REQUEST_RECORD_ERRORS_MAX: usize = 10_000;
+
 pub(crate) type Verdict = Result<Validated, ValidationError>;
 
 /// The records of one partition in a request.
@@ -78,6 +81,8 @@ impl Validation {
         jobs: Vec<Job>,
     ) -> (Vec<Verdict>, Option<AppendTurn<'_>>) {
         let mut verdicts = run_within(&jobs, &self.codecs, INLINE_BUDGET);
+        let mut errors_left = REQUEST_RECORD_ERRORS_MAX;
+        limit_record_errors(&mut verdicts, &mut errors_left);
         if verdicts.len() == jobs.len() && !self.turns().latest.contains_key(&connection) {
             return (verdicts, None);
         }
@@ -98,6 +103,7 @@ impl Validation {
             if verdicts.len() == start {
                 break;
             }
+            limit_record_errors(&mut verdicts[start..], &mut errors_left);
         }
         (verdicts, Some(turn))
     }
@@ -138,6 +144,22 @@ impl Validation {
 
     fn turns(&self) -> MutexGuard<'_, Turns> {
         self.turns.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A compressed record takes two bytes, and its error message a hundred.
+fn limit_record_errors(verdicts: &mut [Verdict], left: &mut usize) {
+    for verdict in verdicts {
+        let violations = match verdict {
+            Ok(valid) => &mut valid.timestamp_violations,
+            Err(ValidationError::Violations(violations)) => violations,
+            Err(_) => continue,
+        };
+        if violations.len() > *left {
+            violations.truncate(1);
+            violations.shrink_to_fit();
+        }
+        *left = left.saturating_sub(violations.len());
     }
 }
 
@@ -188,6 +210,30 @@ mod tests {
     use ottla_wire::records::{BatchBuilder, Compression};
 
     use super::*;
+
+    #[test]
+    fn batches_beyond_the_limit_on_record_errors_report_one_each() {
+        let mut batch = BatchBuilder::new();
+        (0..3).for_each(|_| batch.push(0, None, Some(b"no key")).unwrap());
+        let (records, config) = (
+            batch.build(),
+            LogConfig {
+                compact: true,
+                ..LogConfig::default()
+            },
+        );
+        let jobs = [(); 3].map(|()| Job {
+            records: records.clone(),
+            rules: Rules::new(&config, Timestamp(0)),
+        });
+        let mut verdicts = run_within(&jobs, &StreamingCodecs::default(), INLINE_BUDGET);
+        limit_record_errors(&mut verdicts, &mut 4);
+        let counts = verdicts.iter().map(|it| match it {
+            Err(ValidationError::Violations(all)) => all.len(),
+            _ => 0,
+        });
+        assert_eq!(counts.collect::<Vec<_>>(), [3, 1, 1]);
+    }
 
     /// A job that must be offloaded if `compression` is set.
     fn job(compression: Option<Compression>) -> Vec<Job> {

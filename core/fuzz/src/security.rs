@@ -1,10 +1,11 @@
-//! Fuzz target bodies for SASL messages, JAAS configuration, principal rules and client metrics.
+//! Fuzz target bodies for SASL messages, JAAS, principal rules, patterns and client metrics.
 //! A regular ottla-core test (`tests/corpus.rs`) replays the corpora.
 
 use std::sync::Arc;
 
 use ottla_core::{
     metadata::{MetadataDelta, MetadataImage},
+    pattern::PatternCache,
     security::{
         DelegationToken, KerberosRules, PrincipalRules, jaas,
         sasl::{
@@ -22,10 +23,11 @@ use ottla_wire::{Uuid, messages::PushTelemetryRequest, metadata::ConfigRecord};
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All security targets.
-pub const TARGETS: [Target; 4] = [
+pub const TARGETS: [Target; 5] = [
     ("sasl", sasl),
     ("jaas", jaas),
     ("principal_rules", principal_rules),
+    ("pattern", pattern),
     ("client_metrics", client_metrics),
 ];
 
@@ -115,6 +117,14 @@ fn principal_rules(data: &[u8]) {
     let (rules, name) = text.split_once('\n').unwrap_or((&text, ""));
     let _ = PrincipalRules::parse(rules).map(|rules| rules.principal(name));
     let _ = KerberosRules::parse(rules).map(|rules| rules.principal(name, "HOME"));
+}
+
+/// The first line is a pattern, and the second a name. The cache must not change the result.
+fn pattern(data: &[u8]) {
+    let (text, mut cache) = (String::from_utf8_lossy(data), PatternCache::default());
+    let (pattern, name) = text.split_once('\n').unwrap_or((&text, ""));
+    let first = cache.match_some(pattern, [name]);
+    assert_eq!(cache.match_some(pattern, [name]), first);
 }
 
 /// `data`: an OTLP payload. No series may break out of its line in the text format.

@@ -328,8 +328,8 @@ impl Controller {
     /// Clears the ELR after a change of `min.insync.replicas`, for one topic, or for all if the
     /// name is empty.
     pub(super) fn clear_elr(&self, topic_name: &Str) -> Vec<MetadataRecord> {
-        let topics = self.image.topics();
-        let topics = topics.filter(|topic| topic_name.is_empty() || topic.name == *topic_name);
+        let topics = self.image.topics_from(topic_name);
+        let topics = topics.take_while(|topic| topic_name.is_empty() || topic.name == *topic_name);
         let (mut is_needed, mut restored) = (false, Vec::new());
         for topic in topics {
             for (&partition_id, partition) in &topic.partitions {

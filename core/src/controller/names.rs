@@ -48,11 +48,6 @@ pub(super) fn has_collision_chars(name: &str) -> bool {
     name.contains(['.', '_'])
 }
 
-/// The name with each `.` replaced by `_`.
-pub(super) fn unified(name: &str) -> String {
-    name.replace('.', "_")
-}
-
 /// Whether this is one of Kafka's internal coordinator topics.
 #[must_use]
 pub fn is_internal(name: &str) -> bool {

@@ -138,10 +138,14 @@ fn ongoing(topic: &TopicImage, indexes: Option<&[i32]>) -> Option<OngoingTopicRe
     let is_reassigning = |partition: &PartitionImage| {
         !partition.adding_replicas.is_empty() || !partition.removing_replicas.is_empty()
     };
-    let partitions = topic.partitions.iter();
-    let partitions = partitions.filter(|(index, partition)| {
-        is_reassigning(partition) && indexes.is_none_or(|indexes| indexes.contains(index))
-    });
+    let indexes: BTreeSet<&i32> = match indexes {
+        Some(indexes) => indexes.iter().collect(),
+        None => topic.partitions.keys().collect(),
+    };
+    let partitions = indexes
+        .into_iter()
+        .filter_map(|it| topic.partitions.get_key_value(it));
+    let partitions = partitions.filter(|(_, partition)| is_reassigning(partition));
     let partitions: Vec<_> = partitions
         .map(
             |(&partition_index, partition)| OngoingPartitionReassignment {

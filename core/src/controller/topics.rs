@@ -14,7 +14,7 @@ use ottla_wire::messages::{
 use ottla_wire::metadata::{ConfigRecord, MetadataRecord, RemoveTopicRecord, TopicRecord};
 use ottla_wire::{ErrorCode, Str, Uuid};
 
-use super::names::{has_collision_chars, unified, validate_topic_name};
+use super::names::{has_collision_chars, validate_topic_name};
 use super::partitions::manual_assignment;
 use super::placement::{new_partition, place};
 use super::random::Seed;
@@ -146,13 +146,28 @@ impl Controller {
         if !has_collision_chars(name) {
             return None;
         }
-        let head = name.split(['.', '_']).next().unwrap_or_default();
-        let normalized = unified(name);
-        self.image
-            .topics_from(head)
-            .take_while(|t| t.name.starts_with(head))
-            .find(|t| t.name.len() == name.len() && unified(&t.name) == normalized)
-            .map(|t| t.name.clone())
+        // Extends each spelling of the name's first parts while some topic starts with it.
+        let mut parts = name.split(['.', '_']);
+        let mut prefixes = vec![String::from(parts.next()?)];
+        let is_used = |prefix: &String| {
+            self.image
+                .topics_from(prefix)
+                .next()
+                .is_some_and(|it| it.name.starts_with(prefix))
+        };
+        for part in parts {
+            let longer = prefixes
+                .iter()
+                .flat_map(|it| [".", "_"].map(|sign| [it, sign, part].concat()));
+            prefixes = longer.filter(is_used).collect();
+            if prefixes.is_empty() {
+                return None;
+            }
+        }
+        prefixes
+            .iter()
+            .find_map(|it| self.image.topic(it))
+            .map(|it| it.name.clone())
     }
 
     fn check_new_configs(&self, topic: &CreatableTopic) -> Result<Entries, ApiError> {

@@ -32,10 +32,12 @@ use crate::{
 };
 
 impl Group {
-    fn is_subscribed(&self, topic: &str) -> bool {
-        match &self.membership {
+    /// Tells whether the group subscribes to a topic. The members are read only once.
+    fn subscription(&self) -> impl Fn(&Str) -> bool {
+        let in_use = self.modern().and_then(|it| it.topics_in_use());
+        move |topic| match &self.membership {
             Membership::Classic(group) => group.is_subscribed(topic),
-            Membership::Modern(group) => group.is_subscribed(topic),
+            Membership::Modern(_) => in_use.as_ref().is_none_or(|it| it.contains(topic)),
         }
     }
 }
@@ -369,8 +371,9 @@ impl GroupShard {
             _ => {}
         }
         let mut results = Vec::with_capacity(request.topics.len());
+        let is_subscribed = group.subscription();
         for (topic, partitions) in &request.topics {
-            let subscribed = group.is_subscribed(topic);
+            let subscribed = is_subscribed(topic);
             let error = subscribed.then_some(GroupError::GroupSubscribedToTopic);
             results.push(TopicResults {
                 topic: TopicName {
@@ -476,8 +479,9 @@ impl GroupShard {
         let retention =
             i64::try_from(self.config.offsets_retention.as_millis()).unwrap_or(i64::MAX);
         let mut all = self.offsets.pending_of(id).next().is_none();
+        let is_subscribed = group.subscription();
         for (topic, partitions) in self.offsets.of(id) {
-            let subscribed = group.is_subscribed(topic);
+            let subscribed = is_subscribed(topic);
             for (partition, stored) in partitions {
                 // A commit to an empty group restarts that offset's retention.
                 let since =

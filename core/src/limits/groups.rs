@@ -5,8 +5,18 @@ use core::time::Duration;
 /// The length of a subscription's regular expression. Its record's key must stay small.
 pub(crate) const GROUP_REGEX_BYTES_MAX: usize = 16 << 10;
 
-/// The subtopologies of a Streams topology. Sizing its topics takes quadratic time at worst.
+/// The subtopologies of a Streams topology. Its record must fit a batch.
 pub(crate) const GROUP_SUBTOPOLOGIES_MAX: usize = 4096;
+
+/// The length of a subtopology's id, by which tasks are compared. Kafka Streams uses a number.
+pub(crate) const GROUP_SUBTOPOLOGY_ID_BYTES_MAX: usize = 255;
+
+/// The active tasks of a streams group. They are assigned under the coordinator's lock, and the
+/// record of a member with all of them must fit a batch.
+pub(crate) const GROUP_TASKS_MAX: usize = 100_000;
+
+/// The input topics of all those tasks. A heartbeat's response lists a partition for each.
+pub(crate) const GROUP_TASK_INPUTS_MAX: usize = 500_000;
 
 /// The responses that wait for one group's records. Their requests time out, and are repeated,
 /// while the log is stalled.

@@ -1,11 +1,11 @@
-//! The subset of `java.util.regex` that principal rules and subscriptions use. Matching takes
+//! The subset of `java.util.regex` that principal rules and client metrics use. Matching takes
 //! linear time, so look-around and back-references in patterns are rejected.
 
 use alloc::{format, string::String};
 
 use regex_automata::{
     Input,
-    nfa::thompson::{self, pikevm::PikeVM},
+    nfa::thompson::{self, WhichCaptures, pikevm::PikeVM},
     util::captures::Captures,
 };
 
@@ -38,16 +38,23 @@ pub(crate) struct JavaRegex {
 
 impl JavaRegex {
     pub(crate) fn new(pattern: &str) -> Result<Self, RuleError> {
-        let compile = |pattern: &str| {
+        let compile = |pattern: &str, captures| {
             let limit = thompson::Config::new().nfa_size_limit(Some(REGEX_BYTES_MAX));
-            let built = PikeVM::builder().thompson(limit).build(pattern);
+            let built = PikeVM::builder()
+                .thompson(limit.which_captures(captures))
+                .build(pattern);
             built.map_err(|_| RuleError::Pattern)
         };
         let pattern = translate(pattern);
         Ok(Self {
-            search: compile(&pattern)?,
-            whole: compile(&format!(r"\A(?:{pattern})\z"))?,
+            search: compile(&pattern, WhichCaptures::All)?,
+            // A search needs memory for each group in each state.
+            whole: compile(&format!(r"\A(?:{pattern})\z"), WhichCaptures::Implicit)?,
         })
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.search.get_nfa().memory_usage() + self.whole.get_nfa().memory_usage()
     }
 
     /// `Matcher.matches`: whether the pattern matches all of `text`.

@@ -56,6 +56,38 @@ pub struct FetchLimits {
     pub batch_size: i64,
 }
 
+/// What one response may still acquire, from all its partitions. A record is suspect once it has
+/// failed half of its deliveries.
+///
+/// | the response has | ordinary records | suspect records |
+/// | --- | --- | --- |
+/// | nothing | are acquired | are acquired, and end the response |
+/// | ordinary records | are acquired | wait for a response in which their partition is first |
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct FetchBudget {
+    /// Its `records` are the remaining ones.
+    limits: FetchLimits,
+    has_records: bool,
+}
+
+impl FetchBudget {
+    /// The budget of an empty response.
+    #[must_use]
+    pub fn new(limits: FetchLimits) -> Self {
+        Self {
+            limits,
+            has_records: false,
+        }
+    }
+
+    /// The records that may still be acquired.
+    #[must_use]
+    pub fn records(&self) -> usize {
+        self.limits.records.try_into().unwrap_or(0)
+    }
+}
+
 /// Consecutive records that a member has acquired.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acquired {
@@ -66,10 +98,11 @@ pub struct Acquired {
 }
 
 /// One call of [`SharePartition::acquire`].
-struct Acquisition {
+struct Acquisition<'a> {
     lock: (Str, Instant),
-    /// Its `records` are the remaining ones.
-    limits: FetchLimits,
+    budget: &'a mut FetchBudget,
+    /// Whether the partition's next records must wait for another response.
+    is_blocked: bool,
     acquired: Vec<Acquired>,
 }
 
@@ -83,10 +116,28 @@ impl SharePartition {
         (fetch_offset, batches): (i64, &[ReadBatch]),
         limits: FetchLimits,
     ) -> Vec<Acquired> {
+        self.acquire_within(
+            now,
+            member,
+            (fetch_offset, batches),
+            &mut FetchBudget::new(limits),
+        )
+    }
+
+    /// Like [`Self::acquire`], for one of the partitions of a response.
+    #[doc(hidden)]
+    pub fn acquire_within(
+        &mut self,
+        now: Instant,
+        member: &Str,
+        (fetch_offset, batches): (i64, &[ReadBatch]),
+        budget: &mut FetchBudget,
+    ) -> Vec<Acquired> {
         let until = now.after(self.config.lock_duration);
         let mut acquisition = Acquisition {
             lock: (member.clone(), until),
-            limits,
+            budget,
+            is_blocked: false,
             acquired: Vec::new(),
         };
         let mut position = fetch_offset;
@@ -109,7 +160,10 @@ impl SharePartition {
             if *is_deliverable {
                 self.acquire_batch(offsets, &mut acquisition);
             }
-            if acquisition.limits.records <= 0 || self.window.end < position {
+            if acquisition.is_blocked
+                || acquisition.budget.records() == 0
+                || self.window.end < position
+            {
                 break;
             }
         }
@@ -120,12 +174,12 @@ impl SharePartition {
         acquisition.acquired
     }
 
-    fn acquire_batch(&mut self, offsets: Range<i64>, acquisition: &mut Acquisition) {
-        let Acquisition {
-            lock,
+    fn acquire_batch(&mut self, offsets: Range<i64>, acquisition: &mut Acquisition<'_>) {
+        let (lock, acquired) = (&acquisition.lock, &mut acquisition.acquired);
+        let FetchBudget {
             limits,
-            acquired,
-        } = acquisition;
+            has_records,
+        } = &mut *acquisition.budget;
         let (config, free) = (self.config, self.free_locks());
         if free > 0 {
             let strict_end = self.window.end.saturating_add(free.min(limits.records));
@@ -145,9 +199,8 @@ impl SharePartition {
                 continue;
             }
             let suspect = suspect_share(previous, config.delivery_limit, range.end - range.start);
-            if suspect.is_some() && !acquired.is_empty() || limits.is_strict && limits.records <= 0
-            {
-                limits.records = 0;
+            if suspect.is_some() && *has_records || limits.is_strict && limits.records <= 0 {
+                acquisition.is_blocked = true;
                 return;
             }
             let caps = suspect
@@ -163,6 +216,7 @@ impl SharePartition {
                     lock: Some(lock.clone()),
                 },
             );
+            *has_records = true;
             limits.records -= range.end - range.start;
             let continues = |last: &&mut Acquired| {
                 (last.offsets.end, last.delivery_count) == (range.start, count)
@@ -186,7 +240,7 @@ impl SharePartition {
 /// Records that have failed half of their deliveries go alone, in ever smaller parts, and singly in
 /// the last attempt. A record that crashes its consumer then takes no neighbour with it.
 fn suspect_share(deliveries: i16, limit: i16, length: i64) -> Option<i64> {
-    let threshold = (limit / 2 + limit % 2).max(2);
+    let threshold = (limit / 2 + limit % 2).max(1);
     (deliveries >= threshold).then(|| match deliveries + 1 == limit {
         true => 1,
         false => (length >> (deliveries - threshold + 1).min(62)).max(1),

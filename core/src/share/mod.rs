@@ -21,7 +21,7 @@ mod state;
 mod tests;
 
 pub use self::{
-    acquire::{Acquired, FetchLimits, ReadBatch, deliverable_batches},
+    acquire::{Acquired, FetchBudget, FetchLimits, ReadBatch, deliverable_batches},
     partition::{Acknowledgement, SharePartition},
     sessions::{SessionKey, Sessions},
     shard::{Event, Operation, Prune, ShardConfig, StateShard},

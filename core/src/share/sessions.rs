@@ -25,6 +25,8 @@ type Partition = (Uuid, i32);
 struct Session {
     next_epoch: i32,
     connection: u64,
+    /// Counts the fetches. The epoch also counts ShareAcknowledge requests.
+    fetches: usize,
     partitions: BTreeSet<Partition>,
 }
 
@@ -68,6 +70,7 @@ impl Sessions {
             (_, 0) => {
                 let session = Session {
                     next_epoch: 1,
+                    fetches: 0,
                     connection,
                     partitions: BTreeSet::new(),
                 };
@@ -103,7 +106,8 @@ impl Sessions {
             .into_iter()
             .for_each(|it| _ = session.partitions.remove(&it));
         let mut partitions: Vec<Partition> = session.partitions.iter().copied().collect();
-        let first = (session.next_epoch as usize - 1) % partitions.len().max(1);
+        let first = session.fetches % partitions.len().max(1);
+        session.fetches = session.fetches.wrapping_add(1);
         partitions.rotate_left(first);
         partitions
     }

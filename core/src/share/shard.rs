@@ -62,8 +62,8 @@ impl ShardConfig {
 /// A request for one share partition. The responses to the two reads have its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// InitializeShareGroupState. With a start offset of -1 it keeps an existing state, because a
-    /// group may repeat that request after consumption has begun.
+    /// InitializeShareGroupState. With a start offset of -1, or 0 in epoch 0, it keeps an existing
+    /// state, because a group may repeat those requests after consumption has begun.
     Initialize {
         /// The group epoch.
         state_epoch: i32,
@@ -229,6 +229,20 @@ impl StateShard {
         }
     }
 
+    /// Copies a key. The partitions of a group share its id, which may be long.
+    fn intern(&self, key: &ShareKey) -> ShareKey {
+        let neighbors = [
+            self.stored.range(..key).next_back(),
+            self.stored.range(key..).next(),
+        ];
+        let mut groups = neighbors.into_iter().flatten().map(|(it, _)| &it.group);
+        let group = groups.find(|it| **it == key.group).cloned();
+        ShareKey {
+            group: group.unwrap_or_else(|| key.group.detach()),
+            ..*key
+        }
+    }
+
     fn submit(&mut self, now: Now, key: ShareKey, queued: Queued, out: &mut Vec<Output>) {
         let error = match self.queues.get_mut(&key) {
             _ if key.group.is_empty()
@@ -242,15 +256,7 @@ impl StateShard {
             }
             Some(_) => ErrorCode::CoordinatorNotAvailable,
             None => {
-                return self.advance(
-                    now,
-                    ShareKey {
-                        group: key.group.detach(),
-                        ..key
-                    },
-                    [queued].into(),
-                    out,
-                );
+                return self.advance(now, self.intern(&key), [queued].into(), out);
             }
         };
         out.extend(queued.0.map(|ticket| Output::Reply(ticket, Err(error))));
@@ -446,7 +452,7 @@ fn initialize(
         Some(stored) if (0..stored.state.state_epoch).contains(&state_epoch) => {
             Err(ErrorCode::FencedStateEpoch)
         }
-        Some(_) if start_offset < 0 => Ok(None),
+        Some(_) if start_offset < 0 || (state_epoch, start_offset) == (0, 0) => Ok(None),
         Some(stored) => {
             let (state_epoch, leader_epoch) = (
                 state_epoch.max(stored.state.state_epoch),

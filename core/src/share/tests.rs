@@ -312,7 +312,11 @@ fn stale_epochs_write_nothing_and_a_repeated_initialization_keeps_the_state() {
         (initialize(1, 0), Err(ErrorCode::FencedStateEpoch)),
         (initialize(4, 3), Ok(3)),
         (write(2, 5, 20), Err(ErrorCode::FencedStateEpoch)),
+        (initialize(0, 0), Err(ErrorCode::FencedStateEpoch)),
         (Operation::Delete, Ok(-1)),
+        (initialize(0, 0), Ok(0)),
+        (write(0, 5, 9), Ok(9)),
+        (initialize(0, 0), Ok(9)),
     ] {
         let result = world
             .call(0, operation.clone())
@@ -389,4 +393,63 @@ fn session_needs_consecutive_epochs_and_ends_with_its_last_connection() {
         (sessions.close_connection(7), sessions.close_connection(8)),
         (vec![], vec![key("a")])
     );
+}
+
+#[test]
+fn each_partition_is_first_in_turn_when_acknowledgements_alternate_with_fetches() {
+    let (mut sessions, key) = (Sessions::new(1), (Str::from("g"), Str::from("a")));
+    let first = [0, 2, 4].map(|epoch| {
+        sessions.advance(&key, epoch, 7).unwrap();
+        let partitions = sessions.update(&key, [(Uuid::ONE, 0), (Uuid::ONE, 1)], []);
+        sessions.advance(&key, epoch + 1, 7).unwrap();
+        partitions[0].1
+    });
+    assert_eq!(first, [0, 1, 0]);
+}
+
+/// One response, from each partition in turn.
+fn respond(
+    partitions: &mut [SharePartition],
+    first: usize,
+    limits: FetchLimits,
+) -> Vec<(usize, Range<i64>)> {
+    let (mut budget, mut response, count) =
+        (FetchBudget::new(limits), Vec::new(), partitions.len());
+    for index in (first..first + count).map(|it| it % count) {
+        let partition = &mut partitions[index];
+        if let Some(offset) = partition.fetch_offset().filter(|_| budget.records() > 0) {
+            let acquired = partition.acquire_within(
+                Instant(0),
+                &"a".into(),
+                (offset, &log(offset)),
+                &mut budget,
+            );
+            response.extend(acquired.into_iter().map(|it| (index, it.offsets)));
+        }
+    }
+    response
+}
+
+proptest! {
+    #[test]
+    fn record_that_fails_whole_responses_archives_no_record_of_any_partition_but_itself(
+        poison in (0..3_usize, 0..16_i64),
+        delivery_limit in 2..8_i16,
+        records in 1..100_i64,
+        is_strict in any::<bool>(),
+    ) {
+        let config = ShareConfig { delivery_limit, ..CONFIG };
+        let mut partitions = vec![SharePartition::new(config, &stored(0), 0, 0); 3];
+        let (limits, mut accepted) = (FetchLimits { records, is_strict, batch_size: 100 }, 0);
+        for turn in 0..200 {
+            let response = respond(&mut partitions, turn, limits);
+            let fails = response.iter().any(|it| it.0 == poison.0 && it.1.contains(&poison.1));
+            for (index, offsets) in response {
+                let kind = if fails { RELEASE } else { ACCEPT };
+                acknowledge(&mut partitions[index], "a", &offsets, kind).unwrap();
+                accepted += if fails { 0 } else { offsets.count() };
+            }
+        }
+        prop_assert_eq!(accepted, 3 * (0..LOG_END).filter(|it| exists(*it)).count() - 1);
+    }
 }

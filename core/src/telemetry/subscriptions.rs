@@ -12,6 +12,7 @@ use ottla_wire::{Str, Uuid, records::crc32c_pieces};
 
 use crate::{
     config::{Entries, spelling::java_trim},
+    limits::CLIENT_METRICS_PATTERNS_BYTES_MAX,
     metadata::{MetadataImage, ResourceType},
     security::java_regex::JavaRegex,
     time::Duration,
@@ -86,8 +87,8 @@ struct Resource {
 }
 
 impl Resource {
-    /// `None` if a pattern is not supported.
-    fn parse(entries: &Entries) -> Option<Self> {
+    /// `None` if a pattern is not supported, or exceeds the remaining memory.
+    fn parse(entries: &Entries, bytes_left: &mut usize) -> Option<Self> {
         let list = |key: &str| {
             let items = entries.get(key).into_iter().flat_map(|it| it.split(','));
             items.map(java_trim).filter(|item| !item.is_empty())
@@ -95,6 +96,7 @@ impl Resource {
         let pattern = |item: &str| {
             let (selector, pattern) = item.trim_end_matches('=').split_once('=')?;
             let pattern = JavaRegex::new(java_trim(pattern)).ok()?;
+            *bytes_left = bytes_left.checked_sub(pattern.bytes())?;
             Some((java_trim(selector).into(), pattern))
         };
         let interval_ms = list("interval.ms").next().and_then(|it| it.parse().ok());
@@ -123,8 +125,9 @@ impl Subscriptions {
     pub fn of(image: &MetadataImage) -> Self {
         let all = image.configured();
         let all = all.filter(|(resource, _)| resource.kind == ResourceType::ClientMetrics);
+        let mut bytes_left = CLIENT_METRICS_PATTERNS_BYTES_MAX;
         let parsed = all.filter_map(|(resource, entries)| {
-            let parsed = Resource::parse(entries);
+            let parsed = Resource::parse(entries, &mut bytes_left);
             if parsed.is_none() {
                 tracing::warn!(
                     subscription = resource.name.as_str(),

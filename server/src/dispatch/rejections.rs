@@ -10,7 +10,7 @@ use ottla_core::{
     limits::{
         CONTROLLER_REQUEST_ENTRIES_MAX, DESCRIBED_NON_TOPIC_RESOURCES_MAX,
         INLINE_CONFIG_ENTRIES_MAX, INLINE_DATA_ENTRIES_MAX, REPEATED_PARTITIONS_MAX,
-        REQUEST_ENTRIES_MAX, SHORT_REQUEST_ENTRIES_MAX,
+        REPEATED_RESOURCES_MAX, REQUEST_ENTRIES_MAX, SHORT_REQUEST_ENTRIES_MAX,
     },
     metadata::ResourceType,
 };
@@ -104,11 +104,15 @@ top_level! { SHORT_REQUEST_ENTRIES_MAX:
 /// Implements [`Limited`] for APIs that report the error for each entry of one list.
 macro_rules! per_entry {
     ($(
-        $request:ident.$list:ident => $results:ident $(, at most $max:ident)?:
+        $request:ident.$list:ident => $results:ident $(, at most $max:ident)? $(; distinct $keys:ident)?:
         |$entry:pat_param, $rejection:pat_param| $result:path { $($fields:tt)* }
     )*) => {$(
         impl Limited for $request {
             $(const ENTRIES_MAX: usize = $max;)?
+
+            $(fn exceeded(&self) -> Option<Limit> {
+                repeats($keys(self))
+            })?
 
             fn reject(rejection: &mut Rejection<'_, Self>) -> Option<Self::Response> {
                 let entries = rejection.request()?.$list;
@@ -188,7 +192,7 @@ per_entry! {
         group_id: group,
         error_code: rejection.code,
     }
-    DeleteRecordsRequest.topics => topics:
+    DeleteRecordsRequest.topics => topics; distinct deletions:
     |topic, rejection| delete_records_response::DeleteRecordsTopicResult {
         name: topic.name,
         partitions: each(topic.partitions, |partition| {
@@ -253,7 +257,7 @@ per_entry! {
             })
         }),
     }
-    TxnOffsetCommitRequest.topics => topics:
+    TxnOffsetCommitRequest.topics => topics; distinct commits:
     |topic, rejection| txn_offset_commit_response::TxnOffsetCommitResponseTopic {
         name: topic.name,
         partitions: each(topic.partitions, |partition| {
@@ -264,7 +268,7 @@ per_entry! {
         }),
     }
 
-    WriteTxnMarkersRequest.markers => markers:
+    WriteTxnMarkersRequest.markers => markers; distinct markers:
     |marker, rejection| write_txn_markers_response::WritableTxnMarkerResult {
         producer_id: marker.producer_id,
         topics: each(marker.topics, |topic| {
@@ -283,9 +287,9 @@ per_entry! {
 
 /// Implements [`Limited`] for the share coordinator's APIs.
 macro_rules! share_state {
-    ($($request:ident => $schema:ident::$topic:ident,)*) => {$(
+    ($($request:ident => $schema:ident::$topic:ident $(; distinct $keys:ident)?,)*) => {$(
         per_entry! {
-            $request.topics => results:
+            $request.topics => results $(; distinct $keys)?:
             |topic, rejection| $schema::$topic {
                 topic_id: topic.topic_id,
                 partitions: each(topic.partitions, |it| with!($schema::PartitionResult {
@@ -300,7 +304,7 @@ macro_rules! share_state {
 
 share_state! {
     InitializeShareGroupStateRequest => initialize_share_group_state_response::InitializeStateResult,
-    ReadShareGroupStateRequest => read_share_group_state_response::ReadStateResult,
+    ReadShareGroupStateRequest => read_share_group_state_response::ReadStateResult; distinct reads,
     WriteShareGroupStateRequest => write_share_group_state_response::WriteStateResult,
     DeleteShareGroupStateRequest => delete_share_group_state_response::DeleteStateResult,
     ReadShareGroupStateSummaryRequest => read_share_group_state_summary_response::ReadStateSummaryResult,
@@ -457,6 +461,45 @@ fn repeats<T: Ord>(partitions: impl Iterator<Item = T>) -> Option<Limit> {
     })
 }
 
+fn deletions(request: &DeleteRecordsRequest) -> impl Iterator<Item = impl Ord> {
+    let topics = request.topics.iter();
+    topics.flat_map(|topic| {
+        topic
+            .partitions
+            .iter()
+            .map(|it| (it.partition_index, &topic.name))
+    })
+}
+
+fn commits(request: &TxnOffsetCommitRequest) -> impl Iterator<Item = impl Ord> {
+    let topics = request.topics.iter();
+    topics.flat_map(|topic| {
+        topic
+            .partitions
+            .iter()
+            .map(|it| (it.partition_index, &topic.name))
+    })
+}
+
+fn reads(request: &ReadShareGroupStateRequest) -> impl Iterator<Item = impl Ord> {
+    let topics = request.topics.iter();
+    topics.flat_map(|topic| {
+        topic
+            .partitions
+            .iter()
+            .map(|it| (it.partition, &topic.topic_id))
+    })
+}
+
+fn markers(request: &WriteTxnMarkersRequest) -> impl Iterator<Item = impl Ord> {
+    request.markers.iter().flat_map(|marker| {
+        marker.topics.iter().flat_map(|topic| {
+            let indexes = topic.partition_indexes.iter();
+            indexes.map(|index| (marker.producer_id, index, &topic.name))
+        })
+    })
+}
+
 impl Limited for OffsetCommitRequest {
     fn exceeded(&self) -> Option<Limit> {
         repeats(self.topics.iter().flat_map(|topic| {
@@ -586,6 +629,22 @@ impl Limited for DescribeConfigsRequest {
 
     fn exceeded(&self) -> Option<Limit> {
         let resources = self.resources.iter();
+        let entries: BTreeSet<_> = resources
+            .clone()
+            .map(|it| {
+                (
+                    (it.resource_type, &it.resource_name),
+                    &it.configuration_keys,
+                )
+            })
+            .collect();
+        let distinct: BTreeSet<_> = entries.iter().map(|(resource, _)| resource).collect();
+        if entries.len() - distinct.len() > REPEATED_RESOURCES_MAX {
+            return Some(Limit {
+                max: REPEATED_RESOURCES_MAX,
+                counted: "repeated resources",
+            });
+        }
         let others = resources.filter(|it| it.resource_type != ResourceType::Topic as i8);
         (others.count() > DESCRIBED_NON_TOPIC_RESOURCES_MAX).then_some(Limit {
             max: DESCRIBED_NON_TOPIC_RESOURCES_MAX,

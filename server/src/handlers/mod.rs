@@ -21,11 +21,13 @@
 //! The dispatcher has authorized the request, unless its row says `InHandler`.
 //!
 //! The dispatcher limits the entries of every request and polls the handler of a large request on a
-//! separate thread, so a handler may loop over its lists without yielding.
+//! separate thread, so a handler may loop over its lists without yielding. One that waits for
+//! each entry uses `fan_out`, which bounds the operations in flight.
 
 mod cluster;
 mod configs;
 mod errors;
+mod fan_out;
 mod groups;
 mod log_dirs;
 mod partition_lookup;

@@ -13,7 +13,7 @@ use futures_util::{
 };
 use ottla_core::{
     partition::{FetchQuery, Isolation, QueryError},
-    share::{Acquired, FetchLimits, SessionKey, ShareKey, deliverable_batches},
+    share::{Acquired, FetchBudget, FetchLimits, SessionKey, ShareKey, deliverable_batches},
 };
 use ottla_io::Io;
 use ottla_wire::{
@@ -115,11 +115,12 @@ impl<I: Io> Shares<I> {
         fetch: &ShareFetch<'_, I>,
         mut max_bytes: usize,
     ) -> Vec<Result<Fetched, FetchError>> {
-        let (mut limits, mut results) = (fetch.limits, Vec::with_capacity(fetch.partitions.len()));
+        let mut budget = FetchBudget::new(fetch.limits);
+        let mut results = Vec::with_capacity(fetch.partitions.len());
         for (key, handle) in fetch.partitions {
             let result = match self.hosted(key, handle) {
-                Ok(hosted) if limits.records > 0 && max_bytes > 0 => {
-                    self.acquire_from(&hosted, fetch.session, limits, max_bytes)
+                Ok(hosted) if budget.records() > 0 && max_bytes > 0 => {
+                    self.acquire_from(&hosted, fetch.session, &mut budget, max_bytes)
                         .await
                 }
                 other => other.map(|_| Fetched::default()),
@@ -132,7 +133,6 @@ impl<I: Io> Shares<I> {
                 } in &fetched.acquired
                 {
                     let count = offsets.end - offsets.start;
-                    limits.records -= count;
                     self.counters.delivered.inc_by(count.unsigned_abs());
                     self.counters.redelivered.inc_by(if *delivery_count > 1 {
                         count.unsigned_abs()
@@ -150,14 +150,14 @@ impl<I: Io> Shares<I> {
         &self,
         hosted: &Hosted<I>,
         session: &SessionKey,
-        limits: FetchLimits,
+        budget: &mut FetchBudget,
         max_bytes: usize,
     ) -> Result<Fetched, FetchError> {
         let _reader = hosted.reader.lock().await;
         let expected = hosted
             .record_bytes
             .load(Ordering::Relaxed)
-            .saturating_mul(limits.records as usize);
+            .saturating_mul(budget.records());
         let read_bytes = expected
             .saturating_add(expected / 4)
             .max(READ_BYTES_MIN)
@@ -201,7 +201,7 @@ impl<I: Io> Shares<I> {
             return Ok(Fetched::default());
         }
         let (now, member) = (self.io.now().monotonic, session.1.detach());
-        let acquired = hosted.update(|it| it.acquire(now, &member, (offset, &read), limits));
+        let acquired = hosted.update(|it| it.acquire_within(now, &member, (offset, &read), budget));
         let acquired = acquired.map_err(FetchError::Share)?.unwrap_or_default();
         drop(state);
         let records = records.slice(holding(&batches, &acquired));

@@ -11,6 +11,7 @@ mod log_lines;
 mod metrics;
 mod queues;
 mod records;
+mod request_costs;
 mod responses;
 mod telemetry;
 mod tiered;

@@ -3,7 +3,7 @@
 //! The coordinator acts as their leader. A JoinGroup is a heartbeat with the owned partitions, the
 //! generation is the member epoch, and REBALANCE_IN_PROGRESS asks for the next JoinGroup.
 
-use alloc::vec::Vec;
+use alloc::{collections::BTreeSet, vec::Vec};
 
 use bytes::Bytes;
 use ottla_wire::{
@@ -157,10 +157,17 @@ impl GroupShard {
                 )
             }
             Request::Leave(leave) => {
-                let results = leave
-                    .members
-                    .iter()
-                    .map(|it| (it.clone(), group.classic_leave(it, context)));
+                // Finding a static member takes a scan, so unknown ones are rejected first.
+                let members = group.members.values();
+                let instances: BTreeSet<Str> = members
+                    .filter_map(|it| it.profile.instance_id.clone())
+                    .collect();
+                let results = leave.members.iter().map(|it| match &it.group_instance_id {
+                    Some(id) if !instances.contains(id) => {
+                        (it.clone(), Err(GroupError::UnknownMemberId))
+                    }
+                    _ => (it.clone(), group.classic_leave(it, context)),
+                });
                 return Some(Response::Leave(Ok(results.collect())));
             }
             _ => return None,

@@ -18,6 +18,7 @@ mod consumer;
 mod describe;
 mod dispatch;
 mod heartbeat;
+mod initialization;
 mod load;
 mod member;
 mod migration;
@@ -38,6 +39,7 @@ mod writes;
 
 pub use self::{
     assignors::Assignor,
+    initialization::Initialization,
     request::{GroupType, PartitionSets, Rejection, Reply, Request, ShareAdmin, SharePartitions},
     settings::{GroupOptions, Settings},
     topics::{Matches, TopicRegex, Topics},

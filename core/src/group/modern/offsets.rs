@@ -1,5 +1,7 @@
 //! Who may commit and fetch the offsets of a modern group, and which offsets are in use.
 
+use alloc::collections::{BTreeMap, BTreeSet};
+
 use ottla_wire::Str;
 
 use super::{
@@ -9,7 +11,7 @@ use super::{
     topology::inputs,
 };
 use crate::{
-    group::request::{GroupError, OffsetCommit, TopicName},
+    group::request::{GroupError, OffsetCommit},
     marks,
 };
 
@@ -39,8 +41,12 @@ impl ModernGroup {
             return Err(GroupError::UnsupportedVersion);
         }
         let has_held_all = || {
+            let readers = self.first_readers();
             request.topics.iter().all(|topic| {
-                let source = self.source_of(&topic.topic);
+                let source = match readers.get(&topic.topic.name) {
+                    Some(&id) => Source::Subtopology(id.clone()),
+                    None => Source::Topic(topic.topic.id),
+                };
                 topic.partitions.iter().all(|commit| {
                     let (task, current) = (
                         Task::new(Role::Active, &source, commit.partition),
@@ -64,12 +70,13 @@ impl ModernGroup {
         })
     }
 
-    fn source_of(&self, topic: &TopicName) -> Source {
-        let mut subtopologies = self.streams.subtopologies().iter();
-        match subtopologies.find(|it| inputs(it).any(|name| *name == topic.name)) {
-            Some(subtopology) => Source::Subtopology(subtopology.subtopology_id.clone()),
-            None => Source::Topic(topic.id),
+    /// The id of the first subtopology that reads each topic.
+    fn first_readers(&self) -> BTreeMap<&Str, &Str> {
+        let mut readers = BTreeMap::new();
+        for it in self.streams.subtopologies().iter().rev() {
+            readers.extend(inputs(it).map(|name| (name, &it.subtopology_id)));
         }
+        readers
     }
 
     /// Checks the member id and epoch of an OffsetFetch. An admin client sends none.
@@ -86,13 +93,18 @@ impl ModernGroup {
             .ok_or(stale_epoch(member))
     }
 
-    /// Whether a member may consume the topic. An unresolved expression may match any topic.
-    pub(in crate::group) fn is_subscribed(&self, topic: &str) -> bool {
-        let mut subscriptions = self.members.values().map(|it| &it.profile.subscription);
-        let is_unresolved = |regex: &Str| !self.regexes.contains_key(regex);
-        subscriptions
-            .any(|it| self.subscribes(it, topic) || it.regex.as_ref().is_some_and(is_unresolved))
-            || !self.is_empty() && self.streams.topics().any(|name| name == topic)
+    /// The topics whose offsets are in use. `None` stands for all, while a pattern is unresolved.
+    pub(in crate::group) fn topics_in_use(&self) -> Option<BTreeSet<&Str>> {
+        if self.is_empty() {
+            return Some(BTreeSet::new());
+        }
+        let mut regexes = self
+            .members
+            .values()
+            .flat_map(|it| &it.profile.subscription.regex);
+        regexes
+            .all(|it| self.regexes.contains_key(it))
+            .then(|| self.subscribed_topics())
     }
 }
 

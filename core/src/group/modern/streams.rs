@@ -1,6 +1,6 @@
 //! StreamsGroupHeartbeat (KIP-1071).
 
-use alloc::{format, string::String, vec::Vec};
+use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
 
 use ottla_wire::{
     Str,
@@ -73,6 +73,7 @@ impl StreamsState {
     }
 
     fn check_tasks(&self, owned: &Listed<'_>) -> Result<(), Rejection> {
+        let mut counts = BTreeMap::new();
         for (_, source, partitions) in &owned.0 {
             let id = source.subtopology_id();
             let Some(subtopology) = self.subtopology(&id) else {
@@ -82,7 +83,9 @@ impl StreamsState {
                 );
             };
             // After a load the count is unknown until the first heartbeat.
-            let count = self.configured.task_count(subtopology);
+            let count = *counts
+                .entry(source)
+                .or_insert_with(|| self.configured.task_count(subtopology));
             if let Some(task) = partitions
                 .iter()
                 .find(|it| count > 0 && !(0..count).contains(*it))

@@ -5,23 +5,23 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use ottla_wire::{Str, Uuid};
 use serde::{Deserialize, Serialize};
 
-use crate::security::java_regex::JavaRegex;
+use crate::pattern::Matcher;
 
 /// A subscription's regular expression, in RE2 syntax.
 #[derive(Clone, Debug)]
-pub struct TopicRegex(JavaRegex);
+pub struct TopicRegex(Matcher);
 
 impl TopicRegex {
     /// `None` if the expression is invalid, or too large when compiled.
     #[must_use]
     pub fn new(pattern: &str) -> Option<Self> {
-        JavaRegex::new(pattern).ok().map(Self)
+        Matcher::new(pattern).ok().map(Self)
     }
 
     /// Whether the expression matches the whole name.
     #[must_use]
     pub fn matches(&self, name: &str) -> bool {
-        self.0.matches(name)
+        matches!(self.0.clone().run(name), Ok((true, _)))
     }
 }
 

@@ -20,7 +20,9 @@ use ottla_wire::{
 use serde::{Deserialize, Serialize};
 
 use super::{Rejection, Topics, request::reject};
-use crate::limits::GROUP_SUBTOPOLOGIES_MAX;
+use crate::limits::{
+    GROUP_SUBTOPOLOGIES_MAX, GROUP_SUBTOPOLOGY_ID_BYTES_MAX, GROUP_TASK_INPUTS_MAX, GROUP_TASKS_MAX,
+};
 
 pub(super) type Topology = StreamsGroupTopologyValue;
 
@@ -75,14 +77,26 @@ fn widest(subtopology: &Subtopology, partitions: &BTreeMap<Str, i32>) -> Option<
         .copied()
 }
 
-/// Copies a topology out of a request, and checks everything that does not depend on the topics.
-pub(super) fn parse(topology: &sent::Topology) -> Result<Topology, Rejection> {
+fn check_size(topology: &sent::Topology) -> Result<(), Rejection> {
     if topology.subtopologies.len() > GROUP_SUBTOPOLOGIES_MAX {
         reject!(
             StreamsInvalidTopology,
             "A topology can have at most {GROUP_SUBTOPOLOGIES_MAX} subtopologies."
         );
     }
+    let mut ids = topology.subtopologies.iter().map(|it| &it.subtopology_id);
+    if ids.any(|id| id.len() > GROUP_SUBTOPOLOGY_ID_BYTES_MAX) {
+        reject!(
+            StreamsInvalidTopology,
+            "A subtopology id can have at most {GROUP_SUBTOPOLOGY_ID_BYTES_MAX} bytes."
+        );
+    }
+    Ok(())
+}
+
+/// Copies a topology out of a request, and checks everything that does not depend on the topics.
+pub(super) fn parse(topology: &sent::Topology) -> Result<Topology, Rejection> {
+    check_size(topology)?;
     let mut subtopologies: Vec<_> = topology.subtopologies.iter().map(copy).collect();
     subtopologies.sort_by(|a, b| a.subtopology_id.cmp(&b.subtopology_id));
     let mut ids = BTreeSet::new();
@@ -213,23 +227,44 @@ fn size_repartition_topics(topology: &Topology, partitions: &mut BTreeMap<Str, i
             .map(|it| (it.name.clone(), it.partitions)),
     );
     // Subtopologies are numbered in the order of their creation.
-    let mut pending: Vec<&Subtopology> = topology.subtopologies.iter().collect();
-    pending.sort_by_key(|it| (it.subtopology_id.len(), &it.subtopology_id));
-    while !pending.is_empty() {
-        let before = pending.len();
-        pending.retain(|subtopology| {
-            let Some(count) = widest(subtopology, partitions) else {
-                return true;
-            };
-            for sink in &subtopology.repartition_sink_topics {
-                partitions.entry(sink.clone()).or_insert(count);
-            }
-            false
-        });
-        if pending.len() == before {
-            return;
+    let mut ordered: Vec<&Subtopology> = topology.subtopologies.iter().collect();
+    ordered.sort_by_key(|it| (it.subtopology_id.len(), &it.subtopology_id));
+    // Passes in that order. A subtopology without a sized input waits until one is written.
+    let mut due: BTreeSet<(usize, usize)> = (0..ordered.len()).map(|at| (0, at)).collect();
+    let (mut waiting, mut readers) = (BTreeSet::new(), BTreeMap::<&Str, Vec<usize>>::new());
+    while let Some((pass, at)) = due.pop_first() {
+        let Some(count) = widest(ordered[at], partitions) else {
+            waiting.insert(at);
+            inputs(ordered[at]).for_each(|name| readers.entry(name).or_default().push(at));
+            continue;
+        };
+        for sink in &ordered[at].repartition_sink_topics {
+            partitions.entry(sink.clone()).or_insert(count);
+            let woken = readers
+                .remove(sink)
+                .into_iter()
+                .flatten()
+                .filter(|it| waiting.remove(it));
+            due.extend(woken.map(|reader| (pass + usize::from(reader < at), reader)));
         }
     }
+}
+
+/// Tasks are subtopologies times partitions, so the size of a request does not bound them.
+fn check_task_count(topology: &Topology, partitions: &BTreeMap<Str, i32>) -> Result<(), String> {
+    let (mut tasks, mut task_inputs) = (0, 0);
+    for subtopology in &topology.subtopologies {
+        let count = widest(subtopology, partitions).unwrap_or(0).unsigned_abs() as usize;
+        tasks += count;
+        task_inputs += count * inputs(subtopology).count();
+    }
+    if tasks > GROUP_TASKS_MAX || task_inputs > GROUP_TASK_INPUTS_MAX {
+        return Err(format!(
+            "The topology has {tasks} tasks with {task_inputs} inputs, and the limits are \
+             {GROUP_TASKS_MAX} and {GROUP_TASK_INPUTS_MAX}."
+        ));
+    }
+    Ok(())
 }
 
 /// Gives the flexible topics of each copartition group the count of the others.
@@ -300,7 +335,9 @@ pub(super) fn configure(topology: &Topology, topics: &Topics) -> Configured {
         .filter_map(|name| Some((name.clone(), topics.get(name)?.1)));
     let mut partitions = counts.collect();
     size_repartition_topics(topology, &mut partitions);
-    if let Err(detail) = copartition(topology, &mut partitions) {
+    if let Err(detail) = copartition(topology, &mut partitions)
+        .and_then(|()| check_task_count(topology, &partitions))
+    {
         return failed(Status::IncorrectlyPartitionedTopics, detail);
     }
     let mut missing = BTreeMap::new();
@@ -356,5 +393,64 @@ fn summarize(names: &[&Str]) -> String {
     match names.len() - first.len() {
         0 => first.join(", "),
         more => format!("{} and {more} additional topics", first.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use ottla_wire::Uuid;
+
+    use super::*;
+
+    fn reading(id: usize, inputs: usize) -> sent::Subtopology {
+        sent::Subtopology {
+            subtopology_id: format!("{id}").into(),
+            source_topics: vec!["wide".into(); inputs],
+            ..Default::default()
+        }
+    }
+
+    fn configured(subtopologies: Vec<sent::Subtopology>, partitions: i32) -> Configured {
+        let mut topics = Topics::default();
+        topics.insert(&"wide".into(), Uuid::ONE, partitions);
+        configure(
+            &parse(&sent::Topology {
+                subtopologies,
+                ..Default::default()
+            })
+            .unwrap(),
+            &topics,
+        )
+    }
+
+    #[test]
+    fn topology_with_too_many_tasks_or_inputs_is_not_ready() {
+        for (count, inputs, is_ready) in [(100, 5, true), (101, 1, false), (1, 501, false)] {
+            let all = (0..count).map(|id| reading(id, inputs)).collect();
+            assert_eq!(configured(all, 1000).problem.is_none(), is_ready);
+        }
+    }
+
+    #[test]
+    fn partition_count_passes_through_the_longest_chain_against_its_order() {
+        let last = GROUP_SUBTOPOLOGIES_MAX - 1;
+        let link = |id| {
+            let input = sent::TopicInfo {
+                name: format!("r{}", id + 1).into(),
+                ..Default::default()
+            };
+            sent::Subtopology {
+                repartition_source_topics: Vec::from_iter((id < last).then_some(input)),
+                repartition_sink_topics: vec![format!("r{id}").into()],
+                ..reading(id, usize::from(id == last))
+            }
+        };
+        let missing = configured((0..=last).map(link).collect(), 3).missing;
+        assert_eq!(
+            missing.iter().filter(|it| it.num_partitions == 3).count(),
+            last
+        );
     }
 }

@@ -359,7 +359,7 @@ impl Describer<'_> {
             is_sensitive,
             synonyms: self.synonyms(sources),
             config_type: type_number(key.map(|key| key.kind)),
-            documentation: docs.map(Str::from),
+            documentation: docs.map(Str::from_static),
             ..Default::default()
         }
     }

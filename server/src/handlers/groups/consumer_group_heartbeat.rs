@@ -1,22 +1,19 @@
 //! ConsumerGroupHeartbeat (68).
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use ottla_core::{
-    group::modern::{GroupType, Matches, Rejection, Reply, Request, TopicRegex},
+    group::modern::{GroupType, Matches, Rejection, Reply, Request},
     security::acl::{Operation, ResourceType},
 };
 use ottla_io::Io;
 use ottla_wire::{
-    ErrorCode, Str, Uuid,
+    Str, Uuid,
     messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse},
 };
 
 use super::modern::{Failure, check_enabled, check_topics, failed, failure, try_call};
 use crate::{broker::Broker, context::RequestContext};
-
-/// How many topic names are matched between two yields.
-const NAMES_PER_STEP: usize = 256;
 
 pub(crate) async fn handle<I: Io>(
     broker: &Arc<Broker<I>>,
@@ -71,26 +68,18 @@ async fn matching_topics<I: Io>(
     context: &RequestContext,
     regex: &Str,
 ) -> Result<Matches, Failure> {
-    let invalid = || {
-        (ErrorCode::InvalidRegularExpression, format!("SubscribedTopicRegex `{regex}` is not a valid RE2 regular expression, or is too complex.").into())
+    let (names, version) = {
+        let topics = broker.groups.topics();
+        (topics.names().cloned().collect(), topics.version())
     };
-    let (regex, topics) = (
-        TopicRegex::new(regex).ok_or_else(invalid)?,
-        broker.groups.topics(),
-    );
-    let (names, access): (Vec<&Str>, _) = (topics.names().collect(), broker.access(context));
-    let mut matching = BTreeSet::new();
-    for step in names.chunks(NAMES_PER_STEP) {
-        let found = step.iter().filter(|name| {
-            regex.matches(name) && access.has(Operation::DESCRIBE, (ResourceType::TOPIC, name))
-        });
-        matching.extend(found.map(|name| (*name).clone()));
-        if step.len() == NAMES_PER_STEP {
-            tokio::task::yield_now().await;
-        }
-    }
+    let mut matching = broker
+        .patterns
+        .filter(&broker.io, regex, names, Str::as_str)
+        .await?;
+    let access = broker.access(context);
+    matching.retain(|name| access.has(Operation::DESCRIBE, (ResourceType::TOPIC, name)));
     Ok(Matches {
-        topics: matching,
-        version: topics.version(),
+        topics: matching.into_iter().collect(),
+        version,
     })
 }

@@ -8,7 +8,7 @@ use ottla_wire::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatRespon
 
 use super::{
     modern::{Failure, call, check_enabled, check_topics, failed},
-    share_offsets::initialize,
+    share_offsets::initialize_subscribed,
 };
 use crate::{broker::Broker, context::RequestContext};
 
@@ -42,7 +42,7 @@ async fn heartbeat<I: Io>(
     // A later heartbeat assigns these partitions.
     if let Some(pending) = pending {
         let (own, context, group) = (Arc::clone(broker), context.clone(), group.detach());
-        let task = async move { drop(initialize(&own, &context, &group, &pending, |_| -1).await) };
+        let task = async move { initialize_subscribed(&own, &context, &group, &pending).await };
         broker
             .io
             .spawn_detached("initialize-share-state", Box::pin(task));

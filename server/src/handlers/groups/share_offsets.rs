@@ -7,9 +7,10 @@ use std::{
     sync::Arc,
 };
 
-use futures_util::{StreamExt, stream};
 use ottla_core::{
-    group::modern::{GroupType, PartitionSets, Reply, Request, ShareAdmin, SharePartitions},
+    group::modern::{
+        GroupType, Initialization, PartitionSets, Reply, Request, ShareAdmin, SharePartitions,
+    },
     partition::{Isolation, OffsetSpec},
     security::acl::{Operation as Right, ResourceType},
     share::{Operation, SHARE_STATE_TOPIC, ShareKey, StoredState},
@@ -39,10 +40,14 @@ use super::{
     find_coordinator::ensure_topic,
     modern::{Failure, call, check_enabled, failed},
 };
-use crate::{broker::Broker, context::RequestContext, handlers::partition_lookup};
+use crate::{
+    broker::Broker,
+    context::RequestContext,
+    handlers::{fan_out::fan_out, partition_lookup},
+};
 
-/// The operations in flight for one request. Those for one coordinator share requests and appends.
-const CONCURRENT_OPERATIONS_MAX: usize = 1024;
+/// The copies of a group id in the operations in flight. Each partition's record has one.
+const GROUP_ID_BYTES_IN_FLIGHT_MAX: usize = 8 << 20;
 
 type Partition = (Uuid, i32);
 type Results = BTreeMap<Partition, Result<StoredState, ErrorCode>>;
@@ -69,7 +74,7 @@ async fn for_each<I: Io>(
         .iter()
         .flat_map(|(id, (_, all))| all.iter().map(|index| (*id, *index)));
     let operations: Vec<_> = partitions.map(|it| (it, operation(it))).collect();
-    let calls = operations
+    let mut calls = operations
         .into_iter()
         .map(|((topic_id, partition), operation)| async move {
             let key = ShareKey {
@@ -82,32 +87,44 @@ async fn for_each<I: Io>(
                 broker.shares.persister.call(&key, operation).await,
             )
         });
-    stream::iter(calls)
-        .buffered(CONCURRENT_OPERATIONS_MAX)
-        .collect()
-        .await
+    let (mut results, count) = (
+        Results::new(),
+        GROUP_ID_BYTES_IN_FLIGHT_MAX / group.len().max(1),
+    );
+    while calls.len() > 0 {
+        results.extend(fan_out(calls.by_ref().take(count)).await);
+    }
+    results
 }
 
-/// Initializes partitions at their share coordinators, and reports that to the group.
-pub(super) async fn initialize<I: Io>(
+/// Initializes the partitions that a heartbeat has found, and reports that to the group.
+pub(super) async fn initialize_subscribed<I: Io>(
     broker: &Arc<Broker<I>>,
     context: &RequestContext,
     group: &Str,
-    SharePartitions {
-        state_epoch,
-        topics,
-    }: &SharePartitions,
-    start_offset: impl Fn(Partition) -> i64,
-) -> Result<Results, Failure> {
+    pending: &SharePartitions,
+) {
+    let mut done = PartitionSets::new();
+    if let Ok(known) = admin(broker, context, group, ShareAdmin::List).await {
+        let plan = Initialization::new(pending, &known.topics);
+        let (_, succeeded) =
+            initialize(broker, group, &pending.topics, |it| plan.operation(it)).await;
+        done = plan.completed(succeeded);
+    }
+    // After a failure, a later heartbeat finds the partitions again.
+    let _ = admin(broker, context, group, ShareAdmin::Initialized(done)).await;
+}
+
+/// Initializes partitions at their share coordinators. Also returns those that now have state.
+async fn initialize<I: Io>(
+    broker: &Arc<Broker<I>>,
+    group: &Str,
+    topics: &PartitionSets,
+    operation: impl Fn(Partition) -> Operation,
+) -> (Results, PartitionSets) {
     ensure_topic(broker, SHARE_STATE_TOPIC).await;
-    let operation = |it| Operation::Initialize {
-        state_epoch: *state_epoch,
-        start_offset: start_offset(it),
-    };
-    let (results, mut done) = (
-        for_each(broker, group, topics, operation).await,
-        topics.clone(),
-    );
+    let results = for_each(broker, group, topics, operation).await;
+    let mut done = topics.clone();
     for (id, (_, partitions)) in &mut done {
         // A fenced initialization shows that the partition has state.
         partitions.retain(|index| {
@@ -117,8 +134,7 @@ pub(super) async fn initialize<I: Io>(
             )
         });
     }
-    admin(broker, context, group, ShareAdmin::Initialized(done)).await?;
-    Ok(results)
+    (results, done)
 }
 
 /// Deletes the state of some topics, or of all. Returns the result for each that had state.
@@ -184,11 +200,13 @@ async fn set_start_offsets<I: Io>(
     check_enabled(broker, GroupType::Share)?;
     let step = ShareAdmin::Initialize(topics.clone());
     let state_epoch = admin(broker, context, group, step).await?.state_epoch;
-    let partitions = SharePartitions {
+    let operation = |it| Operation::Initialize {
         state_epoch,
-        topics,
+        start_offset: offsets[&it],
     };
-    initialize(broker, context, group, &partitions, |it| offsets[&it]).await
+    let (results, done) = initialize(broker, group, &topics, operation).await;
+    admin(broker, context, group, ShareAdmin::Initialized(done)).await?;
+    Ok(results)
 }
 
 pub(crate) async fn alter<I: Io>(
@@ -351,11 +369,7 @@ async fn describe_group<I: Io>(
         let calls = partitions
             .into_iter()
             .map(|index| describe_partition(broker, &group.group_id, (&name, index), found));
-        let calls: Vec<_> = calls.collect();
-        let partitions = stream::iter(calls)
-            .buffered(CONCURRENT_OPERATIONS_MAX)
-            .collect()
-            .await;
+        let partitions = fan_out(calls).await;
         topics.push(DescribedTopic {
             topic_name: name,
             topic_id: found.map_or(Uuid::ZERO, |it| it.0),

@@ -4,12 +4,11 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join_all;
 use ottla_core::share::{Operation, ShareKey, StateBatch, StoredState};
 use ottla_io::Io;
 use ottla_wire::{ErrorCode, messages::*};
 
-use crate::{broker::Broker, context::RequestContext};
+use crate::{broker::Broker, context::RequestContext, handlers::fan_out::fan_out};
 
 /// `None` stands for an invalid operation.
 async fn perform<I: Io>(
@@ -42,11 +41,11 @@ macro_rules! handler {
      |$data:pat_param| $operation:expr, |$state:pat_param| { $($field:ident: $value:expr),* }) => {
         pub(crate) async fn $name<I: Io>(broker: &Arc<Broker<I>>, _: &RequestContext, request: $request) -> $response {
             let group = &request.group_id;
-            let topics = request.topics.iter().map(|topic| async move {
-                let partitions = topic.partitions.iter().map(|data| async move {
+            let results = fan_out(request.topics.iter().flat_map(|topic| {
+                topic.partitions.iter().map(move |data| async move {
                     let (partition, $data) = (data.partition, data);
                     let key = ShareKey { group: group.clone(), topic_id: topic.topic_id, partition };
-                    let result = Box::pin(perform(broker, key, $operation)).await;
+                    let result = perform(broker, key, $operation).await;
                     let error = result.as_ref().err().copied();
                     let $state = result.unwrap_or_default();
                     $schema::PartitionResult {
@@ -56,10 +55,14 @@ macro_rules! handler {
                         $($field: $value,)*
                         ..Default::default()
                     }
-                });
-                $schema::$topic { topic_id: topic.topic_id, partitions: join_all(partitions).await, ..Default::default() }
+                })
+            }));
+            let mut results = results.await.into_iter();
+            let topics = request.topics.iter().map(|topic| {
+                let partitions = results.by_ref().take(topic.partitions.len()).collect();
+                $schema::$topic { topic_id: topic.topic_id, partitions, ..Default::default() }
             });
-            $response { results: join_all(topics).await, ..Default::default() }
+            $response { results: topics.collect(), ..Default::default() }
         }
     };
 }

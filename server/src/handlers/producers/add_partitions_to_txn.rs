@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join_all;
 use ottla_core::{
     partition::{Claim, ProducerIdAndEpoch},
     security::acl::{Operation, ResourceType},
@@ -23,8 +22,11 @@ use ottla_wire::{
 
 use super::compatible;
 use crate::{
-    broker::Broker, context::RequestContext, handlers::topics::internal_topics::is_internal,
-    storage::TopicPartition, transactions::verification::add_or_verify,
+    broker::Broker,
+    context::RequestContext,
+    handlers::{fan_out::fan_out, topics::internal_topics::is_internal},
+    storage::TopicPartition,
+    transactions::verification::add_or_verify,
 };
 
 /// The first version that only brokers send.
@@ -65,7 +67,7 @@ pub(crate) async fn handle<I: Io>(
             ..Default::default()
         }
     });
-    response.results_by_transaction = join_all(results).await;
+    response.results_by_transaction = fan_out(results).await;
     response
 }
 

@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join_all;
 use ottla_core::partition::{Marker, ProducerIdAndEpoch};
 use ottla_io::Io;
 use ottla_wire::{
@@ -19,28 +18,24 @@ use ottla_wire::{
 };
 
 use crate::{
-    broker::Broker, context::RequestContext, storage::TopicPartition, transactions::markers,
+    broker::Broker, context::RequestContext, handlers::fan_out::fan_out, storage::TopicPartition,
+    transactions::markers,
 };
 
-/// Writes all markers concurrently, and returns an error code for each partition.
+/// Writes the markers concurrently, and returns an error code for each partition.
 pub async fn handle<I: Io>(
     broker: &Arc<Broker<I>>,
     _context: &RequestContext,
     request: WriteTxnMarkersRequest,
 ) -> WriteTxnMarkersResponse {
-    let mut writing = Vec::new();
-    for marker in &request.markers {
-        for topic in &marker.topics {
-            for &partition in &topic.partition_indexes {
-                writing.push(write(
-                    broker,
-                    marker,
-                    TopicPartition::new(&*topic.name, partition),
-                ));
-            }
-        }
-    }
-    let mut codes = join_all(writing).await.into_iter();
+    let writing = fan_out(request.markers.iter().flat_map(|marker| {
+        marker.topics.iter().flat_map(move |topic| {
+            let indexes = topic.partition_indexes.iter();
+            indexes
+                .map(move |index| write(broker, marker, TopicPartition::new(&*topic.name, *index)))
+        })
+    }));
+    let mut codes = writing.await.into_iter();
     let mut response = WriteTxnMarkersResponse::default();
     for marker in request.markers {
         let mut result = WritableTxnMarkerResult {

@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
 use ottla_io::Io;
 use ottla_wire::{
     ErrorCode, Str,
@@ -15,7 +14,7 @@ use ottla_wire::{
 use crate::{
     broker::Broker,
     context::RequestContext,
-    handlers::{errors, partition_lookup},
+    handlers::{errors, fan_out::fan_out, partition_lookup, topics::internal_topics::is_internal},
 };
 
 /// Deletes the records below each offset, and returns each partition's low watermark.
@@ -26,11 +25,13 @@ pub async fn handle<I: Io>(
 ) -> DeleteRecordsResponse {
     // The deletion waits for followers, which may not respond.
     let timeout = Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into());
-    let topics = request.topics.iter().map(|topic| async move {
-        let partitions = topic.partitions.iter().map(|partition| async move {
+    let deadline = broker.io.now().monotonic.after(timeout);
+    let results = fan_out(request.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(move |partition| async move {
             let index = partition.partition_index;
             let deleted = delete(broker, &topic.name, index, partition.offset);
-            let deleted = broker.io.timeout(timeout, deleted).await;
+            let left = deadline.since(broker.io.now().monotonic);
+            let deleted = broker.io.timeout(left, deleted).await;
             let deleted = deleted.unwrap_or(Err(ErrorCode::RequestTimedOut));
             DeleteRecordsPartitionResult {
                 partition_index: index,
@@ -38,15 +39,16 @@ pub async fn handle<I: Io>(
                 error_code: deleted.err().unwrap_or(ErrorCode::None) as i16,
                 ..Default::default()
             }
-        });
-        DeleteRecordsTopicResult {
-            name: topic.name.clone(),
-            partitions: join_all(partitions).await,
-            ..Default::default()
-        }
+        })
+    }));
+    let mut results = results.await.into_iter();
+    let topics = request.topics.iter().map(|topic| DeleteRecordsTopicResult {
+        name: topic.name.clone(),
+        partitions: results.by_ref().take(topic.partitions.len()).collect(),
+        ..Default::default()
     });
     DeleteRecordsResponse {
-        topics: join_all(topics).await,
+        topics: topics.collect(),
         ..Default::default()
     }
 }
@@ -57,7 +59,7 @@ async fn delete<I: Io>(
     partition: i32,
     before: i64,
 ) -> Result<i64, ErrorCode> {
-    if topic.as_str() == "__consumer_offsets" || topic.as_str() == "__transaction_state" {
+    if is_internal(topic) {
         return Err(ErrorCode::InvalidTopicException);
     }
     let partition = partition_lookup::find(broker, topic, partition)?;

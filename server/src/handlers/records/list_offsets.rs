@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join_all;
 use ottla_io::Io;
 use ottla_wire::{
     ErrorCode, Str,
@@ -16,7 +15,7 @@ use ottla_wire::{
 use crate::{
     broker::Broker,
     context::RequestContext,
-    handlers::{errors, partition_lookup},
+    handlers::{errors, fan_out::fan_out, partition_lookup},
     storage::{Isolation, ListedOffset, OffsetSpec},
 };
 
@@ -37,23 +36,24 @@ pub async fn handle<I: Io>(
         partitions.map(|partition| (topic.name.as_str(), partition.partition_index))
     });
     let duplicates = &partition_lookup::duplicates(named);
-    let topics = request.topics.iter().map(|topic| async move {
-        let partitions = topic.partitions.iter().map(|partition| async move {
+    let results = fan_out(request.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(move |partition| async move {
             let listed =
                 match duplicates.contains(&(topic.name.as_str(), partition.partition_index)) {
                     true => Err(ErrorCode::InvalidRequest),
                     false => list(broker, context, &topic.name, partition, isolation).await,
                 };
             respond(partition.partition_index, context.api_version, listed)
-        });
-        ListOffsetsTopicResponse {
-            name: topic.name.clone(),
-            partitions: join_all(partitions).await,
-            ..Default::default()
-        }
+        })
+    }));
+    let mut results = results.await.into_iter();
+    let topics = request.topics.iter().map(|topic| ListOffsetsTopicResponse {
+        name: topic.name.clone(),
+        partitions: results.by_ref().take(topic.partitions.len()).collect(),
+        ..Default::default()
     });
     ListOffsetsResponse {
-        topics: join_all(topics).await,
+        topics: topics.collect(),
         ..Default::default()
     }
 }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use ottla_io::Io;
 use ottla_wire::{ErrorCode, messages::FetchResponse};
 
@@ -13,7 +12,9 @@ use super::{
     response::{self, PartitionResponse},
 };
 use crate::{
-    broker::Broker, file_records::is_placeholder, handlers::records::leader_hints,
+    broker::Broker,
+    file_records::is_placeholder,
+    handlers::{fan_out::fan_out, records::leader_hints},
     storage::Isolation,
 };
 
@@ -99,18 +100,27 @@ async fn confirm_leader_before_out_of_range<I: Io>(
     results: &mut [PartitionResponse],
 ) {
     let is_leased = broker.metadata.status.is_leased(broker.io.now().monotonic);
-    let confirmed = fetches
-        .iter()
-        .zip(results)
-        .map(|(fetch, result)| async move {
-            let is_out_of_range = result.has_error(ErrorCode::OffsetOutOfRange)
-                || result.data.diverging_epoch.end_offset >= 0;
-            if let Ok(partition) = &fetch.partition
-                && is_out_of_range
-                && partition.confirm_leadership(is_leased).await.is_err()
-            {
-                *result = PartitionResponse::error(ErrorCode::NotLeaderOrFollower);
-            }
-        });
-    join_all(confirmed).await;
+    let mut unconfirmed = Vec::new();
+    for (fetch, result) in fetches.iter().zip(results) {
+        let is_out_of_range = result.has_error(ErrorCode::OffsetOutOfRange)
+            || result.data.diverging_epoch.end_offset >= 0;
+        if let Ok(partition) = &fetch.partition
+            && is_out_of_range
+        {
+            unconfirmed.push((partition, result));
+        }
+    }
+    if unconfirmed.is_empty() {
+        return;
+    }
+    let confirmed = fan_out(
+        unconfirmed
+            .into_iter()
+            .map(|(partition, result)| async move {
+                if partition.confirm_leadership(is_leased).await.is_err() {
+                    *result = PartitionResponse::error(ErrorCode::NotLeaderOrFollower);
+                }
+            }),
+    );
+    confirmed.await;
 }

@@ -1,5 +1,7 @@
 //! Applies a Fetch request and its results to the broker's fetch sessions (KIP-227).
 
+use std::iter::repeat_n;
+
 use ottla_core::fetch::{
     Context, PartitionRequest, PartitionResponseSummary, Request, SessionError, SessionResponse,
 };
@@ -43,33 +45,36 @@ fn session_request(
     by_id: bool,
     is_replica: bool,
 ) -> Request<FetchSessionKey> {
-    let key = |topic: &Str, topic_id: Uuid, partition| FetchSessionKey {
-        // The session outlives the request, and must not keep the frame alive.
-        topic: if by_id { Str::new() } else { topic.detach() },
+    // The session outlives the request, and must not keep the frame alive.
+    let name = |topic: &Str| if by_id { Str::new() } else { topic.detach() };
+    let key = |topic: Str, topic_id: Uuid, partition| FetchSessionKey {
+        topic,
         topic_id: if by_id { topic_id } else { Uuid::ZERO },
         partition,
     };
     let partitions = request.topics.iter().flat_map(|topic| {
-        topic.partitions.iter().map(move |partition| {
-            let requested = PartitionRequest {
-                fetch_offset: partition.fetch_offset,
-                max_bytes: partition.partition_max_bytes,
-                current_leader_epoch: partition.current_leader_epoch,
-                last_fetched_epoch: partition.last_fetched_epoch,
-                log_start_offset: partition.log_start_offset,
-                high_watermark: partition.high_watermark,
-            };
-            (
-                key(&topic.topic, topic.topic_id, partition.partition),
-                requested,
-            )
-        })
+        let names = repeat_n(name(&topic.topic), topic.partitions.len());
+        topic
+            .partitions
+            .iter()
+            .zip(names)
+            .map(move |(partition, name)| {
+                let requested = PartitionRequest {
+                    fetch_offset: partition.fetch_offset,
+                    max_bytes: partition.partition_max_bytes,
+                    current_leader_epoch: partition.current_leader_epoch,
+                    last_fetched_epoch: partition.last_fetched_epoch,
+                    log_start_offset: partition.log_start_offset,
+                    high_watermark: partition.high_watermark,
+                };
+                (key(name, topic.topic_id, partition.partition), requested)
+            })
     });
     let forgotten = request.forgotten_topics_data.iter().flat_map(|topic| {
         topic
             .partitions
             .iter()
-            .map(move |partition| key(&topic.topic, topic.topic_id, *partition))
+            .map(move |partition| key(name(&topic.topic), topic.topic_id, *partition))
     });
     Request {
         session_id: request.session_id,
