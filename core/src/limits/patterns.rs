@@ -1,7 +1,8 @@
 //! Limits of the patterns in requests. A unit of work takes up to about ten nanoseconds.
 
-/// The depth of a pattern's tree. Its compiler is recursive.
-pub(crate) const PATTERN_DEPTH_MAX: usize = 250;
+/// The depth of a pattern's tree. Its compiler is recursive, and takes over 8 KiB of stack for each
+/// level in a debug build.
+pub(crate) const PATTERN_DEPTH_MAX: usize = 100;
 
 /// A compiled pattern: about 250,000 states, or a thousand times `.{249}`.
 pub(crate) const PATTERN_NFA_BYTES_MAX: usize = 8 << 20;
