@@ -369,7 +369,7 @@ pub const RESERVE_BYTES: u64 = 8 << 20;
 /// once for each half of it: with a thousand busy partitions, 32 KiB of each at a time.
 pub const JOURNAL_BYTES: u64 = 64 << 20;
 
-/// The smallest journal: each half holds four frames of one block.
+/// The smallest journal: each half has four blocks.
 pub const JOURNAL_BYTES_MIN: u64 = 32 << 10;
 
 /// The largest journal. Recovery reads the whole file into memory.
@@ -383,7 +383,7 @@ pub const JOURNAL_APPEND_BYTES_MAX: usize = 64 << 10;
 /// much memory. A write that does not fit is synced in its segment.
 pub const JOURNAL_FRAME_BYTES_MAX: usize = 4 << 20;
 
-/// The zeros that follow a small frame at the end of the journal file. Writing them takes about as
+/// The filler that follows a small frame at the end of the journal file. Writing it takes about as
 /// long as one more sync.
 pub const JOURNAL_GROWTH_BYTES: usize = 256 << 10;
 

@@ -2,11 +2,12 @@
 //!
 //! | Part | Fields |
 //! |---|---|
-//! | frame, at a multiple of [`BLOCK`] | `OJNL`, version (u32), body length (u32), CRC-32C of the body (u32), body, zeros up to the next block |
+//! | frame, at a multiple of [`BLOCK`] | `OJNL`, version (u32), body length (u32), CRC-32 of those fields and the body (u32), body, zeros up to the next block |
 //! | entry, repeated in the body | token (u64), segment base offset (i64), file position (u32), length (u32), the appended bytes |
 //!
-//! Frames have no order and no generation. An entry repeats bytes that its segment still has at
-//! that position for as long as its token file exists, so replaying an old one is harmless.
+//! The first entry has the token 0, and its bytes are the frame's [`Stamp`]. Any other entry
+//! repeats bytes that its segment still has at that position for as long as its token file exists,
+//! so replaying an old one is harmless. Version 1 has no stamp, and a CRC-32C of only the body.
 
 use alloc::{string::String, vec::Vec};
 
@@ -18,13 +19,90 @@ use crate::log::{FileName, FileSuffix};
 /// The journal's name in a log directory. Kafka ignores files there that it does not know.
 pub const JOURNAL_FILE: &str = "ottla-journal";
 
+/// An empty subdirectory of a log directory that has a journal. Kafka rejects its name.
+#[doc(hidden)]
+pub const GUARD_DIR: &str = "ottla-journal-needed";
+
 /// Frames start and end at multiples of this, so that a torn write cannot damage an earlier frame.
 pub const BLOCK: usize = 4096;
 
-const MAGIC: [u8; 4] = *b"OJNL";
-const VERSION: u32 = 1;
-pub(super) const FRAME_HEADER_BYTES: usize = 16;
+pub(super) const MAGIC: [u8; 4] = *b"OJNL";
+const VERSION: u32 = 2;
+const FRAME_HEADER_BYTES: usize = 16;
+const CHECKSUM_AT: usize = 12;
 pub(super) const ENTRY_HEADER_BYTES: usize = 24;
+const STAMP_BYTES: usize = 49;
+/// The length of a frame without entries.
+pub(super) const EMPTY_FRAME_BYTES: usize = FRAME_HEADER_BYTES + ENTRY_HEADER_BYTES + STAMP_BYTES;
+
+/// Fills the space that is allocated for later frames. Lost blocks read as zeros instead.
+pub(super) const FILLER: u8 = 0xa5;
+
+/// Identifies one process's journal file. Its tokens are the numbers that follow it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct JournalId(i64);
+
+impl JournalId {
+    /// More tokens than a process can create: each takes a sync.
+    const TOKENS_MAX: i64 = 1 << 40;
+
+    pub(super) fn new(random: u64) -> Self {
+        Self((random >> 4).cast_signed() | Token::MIN)
+    }
+
+    pub(super) fn token(self, number: i64) -> Token {
+        Token(self.0 + number % Self::TOKENS_MAX)
+    }
+
+    pub(super) fn has_issued(self, token: Token) -> bool {
+        (0..Self::TOKENS_MAX).contains(&token.0.saturating_sub(self.0))
+    }
+}
+
+/// What was certain about the file when a frame was written. The fields are stored in this order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Stamp {
+    pub(super) journal: JournalId,
+    /// The number of this frame.
+    pub(super) frame: u64,
+    /// The last durable frame before it.
+    pub(super) previous: u64,
+    /// The segments have all entries of the frames before this one.
+    pub(super) needed_from: u64,
+    /// The durable length of the file.
+    pub(super) file_bytes: u64,
+    /// The position of the next frame with entries.
+    pub(super) next: u64,
+    /// Whether the block there durably holds [`FILLER`].
+    pub(super) is_next_filled: bool,
+}
+
+impl Stamp {
+    fn put(&self, mut out: &mut [u8]) {
+        out.put_bytes(0, ENTRY_HEADER_BYTES - 4);
+        out.put_u32(STAMP_BYTES as u32);
+        out.put_i64(self.journal.0);
+        out.put_u64(self.frame);
+        out.put_u64(self.previous);
+        out.put_u64(self.needed_from);
+        out.put_u64(self.file_bytes);
+        out.put_u64(self.next);
+        out.put_u8(self.is_next_filled.into());
+    }
+
+    fn take(body: &mut Bytes) -> Option<Self> {
+        let mut bytes = take_entry(body)?.bytes;
+        (bytes.len() == STAMP_BYTES).then(|| Self {
+            journal: JournalId(bytes.get_i64()),
+            frame: bytes.get_u64(),
+            previous: bytes.get_u64(),
+            needed_from: bytes.get_u64(),
+            file_bytes: bytes.get_u64(),
+            next: bytes.get_u64(),
+            is_next_filled: bytes.get_u8() != 0,
+        })
+    }
+}
 
 /// Ties entries to one partition directory. They are replayed only while the directory has the
 /// file [`Token::file_name`]. It is random, so a producer cannot forge an entry inside a record.
@@ -33,12 +111,18 @@ pub struct Token(i64);
 
 impl Token {
     /// Tokens are larger than any offset, so their files never hide a cleaner's `.swap` file.
-    const MIN: i64 = 1 << 62;
+    const MIN: i64 = 1 << 61;
+    /// The tokens of format version 1 start here. They do not identify their journal.
+    const UNBOUND_MIN: i64 = 1 << 62;
 
-    /// A token with 62 bits of `random`.
+    /// A token of format version 1, with 62 bits of `random`.
     #[must_use]
     pub fn new(random: u64) -> Self {
-        Self((random >> 2).cast_signed() | Self::MIN)
+        Self((random >> 2).cast_signed() | Self::UNBOUND_MIN)
+    }
+
+    pub(super) fn is_unbound(self) -> bool {
+        self.0 >= Self::UNBOUND_MIN
     }
 
     /// The name of the token's empty file. Kafka and Ottla 0.1 delete a `.cleaned` file when they
@@ -85,7 +169,7 @@ pub(super) fn push_entry(
     pieces: &[Bytes],
 ) {
     if frame.is_empty() {
-        frame.put_bytes(0, FRAME_HEADER_BYTES);
+        frame.put_bytes(0, EMPTY_FRAME_BYTES);
     }
     frame.put_i64(token.0);
     frame.put_i64(segment);
@@ -94,25 +178,57 @@ pub(super) fn push_entry(
     pieces.iter().for_each(|piece| frame.put_slice(piece));
 }
 
-/// Fills in the header of a frame that has entries, and pads it.
-pub(super) fn seal(frame: &mut BytesMut) {
-    let (mut header, body) = frame.split_at_mut(FRAME_HEADER_BYTES);
-    header.put_slice(&MAGIC);
-    header.put_u32(VERSION);
-    header.put_u32(body.len() as u32);
-    header.put_u32(crc32c(body));
+/// Fills in the header and the stamp of a frame, and pads it.
+pub(super) fn seal(frame: &mut BytesMut, stamp: &Stamp) {
+    frame.resize(frame.len().max(EMPTY_FRAME_BYTES), 0);
+    let (header, body) = frame.split_at_mut(FRAME_HEADER_BYTES);
+    stamp.put(body);
+    let mut fields = &mut header[..];
+    fields.put_slice(&MAGIC);
+    fields.put_u32(VERSION);
+    fields.put_u32(body.len() as u32);
+    let crc = checksum(header, body);
+    header[CHECKSUM_AT..].copy_from_slice(&crc.to_be_bytes());
     frame.resize(frame.len().next_multiple_of(BLOCK), 0);
 }
 
-/// The version and body of the intact frame at the start of `bytes`.
-fn parse_frame(bytes: &Bytes) -> Option<(u32, Bytes)> {
+pub(super) fn checksum(header: &[u8], body: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(&header[..CHECKSUM_AT]);
+    hasher.update(body);
+    hasher.finalize()
+}
+
+/// An intact frame.
+pub(super) struct Frame {
+    /// The length, with the padding.
+    pub(super) len: usize,
+    pub(super) stamp: Option<Stamp>,
+    /// The input for [`take_entry`].
+    pub(super) entries: Bytes,
+}
+
+/// The frame at the start of `bytes`, if its checksum matches.
+pub(super) fn parse_frame(bytes: &Bytes) -> Option<Result<Frame, UnknownVersion>> {
     let mut header = bytes.get(..FRAME_HEADER_BYTES)?.strip_prefix(&MAGIC)?;
     let (version, len, crc) = (header.get_u32(), header.get_u32(), header.get_u32());
     let body = bytes[FRAME_HEADER_BYTES..].get(..len as usize)?;
-    (crc32c(body) == crc).then(|| (version, bytes.slice_ref(body)))
+    let mut entries = bytes.slice_ref(body);
+    let stamp = match version {
+        1 if crc32c(body) == crc => None,
+        _ if checksum(bytes, body) != crc => return None,
+        VERSION => Some(Stamp::take(&mut entries)?),
+        _ => return Some(Err(UnknownVersion(version))),
+    };
+    let len = (FRAME_HEADER_BYTES + body.len()).next_multiple_of(BLOCK);
+    Some(Ok(Frame {
+        len,
+        stamp,
+        entries,
+    }))
 }
 
-fn take_entry(body: &mut Bytes) -> Option<Entry> {
+pub(super) fn take_entry(body: &mut Bytes) -> Option<Entry> {
     let mut header = body.get(..ENTRY_HEADER_BYTES)?;
     let (token, segment) = (Token(header.get_i64()), header.get_i64());
     let (position, len) = (u64::from(header.get_u32()), header.get_u32() as usize);
@@ -123,28 +239,6 @@ fn take_entry(body: &mut Bytes) -> Option<Entry> {
         position,
         bytes: (len <= body.len()).then(|| body.split_to(len))?,
     })
-}
-
-/// The entries of all intact frames, sorted by token, segment and position. Torn and overwritten
-/// frames are skipped.
-///
-/// # Errors
-/// If the first frame has another version. Later blocks may hold remains of records, so their
-/// versions prove nothing.
-pub fn scan(file: &Bytes) -> Result<Vec<Entry>, UnknownVersion> {
-    let (mut entries, mut at) = (Vec::new(), 0);
-    while at < file.len() {
-        match parse_frame(&file.slice(at..)) {
-            Some((VERSION, mut body)) => {
-                at += (FRAME_HEADER_BYTES + body.len()).next_multiple_of(BLOCK);
-                entries.extend(core::iter::from_fn(|| take_entry(&mut body)));
-            }
-            Some((version, _)) if at == 0 => return Err(UnknownVersion(version)),
-            _ => at += BLOCK,
-        }
-    }
-    entries.sort_by_key(|entry| (entry.token, entry.segment, entry.position));
-    Ok(entries)
 }
 
 /// Contiguous bytes that a replay writes to a segment.
@@ -158,7 +252,7 @@ pub struct Replay {
     pub pieces: Vec<Bytes>,
 }
 
-/// The writes that restore a partition from the result of [`scan`].
+/// The writes that restore a partition from the result of [`scan`](super::scan).
 #[must_use]
 pub fn replay(entries: &[Entry], token: Token) -> Vec<Replay> {
     let first = entries.partition_point(|entry| entry.token < token);

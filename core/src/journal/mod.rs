@@ -14,14 +14,18 @@
 //! |---|---|---|
 //! | none, Direct | a write | Direct |
 //! | Direct | a sync of small writes only | Eligible |
-//! | Eligible | [`Journal::next_job`] | Acquiring |
+//! | Eligible | [`Journal::next_job`]; or that while a partition is Unrestored or Lost | Acquiring; none |
 //! | Acquiring | the token file is durable; or cannot be created | Active; none |
+//! | Acquiring | the sync of the token file fails | Unrestored |
 //! | Active | a write or a sync | Active |
 //! | Active | [`Journal::begin_release`] | Releasing |
 //! | Active, Releasing | a sync of the segment fails | Unrestored |
 //! | none | [`Journal::hold`], at startup | Unrestored |
 //! | Releasing, Unrestored | the segment is durable and the token file is gone | none |
+//! | Unrestored | the log opens although the journal lacks entries | Lost |
+//! | Lost | the log is reopened for a leader's records or an unclean election, and the token file is gone | none |
 
+mod contents;
 mod format;
 mod ring;
 #[cfg(test)]
@@ -31,10 +35,16 @@ use alloc::{collections::BTreeMap, vec::Vec};
 
 use bytes::Bytes;
 
-use self::ring::{FrameId, Lap, Ring};
+#[doc(hidden)]
+pub use self::contents::{Contents, Defect};
 pub use self::{
-    format::{BLOCK, Entry, JOURNAL_FILE, Replay, Token, UnknownVersion, replay, scan},
+    contents::scan,
+    format::{BLOCK, Entry, GUARD_DIR, JOURNAL_FILE, Replay, Token, UnknownVersion, replay},
     ring::FrameWrite,
+};
+use self::{
+    format::JournalId,
+    ring::{FrameId, Lap, Ring},
 };
 use crate::{limits::JOURNAL_APPEND_BYTES_MAX, marks};
 
@@ -51,6 +61,7 @@ pub struct Journal {
     pins: [usize; 2],
     /// The number of partitions that may need any entry in the file.
     unrestored: usize,
+    issued_tokens: i64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +79,9 @@ enum State {
     Active(Active),
     Releasing(Active),
     Unrestored,
+    /// The log does not change. Its token file stays, so that the next start finds the loss again,
+    /// or replays a journal that was put back.
+    Lost,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -105,7 +119,7 @@ pub enum Job {
 /// What must happen before a partition's files change other than by an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Release {
-    /// The partition has no token file.
+    /// The partition has no token file to remove.
     Done,
     /// Sync `segment`, if set. Then durably remove the token's file and call [`Journal::remove`].
     Token {
@@ -128,7 +142,35 @@ impl Journal {
             partitions: BTreeMap::new(),
             pins: [0; 2],
             unrestored: 0,
+            issued_tokens: 0,
         }
+    }
+
+    /// The contents of a new journal file. They must be durable before the first token file exists.
+    #[doc(hidden)]
+    pub fn begin_file(&mut self, random: u64) -> Bytes {
+        self.ring.begin_file(JournalId::new(random))
+    }
+
+    /// A token for [`Job::Acquire`], which proves that this journal's file existed.
+    #[doc(hidden)]
+    pub fn issue_token(&mut self) -> Token {
+        self.issued_tokens += 1;
+        self.ring.id.token(self.issued_tokens)
+    }
+
+    /// Keeps the file unchanged for an open partition that has lost entries.
+    #[doc(hidden)]
+    pub fn mark_lost(&mut self, partition: PartitionId) {
+        self.hold(partition);
+        self.partitions.insert(partition, State::Lost);
+    }
+
+    /// Whether [`Journal::mark_lost`] applies to a partition.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_lost(&self, partition: PartitionId) -> bool {
+        matches!(self.partitions.get(&partition), Some(State::Lost))
     }
 
     /// Keeps the file unchanged for a partition that an earlier process may have journaled.
@@ -141,7 +183,7 @@ impl Journal {
     /// Forgets a partition that needs no entry any more.
     pub fn remove(&mut self, partition: PartitionId) {
         match self.partitions.remove(&partition) {
-            Some(State::Unrestored) => self.unrestored -= 1,
+            Some(State::Unrestored | State::Lost) => self.unrestored -= 1,
             Some(State::Active(mut active) | State::Releasing(mut active)) => {
                 active.pin(None, &mut self.pins);
             }
@@ -175,10 +217,10 @@ impl Journal {
                     Some(frame) => active.on_entry(frame, self.ring.lap, &mut self.pins),
                     None => active.has_gap = true,
                 }
-                wakeups.writer = self.ring.has_due_frame();
             }
             _ => {}
         }
+        wakeups.writer = self.ring.has_due_frame();
         wakeups
     }
 
@@ -194,7 +236,9 @@ impl Journal {
             marks::JOURNAL_FULL.reach();
             return false;
         }
-        self.ring.begin_lap();
+        if !self.ring.begin_lap() {
+            return false;
+        }
         let is_pinned = |state: &State| matches!(state, State::Active(it) if it.pinned.is_some());
         let pinned = self.partitions.iter().filter(|(_, state)| is_pinned(state));
         to_flush.extend(pinned.map(|(partition, _)| *partition));
@@ -232,6 +276,9 @@ impl Journal {
 
     /// The next write to the journal file, if one is due and none is in flight.
     pub fn take_frame(&mut self) -> Option<FrameWrite> {
+        if self.unrestored == 0 && self.pins[half(self.ring.lap + 1)] == 0 {
+            self.ring.free_other_half();
+        }
         self.ring.take_frame()
     }
 
@@ -271,6 +318,11 @@ impl Journal {
     pub fn next_job(&mut self, partition: PartitionId) -> Option<Job> {
         let state = self.partitions.get_mut(&partition)?;
         match *state {
+            // The first token begins a new file.
+            State::Eligible { .. } if self.unrestored > 0 => {
+                self.remove(partition);
+                None
+            }
             State::Eligible { segment } => {
                 *state = State::Acquiring { segment };
                 Some(Job::Acquire)
@@ -305,6 +357,7 @@ impl Journal {
     pub fn begin_release(&mut self, partition: PartitionId) -> Release {
         match self.partitions.get(&partition).copied() {
             Some(State::Unrestored) => Release::Replay,
+            Some(State::Lost) => Release::Done,
             Some(State::Active(active) | State::Releasing(active)) => {
                 self.partitions.insert(partition, State::Releasing(active));
                 Release::Token {
@@ -319,7 +372,15 @@ impl Journal {
         }
     }
 
-    /// Whether no partition needs the file, so that it may be deleted.
+    /// Whether a token file may exist. Without the journal file, it would report a loss.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_tokens(&self) -> bool {
+        let has_none = |it: &State| matches!(it, State::Direct { .. } | State::Eligible { .. });
+        !self.partitions.values().all(has_none)
+    }
+
+    /// Whether no partition needs an entry.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.unrestored == 0 && self.pins == [0; 2]

@@ -1,8 +1,16 @@
 //! The journal file's space: two halves that are written in turn, one frame at a time.
+//!
+//! A half is overwritten only after a durable [`Stamp`] has declared it free. Otherwise a torn
+//! write there would look like damage. If no frame of a lap has done that, an empty frame does, for
+//! which the last block of each half is reserved.
+
+use core::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 
-use super::format::{self, BLOCK, ENTRY_HEADER_BYTES, FRAME_HEADER_BYTES, Token};
+use super::format::{
+    self, BLOCK, EMPTY_FRAME_BYTES, ENTRY_HEADER_BYTES, FILLER, JournalId, Stamp, Token,
+};
 use crate::limits::{JOURNAL_APPEND_BYTES_MAX, JOURNAL_FRAME_BYTES_MAX, JOURNAL_GROWTH_BYTES};
 
 /// Numbers frames in the order in which they are written, from 1.
@@ -29,8 +37,20 @@ pub(super) struct Ring {
     pub(super) lap: Lap,
     /// Where the next frame starts in the current half.
     used: usize,
-    /// How far this process has written the file.
+    pub(super) id: JournalId,
+    /// The first frame of this lap, and the first that a segment may depend on.
+    lap_start: u64,
+    needed_from: u64,
+    /// The stamp of the last durable frame.
+    durable: Stamp,
+    /// The durable length of the file.
     file_bytes: usize,
+    /// The filler that the file last grew by in this lap.
+    filled: Range<usize>,
+    /// The stamp of the frame in flight, and the filler after it.
+    in_flight: (Stamp, Range<usize>),
+    /// Whether an entry was rejected because the other half is not declared free.
+    wants_lap: bool,
     /// The next frame.
     pending: BytesMut,
     /// The last frame that was handed to the driver.
@@ -49,8 +69,30 @@ impl Ring {
         Self {
             half_bytes,
             frame_bytes_max,
+            lap_start: 1,
+            needed_from: 1,
             ..Self::default()
         }
+    }
+
+    /// Frame 0 of a new file. No token exists until it is durable, so it can describe itself.
+    pub(super) fn begin_file(&mut self, id: JournalId) -> Bytes {
+        (self.id, self.used) = (id, BLOCK);
+        self.file_bytes = BLOCK + self.growth_bytes();
+        self.filled = BLOCK..self.file_bytes;
+        self.durable = self.stamp();
+        let mut frame = BytesMut::new();
+        format::seal(&mut frame, &self.durable);
+        frame.resize(self.file_bytes, FILLER);
+        frame.freeze()
+    }
+
+    fn growth_bytes(&self) -> usize {
+        self.frame_bytes_max.clamp(2 * BLOCK, JOURNAL_GROWTH_BYTES)
+    }
+
+    fn start_of(&self, lap: Lap) -> usize {
+        (lap % 2) as usize * self.half_bytes
     }
 
     pub(super) fn is_enabled(&self) -> bool {
@@ -59,28 +101,46 @@ impl Ring {
 
     /// Whether the next entry needs a new lap. A frame begins only where the largest one fits.
     pub(super) fn is_at_end_of_lap(&self) -> bool {
-        self.pending.is_empty() && self.used + self.frame_bytes_max > self.half_bytes
+        self.pending.is_empty() && self.used + self.frame_bytes_max + BLOCK > self.half_bytes
     }
 
-    pub(super) fn begin_lap(&mut self) {
-        (self.lap, self.used) = (self.lap + 1, 0);
+    /// Notes that no segment depends on the previous lap.
+    pub(super) fn free_other_half(&mut self) {
+        self.needed_from = self.lap_start;
+    }
+
+    fn is_other_half_declared_free(&self) -> bool {
+        self.durable.needed_from == self.lap_start
+    }
+
+    /// Moves to the other half, on which no segment may depend. Returns false if a frame must
+    /// declare that first.
+    pub(super) fn begin_lap(&mut self) -> bool {
+        self.free_other_half();
+        self.wants_lap = !self.is_other_half_declared_free();
+        if !self.wants_lap {
+            (self.lap, self.used) = (self.lap + 1, 0);
+            (self.lap_start, self.filled) = (self.sealed.0 + 1, 0..0);
+        }
+        !self.wants_lap
     }
 
     /// Adds an entry to the next frame, unless that is full.
     pub(super) fn push(&mut self, at: (Token, i64, u32), pieces: &[Bytes]) -> Option<FrameId> {
         let len = ENTRY_HEADER_BYTES + pieces.iter().map(Bytes::len).sum::<usize>();
-        if self.pending.len().max(FRAME_HEADER_BYTES) + len > self.frame_bytes_max {
+        if self.pending.len().max(EMPTY_FRAME_BYTES) + len > self.frame_bytes_max {
             return None;
         }
         format::push_entry(&mut self.pending, at, pieces);
         Some(FrameId(self.sealed.0 + 1))
     }
 
-    /// Whether a frame is due: a sync waits for it, or it is large enough to write efficiently.
+    /// Whether a frame is due: a sync or the next lap waits for it, or it is large.
     pub(super) fn has_due_frame(&self) -> bool {
         let is_large = self.pending.len() * 8 >= self.frame_bytes_max;
         let is_due = !self.pending.is_empty() && (self.awaited > self.sealed || is_large);
-        is_due && self.completed == self.sealed
+        let blocks_lap = self.wants_lap && !self.is_other_half_declared_free();
+        (is_due || blocks_lap) && self.completed == self.sealed
     }
 
     pub(super) fn take_frame(&mut self) -> Option<FrameWrite> {
@@ -88,28 +148,64 @@ impl Ring {
             return None;
         }
         let mut frame = core::mem::take(&mut self.pending);
-        format::seal(&mut frame);
-        let half = (self.lap % 2) as usize * self.half_bytes;
-        let position = half + self.used;
-        self.used += frame.len();
+        let position = self.start_of(self.lap) + self.used;
+        // An empty frame uses no space, so that it can be repeated after an error.
+        self.used += frame.len().next_multiple_of(BLOCK);
         self.sealed.0 += 1;
-        // A write that grows the file must also commit the file system's own journal. Zeros after
-        // the frame let the next small frames overwrite allocated space instead.
-        if position + frame.len() > self.file_bytes && frame.len() <= JOURNAL_APPEND_BYTES_MAX {
-            let zeros = JOURNAL_GROWTH_BYTES.min(self.frame_bytes_max);
-            frame.resize(frame.len() + zeros.min(self.half_bytes - self.used), 0);
-        }
-        self.file_bytes = self.file_bytes.max(position + frame.len());
+        self.wants_lap = false;
+        let stamp = self.stamp();
+        format::seal(&mut frame, &stamp);
+        let filler = self.filler_after(position..position + frame.len());
+        frame.resize(filler.end - position, FILLER);
+        self.in_flight = (stamp, filler);
         Some(FrameWrite {
             position: position as u64,
             bytes: frame.freeze(),
         })
     }
 
+    /// The stamp of the frame that was sealed last.
+    fn stamp(&self) -> Stamp {
+        let next = match self.is_at_end_of_lap() {
+            true => self.start_of(self.lap + 1),
+            false => self.start_of(self.lap) + self.used,
+        };
+        Stamp {
+            journal: self.id,
+            frame: self.sealed.0,
+            previous: self.durable.frame,
+            needed_from: self.needed_from,
+            file_bytes: self.file_bytes as u64,
+            next: next as u64,
+            is_next_filled: !self.is_at_end_of_lap() && self.filled.contains(&next),
+        }
+    }
+
+    /// A write that grows the file must also commit the file system's own journal. Filler lets the
+    /// next small frames overwrite allocated space instead. It always reaches beyond the start of
+    /// the next frame, so that a file that ends there is recognised as short.
+    fn filler_after(&self, frame: Range<usize>) -> Range<usize> {
+        if self.lap == 0 && self.is_at_end_of_lap() {
+            return frame.end..self.half_bytes + BLOCK;
+        }
+        let bytes = match frame.len() {
+            _ if frame.end + BLOCK < self.file_bytes => 0,
+            ..=JOURNAL_APPEND_BYTES_MAX => self.growth_bytes(),
+            _ => BLOCK,
+        };
+        frame.end..(frame.end + bytes).min(self.start_of(self.lap) + self.half_bytes)
+    }
+
     pub(super) fn on_written(&mut self, is_durable: bool) {
         self.completed = self.sealed;
         if !is_durable {
             self.failed = self.sealed;
+            return;
+        }
+        let (stamp, filler) = self.in_flight.clone();
+        (self.durable, self.file_bytes) = (stamp, self.file_bytes.max(filler.end));
+        if !filler.is_empty() {
+            self.filled = filler;
         }
     }
 }

@@ -48,11 +48,30 @@ fn put(file: &mut Vec<u8>, position: u64, bytes: &[u8]) {
     file[start..end].copy_from_slice(bytes);
 }
 
+fn parse(file: &[u8]) -> Contents {
+    Contents::parse(&Bytes::copy_from_slice(file)).unwrap()
+}
+
+impl Segment {
+    fn restored(&self, journal: &Contents) -> Vec<u8> {
+        let mut file = self.durable.clone();
+        for write in self
+            .token
+            .iter()
+            .flat_map(|it| replay(journal.entries(), *it))
+        {
+            put(&mut file, write.position, &write.pieces.concat());
+        }
+        file
+    }
+}
+
 impl Model {
     fn new() -> Self {
+        let mut journal = Journal::new(BYTES);
         Self {
-            journal: Journal::new(BYTES),
-            file: Vec::new(),
+            file: journal.begin_file(7).to_vec(),
+            journal,
             in_flight: None,
             segments: vec![Segment::default(); PARTITIONS],
             counter: 0,
@@ -61,13 +80,7 @@ impl Model {
 
     /// What recovery finds after a power loss now.
     fn recovered(&self, index: usize) -> Vec<u8> {
-        let segment = &self.segments[index];
-        let entries = scan(&Bytes::from(self.file.clone())).unwrap();
-        let mut file = segment.durable.clone();
-        for write in segment.token.iter().flat_map(|it| replay(&entries, *it)) {
-            put(&mut file, write.position, &write.pieces.concat());
-        }
-        file
+        self.segments[index].restored(&parse(&self.file))
     }
 
     fn apply(&mut self, op: &Op) {
@@ -98,7 +111,8 @@ impl Model {
             }
             Op::EndFrame(succeeds) => {
                 if let Some(frame) = self.in_flight.take() {
-                    if succeeds {
+                    // A failed write may reach the disk too.
+                    if succeeds || self.counter.is_multiple_of(2) {
                         put(&mut self.file, frame.position, &frame.bytes);
                     }
                     self.journal.on_frame_written(succeeds);
@@ -129,7 +143,7 @@ impl Model {
         let (id, segment) = (index as u64, &mut self.segments[index]);
         match segment.running.take() {
             Some(Running::Acquire) => {
-                segment.token = succeeds.then(|| Token::new(self.counter << 2));
+                segment.token = succeeds.then(|| self.journal.issue_token());
                 self.journal.on_acquired(id, segment.token);
             }
             Some(Running::Wait(wait, len)) => match self.journal.end_wait(wait) {
@@ -192,13 +206,40 @@ proptest! {
         for op in &ops {
             model.apply(op);
             prop_assert!(model.file.len() as u64 <= BYTES);
-            for (index, segment) in model.segments.iter().enumerate() {
-                let (found, end) = (model.recovered(index), segment.acknowledged);
+            let journal = parse(&model.file);
+            for segment in &model.segments {
+                let defect = journal.defect(segment.token.as_slice());
+                prop_assert!(!defect.is_some_and(Defect::is_loss), "false alarm: {defect:?}");
+                let (found, end) = (segment.restored(&journal), segment.acknowledged);
                 prop_assert!(found.starts_with(&segment.cached[..end]), "lost a write");
                 let is_current = |(at, byte): (usize, &u8)| {
                     *byte == 0 || segment.cached.get(at) == Some(byte)
                 };
                 prop_assert!(found.iter().enumerate().skip(end).all(is_current));
+            }
+        }
+    }
+
+    #[test]
+    fn a_truncation_or_a_flipped_bit_that_loses_acknowledged_bytes_is_reported(
+        ops in proptest::collection::vec(op(), 0..600),
+        within in format::MAGIC.len()..200,
+    ) {
+        let mut model = Model::new();
+        for op in ops.iter().filter(|it| !matches!(it, Op::EndFrame(false))) {
+            model.apply(op);
+        }
+        model.apply(&Op::EndFrame(true));
+        let file = &model.file;
+        prop_assert_eq!(parse(file).defect(&[model.journal.issue_token()]), None);
+        for block in (0..file.len()).step_by(BLOCK) {
+            let mut flipped = file.clone();
+            flipped[block + within] ^= 1;
+            for journal in [&file[..block], &file[..block + within], &flipped].map(parse) {
+                for it in &model.segments {
+                    let is_whole = it.restored(&journal).starts_with(&it.cached[..it.acknowledged]);
+                    prop_assert!(is_whole || journal.defect(it.token.as_slice()).is_some());
+                }
             }
         }
     }
@@ -247,6 +288,87 @@ fn an_unrestored_partition_keeps_the_file_unchanged() {
 }
 
 #[test]
+fn a_lost_partition_keeps_its_token_and_the_file_until_it_is_removed() {
+    let mut journal = Journal::new(BYTES);
+    journal.mark_lost(9);
+    assert_eq!(journal.begin_release(9), Release::Done);
+    journal.on_write(0, (0, 0), Some(&[]));
+    journal.begin_segment_sync(0, 0);
+    assert_eq!(journal.next_job(0), None);
+    assert!(journal.is_lost(9) && journal.has_tokens());
+    journal.remove(9);
+    assert!(journal.is_empty() && !journal.has_tokens());
+}
+
+#[test]
+fn a_full_journal_resumes_once_its_segments_are_synced() {
+    let mut model = journaling();
+    let append = |model: &mut Model, index| {
+        model.apply(&Op::Write(index, 10));
+        for op in [
+            Op::Begin(index),
+            Op::TakeFrame,
+            Op::EndFrame(true),
+            Op::End(index, true),
+        ] {
+            model.apply(&op);
+        }
+    };
+    append(&mut model, 1);
+    (0..20).for_each(|_| append(&mut model, 0));
+    assert_eq!(model.journal.ring.lap, 1);
+    model.release(1);
+    (0..2).for_each(|_| append(&mut model, 0));
+    assert_eq!(model.journal.ring.lap, 2);
+}
+
+#[test]
+fn each_kind_of_damage_has_its_defect() {
+    let mut ring = Ring::new(1 << 20);
+    let mut file = ring.begin_file(JournalId::new(7)).to_vec();
+    let token = ring.id.token(1);
+    for position in 0..3 {
+        ring.awaited = ring
+            .push((token, 0, position), &[Bytes::from_static(b"a")])
+            .unwrap();
+        let frame = ring.take_frame().unwrap();
+        put(&mut file, frame.position, &frame.bytes);
+        ring.on_written(true);
+    }
+    let after = |harm: &dyn Fn(&mut Vec<u8>)| {
+        let mut file = file.clone();
+        harm(&mut file);
+        parse(&file).defect(&[token])
+    };
+    assert_eq!(after(&|_| {}), None);
+    assert_eq!(after(&Vec::clear), Some(Defect::Missing));
+    let other = Journal::new(BYTES).begin_file(u64::MAX);
+    assert_eq!(parse(&other).defect(&[token]), Some(Defect::Missing));
+    assert_eq!(after(&|it| it.truncate(3 * BLOCK)), Some(Defect::Truncated));
+    assert_eq!(after(&|it| it[3 * BLOCK..].fill(0)), Some(Defect::Damaged));
+    for at in 0..=format::EMPTY_FRAME_BYTES + format::ENTRY_HEADER_BYTES {
+        assert_eq!(after(&|it| it[BLOCK + at] ^= 3), Some(Defect::Damaged));
+        assert_eq!(after(&|it| it[3 * BLOCK + at] ^= 3), Some(Defect::Torn));
+    }
+}
+
+const ENTRY: &[u8] = b"\x40\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\x03\0\0\0\x02ab";
+
+#[test]
+fn version_1_is_replayed_and_its_damage_is_reported() {
+    let crc = ottla_wire::records::crc32c(ENTRY).to_be_bytes();
+    let mut file = [b"OJNL\0\0\0\x01\0\0\0\x1a", &crc[..], ENTRY].concat();
+    file.resize(2 * BLOCK, 0);
+    let (journal, token) = (parse(&file), Token::new(4));
+    assert_eq!(replay(journal.entries(), token)[0].pieces, [&b"ab"[..]]);
+    assert_eq!(journal.defect(&[token]), None);
+    file[BLOCK] = 1;
+    for file in [&file[..], &file[..100], &[]] {
+        assert_eq!(parse(file).defect(&[token]), Some(Defect::Unverified));
+    }
+}
+
+#[test]
 fn the_format_is_stable_and_a_later_version_is_rejected() {
     let token = Token::new(4);
     assert_eq!(token.file_name(), "04611686018427387905.snapshot.cleaned");
@@ -257,12 +379,24 @@ fn the_format_is_stable_and_a_later_version_is_rejected() {
     );
     let mut frame = bytes::BytesMut::new();
     format::push_entry(&mut frame, (token, 2, 3), &[Bytes::from_static(b"ab")]);
-    format::seal(&mut frame);
-    assert_eq!(&frame[..12], b"OJNL\0\0\0\x01\0\0\0\x1a");
-    let entry = b"\x40\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\x03\0\0\0\x02ab";
-    assert_eq!((&frame[16..42], frame.len()), (&entry[..], BLOCK));
+    let stamp = format::Stamp {
+        journal: JournalId::new(16),
+        frame: 5,
+        previous: 4,
+        needed_from: 3,
+        file_bytes: 2,
+        next: 1,
+        is_next_filled: true,
+    };
+    format::seal(&mut frame, &stamp);
+    let fields = [0, 0, 49, (1 << 61) + 1, 5, 4, 3, 2, 1].map(u64::to_be_bytes);
+    let body = [fields.as_flattened(), &[1], ENTRY].concat();
+    assert_eq!(&frame[..16], b"OJNL\0\0\0\x02\0\0\0\x63\xba\x19\x1a\x05");
+    assert_eq!((&frame[16..115], frame.len()), (&body[..], BLOCK));
     assert_eq!(scan(&frame.clone().freeze()).unwrap().len(), 1);
-    frame[7] = 2;
+    frame[7] = 3;
+    let crc = format::checksum(&frame, &body);
+    frame[12..16].copy_from_slice(&crc.to_be_bytes());
     let error = scan(&frame.freeze()).unwrap_err();
-    assert!(alloc::format!("{error}").contains("format version 2"));
+    assert!(alloc::format!("{error}").contains("format version 3"));
 }

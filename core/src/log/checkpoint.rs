@@ -253,7 +253,7 @@ pub fn parse_meta_properties(bytes: &[u8]) -> Result<MetaProperties, ParseError>
     let mut found = BTreeMap::new();
     for (at, line) in text.lines().enumerate() {
         let line = line.trim();
-        if line.is_empty() || line.starts_with(['#', '!']) {
+        if line.is_empty() || line.starts_with(['#', '!']) || line == JOURNAL_GUARD_LINE {
             continue;
         }
         let Some((key, value)) = line.split_once(['=', ':']) else {
@@ -287,6 +287,11 @@ pub fn parse_meta_properties(bytes: &[u8]) -> Result<MetaProperties, ParseError>
         directory_id: found.get("directory.id").map(|(_, id)| (*id).to_string()),
     })
 }
+
+/// The last line of `meta.properties` in a log directory that has a journal. Kafka and earlier
+/// releases take it for the file's version, and quote it in their error.
+#[doc(hidden)]
+pub const JOURNAL_GUARD_LINE: &str = "version=ottla-journal-needed (run ottla storage recover)";
 
 /// Writes a `meta.properties`.
 #[must_use]

@@ -8,7 +8,7 @@
 //! | before the first segment | a summary or an offset index names an earlier segment, and neither the checkpointed log start offset nor the first leader epoch has passed it |
 //! | after a segment | an offset index names a segment in the gap, or the segment ends inside a batch |
 //! | the same, unless Kafka may have compacted it | a summary names a segment in the gap, or the segment is shorter than its summary or its indexes say |
-//! | after the last segment | the recovery point is above the log end offset |
+//! | after the last segment | the recovery point is above the log end offset, or the journal has lost entries |
 //!
 //! Recovery's repairs destroy the evidence, so it records all but the last kind in
 //! `ottla-missing-records`: a version byte, 17 bytes for each gap, and a checksum.
@@ -205,6 +205,15 @@ impl Log {
     pub(crate) fn lost_end(&self) -> Option<i64> {
         let last = self.gaps.last()?.records;
         (last.from >= self.log_end).then_some(last.to)
+    }
+
+    /// Notes that records after the log end offset may be lost, certainly up to `recovery_point`.
+    #[doc(hidden)]
+    pub fn lose_tail(&mut self, recovery_point: i64) {
+        let to = recovery_point.max(self.log_end);
+        // The start offset of an empty log has not passed the loss.
+        self.gaps
+            .push(Gap::new(self.log_end, to, to == self.log_start));
     }
 
     /// Forgets the losses from `offset` on, because the log continues there.

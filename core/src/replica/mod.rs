@@ -572,8 +572,12 @@ impl Replica {
     }
 
     fn request_pause(&mut self, reopen_count: u64, out: &mut impl FnMut(Output)) {
-        let is_online = self.partition().is_some_and(Partition::is_online);
-        if is_online && reopen_count == self.reopen_count && !self.is_swapping() {
+        // A move would leave the evidence of a lost journal behind.
+        let is_movable = |it: &Partition| it.is_online() && it.lost_end().is_none();
+        if self.partition().is_some_and(is_movable)
+            && reopen_count == self.reopen_count
+            && !self.is_swapping()
+        {
             self.state = State::Open {
                 is_pause_requested: true,
             };

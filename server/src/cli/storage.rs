@@ -13,6 +13,7 @@ use ottla::{
     format::{self, FormatError, LogDirectory},
     metadata::{BootstrapSettings, InitialVoters},
     quorum::parse_voter,
+    storage::recover_journal,
 };
 use ottla_client::text::escape;
 use ottla_core::metadata::features::{
@@ -80,6 +81,9 @@ enum StorageCommand {
         #[arg(long)]
         from_env: bool,
     },
+    /// Moves the records in a crashed node's journal into its segments, so that Apache Kafka or an
+    /// earlier release can open its log directories.
+    Recover(RecoverArgs),
     /// Prints the batches and records in a stopped node's files. Changes nothing.
     Dump(inspect::DumpArgs),
     /// Checks a stopped node's files for damage. Changes nothing. Exits with status 1 if it finds
@@ -87,6 +91,22 @@ enum StorageCommand {
     Verify(inspect::VerifyArgs),
     /// Prints a random UUID, for use as a cluster id.
     RandomUuid,
+}
+
+#[derive(Debug, Args)]
+struct RecoverArgs {
+    /// The log directories.
+    #[arg(value_name = "DIR", required_unless_present_any = ["config", "from_env"])]
+    dirs: Vec<PathBuf>,
+    /// Recover all log directories of this server.properties.
+    #[arg(long, short, value_name = "FILE", conflicts_with = "dirs")]
+    config: Option<PathBuf>,
+    /// Apply KAFKA_* variables, as `ottla server --from-env` does.
+    #[arg(long, conflicts_with = "dirs")]
+    from_env: bool,
+    /// Give up the records that a missing or damaged journal had. New records get their offsets.
+    #[arg(long)]
+    accept_loss: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -292,6 +312,7 @@ pub(crate) fn run(args: StorageArgs) -> ExitCode {
                 config,
                 from_env,
             } => mark(&io, &settings_of(config, from_env)?, state).await,
+            StorageCommand::Recover(args) => recover(&io, args).await,
             StorageCommand::Dump(args) => inspect::dump(&args),
             StorageCommand::Verify(args) => inspect::verify(&args),
             StorageCommand::RandomUuid => {
@@ -318,6 +339,36 @@ async fn mark(io: &RealIo, settings: &BrokerSettings, state: LogState) -> Result
         LogState::Current => "current",
     };
     tool::print(&format!("Marked the metadata log in {dir} as {state}.\n"))
+}
+
+async fn recover(io: &RealIo, args: RecoverArgs) -> Result<(), Failure> {
+    let dirs = match args.dirs.is_empty() {
+        true => settings_of(args.config, args.from_env)?.storage.log_dirs,
+        false => args.dirs,
+    };
+    let mut is_incomplete = false;
+    for path in &dirs {
+        let dir = path.display();
+        let result = recover_journal(io, path, args.accept_loss).await;
+        let result = result.map_err(|error| match error.kind() {
+            ErrorKind::NotFound => Failure::new(format!("{dir} is not a log directory")),
+            ErrorKind::WouldBlock => {
+                Failure::new(format!("{dir} is in use")).hint("stop the node first")
+            }
+            _ => Failure::new(format!("cannot recover {dir}: {error}")),
+        })?;
+        result.warnings.iter().for_each(|it| tool::warn(it));
+        is_incomplete |= result.is_incomplete;
+        let partitions = tool::counted(result.restored, "partition");
+        tool::print(&format!("Recovered {partitions} in {dir}.\n"))?;
+    }
+    match is_incomplete {
+        true => Err(Failure::new("some partitions still need their journal").hint(
+            "put the files back, start Ottla so that it fetches the records from other replicas, \
+             or pass --accept-loss",
+        )),
+        false => Ok(()),
+    }
 }
 
 fn settings_of(file: Option<PathBuf>, from_env: bool) -> Result<BrokerSettings, Failure> {

@@ -367,7 +367,11 @@ async fn register<I: Io>(
     {
         from = Some(next);
     }
-    let missing = driver.publisher.storage.missing_replicas().into_iter();
+    let missing = driver
+        .publisher
+        .storage
+        .replicas_without_files()
+        .into_iter();
     let partitions: Vec<_> = missing
         .map(|it| ((&*it.topic).into(), it.partition))
         .collect();

@@ -181,7 +181,10 @@ impl<I: Io> Directory<I> {
                 _ => unwritable(source),
             })?;
         let file = path.join(META_PROPERTIES);
-        let identity = match disk.read(&file).await {
+        let read = disk.read(&file).await;
+        let properties = read.as_deref().unwrap_or_default();
+        let journal = DirectoryJournal::new(path, settings.journal_bytes, properties);
+        let identity = match read {
             Ok(contents) => checkpoint::parse_meta_properties(&contents).map_err(|error| {
                 OpenError::BadMetaProperties {
                     path: file.clone(),
@@ -194,21 +197,9 @@ impl<I: Io> Directory<I> {
                         path: path.to_owned(),
                     });
                 }
-                sync_ancestors(disk, path).await.map_err(unwritable)?;
-                let identity = MetaProperties {
-                    cluster_id: cluster_id
-                        .map_or_else(|| random_uuid(io).to_string(), ToOwned::to_owned),
-                    node_id: settings.node_id,
-                    directory_id: Some(
-                        settings
-                            .directory_id
-                            .unwrap_or_else(|| random_uuid(io))
-                            .to_string(),
-                    ),
-                };
-                let contents = checkpoint::format_meta_properties(&identity);
-                disk.replace(&file, contents).await.map_err(unwritable)?;
-                identity
+                write_identity(io, path, settings, cluster_id)
+                    .await
+                    .map_err(unwritable)?
             }
             Err(source) => return Err(OpenError::Io { path: file, source }),
         };
@@ -241,7 +232,7 @@ impl<I: Io> Directory<I> {
             has_cleaner_checkpoint: AtomicBool::new(false),
             confirmed: Default::default(),
             anchor_advanced: Arc::default(),
-            journal: Arc::new(DirectoryJournal::new(path, settings.journal_bytes)),
+            journal: Arc::new(journal),
             stale: Mutex::default(),
             unopened: Mutex::default(),
             creating: Arc::default(),
@@ -310,6 +301,11 @@ impl<I: Io> Directory<I> {
     /// Reads the clean shutdown marker and removes it, because it is valid for one start only.
     pub(super) async fn take_marker(&mut self, io: &I, is_shared: bool) -> Result<(), OpenError> {
         let (disk, marker) = (io.disk(), self.path.join(CLEAN_SHUTDOWN));
+        let failed = |source| OpenError::Io {
+            path: self.path.clone(),
+            source,
+        };
+        let needs_journal = self.journal.inspect(disk).await.map_err(failed)?;
         if is_shared {
             self.clean_epoch = marked_epoch(disk, &marker).await;
         }
@@ -322,7 +318,7 @@ impl<I: Io> Directory<I> {
             path: marker,
             source,
         })?;
-        if is_shared && self.take_seal(io).await {
+        if is_shared && self.take_seal(io).await || self.was_clean && needs_journal {
             tracing::warn!(
                 path = %self.path.display(),
                 "ignored the clean shutdown marker, because files were restored or removed since"
@@ -369,6 +365,28 @@ impl<I: Io> Directory<I> {
             .replace(&self.path.join(CLEAN_SHUTDOWN), contents)
             .await
     }
+}
+
+/// Creates the `meta.properties` of a new log directory.
+async fn write_identity<I: Io>(
+    io: &I,
+    path: &Path,
+    settings: &StorageSettings,
+    cluster_id: Option<&str>,
+) -> std::io::Result<MetaProperties> {
+    sync_ancestors(io.disk(), path).await?;
+    let cluster_id = cluster_id.map_or_else(|| random_uuid(io).to_string(), ToOwned::to_owned);
+    let directory_id = settings.directory_id.unwrap_or_else(|| random_uuid(io));
+    let identity = MetaProperties {
+        cluster_id,
+        node_id: settings.node_id,
+        directory_id: Some(directory_id.to_string()),
+    };
+    let contents = checkpoint::format_meta_properties(&identity);
+    io.disk()
+        .replace(&path.join(META_PROPERTIES), contents)
+        .await?;
+    Ok(identity)
 }
 
 /// The broker epoch in the clean shutdown marker, or -1 if there is none.

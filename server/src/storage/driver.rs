@@ -80,8 +80,9 @@ pub(super) async fn run<I: Io>(hosted: Arc<HostedPartition<I>>, storage: Weak<Sh
     }
     executor.drain().await;
     // A stray directory is kept, so its segments must be complete.
-    let is_released = location.release_journal().await.is_ok();
-    if is_released || hosted.state().replica.is_deleted() {
+    // After an error, the next start replays the journal.
+    let _ = location.release_journal().await;
+    if hosted.state().replica.is_deleted() {
         location.journal.remove(location.number);
     }
 }
@@ -216,7 +217,7 @@ async fn open<I: Io>(
 ) {
     let (flush, recovery_point) = (config.flush, log_state.recovery_point);
     let location = hosted.location();
-    location.files.forget_all(location.number);
+    location.files.invalidate_all(location.number);
     let origin = (hosted.topic, log_state.first_dirty);
     match recovery::open(
         &location,

@@ -340,10 +340,7 @@ async fn write_runs<I: Io>(
             at,
             pieces: pieces.clone(),
         });
-        let written = match location.open(file, OpenMode::Create).await {
-            Ok(opened) => opened.write_at(at, pieces).await,
-            Err(error) => Err(error),
-        };
+        let written = location.write(file, at, pieces).await;
         location.with_reserve(written, again).await?;
         if let FileName::Log(segment) = file {
             location.on_segment_write((segment, at), copy.as_deref());
@@ -397,19 +394,13 @@ pub(super) async fn perform<I: Io>(location: &LogLocation<I>, effect: Effect) ->
             location.files.forget(location.number, name);
             location.open(name, OpenMode::Create).await.map(|_| ())
         }
-        Effect::Write { file, at, pieces } => {
-            location
-                .open(file, OpenMode::Create)
-                .await?
-                .write_at(at, pieces)
-                .await
-        }
+        Effect::Write { file, at, pieces } => location.write(file, at, pieces).await,
         Effect::Sync(name) => location.sync_file(name).await,
         Effect::SyncDir => location.io.disk().sync_dir(&location.dir).await,
         Effect::Truncate { file, len } => match location.open(file, OpenMode::Read).await {
             Ok(opened) if opened.len().await? > len => {
                 // A cached mapping must not extend past the new end.
-                location.files.forget(location.number, file);
+                location.files.invalidate(location.number, file);
                 opened.truncate(len).await
             }
             Ok(_) => Ok(()),
@@ -419,7 +410,7 @@ pub(super) async fn perform<I: Io>(location: &LogLocation<I>, effect: Effect) ->
         Effect::Recut { file, len } => {
             let opened = location.open(file, OpenMode::Create).await?;
             // A cached mapping must not extend past the new end.
-            location.files.forget(location.number, file);
+            location.files.invalidate(location.number, file);
             // Truncating a file to its apparent length would do nothing.
             opened.truncate(len + 1).await?;
             opened.truncate(len).await
@@ -437,10 +428,13 @@ pub(super) async fn perform<I: Io>(location: &LogLocation<I>, effect: Effect) ->
         Effect::Delete(names) => delete(location, names).await,
         Effect::Remove(names) => {
             for name in names {
-                remove_if_exists(&location.io, &location.dir.join(name)).await?;
+                remove_if_exists(&location.io, &location.dir.join(&name)).await?;
+                if let Some((file, None)) = FileName::parse(&name) {
+                    location.files.forget(location.number, file);
+                }
             }
             // Cached files must be opened again: they may be gone or recreated.
-            location.files.forget_all(location.number);
+            location.files.invalidate_all(location.number);
             Ok(())
         }
         Effect::Unmark { file, mark } => {
@@ -512,11 +506,14 @@ impl<I: Io> LogLocation<I> {
 
     /// Syncs a file. A missing file is ignored.
     pub(super) async fn sync_file(&self, name: FileName) -> io::Result<()> {
-        match self.open(name, OpenMode::Read).await {
-            Ok(file) => file.sync_data().await,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(error),
-        }
+        self.files.sync(self.number, &self.dir, name).await
+    }
+
+    async fn write(&self, name: FileName, at: u64, pieces: Vec<Bytes>) -> io::Result<()> {
+        let file = self.open(name, OpenMode::Create).await?;
+        file.write_at(at, pieces).await?;
+        self.files.on_written(self.number, name, file).await;
+        Ok(())
     }
 
     pub(super) async fn open(

@@ -3,6 +3,9 @@
 //! A broker has far more files than file descriptors. Recently used files stay open, and the others
 //! are reopened on demand. An evicted handle stays valid for a running read, because clones share
 //! the open file.
+//!
+//! A segment with unsynced writes stays open. The kernel records a write-back error in the inode,
+//! which it may evict once the file is closed, and a later sync would then succeed.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -41,6 +44,11 @@ struct State<F: File> {
     opened: u64,
     /// Counts invalidations. An open that overlaps with one may have returned the old file.
     invalidations: u64,
+    /// The segments with unsynced writes, each with the number of its last write.
+    unsynced: BTreeMap<Key, (F, u64)>,
+    writes: u64,
+    /// The errors of early syncs, for each segment's next sync to return.
+    sync_errors: BTreeMap<Key, io::Error>,
 }
 
 struct Opened<F: File> {
@@ -57,6 +65,9 @@ impl<I: Io> OpenFiles<I> {
             clock: VecDeque::new(),
             opened: 0,
             invalidations: 0,
+            unsynced: BTreeMap::new(),
+            writes: 0,
+            sync_errors: BTreeMap::new(),
         };
         Self {
             io,
@@ -110,23 +121,67 @@ impl<I: Io> OpenFiles<I> {
         Ok(file)
     }
 
-    /// Closes a file that was replaced or deleted.
-    pub(super) fn forget(&self, partition: u64, name: FileName) {
+    /// Keeps a segment open from a write until its next sync. If such segments fill three quarters
+    /// of the cache, it is synced now instead.
+    pub(super) async fn on_written(&self, partition: u64, name: FileName, file: Handle<I>) {
+        let (key, max) = ((partition, name), self.max - self.max / 4);
+        let is_safe = !matches!(name, FileName::Log(_)) || self.state().keep_open(key, &file, max);
+        if !is_safe && let Err(error) = Box::pin(file.sync_data()).await {
+            self.state().sync_errors.insert(key, error);
+        }
+    }
+
+    /// Syncs a file, through the handle of its first unsynced write. A missing file is ignored.
+    pub(super) async fn sync(&self, partition: u64, dir: &Path, name: FileName) -> io::Result<()> {
+        let key = (partition, name);
+        let unsynced = self.state().unsynced.get(&key).cloned();
+        let (file, last_write) = match unsynced {
+            Some(unsynced) => unsynced,
+            None => match self.get(partition, dir, name, OpenMode::Read).await {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+                opened => (opened?, 0),
+            },
+        };
+        let synced = file.sync_data().await;
+        let mut state = self.state();
+        if state
+            .unsynced
+            .get(&key)
+            .is_some_and(|it| it.1 == last_write)
+        {
+            state.unsynced.remove(&key);
+        }
+        state.sync_errors.remove(&key).map_or(synced, Err)
+    }
+
+    /// Makes the next use of a file open it again.
+    pub(super) fn invalidate(&self, partition: u64, name: FileName) {
         let mut state = self.state();
         state.invalidations += 1;
         state.files.remove(&(partition, name));
     }
 
-    /// Closes all files of a partition.
-    pub(super) fn forget_all(&self, partition: u64) {
+    /// Like [`OpenFiles::invalidate`], for all files of a partition.
+    pub(super) fn invalidate_all(&self, partition: u64) {
         let mut state = self.state();
         state.invalidations += 1;
-        let first = (partition, FileName::Log(i64::MIN));
-        let end = (partition + 1, FileName::Log(i64::MIN));
-        let own: Vec<Key> = state.files.range(first..end).map(|it| *it.0).collect();
-        for key in own {
-            state.files.remove(&key);
-        }
+        remove_partition(&mut state.files, partition);
+    }
+
+    /// Closes a file that was replaced or deleted.
+    pub(super) fn forget(&self, partition: u64, name: FileName) {
+        self.invalidate(partition, name);
+        let mut state = self.state();
+        state.unsynced.remove(&(partition, name));
+        state.sync_errors.remove(&(partition, name));
+    }
+
+    /// Closes all files of a partition that will not be synced again.
+    pub(super) fn forget_all(&self, partition: u64) {
+        self.invalidate_all(partition);
+        let mut state = self.state();
+        remove_partition(&mut state.unsynced, partition);
+        remove_partition(&mut state.sync_errors, partition);
     }
 
     fn state(&self) -> MutexGuard<'_, State<Handle<I>>> {
@@ -134,7 +189,26 @@ impl<I: Io> OpenFiles<I> {
     }
 }
 
+fn remove_partition<T>(map: &mut BTreeMap<Key, T>, partition: u64) {
+    let [first, end] = [partition, partition + 1].map(|it| (it, FileName::Log(i64::MIN)));
+    while let Some((&key, _)) = map.range(first..end).next() {
+        map.remove(&key);
+    }
+}
+
 impl<F: File> State<F> {
+    /// Records a write. Returns false if `max` other segments are kept open.
+    fn keep_open(&mut self, key: Key, file: &F, max: usize) -> bool {
+        self.writes += 1;
+        let has_room = self.unsynced.len() < max;
+        match self.unsynced.get_mut(&key) {
+            Some((_, last_write)) => *last_write = self.writes,
+            None if has_room => _ = self.unsynced.insert(key, (file.clone(), self.writes)),
+            None => return false,
+        }
+        true
+    }
+
     fn touch(&mut self, key: Key) -> Option<F> {
         let opened = self.files.get_mut(&key)?;
         opened.used = true;
@@ -163,11 +237,15 @@ impl<F: File> State<F> {
         );
     }
 
-    /// Closes the first file that was not used since the clock last passed it.
+    /// Closes the first synced file that was not used since the clock last passed it.
     fn evict_one(&mut self) -> bool {
-        while let Some((number, key)) = self.clock.pop_front() {
+        for _ in 0..2 * self.clock.len() {
+            let Some((number, key)) = self.clock.pop_front() else {
+                break;
+            };
+            let is_unsynced = self.unsynced.contains_key(&key);
             match self.files.get_mut(&key) {
-                Some(opened) if opened.number == number && opened.used => {
+                Some(opened) if opened.number == number && (opened.used || is_unsynced) => {
                     opened.used = false;
                     self.clock.push_back((number, key));
                 }
@@ -186,5 +264,36 @@ impl<F: File> State<F> {
         for _ in 0..self.files.len().div_ceil(4) {
             self.evict_one();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unsynced_segments_stay_open_within_the_limit_and_keep_their_errors() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path().to_owned();
+        let test = |io| async move {
+            let (files, log) = (OpenFiles::new(io, 4), FileName::Log(0));
+            for partition in 0..10 {
+                let file = files.get(partition, &dir, log, OpenMode::Create).await;
+                files.on_written(partition, log, file.unwrap()).await;
+            }
+            let open: Vec<_> = files.state().files.keys().map(|it| it.0).collect();
+            assert_eq!(open, [0, 1, 2, 9]);
+            files.invalidate_all(0);
+            files.sync(1, &dir, log).await.unwrap();
+            files.forget(2, log);
+            assert!(files.state().unsynced.keys().eq([&(0, log)]));
+            files
+                .state()
+                .sync_errors
+                .insert((5, log), io::Error::other("write-back"));
+            files.invalidate_all(5);
+            assert!(files.sync(5, &dir, log).await.is_err());
+        };
+        ottla_io::real::run(test).unwrap();
     }
 }

@@ -1,23 +1,35 @@
 //! Drives a log directory's [`Journal`]: writes its frames, and performs the partitions' syncs,
 //! token files and replays.
 
+mod guard;
+mod offline;
+mod replay;
+
 use std::{
     collections::BTreeMap,
-    io::{self, ErrorKind},
+    io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use bytes::Bytes;
 use ottla_core::{
-    journal::{self, Entry, FrameWrite, JOURNAL_FILE, Job, Journal, PartitionId, Release, Token},
+    journal::{
+        Contents, Defect, FrameWrite, GUARD_DIR, JOURNAL_FILE, Job, Journal, PartitionId, Release,
+        Token,
+    },
     log::{FileName, Listed},
     marks,
 };
 use ottla_io::{Disk, File, Io, OpenMode};
 use tokio::sync::Notify;
 
-use super::{directory::remove_if_exists, effect_executor::LogLocation};
+pub use self::offline::{JournalRecovery, recover_journal};
+pub(super) use self::replay::unjournaled_end;
+use super::{
+    directory::{META_PROPERTIES, remove_if_exists},
+    effect_executor::LogLocation,
+};
 
 /// The journal of one log directory.
 pub(super) struct DirectoryJournal {
@@ -29,6 +41,8 @@ pub(super) struct DirectoryJournal {
     frame_written: Notify,
     /// Held during a scan, so that partitions that recover together share one.
     scan_lock: tokio::sync::Mutex<()>,
+    /// The result of [`guard::create`], once this process's file and its guard are durable.
+    created: tokio::sync::OnceCell<u64>,
 }
 
 struct State {
@@ -36,14 +50,20 @@ struct State {
     /// Wakes the task of each partition that has a token.
     wakeups: BTreeMap<PartitionId, Arc<Notify>>,
     /// The file's entries, while an unrestored partition keeps new ones out.
-    scanned: Option<Arc<[Entry]>>,
+    scanned: Option<Arc<Contents>>,
     /// The number of completed frame writes, which outdate a scan.
     frames: u64,
     is_stopped: bool,
+    /// Whether any part of the guard may exist.
+    is_guarded: bool,
+    has_create_failed: bool,
+    /// Whether startup found only one of the file and its guard, and no token to explain that.
+    is_unexplained: bool,
 }
 
 impl DirectoryJournal {
-    pub(super) fn new(dir: &Path, bytes: u64) -> Self {
+    /// `properties` is the contents of `meta.properties`.
+    pub(super) fn new(dir: &Path, bytes: u64, properties: &[u8]) -> Self {
         Self {
             dir: dir.to_owned(),
             state: Mutex::new(State {
@@ -52,15 +72,95 @@ impl DirectoryJournal {
                 scanned: None,
                 frames: 0,
                 is_stopped: false,
+                is_guarded: guard::is_in(properties),
+                has_create_failed: false,
+                is_unexplained: false,
             }),
             frame_due: Notify::new(),
             frame_written: Notify::new(),
             scan_lock: tokio::sync::Mutex::default(),
+            created: tokio::sync::OnceCell::new(),
         }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Looks for what the previous process has left. Returns whether it needed the journal.
+    pub(super) async fn inspect(&self, disk: &impl Disk) -> io::Result<bool> {
+        let entries = disk.list(&self.dir).await?;
+        let has = |name: &str| entries.iter().any(|it| it.name == name);
+        let mut state = self.state();
+        state.is_guarded |= has(GUARD_DIR);
+        state.is_unexplained = has(GUARD_DIR) != has(JOURNAL_FILE);
+        Ok(has(GUARD_DIR))
+    }
+
+    /// Called when the partitions are recovered.
+    pub(super) fn warn_if_bypassed(&self) {
+        if self.state().is_unexplained {
+            tracing::warn!(
+                dir = %self.dir.display(),
+                "a journal was in use, but no partition refers to it; if files were removed or Kafka has run here since a power loss, acknowledged records may be lost"
+            );
+        }
+    }
+
+    /// Whether the guard exists, in which case the directory is not clean.
+    pub(super) fn is_guarded(&self) -> bool {
+        self.state().is_guarded
+    }
+
+    /// Whether this process's file exists, or could be created now.
+    async fn ensure_created<I: Io>(&self, io: &I) -> bool {
+        let created = self.created.get_or_try_init(|| self.create(io)).await;
+        if let Err(error) = &created
+            && !std::mem::replace(&mut self.state().has_create_failed, true)
+        {
+            tracing::warn!(dir = %self.dir.display(), %error, "failed to create the journal; syncing segments instead");
+        }
+        created.is_ok()
+    }
+
+    /// Replaces the previous process's file, which no partition needs any more.
+    async fn create<I: Io>(&self, io: &I) -> io::Result<u64> {
+        let disk = io.disk();
+        self.state().is_guarded = true;
+        let plain_len = guard::create(disk, &self.dir).await?;
+        let file = disk
+            .open(&self.dir.join(JOURNAL_FILE), OpenMode::Create)
+            .await?;
+        file.truncate(0).await?;
+        let contents = self.state().machine.begin_file(io.random_u64());
+        file.write_durably(0, contents).await?;
+        self.state().scanned = None;
+        disk.sync_dir(&self.dir).await?;
+        Ok(plain_len)
+    }
+
+    async fn delete<I: Io>(
+        &self,
+        io: &I,
+        properties: Option<<I::Disk as Disk>::File>,
+    ) -> io::Result<()> {
+        remove_if_exists(io, &self.dir.join(JOURNAL_FILE)).await?;
+        if self.is_guarded() {
+            let created = properties.zip(self.created.get().copied());
+            guard::remove(io.disk(), &self.dir, created).await?;
+        }
+        self.state().is_guarded = false;
+        Ok(())
+    }
+
+    /// See [`Journal::mark_lost`].
+    pub(super) fn mark_lost(&self, partition: PartitionId) {
+        self.state().machine.mark_lost(partition);
+    }
+
+    /// See [`Journal::is_lost`].
+    pub(super) fn is_lost(&self, partition: PartitionId) -> bool {
+        self.state().machine.is_lost(partition)
     }
 
     /// See [`Journal::hold`].
@@ -80,7 +180,7 @@ impl DirectoryJournal {
 
     /// Writes frames until [`DirectoryJournal::stop`]. Then deletes the file, unless it is needed.
     pub(super) async fn write_frames<I: Io>(self: Arc<Self>, io: I) {
-        let (mut file, mut is_failing) = (None, false);
+        let (mut file, mut properties, mut is_failing) = (None, None, false);
         loop {
             // Let the other partitions of a request add their entries to this frame.
             tokio::task::yield_now().await;
@@ -95,6 +195,10 @@ impl DirectoryJournal {
                 self.frame_due.notified().await;
                 continue;
             };
+            if file.is_none() {
+                let path = self.dir.join(META_PROPERTIES);
+                properties = io.disk().open(&path, OpenMode::ReadWrite).await.ok();
+            }
             let written = self.write(io.disk(), &mut file, frame).await;
             if let (Err(error), false) = (&written, is_failing) {
                 tracing::warn!(dir = %self.dir.display(), %error, "failed to write the journal; syncing segments instead");
@@ -107,8 +211,8 @@ impl DirectoryJournal {
             }
             self.frame_written.notify_waiters();
         }
-        let is_empty = self.state().machine.is_empty();
-        if is_empty && let Err(error) = remove_if_exists(&io, &self.dir.join(JOURNAL_FILE)).await {
+        let is_needed = self.state().machine.has_tokens();
+        if !is_needed && let Err(error) = self.delete(&io, properties).await {
             tracing::warn!(dir = %self.dir.display(), %error, "failed to delete the empty journal");
         }
     }
@@ -123,9 +227,7 @@ impl DirectoryJournal {
             Some(file) => file,
             None => {
                 let path = self.dir.join(JOURNAL_FILE);
-                let file = disk.open(&path, OpenMode::Create).await?;
-                disk.sync_dir(&self.dir).await?;
-                open_file.insert(file)
+                open_file.insert(disk.open(&path, OpenMode::ReadWrite).await?)
             }
         };
         file.write_durably(position, bytes).await
@@ -137,23 +239,23 @@ impl DirectoryJournal {
         self.frame_due.notify_one();
     }
 
-    async fn entries(&self, disk: &impl Disk) -> io::Result<Arc<[Entry]>> {
+    /// Reads the file for an unrestored partition, during which at most two more frames are due.
+    async fn contents(&self, disk: &impl Disk) -> io::Result<Arc<Contents>> {
         let _scan_guard = self.scan_lock.lock().await;
-        let frames = match &*self.state() {
-            State {
-                scanned: Some(entries),
-                ..
-            } => return Ok(Arc::clone(entries)),
-            state => state.frames,
-        };
-        let file = match disk.read(&self.dir.join(JOURNAL_FILE)).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => Bytes::new(),
-            read => read?,
-        };
-        let entries: Arc<[Entry]> = journal::scan(&file).map_err(io::Error::other)?.into();
-        let mut state = self.state();
-        state.scanned = (state.frames == frames).then(|| Arc::clone(&entries));
-        Ok(entries)
+        loop {
+            let frames = match &*self.state() {
+                State {
+                    scanned: Some(contents),
+                    ..
+                } => return Ok(Arc::clone(contents)),
+                state => state.frames,
+            };
+            let contents = replay::read(disk, &self.dir).await?;
+            let mut state = self.state();
+            // A read that overlaps two writes can miss the first, which would look like damage.
+            state.scanned = (state.frames == frames).then(|| Arc::new(contents));
+            state.is_unexplained = false;
+        }
     }
 
     /// Waits for the frames that cover a partition's writes. Returns false if they do not.
@@ -223,10 +325,11 @@ impl<I: Io> LogLocation<I> {
         if let Job::Flush(segment) = job {
             return self.sync_segment(segment).await;
         }
-        let (disk, token) = (self.io.disk(), Token::new(self.io.random_u64()));
+        let (disk, journal) = (self.io.disk(), &self.journal);
+        let has_journal = Box::pin(journal.ensure_created(&self.io)).await;
+        let token = journal.state().machine.issue_token();
         let path = self.dir.join(token.file_name());
-        // A file that is left after an error has no entries. The next recovery removes it.
-        let is_created = disk.open(&path, OpenMode::Create).await.is_ok();
+        let is_created = has_journal && disk.open(&path, OpenMode::Create).await.is_ok();
         let synced = match is_created {
             true => disk.sync_dir(&self.dir).await,
             false => Ok(()),
@@ -234,6 +337,10 @@ impl<I: Io> LogLocation<I> {
         let token = (is_created && synced.is_ok()).then_some(token);
         let mut state = self.journal.state();
         state.machine.on_acquired(self.number, token);
+        if synced.is_err() {
+            // The token file must not outlast the journal.
+            state.machine.hold(self.number);
+        }
         state.wakeups.insert(self.number, wakeup);
         synced
     }
@@ -257,38 +364,34 @@ impl<I: Io> LogLocation<I> {
         }
     }
 
-    /// Restores the segments from the journal, and releases it. `files` lists the directory.
-    pub(super) async fn replay_journal(&self, files: &[Listed]) -> io::Result<()> {
-        let names = files.iter().map(|file| &file.name);
-        let tokens: Vec<Token> = names.filter_map(|name| Token::of_file(name)).collect();
-        for &token in &tokens {
-            let entries = self.journal.entries(self.io.disk()).await?;
-            let mut segments = Vec::new();
-            for write in journal::replay(&entries, token) {
-                marks::JOURNAL_REPLAYED.reach();
-                let name = FileName::Log(write.segment);
-                match self.open(name, OpenMode::ReadWrite).await {
-                    Ok(file) => file.write_at(write.position, write.pieces).await?,
-                    // The operator has deleted the segment.
-                    Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                    Err(error) => return Err(error),
-                }
-                segments.push(name);
-            }
-            segments.dedup();
-            for name in segments {
-                self.sync_file(name).await?;
-            }
+    /// Why the journal may lack entries for the partition. `files` lists its directory.
+    pub(super) async fn journal_defect(&self, files: &[Listed]) -> io::Result<Option<Defect>> {
+        let tokens = replay::tokens(files);
+        if tokens.is_empty() {
+            return Ok(None);
         }
-        self.remove_tokens(&tokens).await
+        Ok(self.journal.contents(self.io.disk()).await?.defect(&tokens))
+    }
+
+    /// Restores the segments from the journal. Returns false if the partition has no token.
+    pub(super) async fn replay_journal(&self, files: &[Listed]) -> io::Result<bool> {
+        let (disk, tokens) = (self.io.disk(), replay::tokens(files));
+        if !tokens.is_empty() {
+            let contents = self.journal.contents(disk).await?;
+            replay::restore(disk, &self.dir, &contents, &tokens).await?;
+        }
+        Ok(!tokens.is_empty())
+    }
+
+    /// Voids all entries of the partition.
+    pub(super) async fn leave_journal(&self, files: &[Listed]) -> io::Result<()> {
+        self.remove_tokens(&replay::tokens(files)).await
     }
 
     async fn remove_tokens(&self, tokens: &[Token]) -> io::Result<()> {
-        for token in tokens {
-            remove_if_exists(&self.io, &self.dir.join(token.file_name())).await?;
-        }
-        if !tokens.is_empty() {
-            self.io.disk().sync_dir(&self.dir).await?;
+        // An earlier attempt may have removed a token file without syncing that.
+        if !tokens.is_empty() || self.journal.is_guarded() {
+            replay::remove_tokens(&self.io, &self.dir, tokens).await?;
         }
         self.journal.remove(self.number);
         Ok(())

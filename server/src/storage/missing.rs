@@ -162,8 +162,18 @@ impl<I: Io> super::PartitionHandle<I> {
 
 impl<I: Io> Storage<I> {
     /// The replicas whose directory is missing.
-    pub(crate) fn missing_replicas(&self) -> Vec<TopicPartition> {
+    fn missing_replicas(&self) -> Vec<TopicPartition> {
         self.shared.missing.replicas().keys().cloned().collect()
+    }
+
+    /// The replicas that have lost their directory or their journal.
+    pub(crate) fn replicas_without_files(&self) -> Vec<TopicPartition> {
+        let hosted = self.iter().into_iter().filter(|it| {
+            let location = it.hosted.location();
+            location.journal.is_lost(location.number)
+        });
+        let hosted = hosted.map(|it| it.name().clone());
+        hosted.chain(self.missing_replicas()).collect()
     }
 
     /// The replicas that have lost records, or whose leader has.

@@ -74,6 +74,7 @@ pub(crate) use directory::{
 };
 pub use error::{CreateError, MoveError, OpenError, ReadError};
 pub use handle::{PartitionHandle, ReadPlan};
+pub use journal::{JournalRecovery, recover_journal};
 pub use moving::FutureReplica;
 pub use ottla_core::{
     log::LogConfig,
@@ -514,6 +515,7 @@ impl<I: Io> Storage<I> {
             async move { matches!(reply.await, Ok(Answer::Closed { clean: true })) }
         });
         let clean = join_all(closing).await;
+        let mut results = Vec::new();
         for (index, directory) in self.shared.directories.iter().enumerate() {
             let here = partitions
                 .values()
@@ -527,28 +529,29 @@ impl<I: Io> Storage<I> {
                     Some(hosted_partitions)
                 })
                 .await;
-            let clean =
-                written.is_ok() && directory.is_recovered() && closed.iter().all(|clean| *clean);
-            let is_shared = self.shared.settings.is_shared;
-            let marked = match written {
-                Ok(()) if clean => {
-                    directory
-                        .mark_clean(&self.shared.io, broker_epoch, is_shared)
-                        .await
+            let clean = directory.is_recovered() && closed.iter().all(|clean| *clean);
+            results.push((directory, written.map(|()| clean)));
+        }
+        for PartitionEntry { hosted, task, .. } in partitions.into_values() {
+            hosted.state().end();
+            hosted.wakeup.notify_one();
+            let _ = task.await;
+            self.shared.files.forget_all(hosted.location().number);
+        }
+        self.shared.stop_journals().await;
+        let (io, is_shared) = (&self.shared.io, self.shared.settings.is_shared);
+        for (directory, is_clean) in results {
+            let marked = match is_clean {
+                Ok(_) if directory.journal.is_guarded() => {
+                    Err(io::Error::other("the journal could not be released"))
                 }
-                other => other,
+                Ok(true) => directory.mark_clean(io, broker_epoch, is_shared).await,
+                other => other.map(drop),
             };
             if let Err(error) = marked {
                 tracing::error!(path = %directory.path.display(), %error, "failed to shut down the log directory cleanly");
             }
         }
-        for PartitionEntry { hosted, task, .. } in partitions.into_values() {
-            self.shared.files.forget_all(hosted.location().number);
-            hosted.state().end();
-            hosted.wakeup.notify_one();
-            let _ = task.await;
-        }
-        self.shared.stop_journals().await;
         self.shared.recorder.stop(&self.shared.io).await;
         // Unlock last: a partition's task may have used its files until now.
         self.shared.directories.iter().for_each(Directory::unlock);

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::join_all;
 use ottla_core::{
-    journal::{Release, Token},
+    journal::{Defect, Release, Token},
     limits,
     log::{
         Effect, FileName, Listed, Log, Recovered, Recovery, RecoveryError, RecoveryInput, Request,
@@ -24,7 +24,7 @@ use ottla_io::{Disk, File, Io, OpenMode};
 use super::{
     effect_executor::{self, LogLocation},
     hosted_partition::StoredTopicId,
-    moving,
+    journal, moving,
 };
 
 /// Why a partition cannot be opened.
@@ -42,6 +42,9 @@ pub(super) enum RecoverError {
     /// The segment to truncate is corrupt.
     #[error(transparent)]
     Truncation(#[from] Damaged),
+    /// The journal was damaged while this process was using it.
+    #[error("{0}; restart the node")]
+    Journal(Defect),
 }
 
 impl RecoverError {
@@ -55,7 +58,7 @@ impl RecoverError {
         match self {
             Self::Io(_) => OpenFailure::Io,
             Self::Sync(_) => OpenFailure::Sync(flush),
-            Self::Recovery(_) | Self::Truncation(_) => OpenFailure::Corrupt,
+            Self::Recovery(_) | Self::Truncation(_) | Self::Journal(_) => OpenFailure::Corrupt,
         }
     }
 }
@@ -112,22 +115,52 @@ pub(super) async fn list<I: Io>(io: &I, dir: &Path) -> io::Result<Vec<Listed>> {
     Ok(files.collect())
 }
 
-/// Makes a partition's segments independent of the journal, and lists its files.
+/// Makes a partition's segments independent of the journal, and lists its files. If the journal
+/// has lost entries, this lowers the recovery point and also returns the former one.
 async fn list_without_journal<I: Io>(
     location: &LogLocation<I>,
-) -> Result<Vec<Listed>, RecoverError> {
-    let (io, dir) = (&location.io, &location.dir);
-    if location.begin_release() == Release::Replay {
+    name: &TopicPartition,
+    log_state: &mut CheckpointedState,
+) -> Result<(Vec<Listed>, Option<i64>), RecoverError> {
+    let (io, dir, sync) = (&location.io, &location.dir, RecoverError::Sync);
+    let mut lost_end = None;
+    if location.journal.is_lost(location.number) {
+        // Such a log is reopened only to follow a leader, or after an unclean election.
+        location
+            .leave_journal(&list(io, dir).await?)
+            .await
+            .map_err(sync)?;
+    } else if location.begin_release() == Release::Replay {
         let files = list(io, dir).await?;
-        let replayed = location.replay_journal(&files).await;
-        replayed.map_err(RecoverError::Sync)?;
-        if !files.iter().any(|it| Token::of_file(&it.name).is_some()) {
-            return Ok(files);
+        match location.journal_defect(&files).await.map_err(sync)? {
+            None => {}
+            Some(defect) if !defect.is_loss() => tracing::warn!(partition = %name, "{defect}"),
+            Some(defect) if log_state.cut_to.is_none() => {
+                tracing::error!(
+                    partition = %name, dir = %dir.display(),
+                    "{defect}; the replica is offline until it can fetch them from a leader. Without one, put the journal back or run `ottla storage recover --accept-loss`"
+                );
+                let point = log_state.recovery_point;
+                lost_end = Some(point);
+                log_state.recovery_point = point.min(journal::unjournaled_end(&files));
+            }
+            Some(defect) => return Err(RecoverError::Journal(defect)),
         }
+        let has_tokens = location.replay_journal(&files).await.map_err(sync)?;
+        if lost_end.is_none() {
+            location.leave_journal(&files).await.map_err(sync)?;
+        }
+        if !has_tokens {
+            return Ok((files, None));
+        }
+        log_state.clean = false;
+    } else {
+        location.release_journal().await.map_err(sync)?;
     }
-    let released = location.release_journal().await;
-    released.map_err(RecoverError::Sync)?;
-    Ok(list(io, dir).await?)
+    let mut files = list(io, dir).await?;
+    // Recovery would remove the token files, which are the evidence of the loss.
+    files.retain(|it| lost_end.is_none() || Token::of_file(&it.name).is_none());
+    Ok((files, lost_end))
 }
 
 /// Corrects the checkpointed offsets that no second file confirms.
@@ -165,10 +198,10 @@ pub(super) async fn open<I: Io>(
     (topic, compacted_below): (StoredTopicId, i64),
     node_id: i32,
     config: PartitionConfig,
-    log_state: CheckpointedState,
+    mut log_state: CheckpointedState,
 ) -> Result<Partition, RecoverError> {
     let now = location.io.now();
-    let files = list_without_journal(location).await?;
+    let (files, lost_end) = list_without_journal(location, name, &mut log_state).await?;
     if files.iter().any(|file| file.name == MOVE_MARKER_FILE) {
         moving::ensure_marked_active(&location.io, &location.dir).await?;
     }
@@ -214,6 +247,10 @@ pub(super) async fn open<I: Io>(
         // An empty log needs no truncation, but it is refilled from there too.
         log.forget_missing_from(offset, &mut effects);
         perform_all(location, &mut effects).await?;
+    }
+    if let Some(lost_end) = lost_end {
+        log.lose_tail(lost_end);
+        location.journal.mark_lost(location.number);
     }
     log.restore_first_dirty(log_state.first_dirty);
     find_unreplicated(location, &mut log, log_state.high_watermark).await?;

@@ -137,6 +137,7 @@ fn records_that_only_the_journal_has_are_read_without_changing_a_file() {
     let mut node = node_with_records();
     // A partition starts to use the journal after its first small writes.
     node.produced("produce t", b"d");
+    assert!(storage(&node, "recover .").2.contains("is in use"));
     stop(&mut node, "-KILL");
     let positions = dumped(&node, " --batches", "position");
     // As after a power loss, the segment lacks the last write, which was never synced to it.
@@ -161,8 +162,21 @@ fn records_that_only_the_journal_has_are_read_without_changing_a_file() {
     );
     assert!(contents(node.dir.path()) == before);
 
-    fs::remove_file(node.dir.path().join("ottla-journal")).unwrap();
-    let (_, report, _) = storage(&node, "verify .");
-    assert!(report.contains("no readable journal"), "{report}");
+    let names = ["ottla-journal", "ottla-journal-needed", "meta.properties"];
+    let paths = names.map(|it| node.dir.path().join(it));
+    fs::remove_file(&paths[0]).unwrap();
+    let (status, report, _) = storage(&node, "verify .");
+    assert!(
+        status == 1 && report.contains("the journal is missing"),
+        "{report}"
+    );
     assert!(report.contains("an incomplete write"), "{report}");
+    assert_eq!(storage(&node, "recover .").0, 1);
+    let is_guarded = || fs::read_to_string(&paths[2]).unwrap().contains("journal");
+    assert!(paths[1].is_dir() && is_guarded());
+
+    fs::write(&paths[0], &before[&paths[0]]).unwrap();
+    assert_eq!(storage(&node, "recover .").0, 0);
+    assert!(!paths[0].exists() && !paths[1].exists() && !is_guarded());
+    assert_eq!(dumped(&node, "", "value"), ["a", "b", "c", "d"]);
 }

@@ -20,6 +20,19 @@ impl Hosts {
         nodes
     }
 
+    /// One node with the topic `t`.
+    fn single(&self, has_quorum: bool) -> Process {
+        self.configure(1, BOTH, &[&self.static_voters(1)]);
+        if !has_quorum {
+            let port = self.ports.clients;
+            let file = format!("listeners=PLAINTEXT://127.0.0.1:{port}\nlog.dirs=data1\n");
+            fs::write(self.path("1.properties"), file).unwrap();
+        }
+        let node = self.start(1);
+        self.ask(1, "topic create t");
+        node
+    }
+
     /// What a command prints, with `input` as its standard input.
     fn output(&self, words: &str, input: &str) -> String {
         fs::write(self.path("input"), input).unwrap();
@@ -47,14 +60,15 @@ impl Hosts {
 fn broker_with_a_wrong_disk_fetches_its_records_again_in_any_order_of_return() {
     let hosts = Hosts::new();
     let mut nodes = hosts.trio("min.insync.replicas=2");
-    let mistakes: [&dyn Fn(); 4] = [
+    let mistakes: [&dyn Fn(); 5] = [
         &|| fs::remove_dir_all(hosts.path("data3/t-0")).unwrap(),
         &|| fs::remove_file(hosts.path(SEGMENT)).unwrap(),
         &|| fs::remove_file(hosts.path("data3/t-0/partition.metadata")).unwrap(),
+        &|| fs::write(hosts.path("data3/ottla-journal"), "").unwrap(),
         &|| hosts.copy("backup", "data3"),
     ];
     let mut records = String::new();
-    for (round, mistake) in mistakes.iter().cycle().take(8).enumerate() {
+    for (round, mistake) in mistakes.iter().cycle().take(10).enumerate() {
         hosts.output("produce t", &format!("{round}\n"));
         records += &format!("{round}\n");
         nodes.into_iter().for_each(Process::kill);
@@ -62,7 +76,7 @@ fn broker_with_a_wrong_disk_fetches_its_records_again_in_any_order_of_return() {
             hosts.copy("data3", "backup");
         }
         mistake();
-        nodes = [[1, 3, 2], [1, 2, 3]][round / 4].map(|host| hosts.start(host));
+        nodes = [[1, 3, 2], [1, 2, 3]][round / 5].map(|host| hosts.start(host));
         hosts.assert_records(&records);
     }
 }
@@ -71,16 +85,7 @@ fn broker_with_a_wrong_disk_fetches_its_records_again_in_any_order_of_return() {
 fn only_replica_stays_offline_until_its_directory_is_back_or_the_loss_is_accepted() {
     for has_quorum in [true, false] {
         let hosts = Hosts::new();
-        hosts.configure(1, BOTH, &[&hosts.static_voters(1)]);
-        if !has_quorum {
-            let file = format!(
-                "listeners=PLAINTEXT://127.0.0.1:{}\nlog.dirs=data1\n",
-                hosts.ports.clients
-            );
-            fs::write(hosts.path("1.properties"), file).unwrap();
-        }
-        let mut node = hosts.start(1);
-        hosts.ask(1, "topic create t");
+        let mut node = hosts.single(has_quorum);
         hosts.output("produce t", "kept\n");
         for is_put_back in [true, false] {
             node.terminate();
@@ -98,6 +103,40 @@ fn only_replica_stays_offline_until_its_directory_is_back_or_the_loss_is_accepte
         hosts.ask(1, "partition elect --unclean --all");
         hosts.output("produce t", "new\n");
         hosts.assert_records("new\n");
+    }
+}
+
+#[test]
+fn only_replica_stays_offline_until_its_journal_is_back_or_the_loss_is_accepted() {
+    for has_quorum in [true, false] {
+        let hosts = Hosts::new();
+        let (mut node, mut records) = (hosts.single(has_quorum), String::new());
+        let (journal, aside) = (hosts.path("data1/ottla-journal"), hosts.path("aside"));
+        for remedy in ["put back", "elect", "recover"] {
+            for record in ["a\n", "b\n", "c\n"] {
+                hosts.output("produce t", record);
+                records += record;
+            }
+            node.kill();
+            fs::rename(&journal, &aside).unwrap();
+            node = hosts.start(1);
+            hosts.assert_health_reports("node 1 is missing records that it once had: t-0");
+            node.terminate();
+            if remedy == "put back" {
+                fs::rename(&aside, &journal).unwrap();
+            } else if remedy == "recover" {
+                let mut recover = hosts.command("storage recover -c 1.properties --accept-loss");
+                assert!(recover.output().unwrap().status.success());
+            }
+            node = hosts.start(1);
+            if remedy == "elect" {
+                hosts.assert_health_reports("is missing records");
+                hosts.ask(1, "partition elect --unclean --all");
+            }
+            hosts.assert_records(&records);
+        }
+        node.terminate();
+        assert!(!hosts.path("data1/ottla-journal-needed").exists());
     }
 }
 

@@ -6,6 +6,7 @@ use std::{
     path::{Component, Path},
 };
 
+use ottla_core::journal::GUARD_DIR;
 use ottla_core::log::FileName;
 use ottla_io::{OpenMode, disk::Entry};
 
@@ -284,10 +285,11 @@ impl DiskState {
         }
     }
 
-    /// The names of the subdirectories of all log directories.
+    /// The names of the subdirectories of all log directories, except the journals' guards.
     pub(super) fn partition_dirs(&self) -> Vec<String> {
         let roots = self.subdirectories(ROOT).into_iter();
         let dirs = roots.flat_map(|(_, root)| self.subdirectories(root));
+        let dirs = dirs.filter(|(name, _)| name.as_str() != GUARD_DIR);
         dirs.map(|(name, _)| name.clone()).collect()
     }
 

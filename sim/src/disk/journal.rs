@@ -3,10 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use ottla_core::journal::{BLOCK, Token, scan};
 
 use super::state::Change;
+
+/// The length of a frame's header, and where it has the length of the body.
+const HEADER_BYTES: u64 = 16;
+const BODY_LENGTH_AT: usize = 8;
 
 /// An entry's token, segment and position.
 type Key = (Token, i64, u64);
@@ -34,9 +38,9 @@ impl DurableEntries {
             self.entries.insert(key, (inode, entry.bytes));
             keys.push(key);
         }
-        // Zeros that follow the frame are not part of it.
-        let len = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64 + 1;
         if !keys.is_empty() {
+            // The filler that follows the frame is not part of it.
+            let len = HEADER_BYTES + u64::from((&bytes[BODY_LENGTH_AT..]).get_u32());
             self.frames.insert((inode, *at), (len, keys));
             later.iter().for_each(|(_, it)| self.on_change(inode, it));
         }

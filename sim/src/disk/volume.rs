@@ -1,10 +1,13 @@
-//! What an operator does to a volume: copies it, replaces it, and removes files from it.
+//! What an operator does to a volume: copies it, replaces it, and removes or damages files.
 
 use std::path::Path;
 
+use bytes::Bytes;
+use ottla_io::OpenMode;
+
 use super::{
     DiskDevice,
-    state::{DiskState, Inode},
+    state::{Change, DiskState, Inode},
 };
 
 /// A snapshot of a disk: what a power loss at that moment would have left.
@@ -54,6 +57,21 @@ impl DiskDevice {
             }
         }
         paths
+    }
+
+    /// Durably replaces the contents of a file.
+    pub(crate) fn overwrite(&self, path: &Path, bytes: Bytes) -> std::io::Result<()> {
+        let mut state = self.lock();
+        let inode = state.open(path, OpenMode::ReadWrite)?;
+        state.truncate(inode, 0);
+        state.change(inode, Change::Write { at: 0, bytes });
+        state.sync(inode, u64::MAX);
+        // The ground truth relies on no journal entry in such a file.
+        state
+            .journaled
+            .on_change(inode, &Change::Truncate { len: 0 });
+        state.close(inode);
+        Ok(())
     }
 
     /// Durably removes a file or a directory.

@@ -358,6 +358,23 @@ def recover_after_a_power_loss(cluster: Cluster, page: Section) -> None:
         cluster.await_traffic()
 
 
+@procedure("Recover a journal")
+def recover_a_journal(cluster: Cluster, page: Section) -> None:
+    start(cluster)
+    host = cluster[1]
+    journal = host.folder / "ottla" / "ottla-journal"
+    for is_lost in (False, True):
+        cluster.await_traffic()
+        until(journal.exists, "the journal")
+        host.stop(signal.SIGKILL)
+        if is_lost:
+            journal.unlink()
+        else:
+            host.run(page.block(0))
+            assert not journal.with_name("ottla-journal-needed").exists()
+        host.run(f"systemctl start ottla\n{HEALTHY}")
+
+
 @procedure("Restore a node from a backup")
 def restore_a_node(cluster: Cluster, page: Section) -> None:
     start(cluster)

@@ -97,7 +97,7 @@ impl Dump<'_> {
     }
 
     fn selection(&mut self, selection: &Selection) -> io::Result<()> {
-        if let Some(Err(error)) = &selection.log_dir.journal {
+        if let Err(error) = &selection.log_dir.journal {
             self.skip(selection.log_dir.path.display(), error)?;
         }
         for path in &selection.partitions {
@@ -113,11 +113,10 @@ impl Dump<'_> {
     }
 
     fn partition(&mut self, dir: &PartitionDir<'_>, only: Option<&str>) -> io::Result<()> {
-        if dir.lacks_journal {
-            let path = dir.path.display();
-            tool::warn(&format!(
-                "{path}: its journal is missing, so records may be missing too"
-            ));
+        match dir.journal_defect {
+            Some(defect) if defect.is_loss() => self.skip(dir.path.display(), defect)?,
+            Some(defect) => tool::warn(&format!("{}: {defect}", dir.path.display())),
+            None => {}
         }
         if let Some(name) = only {
             return match FileName::parse(name) {

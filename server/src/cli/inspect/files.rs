@@ -16,7 +16,7 @@ use std::{
 
 use bytes::Bytes;
 use ottla_core::{
-    journal::{self, Entry, JOURNAL_FILE, Replay, Token},
+    journal::{self, Contents, Defect, JOURNAL_FILE, Replay, Token},
     log::FileName,
 };
 
@@ -137,8 +137,8 @@ pub(super) struct LogDir {
     pub(super) path: PathBuf,
     /// Whether a node is using the directory.
     pub(super) is_live: bool,
-    /// The journal's entries, or why they cannot be read. `None` if there is no journal.
-    pub(super) journal: Option<Result<Vec<Entry>, String>>,
+    /// The journal, or why it cannot be read.
+    pub(super) journal: Result<Contents, String>,
 }
 
 impl LogDir {
@@ -154,12 +154,12 @@ impl LogDir {
         let mut dir = Self {
             path,
             is_live,
-            journal: None,
+            journal: Ok(Contents::default()),
         };
         dir.journal = match dir.read(&dir.path.join(JOURNAL_FILE)) {
-            Ok(bytes) => Some(journal::scan(&bytes).map_err(|error| error.to_string())),
-            Err(error) if error.kind() == ErrorKind::NotFound => None,
-            Err(error) => Some(Err(format!("{JOURNAL_FILE}: {error}"))),
+            Ok(bytes) => Contents::parse(&bytes).map_err(|error| error.to_string()),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Contents::default()),
+            Err(error) => Err(format!("{JOURNAL_FILE}: {error}")),
         };
         Ok(dir)
     }
@@ -194,7 +194,8 @@ impl LogDir {
     pub(super) fn partition(&self, path: &Path) -> io::Result<PartitionDir<'_>> {
         let files = list(path)?;
         let tokens: Vec<Token> = files.iter().filter_map(|it| Token::of_file(it)).collect();
-        let entries = self.journal.as_ref().and_then(|it| it.as_deref().ok());
+        let contents = self.journal.as_ref().ok();
+        let entries = contents.map(Contents::entries);
         let mut replays: BTreeMap<i64, Vec<Replay>> = BTreeMap::new();
         for token in &tokens {
             for replay in journal::replay(entries.unwrap_or_default(), *token) {
@@ -204,7 +205,10 @@ impl LogDir {
         Ok(PartitionDir {
             log_dir: self,
             path: path.to_owned(),
-            lacks_journal: !tokens.is_empty() && entries.is_none(),
+            // A running node changes the journal while it is read.
+            journal_defect: contents
+                .filter(|_| !self.is_live)
+                .and_then(|it| it.defect(&tokens)),
             files,
             replays,
         })
@@ -216,8 +220,8 @@ pub(super) struct PartitionDir<'a> {
     pub(super) path: PathBuf,
     /// Sorted, so that segments are in the order of their offsets.
     pub(super) files: Vec<String>,
-    /// Whether the partition used a journal that is missing or unreadable.
-    pub(super) lacks_journal: bool,
+    /// Why the journal may lack records of the partition.
+    pub(super) journal_defect: Option<Defect>,
     /// The journal's writes, by segment.
     replays: BTreeMap<i64, Vec<Replay>>,
 }

@@ -90,7 +90,7 @@ impl DirState {
     fn read(selection: &Selection, report: &mut Report) -> Self {
         let dir = &selection.log_dir;
         report.begin_partition();
-        if let Some(Err(error)) = &dir.journal {
+        if let Err(error) = &dir.journal {
             report.add(Level::Error, &dir.path, error);
         }
         if selection.is_log_dir {
@@ -239,10 +239,12 @@ impl<'a> Check<'a> {
                 "not a file of a partition's log",
             ));
         }
-        if dir.lacks_journal {
-            let message = "the log directory has no readable journal; after a power loss, \
-                           acknowledged records may be missing";
-            self.report.add(Level::Warning, &dir.path, message);
+        if let Some(defect) = dir.journal_defect {
+            let level = match defect.is_loss() {
+                true => Level::Error,
+                false => Level::Warning,
+            };
+            self.report.add(level, &dir.path, defect);
         }
         let last = dir
             .files
@@ -501,7 +503,7 @@ impl<'a> Check<'a> {
         if from_journal > 0 {
             self.report.journal_batches += from_journal;
             let message = format!(
-                "the journal has the only copy of {}; start Ottla and stop it cleanly before \
+                "the journal has the only copy of {}; run `ottla storage recover` before \
                  another program uses this directory",
                 counted(from_journal, "batch")
             );

@@ -1,7 +1,7 @@
 //! The journal on a real disk. A power loss is a copy of the files in which a segment lacks its
 //! tail.
 
-use ottla_core::journal::{JOURNAL_FILE, Token};
+use ottla_core::journal::{GUARD_DIR, JOURNAL_FILE, Token};
 
 use super::*;
 
@@ -83,8 +83,79 @@ fn clean_shutdown_leaves_no_journal_and_no_token() {
     run(|io, dir| async move {
         let (storage, journal) = (fill(&io, &dir).await, dir.join("data").join(JOURNAL_FILE));
         assert!(io.disk().metadata(&journal).await.is_ok());
+        let [guard, properties, marker] =
+            [GUARD_DIR, META_PROPERTIES, CLEAN_SHUTDOWN].map(|it| dir.join("data").join(it));
+        let guarded = io.disk().read(&properties).await.unwrap();
+        assert!(guard.is_dir());
         storage.shutdown().await;
+        assert!(!guard.exists() && marker.exists());
+        let plain = io.disk().read(&properties).await.unwrap();
+        let line = b"version=ottla-journal-needed (run ottla storage recover)\n";
+        assert_eq!(guarded, [&plain[..], line].concat());
         assert!(io.disk().metadata(&journal).await.is_err());
         assert!(token_files(&io, &dir).await.is_empty());
+    });
+}
+
+/// Crashes with a recovery point of 6, tears the fifth record, and takes the journal away.
+async fn crash_and_lose_journal(io: &RealIo, dir: &Path) -> Bytes {
+    fill_and_crash(io, dir).await;
+    let (disk, data) = (io.disk(), dir.join("data"));
+    let log = data.join("orders-0/00000000000000000000.log");
+    let mut bytes = disk.read(&log).await.unwrap().to_vec();
+    bytes[4 * batch(&["a"]).len() + 30..].fill(0);
+    disk.replace(&log, bytes.into()).await.unwrap();
+    let points = data.join(checkpoints::RECOVERY_POINT);
+    disk.replace(&points, "0\n1\norders 0 6\n".into())
+        .await
+        .unwrap();
+    let journal = disk.read(&data.join(JOURNAL_FILE)).await.unwrap();
+    disk.remove_file(&data.join(JOURNAL_FILE)).await.unwrap();
+    journal
+}
+
+#[test]
+fn replica_without_its_journal_is_offline_until_that_is_put_back() {
+    for is_shared in [false, true] {
+        run(move |io, dir| async move {
+            let journal = crash_and_lose_journal(&io, &dir).await;
+            let settings = StorageSettings {
+                is_shared,
+                ..settings(&dir)
+            };
+            for _ in 0..2 {
+                let storage = Storage::open(io.clone(), settings.clone()).await.unwrap();
+                let partition = storage.get(&name()).unwrap();
+                assert!(partition.fault().is_some());
+                assert_eq!(partition.first_lost_offset(), Some(4));
+                storage.shutdown().await;
+            }
+            let path = dir.join("data").join(JOURNAL_FILE);
+            io.disk().replace(&path, journal).await.unwrap();
+            let storage = Storage::open(io.clone(), settings).await.unwrap();
+            let partition = storage.get(&name()).unwrap();
+            assert!(partition.fault().is_none());
+            assert_eq!(values(&partition, Isolation::LogEnd).await, VALUES);
+        });
+    }
+}
+
+#[test]
+fn offline_recovery_gives_up_records_only_with_consent() {
+    run(|io, dir| async move {
+        crash_and_lose_journal(&io, &dir).await;
+        for accepts_loss in [false, true] {
+            assert_eq!(token_files(&io, &dir).await.len(), 1);
+            let result = recover_journal(&io, &dir.join("data"), accepts_loss)
+                .await
+                .unwrap();
+            assert_eq!(
+                (result.is_incomplete, result.warnings.len()),
+                (!accepts_loss, 1)
+            );
+        }
+        let storage = open(&io, &dir).await;
+        let partition = storage.get(&name()).unwrap();
+        assert_eq!(values(&partition, Isolation::LogEnd).await, VALUES[..4]);
     });
 }

@@ -1,4 +1,5 @@
-//! An operator's mistakes with one node: removed files, a restored or absent volume, and a clone.
+//! An operator's mistakes with one node: removed files, a damaged journal, a restored or absent
+//! volume, and a clone.
 //!
 //! A disk is changed only if other nodes hold everything that was committed on it. These faults
 //! therefore excuse no loss. With `all_nodes`, the whole cluster goes down for the mistake, and the
@@ -6,13 +7,15 @@
 
 use std::{path::Path, time::Duration};
 
+use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use ottla::quorum::{METADATA_PARTITION_DIR, QUORUM_STATE};
+use ottla_core::journal::{BLOCK, Contents, Defect, JOURNAL_FILE, Token};
 
 use super::Harness;
 use crate::{
-    event::EventKind, ground_truth::MetadataHolders, probes, random::SimRandom, scenario::Fault,
-    server::Server,
+    disk::DiskDevice, event::EventKind, ground_truth::MetadataHolders, probes, random::SimRandom,
+    scenario::Fault, server::Server,
 };
 
 /// How long a mistake waits for the other nodes to catch up, and how often it looks.
@@ -32,14 +35,22 @@ impl Harness {
             );
             let mut paths = disk.paths();
             paths.retain(|(path, _)| is_removable(path, may_lose_metadata));
+            let has_journal = paths.iter().any(|(path, _)| path.ends_with(JOURNAL_FILE));
             // Most files are indexes.
-            match (&fault.with.files, random.index(3)) {
+            match (
+                &fault.with.files,
+                random.index(if has_journal { 5 } else { 3 }),
+            ) {
                 (Some(end), _) => paths.retain(|(path, _)| path.ends_with(end)),
                 (None, 0) => paths.retain(|(_, is_dir)| *is_dir),
                 (None, 1) => paths.retain(|(path, _)| path.ends_with(".log")),
-                (None, _) => {}
+                (None, 2) => {}
+                (None, _) => paths.retain(|(path, _)| path.ends_with(JOURNAL_FILE)),
             }
             let (path, is_dir) = paths.get(random.index(paths.len().max(1)))?;
+            if path.ends_with(JOURNAL_FILE) && damage_journal(disk, path, random).is_some() {
+                return Some(format!("part of {path}"));
+            }
             disk.remove(Path::new(path), *is_dir).ok()?;
             Some(path.clone())
         };
@@ -180,6 +191,25 @@ impl Harness {
     }
 }
 
+/// Truncates a journal or flips a bit in it. Does nothing if a power loss could have the same
+/// result, or if no needed frame would suffer.
+fn damage_journal(disk: &DiskDevice, path: &str, random: &mut SimRandom) -> Option<()> {
+    let mut bytes = disk.contents(Path::new(path));
+    let at = random.index(bytes.len().max(1));
+    match random.chance(1, 3) {
+        true => bytes.truncate(at),
+        // Most of a block is padding.
+        false => *bytes.get_mut(at / BLOCK * BLOCK + at % 128)? ^= 1,
+    }
+    let (bytes, log_dir) = (Bytes::from(bytes), path.strip_suffix(JOURNAL_FILE)?);
+    let token = |path: &str| Token::of_file(path.strip_prefix(log_dir)?.rsplit_once('/')?.1);
+    let tokens: Vec<Token> = disk.paths().iter().filter_map(|it| token(&it.0)).collect();
+    let defect = Contents::parse(&bytes).ok()?.defect(&tokens);
+    defect
+        .is_some_and(Defect::is_loss)
+        .then(|| disk.overwrite(Path::new(path), bytes).ok())?
+}
+
 fn is_redundant(server: &Server, holders: MetadataHolders) -> bool {
     probes::ground_truth(|it| it.is_redundant(server.node().id(), holders)) == Some(true)
 }
@@ -190,7 +220,7 @@ fn is_removable(path: &str, may_lose_metadata: bool) -> bool {
         let ends = [METADATA_PARTITION_DIR, QUORUM_STATE, ".log"];
         return may_lose_metadata && ends.iter().any(|end| path.ends_with(end));
     }
-    !["meta.properties", "bootstrap.checkpoint", "journal"]
+    !["meta.properties", "bootstrap.checkpoint"]
         .iter()
         .any(|it| path.contains(it))
 }

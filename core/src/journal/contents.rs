@@ -1,0 +1,157 @@
+//! Reads a journal file, and decides whether it has all entries of a token.
+//!
+//! Frames are written one at a time, so a crash can tear only the one after the newest intact
+//! frame. The [`Stamp`] of the newest says what else the file must have.
+//!
+//! | The file | [`Defect`] | Is a loss |
+//! |---|---|---|
+//! | has no frame of the journal that issued the token | `Missing` | yes |
+//! | is shorter than it durably was | `Truncated` | yes |
+//! | lacks a needed frame before the newest, or has zeros in place of filler | `Damaged` | yes |
+//! | has part of a frame after the newest | `Torn` | no: a power loss does that |
+//! | of version 1 is missing, or has a block that is no frame | `Unverified` | no: both can be normal |
+
+use alloc::{collections::BTreeMap, vec::Vec};
+
+use bytes::Bytes;
+
+use super::format::{self, BLOCK, Entry, FILLER, JournalId, MAGIC, Stamp, Token, UnknownVersion};
+
+/// Why a journal may lack acknowledged entries. Later variants are more severe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+#[non_exhaustive]
+pub enum Defect {
+    /// The last frame is not intact.
+    #[error(
+        "the journal ends in an incomplete frame. That is normal after a power loss; if the file \
+         was damaged instead, acknowledged records may be lost"
+    )]
+    Torn,
+    /// Format version 1 does not show whether this is damage.
+    #[error(
+        "the journal of an earlier release is missing or has incomplete frames. That can be \
+         normal; if the file was removed or damaged, acknowledged records may be lost"
+    )]
+    Unverified,
+    /// A durable frame is not intact.
+    #[error("the journal is damaged, so acknowledged records may be lost")]
+    Damaged,
+    /// The end of the file is gone.
+    #[error("the journal is truncated, so acknowledged records may be lost")]
+    Truncated,
+    /// The file is absent, or another journal has taken its place.
+    #[error("the journal is missing or was replaced, so acknowledged records may be lost")]
+    Missing,
+}
+
+impl Defect {
+    /// Whether no crash explains it, so that the partition counts as having lost its last records.
+    #[must_use]
+    pub fn is_loss(self) -> bool {
+        self >= Self::Damaged
+    }
+}
+
+/// What a journal file holds. The default stands for a missing file.
+#[derive(Debug, Default)]
+pub struct Contents {
+    entries: Vec<Entry>,
+    /// The remains of a record can look like a frame, but cannot know the journal's id.
+    journals: Vec<(JournalId, Option<Defect>)>,
+    /// Whether the file consists of frames and zeros.
+    is_plain: bool,
+}
+
+impl Contents {
+    /// Reads all intact frames.
+    ///
+    /// # Errors
+    /// If the first frame has a later version. Other blocks may hold remains of records, so their
+    /// versions prove nothing.
+    pub fn parse(file: &Bytes) -> Result<Self, UnknownVersion> {
+        let mut stamps: BTreeMap<JournalId, BTreeMap<u64, Stamp>> = BTreeMap::new();
+        let (mut entries, mut at, mut is_plain) = (Vec::new(), 0, true);
+        while at < file.len() {
+            match format::parse_frame(&file.slice(at..)) {
+                Some(Ok(mut frame)) => {
+                    at += frame.len;
+                    entries.extend(core::iter::from_fn(|| {
+                        format::take_entry(&mut frame.entries)
+                    }));
+                    if let Some(stamp) = frame.stamp {
+                        stamps
+                            .entry(stamp.journal)
+                            .or_default()
+                            .insert(stamp.frame, stamp);
+                    }
+                }
+                Some(Err(error)) if at == 0 => return Err(error),
+                _ => {
+                    is_plain = is_plain && starts_with_block_of(&file[at..], 0);
+                    at += BLOCK;
+                }
+            }
+        }
+        entries.sort_by_key(|entry| (entry.token, entry.segment, entry.position));
+        Ok(Self {
+            is_plain: is_plain && at == file.len() && !entries.is_empty(),
+            journals: stamps
+                .iter()
+                .map(|(id, it)| (*id, check(file, it)))
+                .collect(),
+            entries,
+        })
+    }
+
+    /// The input for [`replay`](super::replay).
+    #[must_use]
+    pub fn entries(&self) -> &[Entry] {
+        &self.entries
+    }
+
+    /// The most severe defect for a partition that has these token files.
+    #[must_use]
+    pub fn defect(&self, tokens: &[Token]) -> Option<Defect> {
+        let defect = |token: &Token| {
+            if token.is_unbound() {
+                return (!self.is_plain).then_some(Defect::Unverified);
+            }
+            let journal = self.journals.iter().find(|(id, _)| id.has_issued(*token));
+            journal.map_or(Some(Defect::Missing), |(_, defect)| *defect)
+        };
+        tokens.iter().filter_map(defect).max()
+    }
+}
+
+fn check(file: &Bytes, stamps: &BTreeMap<u64, Stamp>) -> Option<Defect> {
+    let newest = stamps.values().next_back()?;
+    if (file.len() as u64) < newest.file_bytes {
+        return Some(Defect::Truncated);
+    }
+    let mut needed = stamps
+        .values()
+        .filter(|it| it.previous >= newest.needed_from);
+    if needed.any(|it| !stamps.contains_key(&it.previous)) {
+        return Some(Defect::Damaged);
+    }
+    let next = file.slice(newest.next.min(file.len() as u64) as usize..);
+    let is_torn = match newest.is_next_filled {
+        true if starts_with_block_of(&next, 0) => return Some(Defect::Damaged),
+        true => !starts_with_block_of(&next, FILLER),
+        false => next.starts_with(&MAGIC) && format::parse_frame(&next).is_none(),
+    };
+    (is_torn || next.len() < BLOCK).then_some(Defect::Torn)
+}
+
+fn starts_with_block_of(bytes: &[u8], byte: u8) -> bool {
+    bytes.starts_with(&[byte; BLOCK])
+}
+
+/// The entries of all intact frames, sorted by token, segment and position. Torn and overwritten
+/// frames are skipped.
+///
+/// # Errors
+/// If a later release wrote the file.
+pub fn scan(file: &Bytes) -> Result<Vec<Entry>, UnknownVersion> {
+    Ok(Contents::parse(file)?.entries)
+}

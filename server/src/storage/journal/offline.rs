@@ -1,0 +1,120 @@
+//! Makes a stopped node's log directory independent of its journal (`ottla storage recover`).
+//!
+//! The result is what a crash of Kafka leaves, so the next broker still recovers the logs.
+
+use std::{
+    collections::BTreeSet,
+    io::{self, ErrorKind},
+    path::Path,
+};
+
+use ottla_core::{
+    journal::{GUARD_DIR, JOURNAL_FILE},
+    log::checkpoint::{self, Offsets},
+    partition::TopicPartition,
+};
+use ottla_io::{Disk, Io, disk::Entry};
+
+use super::{guard, replay};
+use crate::storage::{
+    checkpoints::RECOVERY_POINT,
+    directory::{CLEAN_SHUTDOWN, LOCK, META_PROPERTIES, remove_if_exists},
+    partition_dirs::{self, DirKind, METADATA_TOPIC},
+    recovery,
+};
+
+/// The result of [`recover_journal`].
+#[doc(hidden)]
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct JournalRecovery {
+    /// The number of partitions that no longer depend on the journal.
+    pub restored: usize,
+    /// One line for each partition that may have lost records.
+    pub warnings: Vec<String>,
+    /// Whether the journal stays, because a loss was not accepted.
+    pub is_incomplete: bool,
+}
+
+/// Replays the journal of a log directory, and removes it.
+///
+/// # Errors
+/// `NotFound` if `log_dir` is not formatted, and `WouldBlock` if a node is using it.
+#[doc(hidden)]
+pub async fn recover_journal<I: Io>(
+    io: &I,
+    log_dir: &Path,
+    accepts_loss: bool,
+) -> io::Result<JournalRecovery> {
+    let (disk, mut result) = (io.disk(), JournalRecovery::default());
+    disk.metadata(&log_dir.join(META_PROPERTIES)).await?;
+    let _lock = disk.lock(&log_dir.join(LOCK)).await?;
+    let entries = disk.list(log_dir).await?;
+    let contents = replay::read(disk, log_dir).await?;
+    let points_path = log_dir.join(RECOVERY_POINT);
+    let mut points = match disk.read(&points_path).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => Offsets::new(),
+        read => checkpoint::parse_offsets(&read?).unwrap_or_default(),
+    };
+    let mut restored = Vec::new();
+    for entry in entries.iter().filter(|it| it.is_dir) {
+        let DirKind::Partition(name) = partition_dirs::parse(&entry.name) else {
+            continue;
+        };
+        let dir = log_dir.join(&entry.name);
+        let files = recovery::list(io, &dir).await?;
+        let tokens = replay::tokens(&files);
+        if let Some(defect) = contents.defect(&tokens) {
+            result.warnings.push(format!("{name}: {defect}"));
+            if accepts_loss {
+                let point = points.entry((name.topic.to_string(), name.partition));
+                point.and_modify(|it| *it = replay::unjournaled_end(&files).min(*it));
+            } else if defect.is_loss() {
+                result.is_incomplete = true;
+                continue;
+            }
+        }
+        if !tokens.is_empty() {
+            replay::restore(disk, &dir, &contents, &tokens).await?;
+            restored.push((dir, tokens));
+        }
+    }
+    let has_journal = entries.iter().any(|it| it.name == JOURNAL_FILE);
+    if !restored.is_empty() || entries.iter().any(|it| it.name == GUARD_DIR) {
+        remove_if_exists(io, &log_dir.join(CLEAN_SHUTDOWN)).await?;
+        disk.sync_dir(log_dir).await?;
+    }
+    if accepts_loss && !result.warnings.is_empty() {
+        let lines = points
+            .iter()
+            .map(|(key, point)| (key.0.as_str(), key.1, *point));
+        disk.replace(&points_path, checkpoint::format_offsets(lines))
+            .await?;
+    }
+    for (dir, tokens) in &restored {
+        replay::remove_tokens(io, dir, tokens).await?;
+    }
+    result.restored = restored.len();
+    for name in absent(&points, &entries).iter().filter(|_| has_journal) {
+        let why = "its directory is missing, and the journal may have records for it";
+        result.warnings.push(format!("{name}: {why}"));
+        result.is_incomplete |= !accepts_loss;
+    }
+    if !result.is_incomplete {
+        remove_if_exists(io, &log_dir.join(JOURNAL_FILE)).await?;
+        guard::remove(disk, log_dir, None).await?;
+        disk.sync_dir(log_dir).await?;
+    }
+    Ok(result)
+}
+
+/// The checkpointed partitions that have no directory.
+fn absent(points: &Offsets, entries: &[Entry]) -> Vec<TopicPartition> {
+    let owners = entries
+        .iter()
+        .filter_map(|it| partition_dirs::owner(&it.name));
+    let present: BTreeSet<_> = owners.collect();
+    let listed = points.keys().filter(|(topic, _)| topic != METADATA_TOPIC);
+    let listed = listed.map(|(topic, index)| TopicPartition::new(topic.as_str(), *index));
+    listed.filter(|it| !present.contains(it)).collect()
+}
