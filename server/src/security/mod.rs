@@ -11,6 +11,7 @@
 
 mod access;
 mod jwks;
+mod jws;
 mod keys;
 mod listeners;
 mod quotas;
